@@ -36,13 +36,18 @@ impl<I> Watched<I> {
     }
 
     /// Follows what was read into `buffer` behind its first `before` bytes, and takes out what the library may not have.
-    fn follow(&mut self, buffer: &mut ReadBuf<'_>, before: usize) {
+    fn follow(&mut self, cx: &Context<'_>, buffer: &mut ReadBuf<'_>, before: usize) -> Poll<io::Result<()>> {
         if let Some(frames) = &mut self.frames {
-            let (connection, read) = (&self.connection, &buffer.filled()[before..]);
-            let passed = frames.blocks.follow(read, connection.worker().now(), |flaw| connection.count_refusal(flaw.reason));
+            let connection = &self.connection;
+            frames.blocks.filter(buffer, before, connection.worker().now(), |flaw| connection.count_refusal(flaw.reason));
             connection.note_block(frames.blocks.are_open(), frames.blocks.take_ended());
-            buffer.set_filled(before + passed);
+            if buffer.filled().len() == before {
+                // An empty read would mean the end of the connection.
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
         }
+        Poll::Ready(Ok(()))
     }
 
     fn note_written<'b>(&mut self, mut count: usize, slices: impl IntoIterator<Item = &'b [u8]>) {
@@ -99,6 +104,9 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Watched<I> {
 
 impl<I: AsyncRead + Unpin> AsyncRead for Watched<I> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if self.frames.as_mut().is_some_and(|frames| frames.blocks.flush(buffer)) {
+            return Poll::Ready(Ok(()));
+        }
         if self.frames.as_ref().is_some_and(|frames| frames.blocks.are_lost()) {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, "a header block cannot be read")));
         }
@@ -114,13 +122,12 @@ impl<I: AsyncRead + Unpin> AsyncRead for Watched<I> {
                 // The rest of the head, most often, and one piece for who reads it. An error comes again.
                 let _ = Pin::new(&mut self.io).poll_read(cx, buffer);
             }
-            self.follow(buffer, before);
-            return Poll::Ready(Ok(()));
+            return self.follow(cx, buffer, before);
         }
         let polled = Pin::new(&mut self.io).poll_read(cx, buffer);
         if buffer.filled().len() > before {
             self.connection.note_read();
-            self.follow(buffer, before);
+            return self.follow(cx, buffer, before);
         }
         polled
     }

@@ -1,9 +1,16 @@
 //! The outline of header blocks (RFC 7541): how long their fields are and which of them are pseudo fields, but not what they say.
 //!
 //! h2 decodes them, and keeps to itself some of what it finds (`blocks`). To know that much, the dynamic table has to be followed, but without
-//! the texts in it, and Huffman's code has to be read, but only for how many symbols there are.
+//! the texts in it, and Huffman's code has to be read, but only for how many symbols there are. The exception is a `:path` that needs
+//! escaping (`raw_target`).
 
 use std::collections::VecDeque;
+use std::rc::Rc;
+
+use http::uri::PathAndQuery;
+
+use super::huffman;
+use super::raw_target::{self, Patch};
 
 /// Bytes that the dynamic table may hold: what an endpoint allows that says nothing else (RFC 9113 6.5.2).
 const TABLE_BYTES_MAX: usize = 4096;
@@ -79,53 +86,8 @@ const STATIC: [(&str, &str); 61] = [
     ("www-authenticate", ""),
 ];
 
-/// How many symbols of Huffman's code have so many bits (RFC 7541 appendix B). The code is canonical: shorter ones have the smaller numbers.
-const SYMBOLS: [(u32, u64); 21] = [
-    (5, 10),
-    (6, 26),
-    (7, 32),
-    (8, 6),
-    (10, 5),
-    (11, 3),
-    (12, 2),
-    (13, 6),
-    (14, 2),
-    (15, 3),
-    (19, 3),
-    (20, 8),
-    (21, 13),
-    (22, 26),
-    (23, 29),
-    (24, 12),
-    (25, 4),
-    (26, 15),
-    (27, 19),
-    (28, 29),
-    (30, 4),
-];
-/// By length, the first 32 bits that belong to a longer symbol.
-const ENDS: [(u32, u64); SYMBOLS.len()] = ends();
-/// `#` in Huffman's code, of twelve bits.
-const HASH: (u64, u32) = (0xffa, 12);
-/// `:` in Huffman's code, of seven bits.
-const COLON: (u8, u32) = (0x5c, 7);
-/// The end in Huffman's code, of 30 bits. No text holds it (RFC 7541 5.2).
-const END: (u64, u32) = (0x3fff_ffff, 30);
-
-const fn ends() -> [(u32, u64); SYMBOLS.len()] {
-    let mut ends = SYMBOLS;
-    let (mut index, mut end) = (0, 0);
-    while index < SYMBOLS.len() {
-        let (bits, count) = SYMBOLS[index];
-        end += count << (32 - bits);
-        ends[index].1 = end;
-        index += 1;
-    }
-    ends
-}
-
 /// What a block holds.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Outline {
     /// How many fields.
     pub(super) fields: usize,
@@ -137,16 +99,22 @@ pub(super) struct Outline {
     pub(super) is_disordered: bool,
     /// Whether `:path` has a `#`.
     pub(super) has_fragment: bool,
+    /// The escaped `:path`, if it needs escaping.
+    pub(super) escaped: Option<Rc<PathAndQuery>>,
+    /// What h2 gets in its place, unless it comes from the dynamic table.
+    pub(super) patch: Option<Box<Patch>>,
     /// Whether there is another field than a pseudo field.
     has_regular: bool,
 }
 
 /// A field without its text.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 struct Field {
     name: Name,
     value_bytes: usize,
+    /// These two are for `:path` only.
     has_hash: bool,
+    escaped: Option<Rc<PathAndQuery>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -168,7 +136,7 @@ impl Field {
 }
 
 /// Follows the blocks of one direction of a connection.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Reader {
     /// The dynamic table, the newest first (RFC 7541 2.3.2).
     table: VecDeque<Field>,
@@ -184,15 +152,27 @@ impl Default for Reader {
 
 impl Reader {
     /// What the next block holds. `None`: it is none, and what follows has no meaning.
-    pub(super) fn read(&mut self, mut block: &[u8]) -> Option<Outline> {
+    pub(super) fn read(&mut self, block: &[u8]) -> Option<Outline> {
         let mut outline = Outline::default();
+        self.read_into(block, &mut outline)?;
+        Some(outline)
+    }
+
+    /// The patch for the first fragment of the next block, which may end within a field.
+    pub(super) fn patch_for(&self, fragment: &[u8]) -> Option<Box<Patch>> {
+        let mut outline = Outline::default();
+        self.clone().read_into(fragment, &mut outline);
+        outline.patch
+    }
+
+    fn read_into(&mut self, mut block: &[u8], outline: &mut Outline) -> Option<()> {
         while let Some(&first) = block.first() {
             // RFC 7541 6.
             let field = match first {
                 0x80.. => self.field(number(&mut block, 7)?)?,
                 0x40.. => {
-                    let field = self.literal(&mut block, 6)?;
-                    self.insert(field);
+                    let field = self.literal(&mut block, 6, outline)?;
+                    self.insert(field.clone());
                     field
                 }
                 0x20.. => {
@@ -200,39 +180,54 @@ impl Reader {
                     self.shrink(self.table_bytes_max);
                     continue;
                 }
-                _ => self.literal(&mut block, 4)?,
+                _ => self.literal(&mut block, 4, outline)?,
             };
             outline.is_disordered |= field.name.is_pseudo && outline.has_regular;
             outline.has_regular |= !field.name.is_pseudo;
             outline.fields += 1;
             outline.bytes += field.size();
             outline.has_pseudo |= field.name.is_pseudo;
-            outline.has_fragment |= field.name.is_path() && field.has_hash;
+            outline.has_fragment |= field.has_hash;
+            if field.escaped.is_some() {
+                outline.escaped = field.escaped;
+            }
         }
-        Some(outline)
+        Some(())
     }
 
-    fn literal(&self, block: &mut &[u8], prefix: u32) -> Option<Field> {
+    fn literal(&self, block: &mut &[u8], prefix: u32, outline: &mut Outline) -> Option<Field> {
         let name = match number(block, prefix)? {
             0 => {
                 let name = Text::take(block)?;
                 // h2 may skip a field without a name, and its table is another one from there on.
-                let bytes = name.measure().map(|(bytes, _)| bytes).filter(|bytes| *bytes > 0)?;
+                let bytes = name.scan(|_| {}).filter(|bytes| *bytes > 0)?;
                 Name { bytes, is_pseudo: name.is_pseudo() }
             }
             index => self.field(index)?.name,
         };
-        let (value_bytes, has_hash) = Text::take(block)?.measure()?;
-        Some(Field { name, value_bytes, has_hash })
+        let value = Text::take(block)?;
+        if !name.is_path() {
+            return Some(Field { name, value_bytes: value.scan(|_| {})?, has_hash: false, escaped: None });
+        }
+        let (mut has_hash, mut is_raw, mut escaped) = (false, false, None);
+        let value_bytes = value.scan(|character| {
+            has_hash |= character == b'#';
+            is_raw |= raw_target::substitute(character).is_some();
+        })?;
+        if is_raw && let Some((target, bytes)) = raw_target::rewrite(value.bytes, value.is_coded) {
+            outline.patch = Some(Box::new(Patch { bytes, following: block.len() }));
+            escaped = Some(Rc::new(target));
+        }
+        Some(Field { name, value_bytes, has_hash, escaped })
     }
 
     fn field(&self, index: usize) -> Option<Field> {
         let index = index.checked_sub(1)?;
         let Some((name, value)) = STATIC.get(index) else {
-            return self.table.get(index - STATIC.len()).copied();
+            return self.table.get(index - STATIC.len()).cloned();
         };
         let name = Name { bytes: name.len(), is_pseudo: name.starts_with(':') };
-        Some(Field { name, value_bytes: value.len(), has_hash: false })
+        Some(Field { name, value_bytes: value.len(), has_hash: false, escaped: None })
     }
 
     /// Adds a field, and drops the oldest for it. One that is larger than the table empties it (RFC 7541 4.4).
@@ -271,48 +266,25 @@ impl<'a> Text<'a> {
     }
 
     fn is_pseudo(self) -> bool {
-        let first = self.bytes.first().copied();
         match self.is_coded {
-            true => first.is_some_and(|first| first >> (u8::BITS - COLON.1) == COLON.0),
-            false => first == Some(b':'),
+            true => huffman::starts_with_colon(self.bytes),
+            false => self.bytes.starts_with(b":"),
         }
     }
 
-    /// How many bytes it has, and whether one is `#`.
-    fn measure(self) -> Option<(usize, bool)> {
-        match self.is_coded {
-            true => measure_coded(self.bytes),
-            false => Some((self.bytes.len(), self.bytes.contains(&b'#'))),
+    /// Its decoded length. `visit` is called at least with the characters that have a [long](huffman::Symbol::is_long) code.
+    fn scan(self, mut visit: impl FnMut(u8)) -> Option<usize> {
+        if !self.is_coded {
+            self.bytes.iter().copied().for_each(visit);
+            return Some(self.bytes.len());
         }
-    }
-}
-
-/// Of a text in Huffman's code.
-fn measure_coded(bytes: &[u8]) -> Option<(usize, bool)> {
-    let (mut count, mut has_hash) = (0, false);
-    let mut rest = bytes.iter();
-    // The bits that are next, at the high end, and how many they are.
-    let (mut bits, mut held) = (0_u64, 0);
-    loop {
-        while held <= u64::BITS - u8::BITS
-            && let Some(byte) = rest.next()
-        {
-            bits |= u64::from(*byte) << (u64::BITS - u8::BITS - held);
-            held += u8::BITS;
-        }
-        // What fills the last byte are ones (RFC 7541 5.2), and so it seems to go on.
-        let next = (bits | u64::MAX.checked_shr(held).unwrap_or(0)) >> 32;
-        let (length, _) = ENDS.into_iter().find(|(_, end)| next < *end)?;
-        if length > held {
-            return Some((count, has_hash));
-        }
-        if length == END.1 && next >> (32 - END.1) == END.0 {
-            return None;
-        }
-        count += 1;
-        has_hash |= length == HASH.1 && next >> (32 - HASH.1) == HASH.0;
-        bits <<= length;
-        held -= length;
+        huffman::scan(self.bytes, |symbol| {
+            if symbol.is_long()
+                && let Some(character) = symbol.character()
+            {
+                visit(character);
+            }
+        })
     }
 }
 
@@ -443,11 +415,5 @@ mod tests {
             assert_eq!(Reader::default().read(&bytes(block)), None, "{block}");
         }
         assert_eq!(Reader::default().read(&bytes("3f e1 1f")), Some(Outline::default()));
-    }
-
-    #[test]
-    fn the_code_is_whole() {
-        assert_eq!(ENDS[ENDS.len() - 1], (30, 1 << 32));
-        assert_eq!(SYMBOLS.iter().map(|(_, count)| count).sum::<u64>(), 257);
     }
 }

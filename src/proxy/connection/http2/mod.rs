@@ -5,7 +5,8 @@
 //!
 //! h2 does not report everything that the gateway needs to know, so received frames are also read here: which streams h2 resets
 //! (`sent`), malformed header blocks that it accepts (`blocks`, with `hpack`), the number of frames without payload
-//! (`flood_limit`), and empty DATA frames on streams that were never opened.
+//! (`flood_limit`), and empty DATA frames on streams that were never opened. `raw_target` gets targets with unescaped
+//! characters past h2.
 //!
 //! This uses h2 directly and not hyper's server above it. hyper sends no 1xx responses, so no client would be asked for its body,
 //! and it closes the whole connection for one CONNECT with `Content-Length`.
@@ -13,6 +14,8 @@
 mod blocks;
 mod flood_limit;
 mod hpack;
+mod huffman;
+mod raw_target;
 mod sent;
 mod stream;
 mod tunnel_stream;
@@ -175,7 +178,15 @@ where
     });
     while let Some(accepted) = (&mut next).await {
         let (mut request, reply) = accepted?;
-        if findings.take_head(reply.stream_id().as_u32()) {
+        let stream = reply.stream_id().as_u32();
+        let mut is_malformed = findings.take_head(stream);
+        if let Some(escaped) = findings.take_target(stream) {
+            match raw_target::restore(request.uri(), &escaped) {
+                Some(uri) => *request.uri_mut() = uri,
+                None => is_malformed = true,
+            }
+        }
+        if is_malformed {
             request.extensions_mut().insert(framing::PSEUDO_FIELDS);
         }
         begin(connection, request, reply, findings);

@@ -2,15 +2,19 @@
 //! drops from trailers pseudo fields and whatever is over its bound, and answers a head that is over it by itself.
 
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Instant;
 
 use h2::Reason;
+use http::uri::PathAndQuery;
+use tokio::io::ReadBuf;
 
 use super::super::super::framing::{FIELDS_MAX, FramingError, HEAD_LONG, TRAILERS_FIELDS, TRAILERS_LONG};
 use super::super::io::PREFACE;
 use super::flood_limit::FloodLimit;
 use super::hpack::{Outline, Reader};
+use super::raw_target::{Patch, Patcher};
 use crate::wire::frames::flag::{END_HEADERS, PADDED, PRIORITY};
 use crate::wire::frames::kind::{CONTINUATION, DATA, HEADERS};
 use crate::wire::frames::{FrameHead, Frames, Part, stream_of};
@@ -26,6 +30,8 @@ const BOUNDS_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     notes: RefCell<Vec<Note>>,
+    /// The escaped targets of requests that h2 has not handed over yet, in the order of their streams.
+    targets: RefCell<VecDeque<(u32, Rc<PathAndQuery>)>>,
     /// Whether nothing can be said of what comes next.
     is_exhausted: Cell<bool>,
     /// Why the connection is to end, though h2 sees no reason.
@@ -49,6 +55,13 @@ impl Findings {
     /// The same of its trailers.
     pub(super) fn take_trailers(&self, stream: u32) -> bool {
         self.take(Note { stream, is_head: false })
+    }
+
+    /// The escaped target of this stream, if h2 read a substitute. Earlier streams that are still listed were refused by h2.
+    pub(super) fn take_target(&self, stream: u32) -> Option<Rc<PathAndQuery>> {
+        let mut targets = self.targets.borrow_mut();
+        let mut up_to = std::iter::from_fn(|| targets.pop_front_if(|(other, _)| *other <= stream));
+        up_to.find(|(other, _)| *other == stream).map(|(_, target)| target)
     }
 
     /// Whether the connection had to end because nothing could be said of what came next.
@@ -85,6 +98,14 @@ impl Findings {
         }
     }
 
+    fn note_target(&self, stream: u32, target: Rc<PathAndQuery>) {
+        let mut targets = self.targets.borrow_mut();
+        targets.push_back((stream, target));
+        if targets.len() == NOTES_MAX {
+            self.lose();
+        }
+    }
+
     fn lose(&self) {
         self.is_exhausted.set(true);
     }
@@ -95,7 +116,8 @@ impl Findings {
 pub(in super::super) struct Blocks {
     frames: Frames,
     joined: Joined,
-    calm: FloodLimit,
+    patcher: Patcher,
+    flood_limit: FloodLimit,
     /// The last stream that the client opened.
     last_opened: u32,
 }
@@ -128,7 +150,13 @@ impl Blocks {
         let (reader, last_stream, is_open, has_ended) = (Reader::default(), 0, false, false);
         let joined =
             Joined { reader, findings, head_bytes_max, trailers_bytes_max, last_stream, payload, block, is_open, has_ended };
-        Blocks { frames: Frames::after(PREFACE.len()), joined, calm: FloodLimit::new(now), last_opened: 0 }
+        Blocks {
+            frames: Frames::after(PREFACE.len()),
+            joined,
+            patcher: Patcher::default(),
+            flood_limit: FloodLimit::new(now),
+            last_opened: 0,
+        }
     }
 
     /// Whether nothing can be said of what comes next. h2 ends such a connection by itself once it has what came; no more may be given to it.
@@ -146,34 +174,55 @@ impl Blocks {
         std::mem::take(&mut self.joined.has_ended)
     }
 
+    /// Follows what was read into `buffer` from `start` on, and leaves there what h2 gets now. That may be nothing, and more may wait for
+    /// [`flush`](Blocks::flush).
+    pub(in super::super) fn filter(
+        &mut self,
+        buffer: &mut ReadBuf<'_>,
+        start: usize,
+        now: Instant,
+        refuse: impl FnMut(FramingError),
+    ) {
+        let passed = self.follow(&buffer.filled()[start..], now, refuse);
+        buffer.set_filled(start + passed);
+        self.patcher.apply(buffer, start, self.joined.payload.len());
+    }
+
+    /// Moves bytes that are followed already to `buffer`; false if there are none.
+    pub(in super::super) fn flush(&mut self, buffer: &mut ReadBuf<'_>) -> bool {
+        self.patcher.flush(buffer)
+    }
+
     /// Follows the next bytes; `refuse` is told of each block that is over a bound: of a head that h2 refuses, and of trailers. Gives how many of them h2 may
     /// have: nothing behind a frame that ends the connection.
-    pub(in super::super) fn follow(&mut self, bytes: &[u8], now: Instant, mut refuse: impl FnMut(FramingError)) -> usize {
-        let (calm, last_opened, mut idle) = (&mut self.calm, &mut self.last_opened, None);
-        calm.count_time(now);
-        calm.note_given_up(self.joined.findings.given_up.take());
+    fn follow(&mut self, bytes: &[u8], now: Instant, mut refuse: impl FnMut(FramingError)) -> usize {
+        let (flood_limit, last_opened, mut idle, mut lost) = (&mut self.flood_limit, &mut self.last_opened, None, None);
+        flood_limit.count_time(now);
+        flood_limit.note_given_up(self.joined.findings.given_up.take());
         self.frames.follow(bytes, |head, part| {
             match head.kind {
+                _ if idle.or(lost).is_some() => return,
                 _ if !part.is_first => {}
                 HEADERS => {
                     *last_opened = head.stream.max(*last_opened);
-                    calm.note_received();
+                    flood_limit.note_received();
                 }
-                DATA if !part.bytes.is_empty() => calm.note_received(),
+                DATA if !part.bytes.is_empty() => flood_limit.note_received(),
                 // h2 passes over an empty frame of a stream that it does not know.
-                DATA if is_idle(head.stream, *last_opened) => {
-                    idle = idle.or(Some(part.end));
-                }
-                _ => calm.spend(),
+                DATA if is_idle(head.stream, *last_opened) => idle = Some(part.end),
+                _ => flood_limit.spend(),
             }
-            self.joined.take(head, part, &mut refuse);
+            if let Some(patch) = self.joined.take(head, part, &mut refuse) {
+                self.patcher.add(part.end, patch);
+            }
+            lost = self.joined.findings.is_exhausted().then_some(part.end);
         });
         if idle.is_some() {
             self.joined.findings.end.set(Some(Reason::PROTOCOL_ERROR));
-        } else if self.calm.is_exhausted() {
+        } else if self.flood_limit.is_exhausted() {
             self.joined.findings.end.set(Some(Reason::ENHANCE_YOUR_CALM));
         }
-        idle.unwrap_or(bytes.len())
+        idle.or(lost).unwrap_or(bytes.len())
     }
 
     /// Whether no more is to be read, because the connection is to end.
@@ -183,22 +232,23 @@ impl Blocks {
 
     /// So many frames of answers went out, with so many bytes.
     pub(in super::super) fn note_sent(&mut self, frames: usize, bytes: usize) {
-        self.calm.note_sent(frames, bytes);
+        self.flood_limit.note_sent(frames, bytes);
     }
 }
 
 impl Joined {
-    fn take(&mut self, head: FrameHead, part: Part<'_>, refuse: &mut impl FnMut(FramingError)) {
+    /// Returns the patch for a HEADERS frame that ends with `part`.
+    fn take(&mut self, head: FrameHead, part: Part<'_>, refuse: &mut impl FnMut(FramingError)) -> Option<Box<Patch>> {
         self.is_open |= head.kind == HEADERS;
         self.has_ended |= part.is_last && !matches!(head.kind, HEADERS | CONTINUATION);
         match head.kind {
             _ if self.findings.is_exhausted() => {}
-            HEADERS if part.is_first && part.is_last => self.begin(head, part.bytes, refuse),
+            HEADERS if part.is_first && part.is_last => return self.begin(head, part.bytes, refuse),
             HEADERS => {
                 self.payload.extend_from_slice(part.bytes);
                 if part.is_last {
                     let payload = std::mem::take(&mut self.payload);
-                    self.begin(head, &payload, refuse);
+                    return self.begin(head, &payload, refuse);
                 }
             }
             CONTINUATION => {
@@ -206,29 +256,37 @@ impl Joined {
                 if self.block.len() > self.head_bytes_max.saturating_mul(BOUNDS_MAX) {
                     self.findings.lose();
                 } else if part.is_last {
-                    self.fragment(head, Some(&[]), refuse);
+                    self.fragment(head, &[], refuse);
                 }
             }
             _ => {}
         }
+        None
     }
 
     /// A frame of HEADERS.
-    fn begin(&mut self, head: FrameHead, payload: &[u8], refuse: &mut impl FnMut(FramingError)) {
+    fn begin(&mut self, head: FrameHead, payload: &[u8], refuse: &mut impl FnMut(FramingError)) -> Option<Box<Patch>> {
         if depends_on_itself(head, payload) {
             // h2 resets the stream and does not read the block, so that its table stays as it is.
             (self.is_open, self.has_ended) = (false, true);
-            return;
+            return None;
         }
-        self.fragment(head, without_padding(head.flags, payload), refuse);
+        let Some((fragment, padding)) = without_padding(head.flags, payload) else {
+            self.findings.lose();
+            return None;
+        };
+        // HEADERS within another block is a connection error of h2's.
+        let is_first = self.block.is_empty();
+        let mut patch = self.fragment(head, fragment, refuse).filter(|_| is_first)?;
+        patch.following += padding;
+        Some(patch)
     }
 
     /// Judges a block once this frame has ended it.
-    fn fragment(&mut self, head: FrameHead, fragment: Option<&[u8]>, refuse: &mut impl FnMut(FramingError)) {
-        let Some(fragment) = fragment else { return self.findings.lose() };
+    fn fragment(&mut self, head: FrameHead, fragment: &[u8], refuse: &mut impl FnMut(FramingError)) -> Option<Box<Patch>> {
         if head.flags & END_HEADERS == 0 {
             self.block.extend_from_slice(fragment);
-            return;
+            return if head.kind == HEADERS { self.reader.patch_for(fragment) } else { None };
         }
         (self.is_open, self.has_ended) = (false, true);
         let outline = match self.block.is_empty() {
@@ -238,13 +296,14 @@ impl Joined {
                 self.reader.read(&std::mem::take(&mut self.block))
             }
         };
-        match outline {
+        match &outline {
             None => self.findings.lose(),
             Some(outline) => self.judge(head.stream, outline, refuse),
         }
+        outline?.patch
     }
 
-    fn judge(&mut self, stream: u32, outline: Outline, refuse: &mut impl FnMut(FramingError)) {
+    fn judge(&mut self, stream: u32, outline: &Outline, refuse: &mut impl FnMut(FramingError)) {
         let is_head = stream > self.last_stream;
         self.last_stream = self.last_stream.max(stream);
         let flaw = match is_head {
@@ -260,6 +319,9 @@ impl Joined {
             true => outline.has_fragment || outline.is_disordered,
             false => outline.has_pseudo || flaw.is_some(),
         };
+        if is_head && let Some(target) = &outline.escaped {
+            self.findings.note_target(stream, Rc::clone(target));
+        }
         if is_malformed {
             self.findings.note(Note { stream, is_head });
         }
@@ -278,8 +340,8 @@ fn depends_on_itself(head: FrameHead, payload: &[u8]) -> bool {
     dependency.is_some_and(|dependency| stream_of(*dependency) == head.stream)
 }
 
-/// The part of a payload of HEADERS that is the block's. `None`: it is not as long as its padding and priorities.
-fn without_padding(flags: u8, mut payload: &[u8]) -> Option<&[u8]> {
+/// The part of a payload of HEADERS that is the block's, and the length of the padding. `None`: it is not as long as its padding and priorities.
+fn without_padding(flags: u8, mut payload: &[u8]) -> Option<(&[u8], usize)> {
     let mut padding = 0;
     if flags & PADDED != 0 {
         let (length, rest) = payload.split_first()?;
@@ -288,147 +350,8 @@ fn without_padding(flags: u8, mut payload: &[u8]) -> Option<&[u8]> {
     if flags & PRIORITY != 0 {
         payload = payload.get(PRIORITY_BYTES..)?;
     }
-    payload.get(..payload.len().checked_sub(padding)?)
+    Some((payload.get(..payload.len().checked_sub(padding)?)?, padding))
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const BASE: &[u8] = &[0x82, 0x86, 0x84];
-    const FRAGMENT: &[u8] = &[0x04, 4, b'/', b'a', b'#', b'b'];
-
-    fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
-        let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
-        [&length[1..], &[kind, flags, 0x80, 0, 0, stream], payload].concat()
-    }
-
-    /// The streams that are malformed, why blocks are refused for their size, and whether the rest is lost, however the input is split.
-    fn judge(frames: &[Vec<u8>]) -> (Vec<u32>, Vec<&'static str>, bool) {
-        let (input, now) = ([PREFACE, &frames.concat()[..]].concat(), Instant::now());
-        let verdicts = [1, 2, 3, 7, 10, 64, input.len()].map(|size| {
-            let findings = Rc::new(Findings::default());
-            let (mut blocks, mut refused) = (Blocks::new(1989, 1000, Rc::clone(&findings), now), Vec::new());
-            input.chunks(size).for_each(|part| {
-                blocks.follow(part, now, |flaw| refused.push(flaw.reason));
-            });
-            (findings.notes.take().iter().map(|note| note.stream).collect(), refused, blocks.are_lost())
-        });
-        assert!(verdicts.windows(2).all(|pair| pair[0] == pair[1]), "{verdicts:?}");
-        verdicts[0].clone()
-    }
-
-    #[test]
-    fn malformed_streams_are_found_wherever_the_input_is_split() {
-        let (settings, data) = (frame(4, 0, 0, &[]), frame(0, 0, 3, &frame(HEADERS, END_HEADERS, 7, FRAGMENT)));
-        let padded = [&[2, 0, 0, 0, 0, 9][..], FRAGMENT, &[0, 0]].concat();
-        let found = judge(&[
-            settings,
-            frame(HEADERS, END_HEADERS, 1, BASE),
-            frame(HEADERS, END_HEADERS, 3, FRAGMENT),
-            data,
-            // Trailers, sound and with a pseudo field.
-            frame(HEADERS, END_HEADERS | 1, 1, &[0, 1, b'x', 1, b'y']),
-            frame(HEADERS, END_HEADERS | 1, 1, &[0x84]),
-            // In pieces, one of them empty, and between padding and priorities.
-            frame(HEADERS, 0, 5, &FRAGMENT[..3]),
-            frame(CONTINUATION, 0, 5, &[]),
-            frame(CONTINUATION, END_HEADERS, 5, &FRAGMENT[3..]),
-            frame(HEADERS, END_HEADERS | PADDED | PRIORITY, 7, &padded),
-            frame(HEADERS, 0, 9, &FRAGMENT[..3]),
-            frame(CONTINUATION, 0, 9, &FRAGMENT[3..]),
-            frame(CONTINUATION, END_HEADERS, 9, &[]),
-        ]);
-        assert_eq!(found, (vec![3, 1, 5, 7, 9], vec![], false));
-    }
-
-    #[test]
-    fn what_is_over_a_bound_is_found() {
-        // In the table after the first: 32 + 1 + 900 bytes.
-        let large = [&[0x40, 1, b'x', 0x7f, 0x85, 6][..], &[b'y'; 900]].concat();
-        let found = judge(&[
-            frame(HEADERS, END_HEADERS, 1, &[BASE, &large].concat()),
-            frame(HEADERS, END_HEADERS, 3, &[BASE, &[0xbe, 0xbe]].concat()),
-            frame(HEADERS, END_HEADERS | 1, 1, &[0xbe]),
-            frame(HEADERS, END_HEADERS | 1, 3, &[0xbe, 0xbe]),
-            frame(HEADERS, END_HEADERS, 5, BASE),
-            frame(HEADERS, END_HEADERS | 1, 5, &[&[0x40, 1, b'z', 0][..], &[0xbe; FIELDS_MAX]].concat()),
-        ]);
-        assert_eq!(found, (vec![3, 5], vec!["head_size", "trailers", "trailers"], false));
-        let found = judge(&[frame(HEADERS, END_HEADERS, 1, &[BASE, FRAGMENT, &large, &[0xbe]].concat())]);
-        assert_eq!(found, (vec![1], vec!["head_size"], false));
-    }
-
-    #[test]
-    fn what_cannot_be_followed_is_lost() {
-        let is_exhausted = |frames: &[Vec<u8>]| judge(frames).2;
-        assert!(is_exhausted(&[frame(HEADERS, END_HEADERS, 1, &[0x80])]));
-        assert!(is_exhausted(&[frame(HEADERS, END_HEADERS | PADDED, 1, &[3, 0x82, 0])]));
-        assert!(is_exhausted(&[frame(HEADERS, END_HEADERS | PADDED, 1, &[])]));
-        assert!(is_exhausted(&[frame(HEADERS, END_HEADERS | PRIORITY, 1, &[0; 4])]));
-        let pieces =
-            || std::iter::once(frame(HEADERS, 0, 1, BASE)).chain(std::iter::repeat_n(frame(CONTINUATION, 0, 1, &[0; 8000]), 4));
-        assert!(!is_exhausted(&pieces().take(4).collect::<Vec<_>>()));
-        assert!(is_exhausted(&pieces().chain([frame(CONTINUATION, 0, 1, &[0; 8000])]).collect::<Vec<_>>()));
-        let flood = |count: usize| vec![frame(HEADERS, END_HEADERS, 1, FRAGMENT); count];
-        assert!(!is_exhausted(&flood(NOTES_MAX - 1)) && is_exhausted(&flood(NOTES_MAX)));
-    }
-
-    #[test]
-    fn a_block_of_a_stream_that_depends_on_itself_is_not_read() {
-        let itself = |flags, before: &[u8]| {
-            frame(HEADERS, END_HEADERS | PRIORITY | flags, 3, &[before, &[0x80, 0, 0, 3, 0, 0x44, 1, b'/']].concat())
-        };
-        let found = judge(&[
-            frame(HEADERS, END_HEADERS, 1, &[0x44, 2, b'/', b'#']),
-            itself(0, &[]),
-            itself(PADDED, &[0]),
-            // The newest of the table, at this stream and at the next.
-            frame(HEADERS, END_HEADERS, 3, &[0xbe]),
-            frame(HEADERS, END_HEADERS, 5, &[0xbe]),
-        ]);
-        assert_eq!(found, (vec![1, 3, 5], vec![], false));
-    }
-
-    #[test]
-    fn a_block_is_open_until_its_end() {
-        let mut blocks = Blocks::new(2000, 1000, Rc::default(), Instant::now());
-        let mut after = |bytes: &[u8]| {
-            blocks.follow(bytes, Instant::now(), |_| {});
-            (blocks.are_open(), blocks.take_ended())
-        };
-        assert_eq!(after(PREFACE), (false, false));
-        let headers = frame(HEADERS, 0, 1, BASE);
-        assert_eq!(after(&headers[..5]), (false, false));
-        assert_eq!(after(&headers[5..9]), (true, false));
-        assert_eq!(after(&headers[9..]), (true, false));
-        assert_eq!(after(&frame(CONTINUATION, 0, 1, &[])), (true, false));
-        assert_eq!(after(&frame(CONTINUATION, END_HEADERS, 1, &[])), (false, true));
-        // Another begins in the read in which one ends.
-        assert_eq!(after(&[frame(0, 0, 1, b"x"), frame(HEADERS, 0, 3, BASE)].concat()), (true, true));
-    }
-
-    #[test]
-    fn nothing_passes_behind_data_of_a_stream_that_nobody_opened() {
-        let (get, empty) = (frame(HEADERS, END_HEADERS, 3, BASE), |stream| frame(DATA, 0, stream, &[]));
-        for (stream, is_idle) in [(0, false), (1, false), (3, false), (2, true), (5, true)] {
-            let sound = [PREFACE, &get, &empty(stream)].concat();
-            let mut blocks = Blocks::new(2000, 1000, Rc::default(), Instant::now());
-            let passed = blocks.follow(&[&sound[..], &get].concat(), Instant::now(), |_| {});
-            assert_eq!(passed, sound.len() + if is_idle { 0 } else { get.len() }, "{stream}");
-            assert_eq!(blocks.joined.findings.end(), is_idle.then_some(Reason::PROTOCOL_ERROR), "{stream}");
-        }
-    }
-
-    #[test]
-    fn a_stream_is_malformed_until_it_is_asked_for() {
-        let findings = Findings::default();
-        for is_head in [true, false, false] {
-            findings.note(Note { stream: 3, is_head });
-        }
-        assert_eq!([findings.take_head(1), findings.take_head(3), findings.take_head(3)], [false, true, false]);
-        assert!(findings.take_trailers(3));
-        findings.forget(3);
-        assert!(!findings.take_trailers(3));
-    }
-}
+mod tests;

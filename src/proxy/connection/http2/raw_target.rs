@@ -1,0 +1,102 @@
+//! Request targets with unescaped `"`, `<`, `>` or `` ` ``, as `curl -g` sends them.
+//!
+//! h2 resets the stream of such a request. So these characters are replaced in the HEADERS frame before h2 reads it, and the request gets
+//! the escaped target after h2 has accepted it. Each substitute has a Huffman code of the same length, so neither the frame nor the
+//! dynamic table changes its size. A `:path` that extends into a CONTINUATION frame is left to h2.
+
+use bytes::{Bytes, BytesMut};
+use http::Uri;
+use http::uri::PathAndQuery;
+use tokio::io::ReadBuf;
+
+use super::huffman;
+use crate::model::path;
+
+/// What h2 reads in place of a character that it may reject.
+pub(super) fn substitute(character: u8) -> Option<u8> {
+    match character {
+        b'"' => Some(b'!'),
+        b'>' => Some(b'#'),
+        b'<' | b'`' => Some(b'{'),
+        _ => None,
+    }
+}
+
+/// The escaped target of a `:path` literal, and the literal with substitutes. `None` if it is invalid for another reason too.
+#[cold]
+pub(super) fn rewrite(literal: &[u8], is_coded: bool) -> Option<(PathAndQuery, Vec<u8>)> {
+    let mut text = if is_coded { huffman::decode(literal)? } else { literal.to_vec() };
+    // Invalid padding must remain an error.
+    if is_coded && huffman::encode(&text)? != literal {
+        return None;
+    }
+    let (mut escaped, mut is_query) = (Vec::with_capacity(text.len()), false);
+    for character in &mut text {
+        is_query |= *character == b'?';
+        match substitute(*character).filter(|_| !is_query || *character != b'`') {
+            Some(other) => escaped.extend(path::escape(std::mem::replace(character, other))),
+            None => escaped.push(*character),
+        }
+    }
+    Some((PathAndQuery::try_from(escaped).ok()?, if is_coded { huffman::encode(&text)? } else { text }))
+}
+
+/// `uri` with the escaped target in place of the one that h2 read.
+pub(super) fn restore(uri: &Uri, escaped: &PathAndQuery) -> Option<Uri> {
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = Some(escaped.clone());
+    Uri::from_parts(parts).ok()
+}
+
+/// Replaces as many bytes of a frame's payload.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Patch {
+    pub(super) bytes: Vec<u8>,
+    /// How many bytes follow them.
+    pub(super) following: usize,
+}
+
+/// Applies patches to received bytes. It withholds the payload of a HEADERS frame until it is complete, which h2 would wait for anyway.
+#[derive(Debug, Default)]
+pub(super) struct Patcher {
+    /// Each with the end of its frame in the last read.
+    patches: Vec<(usize, Box<Patch>)>,
+    withheld: BytesMut,
+    /// Patched bytes that did not fit into h2's buffer.
+    ready: Bytes,
+}
+
+impl Patcher {
+    pub(super) fn add(&mut self, frame_end: usize, patch: Box<Patch>) {
+        self.patches.push((frame_end, patch));
+    }
+
+    /// Patches the last read, which begins at `start` of `buffer`. The last `incomplete` bytes received so far are withheld.
+    pub(super) fn apply(&mut self, buffer: &mut ReadBuf<'_>, start: usize, incomplete: usize) {
+        if self.patches.is_empty() && self.withheld.is_empty() && incomplete == 0 {
+            return;
+        }
+        let earlier = self.withheld.len();
+        self.withheld.extend_from_slice(&buffer.filled()[start..]);
+        buffer.set_filled(start);
+        for (frame_end, patch) in self.patches.drain(..) {
+            let end = earlier + frame_end - patch.following;
+            self.withheld[end - patch.bytes.len()..end].copy_from_slice(&patch.bytes);
+        }
+        self.ready = match incomplete {
+            0 => std::mem::take(&mut self.withheld),
+            _ => self.withheld.split_to(self.withheld.len() - incomplete),
+        }
+        .freeze();
+        self.flush(buffer);
+    }
+
+    /// Moves patched bytes to `buffer`; false if there are none.
+    pub(super) fn flush(&mut self, buffer: &mut ReadBuf<'_>) -> bool {
+        if self.ready.is_empty() {
+            return false;
+        }
+        buffer.put_slice(&self.ready.split_to(self.ready.len().min(buffer.remaining())));
+        true
+    }
+}
