@@ -1,5 +1,11 @@
 //! Who is next. Pure: counters and seeds are arguments.
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+/// Up to so many unequal weights a pick looks at all of them.
+const SCANNED_MAX: usize = 64;
+
 /// A sequence of 64-bit points that fills the range evenly from wherever it starts (multiples of the golden ratio). Shares come
 /// closer to the weights than random points do, also when users of one sequence take turns.
 #[derive(Debug, Clone)]
@@ -31,52 +37,76 @@ pub fn choose(weights: impl Iterator<Item = u32> + Clone, point: u64) -> Option<
     None
 }
 
-/// Weighted round robin, smooth (nginx's): over one cycle each gets exactly its weight, and no one twice in a row without need.
+/// Weighted round robin: over one cycle each index is picked as often as its weight says, at even intervals.
 #[derive(Debug)]
 pub struct RoundRobin {
     weights: Vec<u32>,
-    current: Vec<i64>,
-    sum: i64,
-    next: usize,
-    all_equal: bool,
+    order: Order,
+}
+
+#[derive(Debug)]
+enum Order {
+    /// All weights are equal.
+    Rotation { next: usize },
+    /// nginx's smooth round robin: O(n) per pick.
+    Smooth { current: Vec<i64>, sum: i64 },
+    /// The time of the next turn of each index that has a weight: O(log n) per pick. A cycle lasts 2^64.
+    EarliestTurn(BinaryHeap<Reverse<(u128, usize)>>),
+}
+
+/// The time between two turns. `weight` is not 0.
+fn period(weight: u32) -> u128 {
+    u128::from(u64::MAX / u64::from(weight))
 }
 
 impl RoundRobin {
     /// Over `weights`, beginning where `seed` says, so that workers do not all start at the first.
     pub fn new(weights: Vec<u32>, seed: u64) -> RoundRobin {
         let sum: i64 = weights.iter().map(|&weight| i64::from(weight)).sum();
-        let all_equal = sum > 0 && weights.windows(2).all(|pair| pair[0] == pair[1]);
-        let count = weights.len().max(1);
-        let next = (seed % count as u64) as usize;
-        let mut robin = RoundRobin { current: vec![0; weights.len()], weights, sum, next, all_equal };
-        if !all_equal {
-            for _ in 0..next {
-                robin.pick();
-            }
+        let next = (seed % weights.len().max(1) as u64) as usize;
+        if sum > 0 && weights.windows(2).all(|pair| pair[0] == pair[1]) {
+            return RoundRobin { weights, order: Order::Rotation { next } };
+        }
+        if weights.len() > SCANNED_MAX {
+            // First turns are spread over their periods, so shares hold even if the set changes before a cycle ends.
+            let mut random = fastrand::Rng::with_seed(seed);
+            let weighted = weights.iter().enumerate().filter(|(_, weight)| **weight > 0);
+            let turns = weighted.map(|(index, weight)| Reverse((random.u128(..period(*weight)), index))).collect();
+            return RoundRobin { weights, order: Order::EarliestTurn(turns) };
+        }
+        let mut robin = RoundRobin { order: Order::Smooth { current: vec![0; weights.len()], sum }, weights };
+        for _ in 0..next {
+            robin.pick();
         }
         robin
     }
 
     /// The next index; `None` where all weights are 0.
     pub fn pick(&mut self) -> Option<usize> {
-        if self.all_equal {
-            let index = self.next;
-            self.next = if index + 1 == self.weights.len() { 0 } else { index + 1 };
-            return Some(index);
-        }
-        let mut best: Option<usize> = None;
-        for index in 0..self.weights.len() {
-            if self.weights[index] == 0 {
-                continue;
+        match &mut self.order {
+            Order::Rotation { next } => {
+                let index = *next;
+                *next = if index + 1 == self.weights.len() { 0 } else { index + 1 };
+                Some(index)
             }
-            self.current[index] += i64::from(self.weights[index]);
-            if best.is_none_or(|best| self.current[index] > self.current[best]) {
-                best = Some(index);
+            Order::Smooth { current, sum } => {
+                let mut best: Option<usize> = None;
+                for (index, weight) in self.weights.iter().enumerate().filter(|(_, weight)| **weight > 0) {
+                    current[index] += i64::from(*weight);
+                    if best.is_none_or(|best| current[index] > current[best]) {
+                        best = Some(index);
+                    }
+                }
+                current[best?] -= *sum;
+                best
+            }
+            Order::EarliestTurn(turns) => {
+                let mut earliest = turns.peek_mut()?;
+                let Reverse((turn, index)) = &mut *earliest;
+                *turn += period(self.weights[*index]);
+                Some(*index)
             }
         }
-        let best = best?;
-        self.current[best] -= self.sum;
-        Some(best)
     }
 }
 
@@ -98,6 +128,24 @@ mod tests {
         assert_eq!(picks(&[0, 3], 1, 3), [1, 1, 1]);
         assert_eq!(picks(&[0, 0], 0, 3), [] as [usize; 0]);
         assert_eq!(picks(&[], 7, 3), [] as [usize; 0]);
+    }
+
+    #[test]
+    fn ten_thousand_endpoints_get_their_weights_in_every_cycle() {
+        let weights: Vec<u32> = (0..10_000).map(|index| index % 5).collect();
+        for cycle in picks(&weights, 7, 60_000).chunks(20_000) {
+            let mut counts = vec![0; weights.len()];
+            cycle.iter().for_each(|index| counts[*index] += 1);
+            assert_eq!(counts, weights);
+        }
+        assert_eq!(picks(&[0; 100], 7, 3), [] as [usize; 0]);
+    }
+
+    #[test]
+    fn many_endpoints_get_their_shares_if_no_cycle_ends() {
+        let weights: Vec<u32> = (0..200).map(|index| if index < 100 { 1 } else { 3 }).collect();
+        let light = (0..400).flat_map(|seed| picks(&weights, seed, 10)).filter(|index| *index < 100).count();
+        assert!((900..=1100).contains(&light), "{light} of 4000");
     }
 
     #[test]
