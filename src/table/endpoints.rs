@@ -35,16 +35,21 @@ pub(super) fn with_endpoints(service: &Arc<Service>, state: &State) -> Arc<Servi
     if registered.is_empty() && discovered.is_empty() {
         return match service.all_endpoints {
             None => Arc::clone(service),
-            Some(_) => Arc::new(Service { all_endpoints: None, ..Service::clone(service) }),
+            Some(_) => Arc::new(Service { all_endpoints: None, held: Box::default(), ..Service::clone(service) }),
         };
     }
     let mut endpoints = service.spec.endpoints.clone();
-    for weights in [registered, discovered] {
-        let present: HashSet<String> = endpoints.iter().map(|endpoint| endpoint.address.clone()).collect();
-        let new = weights.into_iter().filter(|(address, _)| !present.contains(address));
-        endpoints.extend(new.map(|(address, weight)| Endpoint { address, weight }));
+    let mut present: HashSet<String> = endpoints.iter().map(|endpoint| endpoint.address.clone()).collect();
+    let new = registered.into_iter().filter(|(address, _)| present.insert(address.clone()));
+    endpoints.extend(new.map(|(address, weight)| Endpoint { address, weight }));
+    let mut held = Vec::new();
+    for (address, Discovered { weight, is_listed }) in discovered.into_iter().filter(|(address, _)| !present.contains(address)) {
+        if !is_listed {
+            held.push(address.clone());
+        }
+        endpoints.push(Endpoint { address, weight });
     }
-    Arc::new(Service { all_endpoints: Some(endpoints.into()), ..Service::clone(service) })
+    Arc::new(Service { all_endpoints: Some(endpoints.into()), held: held.into(), ..Service::clone(service) })
 }
 
 /// Weights by address. One that registered several times drains only if all of them say so, and has the greatest weight of the others.
@@ -63,8 +68,16 @@ fn registered(service: &Service, state: &State) -> BTreeMap<String, u32> {
     weights
 }
 
-/// Weights by address, of the instances that the service selects.
-fn discovered(service: &Service, state: &State) -> BTreeMap<String, u32> {
+/// The instances at one address.
+#[derive(Default)]
+struct Discovered {
+    weight: u32,
+    /// False if the guard holds all of them.
+    is_listed: bool,
+}
+
+/// The instances that the service selects, by address.
+fn discovered(service: &Service, state: &State) -> BTreeMap<String, Discovered> {
     let mut weights = BTreeMap::new();
     let Some((wanted, source)) = service.spec.discovery.as_ref().zip(instances_of(service, state)) else { return weights };
     let is_grpc = service.spec.protocol.carries_grpc();
@@ -72,8 +85,9 @@ fn discovered(service: &Service, state: &State) -> BTreeMap<String, u32> {
     for instance in instances.filter(|instance| instance.is_selected(wanted, is_grpc)) {
         let Some(address) = instance.address(wanted.port) else { continue };
         let weight = if instance.status == InstanceStatus::Ready { instance.weight } else { 0 };
-        let present: &mut u32 = weights.entry(address).or_default();
-        *present = weight.max(*present);
+        let present: &mut Discovered = weights.entry(address).or_default();
+        present.weight = weight.max(present.weight);
+        present.is_listed |= instance.held_until.is_none();
     }
     weights
 }

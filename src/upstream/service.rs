@@ -267,7 +267,10 @@ impl Runtime {
         let is_panic = self.is_panic();
         // To skip turns keeps the shares of the others.
         for _ in 0..TURNS_SKIPPED_MAX {
-            next.probe_if_due(self.service.spec.connect_timeout);
+            // Unlisted and unreachable means gone, until the registry lists it again.
+            if next.exclusion() != Some(Exclusion::Unreachable) || !self.service.is_held(&next.id().address) {
+                next.probe_if_due(self.service.spec.connect_timeout);
+            }
             if gets_requests(&next, is_panic) {
                 return Some(next);
             }

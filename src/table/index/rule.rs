@@ -168,12 +168,19 @@ pub struct Service {
     pub spec: ServiceSpec,
     /// Those of the spec and those that registered themselves, if any did.
     pub all_endpoints: Option<Arc<[Endpoint]>>,
+    /// The addresses among them that their registry no longer lists and that the guard holds, sorted.
+    pub held: Box<[String]>,
 }
 
 impl Service {
     /// Where requests go.
     pub fn endpoints(&self) -> &[Endpoint] {
         self.all_endpoints.as_deref().unwrap_or(&self.spec.endpoints)
+    }
+
+    /// Whether `address` is one of [`held`](Service::held).
+    pub fn is_held(&self, address: &str) -> bool {
+        self.held.binary_search_by(|held| held.as_str().cmp(address)).is_ok()
     }
 }
 
