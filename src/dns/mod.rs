@@ -26,7 +26,7 @@ use hickory_resolver::system_conf::read_system_conf;
 use hickory_resolver::{Hosts, TokioResolver};
 use thiserror::Error;
 
-pub(crate) use self::records::{RecordResolver, Records, ServiceRecord};
+pub(crate) use self::records::{RecordResolver, RecordSource, Records, ServiceRecord};
 
 /// What the resolver is made of.
 const FILES: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];

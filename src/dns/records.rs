@@ -33,6 +33,53 @@ pub(crate) struct ServiceRecord {
     pub(crate) target: String,
 }
 
+/// A way to ask DNS servers.
+pub(crate) trait RecordSource {
+    /// The records of an absolute name, with the aliases that lead to them.
+    async fn query(&self, name: Name, record_type: RecordType) -> Result<Records<RData>, LookupError>;
+
+    /// Addresses of one family.
+    ///
+    /// # Errors
+    ///
+    /// No server knows.
+    async fn addresses(&self, name: &str, is_ipv6: bool) -> Result<Records<IpAddr>, LookupError> {
+        let record_type = if is_ipv6 { RecordType::AAAA } else { RecordType::A };
+        let records = self.ask(name, record_type, |data| data.ip_addr()).await?;
+        Ok(Records { found: sorted(records.found.into_iter()), ttl: records.ttl })
+    }
+
+    /// Where the service of this name runs.
+    ///
+    /// # Errors
+    ///
+    /// No server knows.
+    async fn services(&self, name: &str) -> Result<Records<ServiceRecord>, LookupError> {
+        let read = |data: &RData| match data {
+            RData::SRV(record) if !record.target.is_root() => Some(ServiceRecord {
+                priority: record.priority,
+                weight: record.weight,
+                port: record.port,
+                target: record.target.to_utf8(),
+            }),
+            _ => None,
+        };
+        self.ask(name, RecordType::SRV, read).await
+    }
+
+    async fn ask<T>(
+        &self,
+        name: &str,
+        record_type: RecordType,
+        read: impl Fn(&RData) -> Option<T>,
+    ) -> Result<Records<T>, LookupError> {
+        let mut name = Name::from_utf8(name).map_err(|error| LookupError::Failed(format!("not a name: {error}")))?;
+        name.set_fqdn(true);
+        let Records { found, ttl } = self.query(name, record_type).await?;
+        Ok(Records { found: found.iter().filter_map(read).collect(), ttl })
+    }
+}
+
 /// Asks for records. It runs on the runtime that it is used on.
 pub(crate) struct RecordResolver {
     tcp: ResolverConfig,
@@ -74,44 +121,10 @@ impl RecordResolver {
         };
         Ok(RecordResolver { tcp: with(ConnectionConfig::tcp), udp: with(ConnectionConfig::udp), options })
     }
+}
 
-    /// Addresses of one family.
-    ///
-    /// # Errors
-    ///
-    /// No server knows.
-    pub(crate) async fn addresses(&self, name: &str, is_ipv6: bool) -> Result<Records<IpAddr>, LookupError> {
-        let record_type = if is_ipv6 { RecordType::AAAA } else { RecordType::A };
-        let records = self.ask(name, record_type, |data| data.ip_addr()).await?;
-        Ok(Records { found: sorted(records.found.into_iter()), ttl: records.ttl })
-    }
-
-    /// Where the service of this name runs.
-    ///
-    /// # Errors
-    ///
-    /// No server knows.
-    pub(crate) async fn services(&self, name: &str) -> Result<Records<ServiceRecord>, LookupError> {
-        let read = |data: &RData| match data {
-            RData::SRV(record) if !record.target.is_root() => Some(ServiceRecord {
-                priority: record.priority,
-                weight: record.weight,
-                port: record.port,
-                target: record.target.to_utf8(),
-            }),
-            _ => None,
-        };
-        self.ask(name, RecordType::SRV, read).await
-    }
-
-    async fn ask<T>(
-        &self,
-        name: &str,
-        record_type: RecordType,
-        read: impl Fn(&RData) -> Option<T>,
-    ) -> Result<Records<T>, LookupError> {
-        let mut name = Name::from_utf8(name).map_err(|error| LookupError::Failed(format!("not a name: {error}")))?;
-        name.set_fqdn(true);
+impl RecordSource for RecordResolver {
+    async fn query(&self, name: Name, record_type: RecordType) -> Result<Records<RData>, LookupError> {
         // A connection for each query, as `Resolver` has.
         let over = async |config: &ResolverConfig| -> Result<Lookup, NetError> {
             resolver(config.clone(), self.options.clone())?.lookup(name.clone(), record_type).await
@@ -126,7 +139,7 @@ impl RecordResolver {
         match answer {
             Ok(found) => {
                 let ttl = found.answers().iter().map(|record| record.ttl).min().unwrap_or(0);
-                let found = found.answers().iter().filter_map(|record| read(&record.data)).collect();
+                let found = found.answers().iter().map(|record| record.data.clone()).collect();
                 Ok(Records { found, ttl: Duration::from_secs(ttl.into()) })
             }
             Err(NetError::Dns(DnsError::NoRecordsFound(none)))

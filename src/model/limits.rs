@@ -17,7 +17,11 @@ use std::time::Duration;
 /// | 8 | `Discovery`, and `discovery` of a service |
 /// | 9 | `Policy` and `Consumer`, and what names them |
 /// | 10 | `rateLimit` of a policy |
-pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") { 11 } else { 10 };
+/// | 11 | `tls` and a key for a `Discovery` of type DNS |
+pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") { 12 } else { 11 };
+
+/// The feature level of DNS registries that are asked over TLS or with a key.
+pub const SECURED_DNS_LEVEL: u32 = 11;
 
 /// The feature level of `rateLimit` of a policy, and of what members tell each other about it.
 pub const RATE_LIMIT_LEVEL: u32 = 10;

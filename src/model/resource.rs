@@ -83,7 +83,7 @@ impl Kind {
     pub fn secret_fields(self) -> &'static [&'static str] {
         match self {
             Kind::Certificate => &["privateKey"],
-            Kind::Discovery => &["token", "password"],
+            Kind::Discovery => &["token", "password", "keySecret"],
             // Those of its lists' entries.
             Kind::Consumer => &["key", "password"],
             Kind::Route | Kind::Service | Kind::GrpcRoute | Kind::Policy | Kind::Unknown(_) => &[],

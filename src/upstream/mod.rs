@@ -48,6 +48,6 @@ pub use error::{Delivery, ExchangeError, SendError, SendFailure};
 pub use http1::{Http1Error, Switched, write_field};
 pub use monitor::{EndpointMonitor, EndpointRegistry, EndpointStatus};
 pub use overload::{Admission, Refused, ServiceLoad};
-pub use servers::{Connector, HttpClient, HttpError};
+pub use servers::{Connection as ServerConnection, Connector, HttpClient, HttpError};
 pub use service::{NoEndpoint, Upstreams};
-pub use tls::{TlsClients, TlsProblem};
+pub use tls::{ServerProtocol, TlsClients, TlsProblem};

@@ -89,7 +89,7 @@ wait "$sending"
 echo "upgraded; responses: $(sort statuses | uniq -c)"
 [ "$(sort -u statuses)" = "200 0" ]
 [ -z "$(on 1 systemd-analyze verify raftgate.service 2>&1)" ]
-soon outside "$new" cluster raise-feature-level 10
+soon outside "$new" cluster raise-feature-level 11
 "$new" certs ca --dir site >/dev/null
 "$new" certs node 1 --dir site --host shop.test >/dev/null
 soon outside "$new" certificate set shop --cert site/node1.pem --key site/node1-key.pem --wait

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::dns_secured::SecuredResolver;
 use super::{Access, Found, Retry};
-use crate::dns::{LookupError, RecordResolver, Records, ServiceRecord};
+use crate::dns::{LookupError, RecordResolver, RecordSource, Records, ServiceRecord};
 use crate::model::spec::{Dns, Instance};
 
 const TTL_MIN: Duration = Duration::from_secs(1);
@@ -19,17 +20,21 @@ const TTL_MAX: Duration = Duration::from_secs(60);
 const TTL_OF_ZERO: Duration = Duration::from_secs(5);
 
 pub(super) async fn follow(dns: Dns, access: Access) {
+    let secured = SecuredResolver::new(&dns, &access).map(Arc::new);
     let dns = Arc::new(dns);
-    access.each_service(|access, service| follow_name(Arc::clone(&dns), access, service)).await;
+    access.each_service(|access, service| follow_name(Arc::clone(&dns), secured.clone(), access, service)).await;
 }
 
-async fn follow_name(dns: Arc<Dns>, access: Access, service: String) {
+async fn follow_name(dns: Arc<Dns>, secured: Option<Arc<SecuredResolver>>, access: Access, service: String) {
     let (mut retry, mut seen) = (Retry::default(), Seen::default());
     loop {
-        // Made anew: the system's servers may be others now.
-        let found = match RecordResolver::new(&dns.servers) {
-            Ok(resolver) => seen.look_up(&resolver, &service).await,
-            Err(error) => Err(error.to_string()),
+        let found = match &secured {
+            Some(resolver) => seen.look_up(&**resolver, &service).await,
+            // Made anew: the system's servers may be others now.
+            None => match RecordResolver::new(&dns.servers) {
+                Ok(resolver) => seen.look_up(&resolver, &service).await,
+                Err(error) => Err(error.to_string()),
+            },
         };
         match found {
             Ok((Found { instances, problem }, ttl)) => {
@@ -56,7 +61,7 @@ struct Seen {
 }
 
 impl Seen {
-    async fn look_up(&mut self, resolver: &RecordResolver, name: &str) -> Result<(Found, Duration), String> {
+    async fn look_up(&mut self, resolver: &impl RecordSource, name: &str) -> Result<(Found, Duration), String> {
         if !name.starts_with('_') {
             let (addresses, ttl) = self.addresses(resolver, name).await.map_err(|error| error.to_string())?;
             return Ok((addresses.into_iter().map(|ip| Instance::new(ip.to_string(), None)).collect::<Vec<_>>().into(), ttl));
@@ -83,7 +88,7 @@ impl Seen {
     }
 
     /// If one family is not known at present, its last addresses stay.
-    async fn addresses(&mut self, resolver: &RecordResolver, name: &str) -> Result<(Vec<IpAddr>, Duration), LookupError> {
+    async fn addresses(&mut self, resolver: &impl RecordSource, name: &str) -> Result<(Vec<IpAddr>, Duration), LookupError> {
         let (ipv4, ipv6) = tokio::join!(resolver.addresses(name, false), resolver.addresses(name, true));
         let known = self.families.entry(name.to_owned()).or_default();
         let mut ttl = TTL_MAX;

@@ -5,6 +5,7 @@
 
 mod consul;
 mod dns;
+mod dns_secured;
 mod etcd;
 mod etcd_values;
 mod nacos;
@@ -22,11 +23,11 @@ use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
 use super::source::Report;
-use crate::model::spec::{Instance, Protocol, Registry, RegistryServers, Secret};
+use crate::model::spec::{Instance, Registry, RegistryServers, Secret};
 use crate::model::{Kind, Name, Revision};
 use crate::secrets::SecretLocation;
 use crate::table::{Live, ServiceId};
-use crate::upstream::Connector;
+use crate::upstream::{Connector, ServerProtocol};
 
 /// Between two pings, and how long an answer may take.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
@@ -72,7 +73,7 @@ fn grpc_client(connector: Connector, above: u16) -> Grpc<Channel> {
     let endpoint = Endpoint::from_static("http://registry").http2_keep_alive_interval(KEEP_ALIVE).keep_alive_timeout(KEEP_ALIVE);
     let channel = endpoint.keep_alive_while_idle(true).connect_with_connector_lazy(service_fn(move |_: Uri| {
         let connector = connector.clone();
-        async move { connector.connect(above, Protocol::H2).await.map(TokioIo::new) }
+        async move { connector.connect(above, ServerProtocol::Http2).await.map(TokioIo::new) }
     }));
     Grpc::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }

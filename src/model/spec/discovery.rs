@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hickory_proto::rr::rdata::tsig::TsigAlgorithm;
 use serde_json::Value;
 
 use super::secret::Secret;
@@ -160,6 +161,21 @@ pub struct Dns {
     pub servers: Vec<SocketAddr>,
     /// How long an address is used after the last response that had it.
     pub keep: Duration,
+    /// For DNS over TLS (RFC 7858). With this or `key` there is at least one server.
+    pub tls: Option<Arc<ServiceTls>>,
+    /// Signs queries and verifies responses.
+    pub key: Option<DnsKey>,
+}
+
+/// A TSIG key (RFC 8945).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DnsKey {
+    /// As the server knows it.
+    pub name: hickory_proto::rr::Name,
+    /// One of the HMACs over SHA-2.
+    pub algorithm: TsigAlgorithm,
+    /// In base64.
+    pub secret: Secret,
 }
 
 /// Protects from a registry that lost its data.
@@ -208,7 +224,7 @@ impl Registry {
             Registry::Consul(consul) => ("token", consul.token.as_ref()),
             Registry::Etcd(etcd) => ("password", etcd.login.as_ref().map(|(_, password)| password)),
             Registry::Nacos(nacos) => ("password", nacos.login.as_ref().map(|(_, password)| password)),
-            Registry::Dns(_) => ("", None),
+            Registry::Dns(dns) => ("keySecret", dns.key.as_ref().map(|key| &key.secret)),
         };
         secret.map(|secret| (field, secret)).into_iter()
     }

@@ -8,7 +8,7 @@ use serde::de::IgnoredAny;
 
 use super::service::Protocol;
 use crate::model::Kind;
-use crate::model::limits::{DISCOVERY_LEVEL, POLICY_LEVEL, RATE_LIMIT_LEVEL};
+use crate::model::limits::{DISCOVERY_LEVEL, POLICY_LEVEL, RATE_LIMIT_LEVEL, SECURED_DNS_LEVEL};
 
 /// The level of services over TLS.
 const TLS_LEVEL: u32 = 2;
@@ -51,6 +51,17 @@ struct PolicyOutline {
     rate_limit: Option<IgnoredAny>,
 }
 
+/// Those parts of a `Discovery` that came after its first version.
+#[derive(Deserialize)]
+struct DiscoveryOutline<'a> {
+    #[serde(borrow, rename = "type")]
+    registry_type: Cow<'a, str>,
+    #[serde(default)]
+    tls: Option<IgnoredAny>,
+    #[serde(default, rename = "keyName")]
+    key_name: Option<IgnoredAny>,
+}
+
 /// Those parts of a route that came after the first version.
 #[derive(Deserialize)]
 struct RouteOutline<'a> {
@@ -89,6 +100,7 @@ pub fn feature_level(kind: Kind, document: &[u8]) -> u32 {
         // None of these has redirects.
         Kind::GrpcRoute if level_of_route(document) == POLICY_LEVEL => POLICY_LEVEL,
         Kind::Policy => level_of_policy(document),
+        Kind::Discovery => level_of_discovery(document),
         _ => 0,
     };
     kind.feature_level().max(of_document)
@@ -113,6 +125,11 @@ fn level_of_service(document: &[u8]) -> u32 {
 fn level_of_policy(document: &[u8]) -> u32 {
     let outline = serde_json::from_slice::<PolicyOutline>(document);
     if outline.is_ok_and(|outline| outline.rate_limit.is_some()) { RATE_LIMIT_LEVEL } else { 0 }
+}
+
+fn level_of_discovery(document: &[u8]) -> u32 {
+    let Ok(outline) = serde_json::from_slice::<DiscoveryOutline<'_>>(document) else { return 0 };
+    if outline.registry_type == "DNS" && (outline.tls.is_some() || outline.key_name.is_some()) { SECURED_DNS_LEVEL } else { 0 }
 }
 
 fn level_of_route(document: &[u8]) -> u32 {
@@ -150,6 +167,10 @@ mod tests {
             (Kind::Service, r#"{"breaker":{}}"#, 6),
             (Kind::Service, r#"{"breaker":{},"discovery":{}}"#, 8),
             (Kind::Discovery, "{}", 8),
+            (Kind::Discovery, r#"{"type":"Consul","tls":{}}"#, 8),
+            (Kind::Discovery, r#"{"type":"DNS"}"#, 8),
+            (Kind::Discovery, r#"{"type":"DNS","tls":{}}"#, 11),
+            (Kind::Discovery, r#"{"type":"DNS","keyName":"a"}"#, 11),
             (Kind::Policy, "{}", 9),
             (Kind::Policy, r#"{"addresses":{},"rateLimit":{}}"#, 10),
             (Kind::Consumer, "{}", 9),

@@ -34,8 +34,8 @@ pub use compression::{Compression, ContentCoding};
 pub use consumer::{ApiKey, CertificateName, ConsumerSpec, HashedSecret, Password, TokenSubject, is_group};
 pub use cors::{Cors, Listed, Origin, OriginHost, OriginPattern, Origins};
 pub use discovery::{
-    Consul, DiscoverySpec, Dns, DropGuard, Etcd, EtcdFormat, Nacos, Registry, RegistryServers, RouteTemplate, ServerAddress,
-    ServiceDiscovery,
+    Consul, DiscoverySpec, Dns, DnsKey, DropGuard, Etcd, EtcdFormat, Nacos, Registry, RegistryServers, RouteTemplate,
+    ServerAddress, ServiceDiscovery,
 };
 pub use document::{Document, Fields};
 pub use duration::*;

@@ -11,9 +11,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
-use crate::model::spec::{Protocol, RegistryServers, ServerAddress};
+use crate::model::spec::{RegistryServers, ServerAddress};
 use crate::table::{Live, ServiceId};
-use crate::upstream::tls::ServerTls;
+use crate::upstream::tls::{ServerProtocol, ServerTls};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -60,18 +60,26 @@ impl Connector {
     /// # Errors
     ///
     /// The server cannot be reached, or TLS fails. The next try goes to another server.
-    pub async fn connect(&self, above: u16, protocol: Protocol) -> io::Result<Connection> {
+    pub async fn connect(&self, above: u16, protocol: ServerProtocol) -> io::Result<Connection> {
         let server = self.server().clone();
         let told = ServerAddress { port: server.port.saturating_add(above), ..server.clone() };
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.connect_to(&server, above, protocol)).await;
-        let connected = connected.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no connection within 3s")));
-        connected.map_err(|error| {
+        self.connect_to(&server, above, protocol).await.map_err(|error| {
             self.avoid(&server);
             io::Error::new(error.kind(), format!("{told}: {error}"))
         })
     }
 
-    async fn connect_to(&self, server: &ServerAddress, above: u16, protocol: Protocol) -> io::Result<Connection> {
+    /// The same to `server`, whichever one is used at present.
+    ///
+    /// # Errors
+    ///
+    /// The server cannot be reached, or TLS fails.
+    pub async fn connect_to(&self, server: &ServerAddress, above: u16, protocol: ServerProtocol) -> io::Result<Connection> {
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.open(server, above, protocol)).await;
+        connected.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no connection within 3s")))
+    }
+
+    async fn open(&self, server: &ServerAddress, above: u16, protocol: ServerProtocol) -> io::Result<Connection> {
         let port = server.port.checked_add(above).ok_or_else(|| io::Error::other("the port is too high"))?;
         let stream = TcpStream::connect((server.host.as_str(), port)).await?;
         stream.set_nodelay(true)?;

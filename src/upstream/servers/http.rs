@@ -11,7 +11,7 @@ use hyper_util::rt::TokioIo;
 use tokio::time::timeout;
 
 use super::connector::Connector;
-use crate::model::spec::Protocol;
+use crate::upstream::tls::ServerProtocol;
 
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Characters of an error response that people are shown.
@@ -82,7 +82,7 @@ async fn exchange(
     let mut connection = match connection.filter(|connection| !connection.is_closed()) {
         Some(connection) => connection,
         None => {
-            let stream = connector.connect(0, Protocol::Https).await.map_err(|error| error.to_string())?;
+            let stream = connector.connect(0, ServerProtocol::Http1).await.map_err(|error| error.to_string())?;
             let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(told)?;
             tokio::spawn(connection);
             sender

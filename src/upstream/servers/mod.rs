@@ -3,5 +3,5 @@
 mod connector;
 mod http;
 
-pub use self::connector::Connector;
+pub use self::connector::{Connection, Connector};
 pub use self::http::{HttpClient, HttpError};

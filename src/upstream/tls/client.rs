@@ -39,6 +39,8 @@ pub(in crate::upstream) struct TlsClient {
     pub(super) identity: Identity,
     provider: Arc<CryptoProvider>,
     system: SystemAuthorities,
+    /// Offered by ALPN.
+    pub(super) alpn: &'static [u8],
     config: OnceCell<Arc<ClientConfig>>,
 }
 
@@ -62,7 +64,8 @@ impl From<io::Error> for TlsError {
 
 impl TlsClient {
     pub(super) fn new(identity: Identity, provider: Arc<CryptoProvider>, system: SystemAuthorities) -> TlsClient {
-        TlsClient { identity, provider, system, config: OnceCell::new() }
+        let alpn = if identity.protocol.carries_grpc() { HTTP2 } else { HTTP1 };
+        TlsClient { identity, provider, system, alpn, config: OnceCell::new() }
     }
 
     async fn config(&self) -> Result<&Arc<ClientConfig>, TlsError> {
@@ -81,8 +84,7 @@ impl TlsClient {
                         config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&certificate.key))))
                     }
                 };
-                let offered = if self.identity.protocol.carries_grpc() { HTTP2 } else { HTTP1 };
-                config.alpn_protocols = vec![offered.to_vec()];
+                config.alpn_protocols = vec![self.alpn.to_vec()];
                 Ok(Arc::new(config))
             })
             .await

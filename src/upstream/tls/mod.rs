@@ -20,4 +20,5 @@ use authorities::SystemAuthorities;
 pub(super) use client::{Secured, TlsClient, TlsError};
 pub use problem::TlsProblem;
 pub use registry::TlsClients;
+pub use server::ServerProtocol;
 pub(super) use server::ServerTls;

@@ -44,7 +44,7 @@ impl TlsProblem {
     pub(super) const NO_NAME: TlsProblem = TlsProblem::Protocol("the endpoint's host is not a name that TLS knows");
 
     /// The problem behind an error of a connection, if TLS is what went wrong.
-    pub(in crate::upstream) fn behind(error: &(dyn StdError + 'static)) -> Option<TlsProblem> {
+    pub(crate) fn behind(error: &(dyn StdError + 'static)) -> Option<TlsProblem> {
         let mut next = Some(error);
         while let Some(error) = next {
             if let Some(found) = error.downcast_ref::<Error>() {

@@ -12,6 +12,17 @@ use super::client::{Identity, Secured, TlsClient, TlsError};
 use crate::model::spec::{Protocol, ServiceTls};
 use crate::table::{Certificate, ServiceId};
 
+/// What is spoken to a server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServerProtocol {
+    /// HTTP/1.1.
+    Http1,
+    /// HTTP/2.
+    Http2,
+    /// DNS over a stream.
+    Dns,
+}
+
 /// TLS to a server.
 #[derive(Debug)]
 pub(crate) struct ServerTls(Arc<TlsClient>);
@@ -20,13 +31,18 @@ impl ServerTls {
     /// Under the settings `tls`, to speak `protocol`, with `certificate` for a server that asks for one. `id` names whose settings they are.
     pub(crate) fn new(
         id: ServiceId,
-        protocol: Protocol,
+        protocol: ServerProtocol,
         tls: Arc<ServiceTls>,
         certificate: Option<Arc<Certificate>>,
     ) -> ServerTls {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let identity = Identity { service: id, protocol, tls, certificate };
-        ServerTls(Arc::new(TlsClient::new(identity, provider, SystemAuthorities::new(load_native_certs))))
+        let http = if protocol == ServerProtocol::Http2 { Protocol::H2 } else { Protocol::Https };
+        let identity = Identity { service: id, protocol: http, tls, certificate };
+        let mut client = TlsClient::new(identity, provider, SystemAuthorities::new(load_native_certs));
+        if protocol == ServerProtocol::Dns {
+            client.alpn = b"dot";
+        }
+        ServerTls(Arc::new(client))
     }
 
     /// Shakes hands with the server at `address`, which is `host:port`.

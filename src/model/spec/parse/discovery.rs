@@ -6,6 +6,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use hickory_proto::rr::rdata::tsig::TsigAlgorithm;
 use serde_json::json;
 
 use super::certificate::secret;
@@ -16,8 +19,8 @@ use super::tls::optional;
 use super::{host, parse_route, service, tls};
 use crate::model::Name;
 use crate::model::spec::discovery::{
-    Consul, DiscoverySpec, Dns, DropGuard, Etcd, EtcdFormat, Nacos, Registry, RegistryServers, RouteTemplate, ServerAddress,
-    ServiceDiscovery,
+    Consul, DiscoverySpec, Dns, DnsKey, DropGuard, Etcd, EtcdFormat, Nacos, Registry, RegistryServers, RouteTemplate,
+    ServerAddress, ServiceDiscovery,
 };
 use crate::model::spec::secret::Secret;
 
@@ -41,10 +44,9 @@ enum Type {
 const TYPES: [(&str, Type); 4] = [("Consul", Type::Consul), ("Etcd", Type::Etcd), ("Nacos", Type::Nacos), ("DNS", Type::Dns)];
 
 /// The fields that not every type has.
-const FIELDS_OF_TYPES: [(&str, &[Type]); 15] = [
+const FIELDS_OF_TYPES: [(&str, &[Type]); 17] = [
     ("routes", &[Type::Consul, Type::Etcd, Type::Nacos]),
     ("addresses", &[Type::Consul, Type::Etcd, Type::Nacos]),
-    ("tls", &[Type::Consul, Type::Etcd, Type::Nacos]),
     ("token", &[Type::Consul]),
     ("datacenter", &[Type::Consul]),
     ("partition", &[Type::Consul]),
@@ -57,11 +59,14 @@ const FIELDS_OF_TYPES: [(&str, &[Type]); 15] = [
     ("format", &[Type::Etcd]),
     ("servers", &[Type::Dns]),
     ("keep", &[Type::Dns]),
+    ("keyName", &[Type::Dns]),
+    ("keySecret", &[Type::Dns]),
+    ("keyAlgorithm", &[Type::Dns]),
 ];
 
 /// A `Discovery`.
 pub(super) fn discovery(cursor: &Cursor<'_>, report: &mut Report) -> Option<DiscoverySpec> {
-    let served: Vec<&str> = ["type", "guard"].into_iter().chain(FIELDS_OF_TYPES.map(|(name, _)| name)).collect();
+    let served: Vec<&str> = ["type", "guard", "tls"].into_iter().chain(FIELDS_OF_TYPES.map(|(name, _)| name)).collect();
     let object = cursor.object(&served, &[], report)?;
     let guard = object.get("guard").map_or(Some(DropGuard::DEFAULT), |field| drop_guard(&field, report));
     let registry_type = object.require("type", report)?.choice(&TYPES, &[], report)?;
@@ -132,14 +137,45 @@ fn nacos(object: &Object<'_>, report: &mut Report) -> Option<Nacos> {
 
 fn dns(object: &Object<'_>, report: &mut Report) -> Option<Dns> {
     let fields = object.list("servers", DNS_SERVERS_MAX, report);
-    let servers: Vec<SocketAddr> = fields.iter().filter_map(|field| field.read(1..=URL_BYTES_MAX, dns_server, report)).collect();
+    let default_port = if object.get("tls").is_some() { 853 } else { 53 };
+    let read = |text: &str| dns_server(text, default_port);
+    let servers: Vec<SocketAddr> = fields.iter().filter_map(|field| field.read(1..=URL_BYTES_MAX, read, report)).collect();
     let keep = time(object, "keep", Duration::ZERO, DURATIONS, report);
-    Some(Dns { servers, keep: keep? })
+    let tls = optional(object, "tls", |field| tls::tls(field, report).map(Arc::new));
+    let has_key = ["keyName", "keySecret", "keyAlgorithm"].into_iter().any(|name| object.get(name).is_some());
+    let key = if has_key { Some(dns_key(object, report)?) } else { None };
+    if fields.is_empty()
+        && let Some(field) = object.get("tls").or_else(|| object.get("keyName"))
+    {
+        field.fail(report, "needs `servers`: name the DNS servers that it is for");
+        return None;
+    }
+    Some(Dns { servers, keep: keep?, tls: tls?, key })
 }
 
-/// `ip:port`, or an IP address whose port is 53.
-fn dns_server(text: &str) -> Result<SocketAddr, &'static str> {
-    let with_port = text.parse().or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, 53)));
+fn dns_key(object: &Object<'_>, report: &mut Report) -> Option<DnsKey> {
+    let read_name =
+        |text: &str| hickory_proto::rr::Name::from_ascii(text).map_err(|_| "must be a DNS name, such as \"raftgate\"");
+    let name = object.require("keyName", report).and_then(|field| field.read(1..=TEXT_BYTES_MAX, read_name, report));
+    let read_algorithm = |text: &str| match text.to_ascii_lowercase().as_str() {
+        "hmac-sha256" => Ok(TsigAlgorithm::HmacSha256),
+        "hmac-sha384" => Ok(TsigAlgorithm::HmacSha384),
+        "hmac-sha512" => Ok(TsigAlgorithm::HmacSha512),
+        _ => Err("must be hmac-sha256, hmac-sha384 or hmac-sha512"),
+    };
+    let algorithm = optional(object, "keyAlgorithm", |field| field.read(1..=TEXT_BYTES_MAX, read_algorithm, report));
+    let field = object.require("keySecret", report)?;
+    let secret = secret(&field, report)?;
+    if matches!(&secret, Secret::Plain(text) if !STANDARD.decode(text.trim()).is_ok_and(|bytes| !bytes.is_empty())) {
+        field.fail(report, "must be in base64: the text between the quotes of `secret` in the server's key file");
+        return None;
+    }
+    Some(DnsKey { name: name?, algorithm: algorithm?.unwrap_or(TsigAlgorithm::HmacSha256), secret })
+}
+
+/// `ip:port`, or an IP address alone.
+fn dns_server(text: &str, default_port: u16) -> Result<SocketAddr, &'static str> {
+    let with_port = text.parse().or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, default_port)));
     with_port.map_err(|_| "must be the IP address of a DNS server, with or without a port, such as \"10.0.0.2:53\"")
 }
 
@@ -320,6 +356,13 @@ mod tests {
             ),
             (json!({"type": "Etcd", "addresses": address, "routes": {}}), "/routes", "needs a `prefix`"),
             (json!({"type": "DNS", "routes": {}}), "/routes", "is for type Consul, Etcd, Nacos; this is DNS"),
+            (json!({"type": "DNS", "tls": {}}), "/tls", "needs `servers`"),
+            (json!({"type": "DNS", "keyName": "k", "keySecret": "AAAA"}), "/keyName", "needs `servers`"),
+            (json!({"type": "DNS", "keyName": "k"}), "/keySecret", "is required"),
+            (json!({"type": "DNS", "keySecret": "AAAA"}), "/keyName", "is required"),
+            (json!({"type": "DNS", "keyName": "a b", "keySecret": "AAAA"}), "/keyName", "a DNS name"),
+            (json!({"type": "DNS", "keyName": "k", "keySecret": "no!"}), "/keySecret", "base64"),
+            (json!({"type": "DNS", "keyName": "k", "keySecret": "AAAA", "keyAlgorithm": "hmac-md5"}), "/keyAlgorithm", "sha256"),
             (json!({"type": "DNS", "guard": {"hold": 5}}), "/guard/hold", "expected a string"),
         ] {
             let errors = parse_discovery(&document).unwrap_err();
