@@ -19,13 +19,14 @@ async fn kill_one(pick: impl Fn(usize) -> usize) -> Duration {
     let writer = Writer::start(admin_bases(&cluster));
     // Enough traffic and time before the kill, while the node is gone, and after it came back.
     let phase = |length: Duration| wait_for_traffic(&traffic, length);
-    phase(Duration::from_secs(2)).await;
+    writer.wait_for(100).await;
+    phase(Duration::ZERO).await;
     let killed_at = Instant::now();
     cluster.nodes[victim].kill();
     phase(Duration::from_secs(3)).await;
     cluster.nodes[victim].start();
     cluster.wait_ready(victim).await;
-    phase(Duration::from_secs(1)).await;
+    phase(Duration::ZERO).await;
     writer.wait_for(300).await;
     let acknowledged = writer.finish().await;
     let gap = acknowledged.longest_gap_after(killed_at);

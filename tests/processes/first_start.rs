@@ -4,7 +4,7 @@ use crate::harness::Cluster;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_starts_without_a_configuration_and_init_takes_it_over() {
-    let cluster = Cluster::prepare();
+    let cluster = Cluster::prepare_light();
     let script = "
         raftgate serve >out 2>log &
         soon grep 'route set' out; cat out
@@ -44,12 +44,12 @@ async fn init_leads_to_three_nodes_with_https() {
         "listener https uses it for shop.test",
         "already exists",
     ];
-    Cluster::prepare().expect_isolated(script, &parts).await;
+    Cluster::prepare_light().expect_isolated(script, &parts).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn check_judges_files_without_a_node() {
-    let cluster = Cluster::prepare();
+    let cluster = Cluster::prepare_light();
     cluster.write("good.yaml", "{kind: Route, name: a, spec: {rules: [{backendRefs: [{name: elsewhere}]}]}}");
     cluster.write("bad.yaml", "{kind: Service, name: s, spec: {}}\n---\n{kind: Route, name: b, spec: {rulez: []}}");
     cluster.write("traefik.toml", "[entryPoints.web]\naddress = ':80'");
@@ -89,5 +89,5 @@ async fn the_ipv6_wildcard_leaves_ipv4_only_to_a_listener_that_has_it() {
         printf '[[listener]]\nname = "%s"\naddress = "%s"\n' six [::]:8000 four 0.0.0.0:8000 both [::]:8001 >>node1.toml
         raftgate serve --config node1.toml &
         for address in {127.0.0.1,[::1]}:{8000,8001}; do soon curl -g "http://$address"; done"#;
-    Cluster::prepare().expect_isolated(script, &["!in use"]).await;
+    Cluster::prepare_light().expect_isolated(script, &["!in use"]).await;
 }

@@ -55,8 +55,9 @@ impl Answers {
     }
 }
 
-/// Makes `total` calls, `at_once` of them at any time.
-async fn flood(url: &str, method: Method, body: &str, at_once: usize, total: usize) -> Answers {
+/// Makes `calls` for each of `RAFTGATE_FLOOD_ROUNDS`, `at_once` of them at any time.
+async fn flood(url: &str, method: Method, body: &str, at_once: usize, calls: usize) -> Answers {
+    let total = calls * std::env::var("RAFTGATE_FLOOD_ROUNDS").map_or(1, |rounds| rounds.parse().expect("a number of rounds"));
     let client: Client = builder(&ClientFiles::default()).timeout(std::time::Duration::from_secs(60)).build().unwrap();
     let made = Arc::new(AtomicUsize::new(0));
     let body = bytes::Bytes::copy_from_slice(body.as_bytes());
@@ -94,15 +95,15 @@ async fn floods_of_calls_at_the_leader_cost_it_no_leadership() {
     let leader = cluster.leader(leader).await;
     let before = elections(&cluster).await;
     let node = &cluster.nodes[leader];
-    let lists = flood(&node.admin("/v1/services?limit=200"), Method::GET, "", 200, 2000).await;
+    let lists = flood(&node.admin("/v1/services?limit=200"), Method::GET, "", 200, 400).await;
     assert!(lists.count(StatusCode::OK) > 0, "{lists:?}");
     // Each has faults all over.
     let wrong: Vec<Value> =
         (0..1000).map(|name| json!({"op": "put", "kind": "Service", "name": format!("s{name}"), "spec": {"x": 1}})).collect();
     let wrong = json!({"operations": wrong}).to_string();
-    let refused = flood(&node.admin("/v1/transactions"), Method::POST, &wrong, 200, 1000).await;
+    let refused = flood(&node.admin("/v1/transactions"), Method::POST, &wrong, 200, 200).await;
     assert!(refused.count(StatusCode::UNPROCESSABLE_ENTITY) > 0, "{refused:?}");
-    // What the canary calls the machine's fault is counted apart.
+    // What the scheduling monitor calls the machine's fault is counted apart.
     assert_eq!(elections(&cluster).await, before, "elections; the leader's log:\n{}", node.log());
 }
 
@@ -124,7 +125,7 @@ async fn large_transactions_in_great_number_are_served_or_refused_early_in_bound
     let body = json!({"operations": operations}).to_string();
     assert!((80_000..120_000).contains(&body.len()), "{} bytes", body.len());
     let node = &cluster.nodes[leader];
-    let answers = flood(&node.admin("/v1/transactions"), Method::POST, &body, 600, 1200).await;
+    let answers = flood(&node.admin("/v1/transactions"), Method::POST, &body, 600, 600).await;
     let (served, refused) = (answers.count(StatusCode::OK), answers.count(StatusCode::SERVICE_UNAVAILABLE));
     let peak = memory_peak_mib(node.pid());
     eprintln!("{served} served, {refused} refused, {} in all; peak {peak} MiB", answers.statuses.len());

@@ -4,7 +4,7 @@
 //! (two snapshots, one of them with a staged upload, and the log after them), a backup, the sealing key, and what that program showed of both. The
 //! resources are of every kind and field that there was. `tests/fixtures/level-N.tar.gz` has the same of a later feature level, with what that
 //! level brought: registered endpoints and a key of the cluster's own (7), registries and their instances (8), policies and
-//! consumers (9), rate limits (10).
+//! consumers (9), rate limits (10), DNS with TLS and a key (11).
 
 use std::fs;
 use std::path::Path;
@@ -17,7 +17,7 @@ use crate::harness::{Cluster, bare, route};
 
 /// A cluster whose first node has the fixture's files, and what the program that made them showed.
 fn unpack(fixture: &str) -> (Cluster, Value) {
-    let cluster = Cluster::prepare();
+    let cluster = Cluster::prepare_light();
     let node = &cluster.nodes[0];
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(fixture);
     let unpacked = Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(&node.dir).status();
@@ -135,4 +135,13 @@ async fn a_data_directory_of_level_10_opens_with_its_rate_limit() {
     for status in [503, 503, 429] {
         assert_eq!(cluster.client.get(cluster.nodes[0].proxy("/")).send().await.unwrap().status(), status);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_data_directory_of_level_11_opens_with_the_key_of_its_dns_server() {
+    let (mut cluster, expected) = unpack("level-11.tar.gz");
+    check(&mut cluster, &expected).await;
+    assert_eq!(cluster.get(0, "/v1/cluster").await.unwrap()["stateDigest"], expected["state"]);
+    // A query is signed before the connection is opened.
+    cluster.expect("tried() { raftgate get discovery | grep '127.0.0.1:1: Connection refused'; }; soon tried", 0, &[]).await;
 }

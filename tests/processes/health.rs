@@ -6,7 +6,7 @@ use crate::harness::{Backend, Cluster, eventually, route};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_endpoint_that_gets_no_requests_is_told_everywhere() {
-    let mut cluster = Cluster::prepare();
+    let mut cluster = Cluster::prepare_light();
     cluster.prepare_single("health", "");
     cluster.nodes[0].start();
     cluster.wait_ready(0).await;

@@ -5,15 +5,13 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::{SocketAddr, UdpSocket};
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
 
 use futures_util::future::join_all;
 use http::StatusCode;
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use socket2::{Domain, SockAddr, Socket, Type};
 
+use crate::dns_server::DnsServer;
 use crate::harness::{Backend, Cluster, Traffic, eventually, expect_body, route, wait_for_answers};
 
 /// Endpoints whose names nobody answers for.
@@ -38,7 +36,7 @@ async fn start_with_dns(cluster: &mut Cluster) -> Option<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn names_that_no_dns_server_answers_for_cost_other_services_nothing() {
-    let mut cluster = Cluster::prepare();
+    let mut cluster = Cluster::prepare_light();
     // It takes questions and never answers.
     let Ok(server) = UdpSocket::bind((cluster.nodes[0].host.as_str(), 53)) else {
         return eprintln!("not run: this user may not listen on port 53");
@@ -67,93 +65,6 @@ async fn names_that_no_dns_server_answers_for_cost_other_services_nothing() {
     assert_eq!(answers, [200; 8]);
     server.set_nonblocking(true).unwrap();
     eventually("the names were asked for", || async { server.recv(&mut [0; 512]).ok() }).await;
-}
-
-/// A program that answers for the zone `test`, whose records have a TTL of a second.
-pub(crate) struct DnsServer {
-    program: &'static str,
-    host: String,
-    dir: PathBuf,
-    process: Option<Child>,
-}
-
-impl DnsServer {
-    /// `None` if `program` is not installed.
-    pub(crate) fn new(program: &'static str, cluster: &Cluster) -> Option<DnsServer> {
-        let version = Command::new(program).arg("-v").stdout(Stdio::null()).stderr(Stdio::null()).status();
-        if version.is_err() {
-            eprintln!("not run: {program} is not installed");
-            return None;
-        }
-        let (host, dir) = (cluster.nodes[0].host.clone(), cluster.path().join("dns"));
-        fs::create_dir(&dir).unwrap();
-        // BIND listens only at addresses that an interface has by name.
-        let has_address = program != "named" || address_of_loopback("add", &host);
-        if !has_address {
-            eprintln!("not run: this user may not give the loopback interface an address");
-        }
-        has_address.then_some(DnsServer { program, host, dir, process: None })
-    }
-
-    pub(crate) fn start(&mut self) {
-        let (host, dir) = (&self.host, self.dir.display());
-        let arguments = match self.program {
-            "dnsmasq" => format!(
-                "--keep-in-foreground --conf-file=/dev/null --no-resolv --no-hosts --user=root --pid-file= --local-ttl=1 --bind-interfaces \
-                 --listen-address={host} --addn-hosts={dir}/hosts"
-            ),
-            _ => {
-                let settings = format!(
-                    "options {{ directory \"{dir}\"; listen-on {{ {host}; }}; listen-on-v6 {{ none; }}; recursion no; pid-file none; \
-                     session-keyfile none; }};\ncontrols {{ }};\nzone \"test\" {{ type primary; file \"zone\"; }};\n"
-                );
-                fs::write(self.dir.join("named.conf"), settings).unwrap();
-                format!("-f -c {dir}/named.conf")
-            }
-        };
-        let log = fs::File::create(self.dir.join("log")).unwrap();
-        let mut command = Command::new(self.program);
-        command.args(arguments.split_whitespace()).stdout(log.try_clone().unwrap()).stderr(log);
-        self.process = Some(command.spawn().unwrap());
-    }
-
-    /// Has `app.test` lead to these addresses from now on.
-    pub(crate) fn set(&self, addresses: &[String], serial: u32) {
-        let hosts: String = addresses.iter().map(|address| format!("{address} app.test\n")).collect();
-        fs::write(self.dir.join("hosts"), hosts).unwrap();
-        let records: String = addresses.iter().map(|address| format!("app A {address}\n")).collect();
-        self.set_records(&records, serial);
-    }
-
-    /// Gives BIND these lines of a zone file.
-    pub(crate) fn set_records(&self, records: &str, serial: u32) {
-        let zone = format!("$TTL 1\n@ SOA ns root {serial} 60 60 60 1\n@ NS ns\nns A {}\n{records}", self.host);
-        fs::write(self.dir.join("zone"), zone).unwrap();
-        if let Some(process) = &self.process {
-            kill_process(Pid::from_child(process), Signal::HUP).unwrap();
-        }
-    }
-
-    pub(crate) fn stop(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            process.kill().unwrap();
-            process.wait().unwrap();
-        }
-    }
-}
-
-impl Drop for DnsServer {
-    fn drop(&mut self) {
-        self.stop();
-        if self.program == "named" {
-            address_of_loopback("del", &self.host);
-        }
-    }
-}
-
-fn address_of_loopback(change: &str, host: &str) -> bool {
-    let arguments = ["address", change, &format!("{host}/32"), "dev", "lo"];
-    Command::new("ip").args(arguments).stderr(Stdio::null()).status().is_ok_and(|status| status.success())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -185,7 +96,7 @@ fn silent_socket(address: &str) -> Vec<Socket> {
 }
 
 async fn a_name_is_followed_under_traffic(program: &'static str) {
-    let mut cluster = Cluster::prepare();
+    let mut cluster = Cluster::prepare_light();
     let Some(mut server) = DnsServer::new(program, &cluster) else { return };
     let subnet = server.host.rsplit_once('.').unwrap().0.to_owned();
     let host = |number: u32| format!("{subnet}.{number}");

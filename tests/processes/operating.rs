@@ -43,12 +43,12 @@ async fn a_full_disk_has_whole_lines_and_the_rest_is_counted() {
         counted() { curl -s 127.0.0.1:9081/metrics | grep -x "raftgate_access_log_dropped_total $((100 - $(wc -l <small/log)))"; }
         soon test -s small/log; soon counted
         echo "torn: $(grep -vc '^{.*}$' small/log || true)""#;
-    Cluster::prepare().expect_isolated(script, &["torn: 0", "access log not written"]).await;
+    Cluster::prepare_light().expect_isolated(script, &["torn: 0", "access log not written"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopping_node_serves_for_its_delay_but_not_beyond_the_drain_timeout() {
-    let mut cluster = Cluster::prepare();
+    let mut cluster = Cluster::prepare_light();
     cluster.nodes[0].environment = vec![("RAFTGATE_SHUTDOWN_DELAY", "1h".into())];
     for (drain_timeout, script, part) in [
         (
@@ -96,7 +96,7 @@ async fn a_refused_response_has_its_cause_in_header_and_logs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_color_holds_for_a_node_on_a_terminal() {
-    let cluster = Cluster::prepare();
+    let cluster = Cluster::prepare_light();
     let serve = "on_terminal 'raftgate serve --config node1/node.toml --stop-with-stdin </dev/null'";
     cluster.expect(serve, 0, &["stopped", "\x1b["]).await;
     cluster.expect(&format!("NO_COLOR=1 {serve}"), 0, &["stopped", "!\x1b["]).await;
@@ -128,7 +128,7 @@ fn attribute<'a>(attributes: &'a [KeyValue], key: &str) -> &'a str {
 #[tokio::test(flavor = "multi_thread")]
 async fn spans_follow_the_conventions_and_only_accepted_ones_count() {
     let (listener, (sender, mut requests)) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), mpsc::unbounded_channel());
-    let mut cluster = Cluster::prepare();
+    let mut cluster = Cluster::prepare_light();
     cluster.prepare_single("spans", &format!("[tracing]\notlp_endpoint = \"http://{}\"", listener.local_addr().unwrap()));
     let server = tonic::transport::Server::builder().add_service(TraceServiceServer::new(Collector(sender)));
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));

@@ -21,7 +21,7 @@ fn blocks<'p>(page: &'p str, language: &str) -> Vec<&'p str> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_examples_of_the_manual_let_in_whom_they_say() {
     let page = fs::read_to_string(PAGE).unwrap() + include_str!("../../docs/rate-limits.md");
-    let mut cluster = Cluster::prepare();
+    let mut cluster = Cluster::prepare_light();
     let log = cluster.path().join("access.log");
     cluster.prepare_single("policies", &format!("\n[access_log]\npath = \"{}\"\n", log.display()));
     cluster.nodes[0].start();
@@ -117,7 +117,7 @@ fn provider(keys: &Path, port: u16, callback: Option<&str>) -> Option<(Running, 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tokens_of_a_real_provider_pass_while_it_changes_keys_and_while_it_is_away() {
-    let mut cluster = Cluster::prepare();
+    let mut cluster = Cluster::prepare_light();
     let keys = |name: &str| cluster.path().join(name);
     let (first, second) = (keys("first.json"), keys("second.json"));
     let Some((running, issuer)) = provider(&first, 0, None) else { return };
@@ -163,7 +163,7 @@ async fn tokens_of_a_real_provider_pass_while_it_changes_keys_and_while_it_is_aw
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs chromium, oauth2-proxy and puppeteer-core"]
 async fn a_browser_logs_in_through_oauth2_proxy() {
-    let mut cluster = Cluster::prepare();
+    let mut cluster = Cluster::prepare_light();
     cluster.prepare_single("login", "");
     cluster.nodes[0].start();
     cluster.wait_ready(0).await;
@@ -224,7 +224,7 @@ async fn users_of_htpasswd_are_taken() {
         return;
     };
     let md5 = String::from_utf8(bare("htpasswd").args(["-nbm", "ada", "engine"]).output().unwrap().stdout).unwrap();
-    let mut cluster = Cluster::prepare();
+    let mut cluster = Cluster::prepare_light();
     cluster.prepare_single("htpasswd", "");
     cluster.nodes[0].start();
     cluster.wait_ready(0).await;

@@ -92,7 +92,7 @@ async fn registered_endpoints_are_served_everywhere_until_they_stop_renewing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_examples_of_the_manual_register_and_leave() {
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/registration.md")).unwrap();
-    let mut cluster = Cluster::prepare();
+    let mut cluster = Cluster::prepare_light();
     let token = "\n[[admin.tokens]]\nname = \"ops\"\ntoken = \"o\"\n[[admin.tokens]]\nname = \"orders\"\ntoken = \"s\"\nrole = \"endpoints\"\nservices = [\"orders\"]\n";
     cluster.prepare_single("registration", token);
     cluster.nodes[0].start();

@@ -37,7 +37,7 @@ fn judge(script: &str, (found, text): (Option<i32>, String), code: i32, parts: &
 impl Cluster {
     /// A running cluster of one node; `rest` follows its listener in the configuration.
     pub(crate) async fn start_single(rest: &str) -> Cluster {
-        let mut cluster = Cluster::prepare();
+        let mut cluster = Cluster::prepare_light();
         cluster.prepare_single("single", &rest.replace("$DIR", &cluster.path().to_string_lossy()));
         cluster.nodes[0].start();
         cluster.wait_ready(0).await;

@@ -346,9 +346,14 @@ fn shared() -> (Sink, Sink) {
 }
 
 fn accept(listener: TcpListener, serve: impl Fn(usize, TcpStream) + Send + Sync + 'static) -> (SocketAddr, Arc<AtomicUsize>) {
+    spawn_acceptor(listener, Arc::new(serve))
+}
+
+/// Not generic, or the code that starts threads is compiled for each test.
+fn spawn_acceptor(listener: TcpListener, serve: Arc<dyn Fn(usize, TcpStream) + Send + Sync>) -> (SocketAddr, Arc<AtomicUsize>) {
     let address = listener.local_addr().unwrap();
     let connections = Arc::new(AtomicUsize::new(0));
-    let (count, serve) = (Arc::clone(&connections), Arc::new(serve));
+    let count = Arc::clone(&connections);
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let Ok(stream) = stream else { return };

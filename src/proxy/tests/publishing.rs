@@ -42,6 +42,21 @@ fn publishes_after_the_gate_and_follows() {
     assert_eq!(Arc::strong_count(&held), 1, "the publisher freed what it kept");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_slow_start_is_no_divergence() {
+    let mut state = State::default();
+    put(&mut state, &[(Route, "r", route_to("s"))]);
+    let (_states, followed) = watch::channel(state);
+    let (begin, gate) = oneshot::channel();
+    let (live, metrics) = (Arc::new(Live::new()), Metrics::new());
+    tokio::spawn(Publisher::follow(followed, gate, Arc::clone(&live), metrics.clone()));
+    // The first check of the table is overdue by then.
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    begin.send(()).unwrap();
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert_eq!((live.load().revision, metrics.table_diverged.get()), (Revision(1), 0));
+}
+
 #[test]
 fn a_state_that_changes_no_more_is_still_published() {
     let mut state = State::default();

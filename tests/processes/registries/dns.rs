@@ -4,35 +4,48 @@ use serde_json::json;
 
 use super::scenario::{Scenario, pause};
 use super::server::Kind;
+use crate::dns_server::DnsServer;
 use crate::harness::{Backend, Cluster};
-use crate::names::DnsServer;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: .ci/long runs it"]
 async fn the_records_of_bind_are_followed() {
+    // A zone that cannot be loaded.
+    records_are_followed("named", "app A broken\n").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/long runs it"]
+async fn the_records_of_unbound_are_followed() {
+    // A delegation to a server that it may not ask.
+    records_are_followed("unbound", "app NS ns\n").await;
+}
+
+/// With the `failing` records the server responds with SERVFAIL.
+async fn records_are_followed(program: &'static str, failing: &str) {
     let mut scenario = Scenario::prepare(Kind::Dns, 1).await;
-    let mut bind = DnsServer::new("named", &scenario.cluster).unwrap();
+    let mut server = DnsServer::new(program, &scenario.cluster).unwrap();
     let hosts: Vec<String> = (100..160).map(|number| scenario.cluster.host(number)).collect();
     let mut backends = Vec::new();
     for host in &hosts {
         backends.push(Backend::start_at(&format!("{host}:9000"), "found").await);
     }
     let (a, b) = (&hosts[0], &hosts[1]);
-    bind.set_records(&format!("a A {a}\nb A {b}\n_orders._tcp SRV 1 5 9000 a\n_orders._tcp SRV 2 5 9000 b\n"), 1);
-    bind.start();
+    server.set_records(&format!("a A {a}\nb A {b}\n_orders._tcp SRV 1 5 9000 a\n_orders._tcp SRV 2 5 9000 b\n"), 1);
+    server.start();
     scenario.follow(json!({"servers": [scenario.cluster.nodes[0].host], "guard": {"maxDropPercent": 100, "hold": "20s"}})).await;
     scenario.wait_for(&backends[..1]).await;
-    bind.set(&hosts, 2);
+    server.set(&hosts, 2);
     let service = json!({"discovery": {"source": "registry", "service": "app.test", "port": 9000}});
     scenario.cluster.put(0, "/v1/services/orders", &service).await;
     scenario.wait_for(&backends).await;
     scenario.start_traffic().await;
 
-    // A zone that cannot be loaded gives SERVFAIL, and one without the name NXDOMAIN.
-    for (serial, records, report) in [(3, "app A broken\n", "Server Failure"), (4, "", "60 of its endpoints disappeared")] {
-        bind.stop();
-        bind.set_records(records, serial);
-        bind.start();
+    // A zone without the name gives NXDOMAIN.
+    for (serial, records, report) in [(3, failing, "Server Failure"), (4, "", "60 of its endpoints disappeared")] {
+        server.stop();
+        server.set_records(records, serial);
+        server.start();
         scenario.wait_for_report(report).await;
         scenario.wait_for(&backends).await;
     }
@@ -41,7 +54,7 @@ async fn the_records_of_bind_are_followed() {
     for (serial, (alias, index)) in (5..).zip(changes) {
         // BIND compares the time of the file.
         pause(1).await;
-        bind.set_records(&format!("a 3600 A {a}\nb 3600 A {b}\n{alias}\n"), serial);
+        server.set_records(&format!("a 3600 A {a}\nb 3600 A {b}\n{alias}\n"), serial);
         let time = scenario.wait_until(|weights| weights.len() < 60 && weights.contains_key(&backends[index].address)).await;
         eprintln!("{alias}: at all nodes after {time:.1?}");
         scenario.wait_for([&backends[index]]).await;

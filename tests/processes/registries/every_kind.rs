@@ -3,6 +3,7 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use axum::Router;
 use reqwest::Method;
 use rustix::process::Signal;
 use serde_json::json;
@@ -86,6 +87,8 @@ async fn replace(scenario: &mut Scenario, old: &Backend) -> Backend {
 async fn each_change_reaches_all_nodes(kind: Kind) {
     let (mut scenario, _first) = Scenario::start(kind, 1, json!({"guard": {"hold": "0s"}})).await;
     let factor = if kind == Kind::Nacos { 100 } else { 1 };
+    // r-nacos delays each push by up to a second, so its times count from the push.
+    let pushes = if kind == Kind::Nacos { Some(super::nacos::watch_pushes(&scenario).await) } else { None };
     let mut times = Vec::new();
     for _ in 0..10 {
         let backend = Backend::start("other").await;
@@ -94,7 +97,8 @@ async fn each_change_reaches_all_nodes(kind: Kind) {
             pause(1).await;
             scenario.registry.set("orders", &backend.address, weight).await;
             let expected = weight.map(|weight| u64::from(weight) * factor);
-            times.push(scenario.wait_until(|weights| weights.get(&backend.address).copied() == expected).await);
+            let time = scenario.wait_until(|weights| weights.get(&backend.address).copied() == expected).await;
+            times.push(pushes.as_ref().map_or(time, |pushed| pushed.borrow().elapsed().min(time)));
         }
     }
     times.sort();
@@ -261,14 +265,14 @@ async fn half_of_the_instances_vanish_at_once(kind: Kind) {
         staying.push(Backend::start("staying").await);
         scenario.registry.add(staying.last().unwrap()).await;
     }
+    // No connection outlives such a backend.
+    let router = Router::new().fallback(async || ([("connection", "close")], "vanished"));
     for is_alive in [true, false] {
         let mut alive = Vec::new();
         let addresses: Vec<String> =
             (0..10).map(|number| format!("{host}:{}", number + if is_alive { 9000 } else { 9100 })).collect();
         for address in &addresses {
-            if is_alive {
-                alive.push(Backend::start_at(address, "vanished").await);
-            }
+            alive.push(Backend::serve(address, router.clone()).await);
             scenario.registry.set("orders", address, Some(1)).await;
         }
         scenario.wait_until(|weights| weights.len() == 20).await;
@@ -283,15 +287,17 @@ async fn half_of_the_instances_vanish_at_once(kind: Kind) {
         }
         scenario.wait_for_report("10 of its endpoints disappeared").await;
         let (client, url) = (&scenario.cluster.client, scenario.cluster.nodes[0].proxy("/"));
-        if is_alive {
-            let is_used = || async { (client.get(&url).send().await.ok()?.text().await.ok()? == "vanished").then_some(()) };
-            eventually("they still get requests", is_used).await;
+        let is_used = || async { (client.get(&url).send().await.ok()?.text().await.ok()? == "vanished").then_some(()) };
+        eventually("they still get requests", is_used).await;
+        if !is_alive {
+            // Between requests: one that is in progress would be lost with its backend.
+            scenario.stop_traffic().await;
+            alive.clear();
+            scenario.start_traffic().await;
         }
         scenario.wait_for(&staying).await;
     }
     let failed = scenario.metric("raftgate_upstream_connects_total{result=\"failed\"").await;
-    eprintln!("{kind:?}: {failed} connections of one node to 10 dead instances failed");
-    // The first, and probes after 1, 2, 4 and 8 seconds.
-    assert!((10.0..=50.0).contains(&failed));
+    assert_eq!(failed, 10.0, "one failed connection for each dead instance");
     scenario.finish().await;
 }

@@ -4,6 +4,7 @@
 
 mod consul;
 mod dns;
+mod dns_secured;
 mod etcd;
 mod every_kind;
 mod imitations;

@@ -2,10 +2,14 @@
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
+use std::time::Instant;
 
 use reqwest::Method;
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio_util::io::InspectReader;
 
 use super::scenario::{Scenario, pause};
 use super::server::{Kind, Process};
@@ -19,6 +23,28 @@ fn register(scenario: &Scenario, backend: &Backend) -> Process {
 
 fn change(service: &Process, fields: &Value) {
     writeln!(service.0.stdin.as_ref().unwrap(), "{fields}").unwrap();
+}
+
+/// Puts a relay between the nodes and Nacos, which tells when the last push passed.
+pub(super) async fn watch_pushes(scenario: &Scenario) -> watch::Receiver<Instant> {
+    let (host, nacos) = (scenario.cluster.host(30), format!("{}:9848", scenario.registry.hosts[0]));
+    let listener = TcpListener::bind((host.as_str(), 9848)).await.unwrap();
+    let (sender, pushes) = watch::channel(Instant::now());
+    tokio::spawn(async move {
+        while let Ok((mut node, _)) = listener.accept().await {
+            let (server, sender) = (TcpStream::connect(&nacos).await.unwrap(), sender.clone());
+            node.set_nodelay(true).and(server.set_nodelay(true)).unwrap();
+            let (reader, writer) = server.into_split();
+            let reader = InspectReader::new(reader, move |bytes| {
+                if String::from_utf8_lossy(bytes).contains("NotifySubscriberRequest") {
+                    sender.send_replace(Instant::now());
+                }
+            });
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut node, &mut tokio::io::join(reader, writer)).await });
+        }
+    });
+    scenario.follow(json!({"addresses": [format!("http://{host}")], "guard": {"hold": "0s"}})).await;
+    pushes
 }
 
 /// r-nacos has no TLS of its own: HAProxy adds it, at ports that are 10,000 higher.

@@ -90,6 +90,13 @@ impl Scenario {
         }
     }
 
+    /// No request has failed so far.
+    pub(super) async fn stop_traffic(&mut self) {
+        for (node, traffic) in std::mem::take(&mut self.traffic) {
+            assert_eq!(traffic.finish().await.1, [""; 0], "node {node}");
+        }
+    }
+
     pub(super) async fn kill_leader(&mut self) -> usize {
         let leader = self.cluster.leader(self.nodes[0]).await;
         self.leave_out(leader).await;
@@ -183,8 +190,6 @@ impl Scenario {
         });
         let digests = digests.await;
         assert!(digests.iter().all(|digest| *digest == digests[0]), "{digests:?}");
-        for node in 0..3 {
-            self.leave_out(node).await;
-        }
+        self.stop_traffic().await;
     }
 }

@@ -1,0 +1,119 @@
+//! dnsmasq, BIND and unbound as processes, at the address of a cluster's first node.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::harness::Cluster;
+
+/// A program that answers for the zone `test`, whose records have a TTL of a second.
+pub(crate) struct DnsServer {
+    program: &'static str,
+    pub(crate) host: String,
+    dir: PathBuf,
+    process: Option<Child>,
+    /// More of BIND's `options`.
+    pub(crate) options: String,
+    /// The end of the configuration of BIND or unbound.
+    pub(crate) statements: String,
+}
+
+impl DnsServer {
+    /// `None` if `program` is not installed.
+    pub(crate) fn new(program: &'static str, cluster: &Cluster) -> Option<DnsServer> {
+        let version = Command::new(program)
+            .arg(if program == "unbound" { "-V" } else { "-v" })
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .status();
+        if version.is_err() {
+            eprintln!("not run: {program} is not installed");
+            return None;
+        }
+        if !rustix::process::geteuid().is_root() {
+            eprintln!("not run: this user may not listen on port 53");
+            return None;
+        }
+        let (host, dir) = (cluster.nodes[0].host.clone(), cluster.path().join("dns"));
+        fs::create_dir(&dir).unwrap();
+        // BIND listens only at addresses that an interface has by name.
+        let has_address = program != "named" || address_of_loopback("add", &host);
+        if !has_address {
+            eprintln!("not run: this user may not give the loopback interface an address");
+        }
+        has_address.then_some(DnsServer { program, host, dir, process: None, options: String::new(), statements: String::new() })
+    }
+
+    pub(crate) fn start(&mut self) {
+        let (host, dir, options) = (&self.host, self.dir.display(), &self.options);
+        let arguments = match self.program {
+            "dnsmasq" => format!(
+                "--keep-in-foreground --conf-file=/dev/null --no-resolv --no-hosts --user=root --pid-file= --local-ttl=1 --bind-interfaces \
+                 --listen-address={host} --addn-hosts={dir}/hosts"
+            ),
+            "unbound" => {
+                // A caching resolver for the zone's file. It refuses other names, and asks nobody.
+                let settings = format!(
+                    r#"auth-zone: name: test zonefile: zone for-downstream: no for-upstream: yes fallback-enabled: no
+                    server: interface: {host} directory: "{dir}" username: "" chroot: "" pidfile: "" use-syslog: no do-ip6: no
+                    module-config: iterator local-zone: . refuse local-zone: test. transparent do-not-query-address: 0.0.0.0/0
+                    "#
+                );
+                fs::write(self.dir.join("unbound.conf"), settings + &self.statements).unwrap();
+                format!("-d -c {dir}/unbound.conf")
+            }
+            _ => {
+                let settings = format!(
+                    "options {{ directory \"{dir}\"; listen-on {{ {host}; }}; listen-on-v6 {{ none; }}; recursion no; pid-file none; \
+                     session-keyfile none; dnssec-validation no; {options} }};\ncontrols {{ }};\nzone \"test\" {{ type primary; file \"zone\"; }};\n"
+                );
+                fs::write(self.dir.join("named.conf"), settings + &self.statements).unwrap();
+                format!("-f -c {dir}/named.conf")
+            }
+        };
+        let log = fs::File::create(self.dir.join("log")).unwrap();
+        let mut command = Command::new(self.program);
+        command.args(arguments.split_whitespace()).stdout(log.try_clone().unwrap()).stderr(log);
+        self.process = Some(command.spawn().unwrap());
+    }
+
+    /// Has `app.test` lead to these addresses from now on.
+    pub(crate) fn set(&self, addresses: &[String], serial: u32) {
+        let hosts: String = addresses.iter().map(|address| format!("{address} app.test\n")).collect();
+        fs::write(self.dir.join("hosts"), hosts).unwrap();
+        let records: String = addresses.iter().map(|address| format!("app A {address}\n")).collect();
+        self.set_records(&records, serial);
+    }
+
+    /// Gives BIND or unbound these lines of a zone file.
+    pub(crate) fn set_records(&self, records: &str, serial: u32) {
+        let zone = format!("$TTL 1\n@ SOA ns root {serial} 60 60 60 1\n@ NS ns\nns A {}\n{records}", self.host);
+        fs::write(self.dir.join("zone"), zone).unwrap();
+        if let Some(process) = &self.process {
+            kill_process(Pid::from_child(process), Signal::HUP).unwrap();
+        }
+    }
+
+    pub(crate) fn stop(&mut self) {
+        if let Some(mut process) = self.process.take() {
+            process.kill().unwrap();
+            process.wait().unwrap();
+        }
+    }
+}
+
+impl Drop for DnsServer {
+    fn drop(&mut self) {
+        self.stop();
+        if self.program == "named" {
+            address_of_loopback("del", &self.host);
+        }
+    }
+}
+
+fn address_of_loopback(change: &str, host: &str) -> bool {
+    let arguments = ["address", change, &format!("{host}/32"), "dev", "lo"];
+    Command::new("ip").args(arguments).stderr(Stdio::null()).status().is_ok_and(|status| status.success())
+}

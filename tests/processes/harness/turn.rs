@@ -1,0 +1,42 @@
+//! Limits the tests that run nodes at one time: these miss deadlines if too many share the machine.
+
+use std::cell::RefCell;
+use std::sync::{Arc, Condvar, Mutex, Weak};
+
+/// Quarters of the machine.
+#[derive(Clone, Copy)]
+pub(super) enum Load {
+    Light = 1,
+    Cluster = 2,
+    Full = 4,
+}
+
+static USED: Mutex<usize> = Mutex::new(0);
+static RELEASED: Condvar = Condvar::new();
+
+thread_local! {
+    /// What the test on this thread has, if it has a cluster.
+    static OWN_TURN: RefCell<Weak<Turn>> = const { RefCell::new(Weak::new()) };
+}
+
+/// A test's turn to have clusters. All of its clusters share it.
+pub(super) struct Turn(Load);
+
+impl Turn {
+    pub(super) fn take(load: Load) -> Arc<Turn> {
+        if let Some(turn) = OWN_TURN.with_borrow(Weak::upgrade) {
+            return turn;
+        }
+        *RELEASED.wait_while(USED.lock().unwrap(), |used| *used + load as usize > Load::Full as usize).unwrap() += load as usize;
+        let turn = Arc::new(Turn(load));
+        OWN_TURN.set(Arc::downgrade(&turn));
+        turn
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        *USED.lock().unwrap() -= self.0 as usize;
+        RELEASED.notify_all();
+    }
+}
