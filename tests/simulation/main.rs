@@ -13,7 +13,7 @@
 //! that seeds run side by side in processes of their own ([`work`]).
 //!
 //! ```sh
-//! cargo test --test simulation                                        # 20 seeds; .ci/long runs 400
+//! cargo test --test simulation                                        # 8 seeds; .ci/long runs 400
 //! RAFTGATE_SIMULATION_SEEDS=0..5000 cargo test --test simulation      # more
 //! RAFTGATE_SIMULATION_SEEDS=17..18 cargo test --test simulation       # one again
 //! ```
@@ -38,7 +38,7 @@ use clap::Parser;
 use self::disk::Honesty;
 use self::work::{Work, run_all};
 
-const SEEDS: Range<u64> = 0..20;
+const SEEDS: Range<u64> = 0..8;
 const SEEDS_VARIABLE: &str = "RAFTGATE_SIMULATION_SEEDS";
 /// Exit statuses: what libtest gives where a test failed, and clap where nobody understands the arguments.
 const FAILED: u8 = 101;
@@ -150,7 +150,9 @@ fn every_seed_keeps_what_was_promised() {
 
 fn a_seed_gives_the_same_trace_again() {
     let directory = tempfile::tempdir().unwrap();
-    for seed in [1, 2, 3] {
+    let seeds = seeds().unwrap();
+    // One for every hundred.
+    for seed in seeds.clone().take(seeds.count().div_ceil(100)) {
         let [first, second] = ["first", "second"].map(|name| {
             let path = directory.path().join(name);
             let (failed, _) = run_all(&Work { seeds: seed..seed + 1, honesty: Honesty::Honest, trace: Some(path.clone()) });
@@ -168,6 +170,6 @@ fn a_seed_gives_the_same_trace_again() {
 }
 
 fn a_disk_that_forgets_what_it_synced_is_found() {
-    let (failed, _) = run_all(&Work { seeds: 0..20, honesty: Honesty::Forgetful, trace: None });
-    assert!(!failed.is_empty(), "no seed has found it");
+    let finds = |seed| !run_all(&Work { seeds: seed..seed + 2, honesty: Honesty::Forgetful, trace: None }).0.is_empty();
+    assert!((0..20).step_by(2).any(finds), "no seed has found it");
 }

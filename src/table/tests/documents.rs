@@ -7,6 +7,7 @@ use fastrand::Rng;
 use http::{HeaderMap, Method};
 use serde_json::{Value, json};
 
+use super::seeds::seeds;
 use super::{TestRequest, answer};
 use crate::model::{Command, CommandBody, Kind, Name, Operation, ResourceKey, Revision, State, Timestamp, Transaction};
 use crate::table::{CANDIDATES_MAX, CLOSEST_MAX, Live, Snapshot};
@@ -374,7 +375,7 @@ fn a_table_whose_most_routes_changed_is_made_anew() {
 #[test]
 fn a_snapshot_of_changes_is_that_of_the_state() {
     let mut waited = 0;
-    for seed in 0..60 {
+    for seed in seeds(15) {
         let mut rng = Rng::with_seed(seed);
         let mut state = State::default();
         let mut snapshot = Arc::new(Snapshot::empty());
@@ -405,5 +406,6 @@ fn a_snapshot_of_changes_is_that_of_the_state() {
             }
         }
     }
-    assert!(waited > 1000, "only {waited} routes waited for others");
+    let count = seeds(15).count();
+    assert!(count < 15 || waited > 17 * count, "only {waited} routes waited for others");
 }

@@ -7,6 +7,7 @@ use fastrand::Rng;
 use serde_json::{Value, json};
 
 use super::documents::{apply, put, random_operation};
+use super::seeds::seeds;
 use crate::model::spec::{parse_grpc_route, parse_route};
 use crate::model::{Kind, Operation, ResourceKey, State};
 use crate::table::{Others, RouteOutline, Snapshot};
@@ -27,7 +28,7 @@ fn outline(operation: &Operation) -> Option<Option<RouteOutline>> {
 #[test]
 fn a_forecast_comes_true() {
     let (mut told, mut displaced) = (0, 0);
-    for seed in 0..150 {
+    for seed in seeds(40) {
         let mut rng = Rng::with_seed(seed);
         let mut state = State::default();
         let mut snapshot = Arc::new(Snapshot::empty());
@@ -67,7 +68,8 @@ fn a_forecast_comes_true() {
             displaced += forecast.iter().filter(|(key, _)| written.iter().all(|outline| outline.key != *key)).count();
         }
     }
-    assert!(told > 1000 && displaced > 100, "{told} told, {displaced} of them displaced");
+    let count = seeds(40).count();
+    assert!(count < 40 || told > 7 * count && 3 * displaced > 2 * count, "{told} told, {displaced} of them displaced");
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod precedence;
 mod random;
 mod reference;
 mod script;
+mod seeds;
 
 use std::sync::Arc;
 

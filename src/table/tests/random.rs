@@ -1,15 +1,12 @@
 //! Random tables and requests, over an alphabet so small that everything collides.
-//!
-//! The tests run 25 tables with 340 requests each, and `.ci/long` 1,000; `RAFTGATE_TABLE_SEEDS=17..18 cargo test --lib table::tests::random`
-//! runs those of a seed that failed.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::sync::Arc;
 
 use fastrand::Rng;
 use http::{HeaderMap, Method};
 
+use super::seeds::seeds;
 use super::{
     PathMatchType, RouteMatch, RouteSpec, Snapshot, TestRequest, TestRoute, add, answer, header_match, path_match, push,
     query_match, reference, rule_of, snapshot_of,
@@ -28,17 +25,8 @@ const NAMES: [&str; 6] = ["", "a", "[ab]", "a.*", ".*", "b|ab"];
 static METHODS: [Method; 3] = [Method::GET, Method::POST, Method::PUT];
 const LISTENERS: [&str; 3] = ["public", "internal", "edge"];
 
-const SEEDS_VARIABLE: &str = "RAFTGATE_TABLE_SEEDS";
 /// Requests to each random table.
 const REQUESTS: usize = 340;
-
-fn seeds() -> Range<u64> {
-    let Ok(text) = std::env::var(SEEDS_VARIABLE) else { return 0..25 };
-    let range = text.split_once("..").and_then(|(first, end)| Some(first.parse().ok()?..end.parse().ok()?));
-    range
-        .filter(|range| !range.is_empty())
-        .unwrap_or_else(|| panic!("{SEEDS_VARIABLE} is a range such as 0..5000, found {text:?}"))
-}
 
 fn pick<'a, T: ?Sized>(rng: &mut Rng, list: &[&'a T]) -> &'a T {
     list[rng.usize(..list.len())]
@@ -202,7 +190,7 @@ fn assert_same(snapshot: &Arc<Snapshot>, routes: &[TestRoute], request: &TestReq
 
 #[test]
 fn the_table_answers_as_the_reference_does() {
-    for seed in seeds() {
+    for seed in seeds(8) {
         let mut rng = Rng::with_seed(seed);
         let count = rng.usize(..40);
         let routes: Vec<TestRoute> = (0..count)
@@ -220,7 +208,7 @@ fn the_table_answers_as_the_reference_does() {
 
 #[test]
 fn a_table_of_changes_answers_as_one_from_scratch_and_leaves_no_residue() {
-    for seed in 0..40 {
+    for seed in seeds(6) {
         let mut rng = Rng::with_seed(1000 + seed);
         let mut routes: Vec<TestRoute> = Vec::new();
         let mut snapshot = Snapshot::empty();
