@@ -19,6 +19,8 @@ async fn unescaped_characters_reach_the_backend_escaped_over_both_protocols() {
         (r#"/query?query=up{job="a"}"#.to_owned(), "/query?query=up{job=%22a%22}".to_owned()),
         ("/<`\">?<`\">".to_owned(), "/%3C%60%22%3E?%3C`%22%3E".to_owned()),
         (format!("/<{letters}>`?{printable}"), format!("/%3C{letters}%3E%60?{escaped}")),
+        ("/?é".to_owned(), "/?%C3%A9".to_owned()),
+        (format!("/{letters}?\"é€\""), format!("/{letters}?%22%C3%A9%E2%82%AC%22")),
     ] {
         cluster.write("target", &target);
         // The long header needs a CONTINUATION frame.

@@ -212,7 +212,7 @@ impl Reader {
         let (mut has_hash, mut is_raw, mut escaped) = (false, false, None);
         let value_bytes = value.scan(|character| {
             has_hash |= character == b'#';
-            is_raw |= raw_target::substitute(character).is_some();
+            is_raw |= !character.is_ascii() || raw_target::substitute(character).is_some();
         })?;
         if is_raw && let Some((target, bytes)) = raw_target::rewrite(value.bytes, value.is_coded) {
             outline.patch = Some(Box::new(Patch { bytes, following: block.len() }));

@@ -26,8 +26,15 @@ const SYMBOLS: [(u32, u64); 21] = [
 ];
 /// By length, the first 32 bits that belong to a longer symbol.
 const ENDS: [(u32, u64); SYMBOLS.len()] = ends();
-/// The first symbols in the order of their codes. All printable ASCII characters are among them.
-const CHARACTERS: &[u8] = b"012aceiost %-./3456789=A_bdfghlmnpru:BCDEFGHIJKLMNOPQRSTUVWYjkqvwxyz&*,;XZ!\"()?'+|#>\0$@[]~^}<`{\\";
+/// All bytes in the order of their codes.
+const CHARACTERS: &[u8; 256] =
+    b"012aceiost %-./3456789=A_bdfghlmnpru:BCDEFGHIJKLMNOPQRSTUVWYjkqvwxyz&*,;XZ!\"()?'+|#>\0$@[]~^}<`{\\\
+    \xc3\xd0\x80\x82\x83\xa2\xb8\xc2\xe0\xe2\x99\xa1\xa7\xac\xb0\xb1\xb3\xd1\xd8\xd9\xe3\xe5\xe6\x81\x84\x85\x86\
+    \x88\x92\x9a\x9c\xa0\xa3\xa4\xa9\xaa\xad\xb2\xb5\xb9\xba\xbb\xbd\xbe\xc4\xc6\xe4\xe8\xe9\x01\x87\x89\x8a\x8b\
+    \x8c\x8d\x8f\x93\x95\x96\x97\x98\x9b\x9d\x9e\xa5\xa6\xa8\xae\xaf\xb4\xb6\xb7\xbc\xbf\xc5\xe7\xef\x09\x8e\x90\
+    \x91\x94\x9f\xab\xce\xd7\xe1\xec\xed\xc7\xcf\xea\xeb\xc0\xc1\xc8\xc9\xca\xcd\xd2\xd5\xda\xdb\xee\xf0\xf2\xf3\
+    \xff\xcb\xcc\xd3\xd4\xd6\xdd\xde\xdf\xf1\xf4\xf5\xf6\xf7\xf8\xfa\xfb\xfc\xfd\xfe\x02\x03\x04\x05\x06\x07\x08\
+    \x0b\x0c\x0e\x0f\x10\x11\x12\x13\x14\x15\x17\x18\x19\x1a\x1b\x1c\x1d\x1e\x1f\x7f\xdc\xf9\x0a\x0d\x16";
 /// `:` in Huffman's code, of seven bits.
 const COLON: (u8, u32) = (0x5c, 7);
 /// The end in Huffman's code, of 30 bits. No text holds it (RFC 7541 5.2).
@@ -58,7 +65,7 @@ impl Symbol {
         self.bits > u8::BITS
     }
 
-    /// `None` for bytes that are not in [`CHARACTERS`].
+    /// `None` for [`END`].
     pub(super) fn character(self) -> Option<u8> {
         let (mut before, mut start) = (0, 0);
         for ((_, count), (_, end)) in SYMBOLS.into_iter().zip(ENDS).take_while(|((bits, _), _)| *bits < self.bits) {
@@ -112,18 +119,16 @@ pub(super) fn scan(bytes: &[u8], mut visit: impl FnMut(Symbol)) -> Option<usize>
     }
 }
 
-/// `None` if the string is invalid or has a byte that is not in [`CHARACTERS`].
+/// `None` if the string is invalid.
 pub(super) fn decode(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::new();
-    let count = scan(bytes, |symbol| text.extend(symbol.character()))?;
-    (count == text.len()).then_some(text)
+    scan(bytes, |symbol| text.extend(symbol.character()))?;
+    Some(text)
 }
 
-/// `None` if `text` has a byte that is not in [`CHARACTERS`].
-pub(super) fn encode(text: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn encode(text: &[u8]) -> Vec<u8> {
     let (mut bytes, mut bits, mut held) = (Vec::new(), 0_u64, 0);
-    for character in text {
-        let symbol = Symbol::of(*character)?;
+    for symbol in text.iter().copied().filter_map(Symbol::of) {
         (bits, held) = (bits << symbol.bits | symbol.code, held + symbol.bits);
         while held >= u8::BITS {
             held -= u8::BITS;
@@ -133,7 +138,7 @@ pub(super) fn encode(text: &[u8]) -> Option<Vec<u8>> {
     if held > 0 {
         bytes.push((bits << (u8::BITS - held)) as u8 | u8::MAX >> held);
     }
-    Some(bytes)
+    bytes
 }
 
 #[cfg(test)]
@@ -141,15 +146,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn printable_text_is_encoded_and_decoded() {
+    fn every_byte_is_encoded_and_decoded() {
         // RFC 7541 C.4.1.
-        assert_eq!(encode(b"www.example.com").unwrap(), b"\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff");
-        for first in b' '..=b'~' {
-            let text: Vec<u8> = (first..=b'~').collect();
-            assert_eq!(decode(&encode(&text).unwrap()), Some(text));
+        assert_eq!(encode(b"www.example.com"), b"\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff");
+        for first in 0..=u8::MAX {
+            let text: Vec<u8> = (first..=u8::MAX).collect();
+            assert_eq!(decode(&encode(&text)), Some(text));
         }
-        // A tab.
-        assert_eq!((encode(b"\t"), decode(b"\xff\xff\xea")), (None, None));
+        assert_eq!(encode(b"\t"), b"\xff\xff\xea");
     }
 
     #[test]

@@ -3,6 +3,8 @@
 //! h2 resets the stream of such a request. So these characters are replaced in the HEADERS frame before h2 reads it, and the request gets
 //! the escaped target after h2 has accepted it. Each substitute has a Huffman code of the same length, so neither the frame nor the
 //! dynamic table changes its size. A `:path` that extends into a CONTINUATION frame is left to h2.
+//!
+//! Characters outside of ASCII are escaped in the same way, and need no substitute.
 
 use bytes::{Bytes, BytesMut};
 use http::Uri;
@@ -27,7 +29,7 @@ pub(super) fn substitute(character: u8) -> Option<u8> {
 pub(super) fn rewrite(literal: &[u8], is_coded: bool) -> Option<(PathAndQuery, Vec<u8>)> {
     let mut text = if is_coded { huffman::decode(literal)? } else { literal.to_vec() };
     // Invalid padding must remain an error.
-    if is_coded && huffman::encode(&text)? != literal {
+    if is_coded && huffman::encode(&text) != literal {
         return None;
     }
     let (mut escaped, mut is_query) = (Vec::with_capacity(text.len()), false);
@@ -35,10 +37,11 @@ pub(super) fn rewrite(literal: &[u8], is_coded: bool) -> Option<(PathAndQuery, V
         is_query |= *character == b'?';
         match substitute(*character).filter(|_| !is_query || *character != b'`') {
             Some(other) => escaped.extend(path::escape(std::mem::replace(character, other))),
-            None => escaped.push(*character),
+            None if character.is_ascii() => escaped.push(*character),
+            None => escaped.extend(path::escape(*character)),
         }
     }
-    Some((PathAndQuery::try_from(escaped).ok()?, if is_coded { huffman::encode(&text)? } else { text }))
+    Some((PathAndQuery::try_from(escaped).ok()?, if is_coded { huffman::encode(&text) } else { text }))
 }
 
 /// `uri` with the escaped target in place of the one that h2 read.

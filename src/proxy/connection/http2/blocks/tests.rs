@@ -68,7 +68,7 @@ fn filter(input: &[u8], size: usize) -> (Vec<u8>, Rc<Findings>) {
 
 /// Six requests with this target: plain, encoded and indexed, from the table, padded, continued, and from the table again.
 fn requests_for(target: &[u8]) -> Vec<u8> {
-    let coded = super::super::huffman::encode(target).unwrap();
+    let coded = super::super::huffman::encode(target);
     let plain = [&[0x04, target.len() as u8], target].concat();
     let frames = [
         frame(HEADERS, END_HEADERS, 1, &plain),
