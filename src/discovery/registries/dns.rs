@@ -97,7 +97,13 @@ impl Seen {
             match answer {
                 Ok(records) if records.found.is_empty() => known.clear(),
                 Ok(records) => (*known, ttl) = (records.found, ttl.min(records.ttl)),
-                Err(error) => errors.push(error),
+                Err(error) => {
+                    // Its addresses have outlived their TTL.
+                    if !known.is_empty() {
+                        ttl = TTL_MIN;
+                    }
+                    errors.push(error);
+                }
             }
         }
         match errors.pop() {
@@ -128,7 +134,29 @@ fn preferred(mut records: Vec<ServiceRecord>) -> Vec<ServiceRecord> {
 
 #[cfg(test)]
 mod tests {
+    use hickory_proto::rr::{Name, RData, RecordType};
+
     use super::*;
+
+    /// Has this IPv4 address, or fails for that family.
+    struct Server(Option<IpAddr>);
+
+    impl RecordSource for Server {
+        async fn query(&self, _: Name, record_type: RecordType) -> Result<Records<RData>, LookupError> {
+            let found = match record_type {
+                RecordType::A => vec![self.0.ok_or(LookupError::Failed("timeout".into()))?.into()],
+                _ => Vec::new(),
+            };
+            Ok(Records { found, ttl: Duration::from_secs(10) })
+        }
+    }
+
+    #[tokio::test]
+    async fn a_family_that_fails_keeps_its_addresses_and_is_asked_again_soon() {
+        let (mut seen, address) = (Seen::default(), IpAddr::from([10, 0, 0, 1]));
+        assert_eq!(seen.addresses(&Server(Some(address)), "a.test").await, Ok((vec![address], Duration::from_secs(10))));
+        assert_eq!(seen.addresses(&Server(None), "a.test").await, Ok((vec![address], TTL_MIN)));
+    }
 
     #[test]
     fn the_lowest_priority_counts_and_a_weight_of_zero_is_little() {

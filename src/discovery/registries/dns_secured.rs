@@ -109,8 +109,10 @@ impl SecuredResolver {
 impl RecordSource for SecuredResolver {
     async fn query(&self, mut name: Name, record_type: RecordType) -> Result<Records<RData>, LookupError> {
         let mut ttl = None;
-        for _ in 0..ALIASES_MAX {
-            let response = self.ask_any(&Query::query(name, record_type)).await?;
+        for aliases in 0..ALIASES_MAX {
+            let response = self.ask_any(&Query::query(name.clone(), record_type)).await;
+            let response = response
+                .map_err(|error| if aliases == 0 { error } else { LookupError::Failed(format!("alias {name}: {error}")) })?;
             ttl = response.answers.iter().map(|record| record.ttl).chain(ttl).min();
             let found: Vec<RData> = response.answers.into_iter().map(|record| record.data).collect();
             match found.last() {

@@ -76,7 +76,8 @@ impl Connector {
     /// The server cannot be reached, or TLS fails.
     pub async fn connect_to(&self, server: &ServerAddress, above: u16, protocol: ServerProtocol) -> io::Result<Connection> {
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.open(server, above, protocol)).await;
-        connected.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "no connection within 3s")))
+        let hint = if server.is_tls { ", or no TLS at this port" } else { "" };
+        connected.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, format!("no connection within 3s{hint}"))))
     }
 
     async fn open(&self, server: &ServerAddress, above: u16, protocol: ServerProtocol) -> io::Result<Connection> {
