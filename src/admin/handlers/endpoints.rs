@@ -35,6 +35,7 @@ pub(crate) async fn list(
         let mut value = endpoint(status);
         let ids = ids.get(&*status.id.address);
         value["ids"] = json!(ids);
+        value["held"] = json!(found.is_held(&status.id.address));
         if let Some((discovery, instance)) = instances.get(&*status.id.address)
             && status.is_registered
             && ids.is_none()
