@@ -19,7 +19,7 @@ use serde_json::{Map, Value, json};
 const SECONDS_VARIABLE: &str = "RAFTGATE_FUZZ_SECONDS";
 
 pub(crate) fn time() -> Duration {
-    let Ok(text) = std::env::var(SECONDS_VARIABLE) else { return Duration::from_secs(2) };
+    let Ok(text) = std::env::var(SECONDS_VARIABLE) else { return Duration::from_secs(5) };
     Duration::from_secs(text.parse().unwrap_or_else(|_| panic!("{SECONDS_VARIABLE} is a number of seconds, found {text:?}")))
 }
 

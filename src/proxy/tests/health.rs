@@ -39,15 +39,17 @@ fn an_endpoint_that_closes_connections_is_ejected_after_five_errors_and_comes_ba
     let broken = Arc::clone(&is_broken);
     let flaky = Backend::with(move |_, _, stream| !broken.load(Ordering::SeqCst) && stream.write_all(OK.as_bytes()).is_ok());
     let good = Backend::answering(OK);
-    let gateway = gateway(&[&flaky, &good], json!({"passive": {"ejectFor": "300ms"}}));
-    let statuses: Vec<u16> = (0..40).map(|_| status(&gateway.ask(POST))).collect();
+    let lasting = gateway(&[&flaky, &good], json!({"passive": {"ejectFor": "5m"}}));
+    let statuses: Vec<u16> = (0..40).map(|_| status(&lasting.ask(POST))).collect();
     assert_eq!(statuses.iter().filter(|status| **status == 502).count(), 5, "{statuses:?}");
     assert_eq!((requests(&flaky).len(), requests(&good).len()), (5, 35));
-    // The other one fails now: the last endpoint is never ejected, and the first comes back after its time.
+
+    let brief = gateway(&[&flaky, &good], json!({"passive": {"ejectFor": "300ms"}}));
+    assert_eq!((0..10).filter(|_| status(&brief.ask(POST)) == 502).count(), 5);
     is_broken.store(false, Ordering::SeqCst);
     wait_for("the endpoint gets requests again", || {
-        gateway.ask(POST);
-        requests(&flaky).len() > 6
+        brief.ask(POST);
+        requests(&flaky).len() > 11
     });
 }
 

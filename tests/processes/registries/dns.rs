@@ -50,7 +50,8 @@ async fn records_are_followed(program: &'static str, failing: &str) {
         scenario.wait_for(&backends).await;
     }
     // Each change is seen when the TTL of the records before it is over.
-    let changes = [("app CNAME a", 0), ("app CNAME b", 1), ("app 0 CNAME a", 0), ("app 3600 CNAME b", 1), ("app CNAME a", 0)];
+    let changes =
+        [("app 1 CNAME a", 0), ("app 1 CNAME b", 1), ("app 0 CNAME a", 0), ("app 3600 CNAME b", 1), ("app 1 CNAME a", 0)];
     for (serial, (alias, index)) in (5..).zip(changes) {
         // BIND compares the time of the file.
         pause(1).await;

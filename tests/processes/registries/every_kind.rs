@@ -63,6 +63,7 @@ async fn instances_are_followed(kind: Kind) {
     scenario.wait_for_report("registry: orders: ").await;
     scenario.registry.start().await;
     scenario.wait_for_report(&format!("(guard): {}", second.address)).await;
+    scenario.cluster.expect("held() { raftgate endpoint list orders | grep '(held)'; }; soon held", 0, &[]).await;
     scenario.start_traffic().await;
     scenario.registry.add(&second).await;
 
@@ -279,11 +280,13 @@ async fn half_of_the_instances_vanish_at_once(kind: Kind) {
         if kind == Kind::Consul {
             scenario.registry.call(Method::PUT, "/v1/catalog/deregister", &json!({"Node": host})).await.unwrap();
         } else {
-            // Nacos pushes the changes of half a second as one.
-            pause(1).await;
+            // Nacos removes them one by one, so the nodes must not reach it in that time.
+            scenario.follow(json!({"addresses": [format!("http://{host}")]})).await;
+            scenario.wait_for_report("registry: orders: ").await;
             for address in &addresses {
                 scenario.registry.set("orders", address, None).await;
             }
+            scenario.follow(json!({"guard": {"hold": "8s"}})).await;
         }
         scenario.wait_for_report("10 of its endpoints disappeared").await;
         let (client, url) = (&scenario.cluster.client, scenario.cluster.nodes[0].proxy("/"));
