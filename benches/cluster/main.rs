@@ -15,7 +15,7 @@
 //! beside HAProxy. `-- registry` measures how long a change in Consul takes to reach all nodes, beside Traefik.
 //!
 //! Environment: `ROUNDS` (default 3), `SECONDS_PER_ROUND` (default 5), `TRIALS` of the failover (default 20), `SECONDS_OF_CHANGES` after the rounds, while memory
-//! is looked at (default 600), `CHANGES` in the registry (default 60), `CHANGES_A_SECOND` (default 500).
+//! is looked at (default 600), `CHANGES` in the registry (default 60), `CHANGES_A_SECOND` (default 500), `PROGRAM` (another build for the nodes).
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its table")]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot go on stops")]

@@ -102,7 +102,7 @@ fn command(directory: &Path, index: usize, host: &str, node: &str, cluster: &str
          [admin]\naddress = \"{host}:9081\"\n[[listener]]\naddress = \"{host}:8081\"\n"
     );
     fs::write(&config, text).unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftgate"));
+    let mut command = Command::new(std::env::var_os("PROGRAM").unwrap_or(env!("CARGO_BIN_EXE_raftgate").into()));
     command.args(["serve", "--config"]).arg(&config).stdin(Stdio::null());
     command.stdout(Stdio::null()).stderr(log_file(directory, &format!("node{index}")));
     command

@@ -1,7 +1,8 @@
 //! `-- registry`: from a change in Consul to requests that go to the new instance, at all three nodes, beside three Traefiks.
 //!
 //! Each time a second instance of a service comes, and the first one goes once it is served everywhere. All proxies follow the same Consul, and are asked every millisecond. Traefik watches Consul's
-//! catalog (`watch=true`), which is faster than its default.
+//! catalog (`watch=true`), which is faster than its default. That watch sees only instances with a check, so each has one. Traefik also gets
+//! a default certificate, or it would generate one at each change.
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
@@ -66,11 +67,14 @@ pub(crate) async fn measure(changes: u64) {
     let mut groups = vec![("raftgate", nodes)];
 
     let directory = directory("traefik");
+    let (issued, tls_file) = (rcgen::generate_simple_self_signed(["bench".to_owned()]).unwrap(), directory.join("tls.yaml"));
+    let certificate = json!({"certFile": issued.cert.pem(), "keyFile": issued.signing_key.serialize_pem()});
+    fs::write(&tls_file, json!({"tls": {"stores": {"default": {"defaultCertificate": certificate}}}}).to_string()).unwrap();
     let traefiks = (1..=3).map_while(|number| {
         let file = directory.join(format!("{number}.yaml"));
         let text = format!(
             "entryPoints: {{web: {{address: \"127.213.0.{number}:8080\"}}}}\nproviders:\n  consulCatalog:\n    watch: true\n    exposedByDefault: \
-             false\n    endpoint: {{address: \"{CONSUL}:8500\"}}\n"
+             false\n    endpoint: {{address: \"{CONSUL}:8500\"}}\n  file: {{filename: {tls_file:?}}}\nglobal: {{checkNewVersion: false}}\n"
         );
         fs::write(&file, text).unwrap();
         start("traefik", &[format!("--configfile={}", file.display())])
@@ -82,9 +86,10 @@ pub(crate) async fn measure(changes: u64) {
         println!("traefik is not installed: only raftgate is measured");
     }
 
-    for (_, urls) in &groups {
-        for url in urls {
-            let _ = served(&client, url, PORT).await;
+    let started = Instant::now();
+    for url in groups.iter().flat_map(|(_, urls)| urls) {
+        while served(&client, url, PORT).await.is_none() {
+            assert!(started.elapsed() < 15 * PATIENCE, "{url} does not serve the first instance");
         }
     }
     let mut times = vec![Vec::new(); groups.len()];
@@ -122,6 +127,7 @@ pub(crate) async fn measure(changes: u64) {
 
 async fn register(client: &Client, port: u16) -> bool {
     let service = json!({"Name": "web", "ID": format!("web-{port}"), "Address": CONSUL, "Port": port,
+        "Check": {"TTL": "1h", "Status": "passing"},
         "Tags": ["traefik.enable=true", "traefik.http.routers.web.rule=PathPrefix(`/`)"]});
     let request = client.put(format!("http://{CONSUL}:8500/v1/agent/service/register")).body(service.to_string());
     request.send().await.is_ok_and(|response| response.status().is_success())
