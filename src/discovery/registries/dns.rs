@@ -30,7 +30,7 @@ async fn follow_name(dns: Arc<Dns>, secured: Option<Arc<SecuredResolver>>, acces
     loop {
         let found = match &secured {
             Some(resolver) => seen.look_up(&**resolver, &service).await,
-            // Made anew: the system's servers may be others now.
+            // Created each time: the system may have other servers now.
             None => match RecordResolver::new(&dns.servers) {
                 Ok(resolver) => seen.look_up(&resolver, &service).await,
                 Err(error) => Err(error.to_string()),

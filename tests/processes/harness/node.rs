@@ -105,7 +105,7 @@ impl Node {
         self.exit_code()
     }
 
-    /// Waits until the process, which was told to, has ended.
+    /// Waits until the process has ended after a signal.
     pub(crate) fn exit_code(&mut self) -> Option<i32> {
         self.process.take().unwrap().wait().unwrap().code()
     }

@@ -25,7 +25,7 @@ fn change(service: &Process, fields: &Value) {
     writeln!(service.0.stdin.as_ref().unwrap(), "{fields}").unwrap();
 }
 
-/// Puts a relay between the nodes and Nacos, which tells when the last push passed.
+/// Puts a relay between the nodes and Nacos, which reports when the last push passed.
 pub(super) async fn watch_pushes(scenario: &Scenario) -> watch::Receiver<Instant> {
     let (host, nacos) = (scenario.cluster.host(30), format!("{}:9848", scenario.registry.hosts[0]));
     let listener = TcpListener::bind((host.as_str(), 9848)).await.unwrap();
