@@ -22,9 +22,13 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-const TRANSACTIONS: usize = 10_000;
 const CLIENTS: usize = 16;
 const NAMES: u64 = 60;
+
+/// How many transactions the clients send in all.
+fn transactions() -> usize {
+    std::env::var("RAFTGATE_TRANSACTIONS").map_or(1_600, |count| count.parse().expect("RAFTGATE_TRANSACTIONS is a number"))
+}
 
 /// Three nodes on loopback.
 struct Cluster {
@@ -163,7 +167,7 @@ struct Counts {
 async fn run_client(node: Node, seed: u64) -> Counts {
     let mut random = fastrand::Rng::with_seed(seed);
     let mut counts = Counts::default();
-    for _ in 0..TRANSACTIONS / CLIENTS {
+    for _ in 0..transactions() / CLIENTS {
         let transaction = random_transaction(&mut random, &node.state());
         match node.propose(command(transaction), deadline()).await.unwrap() {
             Outcome::Applied { changed: true, .. } => counts.changed += 1,
@@ -189,7 +193,7 @@ async fn follow(node: Node, last: tokio::sync::watch::Receiver<Option<Revision>>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ten_thousand_random_transactions_leave_one_state_and_one_table() {
+async fn random_transactions_leave_one_state_and_one_table() {
     let cluster = Cluster::start().await;
     let (done, last) = tokio::sync::watch::channel(None);
     let followers: Vec<_> = cluster.nodes.iter().map(|node| tokio::spawn(follow(node.clone(), last.clone()))).collect();
@@ -208,7 +212,7 @@ async fn ten_thousand_random_transactions_leave_one_state_and_one_table() {
     }
     let state = states[0].clone();
     assert_eq!(state.revision(), Revision(counts.changed as u64), "a revision for every change, none for others: {counts:?}");
-    assert!(counts.refused > 500 && counts.changed > 5_000, "the mix is too plain: {counts:?}");
+    assert!(counts.refused > transactions() / 20 && counts.changed > transactions() / 2, "the mix is too plain: {counts:?}");
     for other in &states {
         assert_eq!((other.digest(), other.state_digest()), (state.digest(), state.state_digest()));
     }

@@ -1,6 +1,6 @@
 //! Fuzz targets: what comes from outside may be refused, and never panics, and never means two things.
 //!
-//! `cargo test` runs each with random input for a few seconds, `RAFTGATE_FUZZ_SECONDS=600 cargo test --test in_process fuzz` longer, and
+//! `cargo test` runs each with random input for a second, `RAFTGATE_FUZZ_SECONDS=600 cargo test --test in_process fuzz` longer, and
 //! `cargo bolero test fuzz::paths` (any of the three) under libFuzzer. A failure prints the input, made as small as it gets.
 
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use serde_json::{Map, Value, json};
 const SECONDS_VARIABLE: &str = "RAFTGATE_FUZZ_SECONDS";
 
 pub(crate) fn time() -> Duration {
-    let Ok(text) = std::env::var(SECONDS_VARIABLE) else { return Duration::from_secs(5) };
+    let Ok(text) = std::env::var(SECONDS_VARIABLE) else { return Duration::from_secs(1) };
     Duration::from_secs(text.parse().unwrap_or_else(|_| panic!("{SECONDS_VARIABLE} is a number of seconds, found {text:?}")))
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use reqwest::{Method, StatusCode};
 use serde_json::json;
@@ -28,7 +29,7 @@ async fn a_path_moves_from_one_backend_to_another_as_a_whole() {
     let traffic: Vec<Traffic> = (0..3)
         .map(|index| {
             let seen = Arc::clone(&seen);
-            Traffic::start(cluster.nodes[index].proxy("/moved"), move |status, revision, body| {
+            Traffic::start_paced(cluster.nodes[index].proxy("/moved"), Duration::from_millis(1), move |status, revision, body| {
                 if status != StatusCode::OK {
                     return Err(format!("{status} {body:?} at {revision:?}"));
                 }

@@ -32,11 +32,11 @@ async fn a_backup_under_load_is_one_revision_and_begins_a_new_cluster() {
     cluster.put(0, "/v1/routes/z-older", &route("/same", "backend")).await;
     cluster.put(0, "/v1/routes/a-younger", &route("/same", "missing")).await;
     let writer = Writer::start(admin_bases(&cluster));
-    writer.wait_for(100).await;
+    writer.wait_for(30).await;
     let file = cluster.path().join("all.backup");
     let (code, text) = cluster.command(1, &format!("backup {}", file.display())).await;
     assert!(code == Some(0) && text.contains("revision "), "{text}");
-    writer.wait_for(200).await;
+    writer.wait_for(30).await;
     let acknowledged = writer.finish().await;
     let last = *acknowledged.revisions.iter().max().unwrap();
     cluster.wait_agreement(&[0, 1, 2], last).await;

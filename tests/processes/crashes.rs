@@ -5,29 +5,26 @@ use std::time::{Duration, Instant};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 
-use crate::harness::{Traffic, eventually, expect_body, route};
-use crate::writer::{Writer, admin_bases, check_nothing_lost, wait_for_traffic, with_backend};
+use crate::harness::{Load, Traffic, eventually, expect_body, route};
+use crate::writer::{Writer, admin_bases, check_nothing_lost, wait_for_phase, with_backend};
 
 /// Kills the node that `pick` names of (leader, others), under traffic and writes.
 async fn kill_one(pick: impl Fn(usize) -> usize) -> Duration {
-    let (mut cluster, _backend) = with_backend().await;
+    let (mut cluster, _backend) = with_backend(Load::Alone).await;
     let leader = cluster.leader(0).await;
     let victim = pick(leader);
     let survivors: Vec<usize> = (0..3).filter(|&index| index != victim).collect();
     let traffic: Vec<Traffic> =
         survivors.iter().map(|&index| Traffic::start(cluster.nodes[index].proxy("/steady"), expect_body("backend"))).collect();
     let writer = Writer::start(admin_bases(&cluster));
-    // Enough traffic and time before the kill, while the node is gone, and after it came back.
-    let phase = |length: Duration| wait_for_traffic(&traffic, length);
-    writer.wait_for(100).await;
-    phase(Duration::ZERO).await;
+    // Requests and writes before the kill, while the node is gone, and after it came back.
+    wait_for_phase(&traffic, &writer).await;
     let killed_at = Instant::now();
     cluster.nodes[victim].kill();
-    phase(Duration::from_secs(3)).await;
+    wait_for_phase(&traffic, &writer).await;
     cluster.nodes[victim].start();
     cluster.wait_ready(victim).await;
-    phase(Duration::ZERO).await;
-    writer.wait_for(300).await;
+    wait_for_phase(&traffic, &writer).await;
     let acknowledged = writer.finish().await;
     let gap = acknowledged.longest_gap_after(killed_at);
     let last = *acknowledged.revisions.iter().max().unwrap();
@@ -68,10 +65,10 @@ async fn a_killed_follower_is_not_missed_and_catches_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_three_killed_come_back_with_everything_acknowledged() {
-    let (mut cluster, _backend) = with_backend().await;
+    let (mut cluster, _backend) = with_backend(Load::Busy).await;
     let writer = Writer::start(admin_bases(&cluster));
     // In the middle of the writes.
-    writer.wait_for(200).await;
+    writer.wait_for(50).await;
     cluster.nodes.iter_mut().for_each(crate::harness::Node::kill);
     let acknowledged = writer.finish().await;
     cluster.nodes.iter_mut().for_each(crate::harness::Node::start);
@@ -85,7 +82,7 @@ async fn all_three_killed_come_back_with_everything_acknowledged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_of_three_restarted_alone_proxies_its_committed_table() {
-    let (mut cluster, _backend) = with_backend().await;
+    let (mut cluster, _backend) = with_backend(Load::Busy).await;
     for number in 0..50 {
         cluster.put(number % 3, &format!("/v1/routes/r{number}"), &route(&format!("/r/{number}"), "backend")).await;
     }

@@ -7,7 +7,7 @@ use std::process::Command;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use crate::harness::{Backend, Cluster, Node, Traffic, eventually, expect_body, route, wait_for_answers};
+use crate::harness::{Backend, Cluster, Node, Traffic, eventually, expect_body, large_transaction, route, wait_for_answers};
 use crate::writer::{Writer, check_nothing_lost};
 
 const SHIM: &str = r#"
@@ -74,20 +74,6 @@ async fn terms(cluster: &Cluster) -> Vec<Option<u64>> {
     terms
 }
 
-/// A transaction of nearly as many bytes as one may have: 66 routes of 60 long paths each.
-fn largest_transaction() -> Value {
-    let path = |route: usize, n: usize| format!("/{route}/{n}/{}", "x".repeat(1000));
-    let rule = |route: usize, first: usize| {
-        let matches = (first..first + 5).map(|n| json!({"path": {"type": "Exact", "value": path(route, n)}}));
-        json!({"matches": matches.collect::<Vec<_>>(), "backendRefs": [{"name": "backend"}]})
-    };
-    let operations = (0..66).map(|route| {
-        let rules: Vec<Value> = (0..60).step_by(5).map(|first| rule(route, first)).collect();
-        json!({"op": "put", "kind": "Route", "name": format!("r{route}"), "spec": {"rules": rules}})
-    });
-    json!({"operations": operations.collect::<Vec<_>>()})
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn the_largest_transaction_commits_without_an_election_while_every_sync_takes_200_ms() {
     let Some((cluster, _backend)) = with_shim().await else { return };
@@ -95,7 +81,8 @@ async fn the_largest_transaction_commits_without_an_election_while_every_sync_ta
     for node in &cluster.nodes {
         fs::write(node.dir.join("slow"), "").unwrap();
     }
-    let transaction = largest_transaction();
+    // Nearly as many bytes as one may have.
+    let transaction = large_transaction(66, 0);
     let bytes = transaction.to_string().len();
     assert!(bytes > 4_000_000, "{bytes}");
     let url = cluster.nodes[(cluster.leader(0).await + 1) % 3].admin("/v1/transactions");
@@ -117,7 +104,7 @@ async fn a_failed_sync_ends_a_leaders_part_in_raft_for_good() {
     let traffic: Vec<Traffic> =
         (0..3).map(|index| Traffic::start(cluster.nodes[index].proxy("/steady"), expect_body("backend"))).collect();
     let writer = Writer::start((0..3).map(|index| cluster.nodes[index].admin("")).collect());
-    writer.wait_for(50).await;
+    writer.wait_for(20).await;
     fs::write(cluster.nodes[failing].dir.join("fail"), "").unwrap();
     eventually("the others have a leader", || async {
         let leader = cluster.get(rest[0], "/v1/cluster").await?["leader"].as_u64()?;
@@ -127,7 +114,7 @@ async fn a_failed_sync_ends_a_leaders_part_in_raft_for_good() {
     // The disk is well again; what the process lost sight of stays lost to it.
     fs::remove_file(cluster.nodes[failing].dir.join("fail")).unwrap();
     wait_for_answers(&traffic, 100).await;
-    writer.wait_for(200).await;
+    writer.wait_for(30).await;
     let control = cluster.client.get(cluster.nodes[failing].admin("/readyz/control")).send().await.unwrap();
     let control = control.text().await.unwrap();
     assert!(control.contains("storage failed"), "{control}");

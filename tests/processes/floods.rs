@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::certificates::builder;
-use crate::harness::{Cluster, eventually};
+use crate::harness::{Cluster, Load, eventually};
 
 /// Services that lists and transactions are about.
 const SERVICES: usize = 3000;
@@ -89,7 +89,7 @@ async fn flood(url: &str, method: Method, body: &str, at_once: usize, calls: usi
 
 #[tokio::test(flavor = "multi_thread")]
 async fn floods_of_calls_at_the_leader_cost_it_no_leadership() {
-    let cluster = Cluster::start_alone().await;
+    let cluster = Cluster::start_with(Load::Alone).await;
     let leader = cluster.leader(0).await;
     fill(&cluster, leader).await;
     let leader = cluster.leader(leader).await;
@@ -118,7 +118,7 @@ fn memory_peak_mib(pid: u32) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn large_transactions_in_great_number_are_served_or_refused_early_in_bounded_memory() {
     const PEAK_MIB_MAX: u64 = 500;
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::start_with(Load::Alone).await;
     let leader = cluster.leader(0).await;
     fill(&cluster, leader).await;
     let operations: Vec<Value> = (0..60).map(|name| put(name, 1450)).collect();

@@ -1,10 +1,10 @@
 //! Machines come and go: joining, replacing a lost disk, a rolling restart, all under writes and traffic.
 
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use crate::harness::{Cluster, Node, Traffic, eventually, expect_body};
-use crate::writer::{Writer, admin_bases, check_nothing_lost, wait_for_traffic, with_backend};
+use crate::harness::{Cluster, Load, Node, Traffic, eventually, expect_body};
+use crate::writer::{Writer, admin_bases, check_nothing_lost, wait_for_phase, wait_for_traffic, with_backend};
 
 /// Runs a command that must succeed.
 async fn done(cluster: &Cluster, index: usize, arguments: &str) -> String {
@@ -27,15 +27,15 @@ fn start_traffic(cluster: &Cluster, indexes: &[usize]) -> Vec<Traffic> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_disk_is_replaced_by_a_new_node_while_writes_go_on() {
-    let (mut cluster, _backend) = with_backend().await;
+    let (mut cluster, _backend) = with_backend(Load::Busy).await;
     let lost = cluster.leader(0).await;
     let rest: Vec<usize> = (0..3).filter(|&index| index != lost).collect();
     let traffic = start_traffic(&cluster, &rest);
     let writer = Writer::start(rest.iter().map(|&index| cluster.nodes[index].admin("")).collect());
-    wait_for_traffic(&traffic, Duration::from_secs(1)).await;
+    wait_for_phase(&traffic, &writer).await;
     cluster.nodes[lost].kill();
     fs::remove_dir_all(cluster.nodes[lost].data_dir()).unwrap();
-    writer.wait_for(100).await;
+    wait_for_phase(&traffic, &writer).await;
 
     // Under its old id it must not come back, and its message has the steps.
     let (code, text) = Node::start_and_fail(&cluster.nodes[lost].config_file());
@@ -56,9 +56,8 @@ async fn a_lost_disk_is_replaced_by_a_new_node_while_writes_go_on() {
     assert_eq!(voters, 3, "{status}");
 
     // The new one counts: the other two are not needed both any more.
-    wait_for_traffic(&traffic, Duration::from_secs(1)).await;
     let more = start_traffic(&cluster, &[new]);
-    wait_for_traffic(&more, Duration::from_secs(1)).await;
+    tokio::join!(wait_for_phase(&traffic, &writer), wait_for_traffic(&more));
     let acknowledged = writer.finish().await;
     no_failures(traffic).await;
     no_failures(more).await;
@@ -71,7 +70,7 @@ async fn a_lost_disk_is_replaced_by_a_new_node_while_writes_go_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_fails_no_request_and_loses_no_write() {
-    let (mut cluster, _backend) = with_backend().await;
+    let (mut cluster, _backend) = with_backend(Load::Busy).await;
     let mut gaps = Vec::new();
     for _ in 0..3 {
         // Leadership is handed over each time.
@@ -79,13 +78,13 @@ async fn a_rolling_restart_fails_no_request_and_loses_no_write() {
         let rest: Vec<usize> = (0..3).filter(|&other| other != index).collect();
         let traffic = start_traffic(&cluster, &rest);
         let writer = Writer::start_idempotent(rest.iter().map(|&index| cluster.nodes[index].admin("")).collect());
-        wait_for_traffic(&traffic, Duration::from_secs(1)).await;
+        wait_for_phase(&traffic, &writer).await;
         let stopped_at = Instant::now();
         assert_eq!(cluster.nodes[index].stop(), Some(0));
-        wait_for_traffic(&traffic, Duration::from_secs(2)).await;
+        wait_for_phase(&traffic, &writer).await;
         cluster.nodes[index].start();
         cluster.wait_ready(index).await;
-        writer.wait_for(200).await;
+        wait_for_phase(&traffic, &writer).await;
         let acknowledged = writer.finish().await;
         no_failures(traffic).await;
         gaps.push(acknowledged.longest_gap_after(stopped_at));
@@ -99,9 +98,9 @@ async fn a_rolling_restart_fails_no_request_and_loses_no_write() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_moves_on_request_and_a_removed_node_says_so() {
-    let (mut cluster, _backend) = with_backend().await;
+    let (mut cluster, _backend) = with_backend(Load::Busy).await;
     let writer = Writer::start_idempotent(admin_bases(&cluster));
-    writer.wait_for(50).await;
+    writer.wait_for(20).await;
     let mut moves = Vec::new();
     for _ in 0..6 {
         let leader = cluster.leader(0).await;
@@ -129,7 +128,7 @@ async fn leadership_moves_on_request_and_a_removed_node_says_so() {
     .await;
     // It goes on serving what it had.
     let traffic = start_traffic(&cluster, &[new]);
-    wait_for_traffic(&traffic, Duration::from_millis(200)).await;
+    wait_for_traffic(&traffic).await;
     no_failures(traffic).await;
     assert_eq!(cluster.nodes[new].stop(), Some(0));
     // Started again it has no table, and says so to whoever checks its port.

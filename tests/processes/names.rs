@@ -155,6 +155,7 @@ async fn a_name_is_followed_under_traffic(program: &'static str) {
     }
     server.set(&numbers.clone().map(host).collect::<Vec<_>>(), 4);
     server.start();
+    eventually("the server is asked again", || async { (body().await != "new").then_some(()) }).await;
     let mut seen = BTreeSet::new();
     while seen.len() < numbers.len() {
         seen.extend(join_all((0..8).map(|_| body())).await.into_iter().filter(|body| body != "new"));

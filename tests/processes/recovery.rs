@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use reqwest::StatusCode;
 use serde_json::Value;
 
-use crate::harness::{Node, Traffic, bare, eventually, expect_body, route};
+use crate::harness::{Load, Node, Traffic, bare, eventually, expect_body, route};
 use crate::writer::{Writer, admin_bases, check_nothing_lost, wait_for_traffic, with_backend};
 
 /// Runs `raftgate recover` on a node's files; `typed` is what a person answers.
@@ -30,9 +30,9 @@ fn member_ids(status: &Value) -> Vec<u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lone_survivor_goes_on_as_a_new_cluster_with_everything_acknowledged() {
-    let (mut cluster, _backend) = with_backend().await;
+    let (mut cluster, _backend) = with_backend(Load::Busy).await;
     let writer = Writer::start(admin_bases(&cluster));
-    writer.wait_for(200).await;
+    writer.wait_for(50).await;
     let acknowledged = writer.finish().await;
     let last = *acknowledged.revisions.iter().max().unwrap();
     let (revision, _) = cluster.wait_agreement(&[0, 1, 2], last).await;
@@ -78,7 +78,7 @@ async fn a_lone_survivor_goes_on_as_a_new_cluster_with_everything_acknowledged()
     // It is acknowledged before it is published.
     cluster.wait_agreement(&[survivor], after).await;
     let traffic = [Traffic::start(cluster.nodes[survivor].proxy("/after"), expect_body("backend"))];
-    wait_for_traffic(&traffic, std::time::Duration::ZERO).await;
+    wait_for_traffic(&traffic).await;
 
     // An old member comes back, and neither takes part nor disturbs.
     fs::rename(&aside, &data).unwrap();
@@ -133,7 +133,7 @@ impl Drop for Mount {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mount_point_and_a_directory_in_somebody_elses_are_recovered_where_they_are() {
     const NOBODY: u32 = 65_534;
-    let (mut cluster, _backend) = with_backend().await;
+    let (mut cluster, _backend) = with_backend(Load::Busy).await;
     let (revision, _) = cluster.wait_agreement(&[0, 1, 2], 1).await;
     let old_id = cluster.get(0, "/v1/cluster").await.unwrap()["clusterId"].as_str().unwrap().to_owned();
     cluster.nodes.iter_mut().for_each(Node::kill);

@@ -7,7 +7,7 @@ use raftgate::model::limits::FEATURE_LEVEL_MAX;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use crate::harness::{Backend, Cluster, Traffic, eventually, route, wait_for_answers};
+use crate::harness::{Backend, Cluster, Load, Traffic, eventually, route, wait_for_answers};
 
 const PATH: &str = "/v1/services/orders/endpoints";
 
@@ -132,7 +132,7 @@ async fn the_examples_of_the_manual_register_and_leave() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn renewals_need_no_quorum_and_no_lease_ends_early_because_of_it() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_with(Load::Light).await;
     cluster.put(0, "/v1/services/orders", &json!({"endpoints": []})).await;
     let body = json!({"address": "127.0.0.1:1", "ttl": "5s"});
     let register = async |cluster: &Cluster, id: &str| {

@@ -47,7 +47,7 @@ fn files(dir: &Path, found: &mut Vec<PathBuf>) {
 
 fn holds(path: &Path, what: &[u8]) -> bool {
     // A file may be gone by now: the node goes on.
-    fs::read(path).is_ok_and(|bytes| bytes.windows(what.len()).any(|window| window == what))
+    fs::read(path).is_ok_and(|bytes| memchr::memmem::find(&bytes, what).is_some())
 }
 
 /// A certificate with so much text before its chain that some seventy of them are more than one transaction.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use raftgate::tls::ClientFiles;
 use reqwest::StatusCode;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::certificates::{Authority, builder, replace, settings};
@@ -38,7 +39,8 @@ impl Cluster {
         (cluster, authority)
     }
 
-    /// Does something with a node's files, and waits until it has taken them for its peers and its callers.
+    /// Does something with a node's files, and waits until it has taken them for its peers and its callers. The first node has to notice
+    /// the change by itself; the others get SIGHUP.
     async fn renew(&self, index: usize, change: impl FnOnce(PathBuf)) {
         let node = &self.nodes[index];
         let taken = |section: &str| {
@@ -48,6 +50,9 @@ impl Cluster {
         };
         let before = ["cluster.tls", "admin.tls"].map(taken);
         change(self.tls_dir(index));
+        if index > 0 {
+            node.signal(Signal::HUP);
+        }
         eventually("changed certificates are taken", || async {
             let now = ["cluster.tls", "admin.tls"].map(taken);
             (now[0] > before[0] && now[1] > before[1]).then_some(())

@@ -1,11 +1,9 @@
 //! A node that was away for so long that the log is gone: it gets a snapshot, and proxies with what it has meanwhile.
 
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use serde_json::json;
-
-use crate::harness::{Cluster, Traffic, eventually, expect_body};
+use crate::harness::{Cluster, Load, PATIENCE, Traffic, eventually, expect_body, large_transaction};
 use crate::writer::{wait_for_traffic, with_backend};
 
 /// Snapshots that are arriving at a node.
@@ -18,14 +16,12 @@ async fn index_of(cluster: &Cluster, node: usize, what: &str) -> u64 {
     cluster.get(node, "/v1/cluster").await.expect("the cluster's status")[what].as_u64().unwrap()
 }
 
-/// Changes of 400 kB, until the leader's log no longer has what the node lacks.
+/// Changes of 500 kB, until the leader's log no longer has what the node lacks.
 async fn write_past(cluster: &Cluster, leader: usize, index: u64) -> u64 {
-    let endpoints: Vec<_> = (0..9_000).map(|n| json!({"address": format!("backend-{n}.example.internal:8080")})).collect();
     let mut number = 0;
     loop {
         number += 1;
-        let service = json!({"endpoints": endpoints, "connectTimeout": format!("{number}ms")});
-        let revision = cluster.put(leader, &format!("/v1/services/large-{}", number % 12), &service).await;
+        let revision = cluster.commit(leader, &large_transaction(8, number)).await;
         if index_of(cluster, leader, "purgedIndex").await > index {
             return revision;
         }
@@ -35,7 +31,7 @@ async fn write_past(cluster: &Cluster, leader: usize, index: u64) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_killed_while_a_snapshot_arrives_gets_it_anew_and_proxies_all_the_while() {
-    let (mut cluster, _backend) = with_backend().await;
+    let (mut cluster, _backend) = with_backend(Load::Busy).await;
     let leader = cluster.leader(0).await;
     let away = (leader + 1) % 3;
     let had = index_of(&cluster, away, "lastLogIndex").await;
@@ -45,7 +41,12 @@ async fn a_node_that_is_killed_while_a_snapshot_arrives_gets_it_anew_and_proxies
     let revision = write_past(&cluster, leader, had).await;
 
     cluster.nodes[away].start();
-    eventually("a snapshot arrives", || async { (arriving(&cluster, away) > 0).then_some(()) }).await;
+    // The transfer is short: `eventually` could miss it.
+    let start = Instant::now();
+    while arriving(&cluster, away) == 0 {
+        assert!(start.elapsed() < PATIENCE, "no snapshot arrives");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
     cluster.nodes[away].kill();
     assert!(index_of(&cluster, leader, "purgedIndex").await > had);
 
@@ -54,7 +55,7 @@ async fn a_node_that_is_killed_while_a_snapshot_arrives_gets_it_anew_and_proxies
     eventually("it proxies", || async { cluster.client.get(&url).send().await.ok()?.error_for_status().ok() }).await;
     let traffic = [Traffic::start(url, expect_body("backend"))];
     cluster.wait_agreement(&[0, 1, 2], revision).await;
-    wait_for_traffic(&traffic, Duration::ZERO).await;
+    wait_for_traffic(&traffic).await;
     assert!(index_of(&cluster, away, "snapshotIndex").await > had, "it can only have come by a snapshot");
     eventually("nothing is left of the broken one", || async { (arriving(&cluster, away) == 0).then_some(()) }).await;
     // It counts again: with the leader gone, its vote is needed.

@@ -3,9 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use serde_json::json;
-
-use crate::harness::{Cluster, Node, eventually, route};
+use crate::harness::{Cluster, Node, eventually, large_transaction, route};
 
 fn rewrite(path: &Path, from: &str, to: &str) {
     let text = fs::read_to_string(path).unwrap();
@@ -135,10 +133,8 @@ async fn a_damaged_log_is_refused_and_says_how_to_replace_the_member() {
 async fn a_damaged_snapshot_is_refused_and_says_how_to_replace_the_member() {
     let mut cluster = Cluster::start().await;
     // Large documents, until the log has grown enough for a snapshot.
-    let endpoints: Vec<_> = (0..9_000).map(|n| json!({"address": format!("backend-{n}.example.internal:8080")})).collect();
-    for number in 0..14 {
-        let service = json!({"endpoints": endpoints, "connectTimeout": format!("{}ms", number + 1)});
-        cluster.put(number % 3, &format!("/v1/services/large-{number}"), &service).await;
+    for number in 0..9 {
+        cluster.commit(number % 3, &large_transaction(8, number)).await;
     }
     eventually("a snapshot", || async { cluster.get(0, "/v1/cluster").await?["snapshotIndex"].as_u64() }).await;
     cluster.nodes[0].kill();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use crate::harness::{Backend, Cluster, Traffic, route, wait_for_answers};
+use crate::harness::{Backend, Cluster, Load, Traffic, route, wait_for_answers};
 
 /// More than one transaction takes.
 const ROUTES: usize = 12_000;
@@ -22,7 +22,7 @@ fn configuration(services: &[Value], service: &str) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_configuration_is_live_as_a_whole_though_the_leader_dies() {
     let (a, b) = (Backend::start("a").await, Backend::start("b").await);
-    let mut cluster = Cluster::start_alone().await;
+    let mut cluster = Cluster::start_with(Load::Alone).await;
     let services =
         [("a", &a), ("b", &b)].map(|(name, backend)| json!({"kind": "Service", "name": name, "spec": backend.service()}));
     let configurations = ["a", "b"].map(|service| (service, configuration(&services, service)));

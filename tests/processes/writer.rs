@@ -12,12 +12,12 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use crate::certificates::builder;
-use crate::harness::{Backend, Cluster, Traffic, eventually, route, wait_for_answers};
+use crate::harness::{Backend, Cluster, Load, Traffic, eventually, route, wait_for_answers};
 
 /// No two changes of one process are the same.
 static NUMBERS: AtomicU64 = AtomicU64::new(1);
 
-/// 100 changes a second, each to a random node: what was acknowledged, and when.
+/// 50 changes a second, each to a random node: what was acknowledged, and when.
 pub(crate) struct Writer {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
@@ -65,7 +65,7 @@ impl Writer {
             // A client of its own for each node, and short deadlines: a dead node must not hold up the others' writes.
             let client = builder(&ClientFiles::default()).timeout(Duration::from_secs(10)).build().unwrap();
             let mut tasks = tokio::task::JoinSet::new();
-            let mut ticks = tokio::time::interval(Duration::from_millis(10));
+            let mut ticks = tokio::time::interval(Duration::from_millis(20));
             let slots: Vec<_> = bases.iter().map(|_| Arc::new(Semaphore::new(IN_FLIGHT_MAX))).collect();
             while !stopped.load(Ordering::Relaxed) {
                 ticks.tick().await;
@@ -119,7 +119,9 @@ impl Writer {
         Writer { stop, acknowledged: count, task }
     }
 
-    pub(crate) async fn wait_for(&self, acknowledged: u64) {
+    /// Waits until `more` further writes are acknowledged.
+    pub(crate) async fn wait_for(&self, more: u64) {
+        let acknowledged = self.acknowledged.load(Ordering::Relaxed) + more;
         let enough = || async { (self.acknowledged.load(Ordering::Relaxed) > acknowledged).then_some(()) };
         eventually("enough acknowledged writes", enough).await;
     }
@@ -156,9 +158,9 @@ pub(crate) async fn check_nothing_lost(cluster: &Cluster, indexes: &[usize], ack
     }
 }
 
-pub(crate) async fn with_backend() -> (Cluster, Backend) {
+pub(crate) async fn with_backend(load: Load) -> (Cluster, Backend) {
     let backend = Backend::start("backend").await;
-    let cluster = Cluster::start_alone().await;
+    let cluster = Cluster::start_with(load).await;
     cluster.put(0, "/v1/services/backend", &backend.service()).await;
     let revision = cluster.put(1, "/v1/routes/steady", &route("/steady", "backend")).await;
     cluster.wait_agreement(&[0, 1, 2], revision).await;
@@ -169,9 +171,15 @@ pub(crate) fn admin_bases(cluster: &Cluster) -> Vec<String> {
     cluster.nodes.iter().map(|node| node.admin("")).collect()
 }
 
-/// Good answers at each node before a phase of a test may end.
-const PHASE_ANSWERS: u64 = 150;
+/// Good responses at each node, and acknowledged writes, before a phase of a test may end.
+const PHASE_RESPONSES: u64 = 50;
+const PHASE_WRITES: u64 = 20;
 
-pub(crate) async fn wait_for_traffic(traffic: &[Traffic], length: Duration) {
-    tokio::join!(wait_for_answers(traffic, PHASE_ANSWERS), tokio::time::sleep(length));
+pub(crate) async fn wait_for_traffic(traffic: &[Traffic]) {
+    wait_for_answers(traffic, PHASE_RESPONSES).await;
+}
+
+/// Waits until requests and writes have both succeeded for a while.
+pub(crate) async fn wait_for_phase(traffic: &[Traffic], writer: &Writer) {
+    tokio::join!(wait_for_traffic(traffic), writer.wait_for(PHASE_WRITES));
 }

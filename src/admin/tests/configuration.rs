@@ -104,10 +104,12 @@ async fn it_comes_as_documents_of_yaml() {
 #[tokio::test]
 async fn what_is_shown_in_yaml_is_taken_however_large_it_is() {
     let api = Api::open();
-    let endpoint = |index: usize| json!({"address": format!("a-host-of-a-long-name-{index:05}.example.com:8080")});
-    let spec = json!({"endpoints": (0..10_000).map(endpoint).collect::<Vec<_>>()});
-    let item = |index: usize| json!({"kind": "Service", "name": format!("s{index}"), "spec": spec});
-    let items: Vec<Value> = (0..16).map(item).collect();
+    let item = |route: usize| {
+        let path = |index: usize| json!({"path": {"type": "Exact", "value": format!("/{route}/{index}/{}", "x".repeat(1000))}});
+        let rule = json!({"matches": (0..60).map(path).collect::<Vec<_>>(), "backendRefs": [{"name": "s"}]});
+        json!({"kind": "Route", "name": format!("r{route}"), "spec": {"rules": [rule]}})
+    };
+    let items: Vec<Value> = (0..135).map(item).collect();
     assert_eq!(put(&api, "", json!({"items": items}).to_string()).await.status, 200);
     let revision = api.revision();
     let whole = api.send("GET /v1/config", &[("accept", "application/yaml")], "").await;

@@ -135,9 +135,9 @@ fn what_is_staged_is_bounded() {
         assert_eq!(applied(&state.apply(&staged(0, UploadId([n; 16]), 0, puts(0..1)))), (0, false));
     }
     assert_eq!(refusal(state.apply(&staged(0, UploadId([99; 16]), 0, puts(0..1)))), Refusal::StagingFull);
-    let mut sequence = 1;
+    let (mut sequence, full) = (1, puts(0..TRANSACTION_OPERATIONS_MAX));
     let last = loop {
-        match state.apply(&staged(0, UploadId([1; 16]), sequence, puts(0..TRANSACTION_OPERATIONS_MAX))) {
+        match state.apply(&staged(0, UploadId([1; 16]), sequence, full.clone())) {
             Outcome::Applied { .. } => sequence += 1,
             Outcome::Refused { refusal, .. } => break refusal,
         }

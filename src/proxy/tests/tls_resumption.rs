@@ -152,7 +152,11 @@ fn a_ticket_ends_with_the_certificate_that_it_was_given_for() {
     }
     for (_, config) in clients {
         let before = refused();
-        wait_for("the end of the certificate", || ask(&gateway, &config, "a.example").1.is_empty());
+        wait_for("the end of the certificate", || {
+            // Seconds of handshakes without a pause would take a whole core.
+            std::thread::sleep(std::time::Duration::from_millis(50));
+            ask(&gateway, &config, "a.example").1.is_empty()
+        });
         wait_for("the refusal", || refused() > before);
     }
 }

@@ -73,8 +73,7 @@ impl Tail {
             return false;
         }
         let next = keep.map_or(0, |keep| keep.index + 1);
-        while let Some((entry, byte_count)) = self.held.pop_back_if(|(entry, _)| entry.log_id.index >= next) {
-            debug_assert!(entry.log_id.index >= next, "only what is truncated goes");
+        while let Some((_, byte_count)) = self.held.pop_back_if(|(entry, _)| entry.log_id.index >= next) {
             self.held_bytes -= byte_count;
         }
         self.last = if next > self.first { keep } else { self.purged };

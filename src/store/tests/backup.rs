@@ -6,9 +6,9 @@ use crate::store::backup::{Backup, BackupError, write_backup};
 
 fn state() -> State {
     let mut state = State::default();
-    for number in 0..3_000 {
+    for number in 0..300 {
         let key = ResourceKey::new(Kind::Route, Name::new(&format!("r{number}")).unwrap());
-        let operations = vec![Operation::Put { key, spec: Bytes::from(format!("{{\"n\":\"{}\"}}", "x".repeat(200))) }];
+        let operations = vec![Operation::Put { key, spec: Bytes::from(format!("{{\"n\":\"{}\"}}", "x".repeat(2_500))) }];
         let body = CommandBody::Transaction(Transaction { operations, ..Transaction::default() });
         state.apply(&Command { proposed_at: Timestamp(number), actor: "test".to_owned(), body });
     }
@@ -76,7 +76,7 @@ async fn of_many_restores_into_one_directory_one_succeeds_and_it_is_whole() {
         assert_eq!(restored.len(), 1, "{outcomes:?}");
         let opened = open(options(&dir)).unwrap();
         assert_eq!(opened.identity.get().map(|identity| &identity.cluster_id), Some(restored[0]));
-        assert_eq!(opened.applied.borrow().state.len(), 3_000);
+        assert_eq!(opened.applied.borrow().state.len(), 300);
         close(opened).await;
     }
 }

@@ -24,7 +24,8 @@ use tempfile::TempDir;
 pub(crate) use self::backend::Backend;
 pub(crate) use self::node::{Node, bare};
 pub(crate) use self::traffic::{Traffic, expect_body, wait_for_answers};
-use self::turn::{Load, Turn};
+pub(crate) use self::turn::Load;
+use self::turn::Turn;
 use crate::certificates::builder;
 
 /// How long a condition may take to come true before a test gives up on it.
@@ -34,13 +35,14 @@ static CLUSTERS: AtomicUsize = AtomicUsize::new(0);
 
 /// Waits until `condition` gives something, or fails with `what`.
 pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut condition: impl FnMut() -> F) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let start = Instant::now();
     loop {
         if let Some(value) = condition().await {
             return value;
         }
-        assert!(Instant::now() < deadline, "not within {PATIENCE:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        assert!(start.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");
+        // Each check costs the nodes time too, so a long wait checks less often.
+        tokio::time::sleep((start.elapsed() / 20).clamp(Duration::from_millis(10), Duration::from_millis(100))).await;
     }
 }
 
@@ -160,9 +162,9 @@ impl Cluster {
         cluster
     }
 
-    /// The same for a test whose load fills the machine: no other test has a cluster in that time.
-    pub(crate) async fn start_alone() -> Cluster {
-        let _turn = Turn::take(Load::Full);
+    /// The same for a test that takes more or less of the machine than most.
+    pub(crate) async fn start_with(load: Load) -> Cluster {
+        let _turn = Turn::take(load);
         Cluster::start().await
     }
 
@@ -228,6 +230,13 @@ impl Cluster {
         body["revision"].as_u64().unwrap()
     }
 
+    /// A transaction that must succeed; gives the revision.
+    pub(crate) async fn commit(&self, index: usize, transaction: &Value) -> u64 {
+        let (status, body) = self.call(index, Method::POST, "/v1/transactions", transaction).await.expect("a response");
+        assert_eq!(status, StatusCode::OK, "{body}");
+        body["revision"].as_u64().unwrap()
+    }
+
     /// `/v1/table`'s revision and digest.
     pub(crate) async fn table(&self, index: usize) -> Option<(u64, String)> {
         let table = self.get(index, "/v1/table").await?;
@@ -246,6 +255,20 @@ impl Cluster {
         })
         .await
     }
+}
+
+/// A transaction of `routes` routes to `backend`, of 62 kB each: many bytes that are cheap to validate. Each `variant` changes all of them.
+pub(crate) fn large_transaction(routes: usize, variant: usize) -> Value {
+    let path = |route: usize, n: usize| format!("/{variant}/{route}/{n}/{}", "x".repeat(1000));
+    let rule = |route: usize, first: usize| {
+        let matches = (first..first + 5).map(|n| json!({"path": {"type": "Exact", "value": path(route, n)}}));
+        json!({"matches": matches.collect::<Vec<_>>(), "backendRefs": [{"name": "backend"}]})
+    };
+    let operations = (0..routes).map(|route| {
+        let rules: Vec<Value> = (0..60).step_by(5).map(|first| rule(route, first)).collect();
+        json!({"op": "put", "kind": "Route", "name": format!("large-{route}"), "spec": {"rules": rules}})
+    });
+    json!({"operations": operations.collect::<Vec<_>>()})
 }
 
 /// The spec of a route for `path` to `service`.

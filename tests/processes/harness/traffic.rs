@@ -24,7 +24,7 @@ impl Traffic {
         url: String,
         judge: impl Fn(StatusCode, Option<u64>, &str) -> Result<(), String> + Send + 'static,
     ) -> Traffic {
-        Traffic::start_paced(url, Duration::from_millis(1), judge)
+        Traffic::start_paced(url, Duration::from_millis(5), judge)
     }
 
     /// The same with this pause after each request.

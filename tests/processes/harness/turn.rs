@@ -3,13 +3,19 @@
 use std::cell::RefCell;
 use std::sync::{Arc, Condvar, Mutex, Weak};
 
-/// Quarters of the machine.
+/// Eighths of the machine.
 #[derive(Clone, Copy)]
-pub(super) enum Load {
+pub(crate) enum Load {
+    /// One node, or nodes that are idle most of the time.
     Light = 1,
     Cluster = 2,
-    Full = 4,
+    /// Nodes that get writes and requests all the time.
+    Busy = 3,
+    /// A flood, or a test that a delay would fail. One light test may run next to it.
+    Alone = 7,
 }
+
+const CAPACITY: usize = 8;
 
 static USED: Mutex<usize> = Mutex::new(0);
 static RELEASED: Condvar = Condvar::new();
@@ -27,7 +33,7 @@ impl Turn {
         if let Some(turn) = OWN_TURN.with_borrow(Weak::upgrade) {
             return turn;
         }
-        *RELEASED.wait_while(USED.lock().unwrap(), |used| *used + load as usize > Load::Full as usize).unwrap() += load as usize;
+        *RELEASED.wait_while(USED.lock().unwrap(), |used| *used + load as usize > CAPACITY).unwrap() += load as usize;
         let turn = Arc::new(Turn(load));
         OWN_TURN.set(Arc::downgrade(&turn));
         turn

@@ -33,7 +33,8 @@ impl Pointer {
 
     /// One step further. The readers' own code decides how deep it goes, never a document.
     fn then(mut self, step: Step) -> Pointer {
-        debug_assert!(self.depth < STEPS_MAX, "a spec grew deeper than STEPS_MAX");
+        #[cfg(test)]
+        assert!(self.depth < STEPS_MAX, "a spec grew deeper than STEPS_MAX");
         if let Some(place) = self.steps.get_mut(self.depth) {
             *place = step;
             self.depth += 1;

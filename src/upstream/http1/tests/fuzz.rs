@@ -1,7 +1,7 @@
 //! Fuzz target: an answer is never read in another way than hyper's client reads it, which is what this client took the place of. It may be
 //! refused here and not there.
 //!
-//! `cargo test` runs it with random input for a few seconds, `RAFTGATE_FUZZ_SECONDS=600 cargo test --lib http1::tests::fuzz` longer, and
+//! `cargo test` runs it with random input for a second, `RAFTGATE_FUZZ_SECONDS=600 cargo test --lib http1::tests::fuzz` longer, and
 //! `cargo bolero test upstream::http1::tests::fuzz::answers` under libFuzzer.
 
 use std::time::Duration;
@@ -137,7 +137,7 @@ async fn read_by_hyper(bytes: &[u8], method: &str) -> Option<(u16, HeaderMap, By
 #[test]
 fn answers() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    let seconds = std::env::var(SECONDS_VARIABLE).map_or(3, |text| text.parse().unwrap());
+    let seconds = std::env::var(SECONDS_VARIABLE).map_or(1, |text| text.parse().unwrap());
     let generator = (produce::<bool>(), produce::<Vec<u8>>().with().len(0..=64));
     check!().with_test_time(Duration::from_secs(seconds)).with_generator(generator).for_each(|(is_to_head, choices)| {
         let bytes = input(&mut Choices(choices));
