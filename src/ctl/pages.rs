@@ -109,6 +109,7 @@ mod tests {
         }
     }
     #[test]
+    #[ignore = "large input: .ci/run runs it"]
     fn yaml_of_any_length_can_be_applied() {
         // One document of it would be over the bound of one.
         let pad = format!("a: [{{ #{}\n", "x".repeat(72)).repeat(7_000);

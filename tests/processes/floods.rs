@@ -88,6 +88,7 @@ async fn flood(url: &str, method: Method, body: &str, at_once: usize, calls: usi
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "large input: .ci/run runs it"]
 async fn floods_of_calls_at_the_leader_cost_it_no_leadership() {
     let cluster = Cluster::start_with(Load::Alone).await;
     let leader = cluster.leader(0).await;
@@ -116,6 +117,7 @@ fn memory_peak_mib(pid: u32) -> u64 {
 
 /// More bodies at once than a node takes: 59 MB.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "large input: .ci/run runs it"]
 async fn large_transactions_in_great_number_are_served_or_refused_early_in_bounded_memory() {
     const PEAK_MIB_MAX: u64 = 500;
     let cluster = Cluster::start_with(Load::Alone).await;

@@ -20,6 +20,7 @@ fn configuration(services: &[Value], service: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "large input: .ci/run runs it"]
 async fn a_large_configuration_is_live_as_a_whole_though_the_leader_dies() {
     let (a, b) = (Backend::start("a").await, Backend::start("b").await);
     let mut cluster = Cluster::start_with(Load::Alone).await;

@@ -102,6 +102,7 @@ async fn it_comes_as_documents_of_yaml() {
 
 /// A node reads no YAML document above 8 MiB.
 #[tokio::test]
+#[ignore = "large input: .ci/run runs it"]
 async fn what_is_shown_in_yaml_is_taken_however_large_it_is() {
     let api = Api::open();
     let item = |route: usize| {

@@ -103,6 +103,7 @@ async fn a_route_that_no_listener_reaches_is_a_warning() {
 
 /// More routes than one transaction has.
 #[tokio::test]
+#[ignore = "large input: .ci/run runs it"]
 async fn a_large_configuration_is_told_of_as_a_small_one() {
     const MANY: usize = 12_000;
     let api = Api::open();

@@ -163,6 +163,7 @@ async fn what_fits_into_one_transaction_is_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "large input: .ci/run runs it"]
 async fn a_larger_one_is_read_no_faster_than_it_is_taken() {
     const COUNT: usize = 60_000;
     // A transaction's worth, batches on their way, and what the sockets of this machine hold.

@@ -124,6 +124,7 @@ fn an_upload_that_nobody_goes_on_with_expires() {
 }
 
 #[test]
+#[ignore = "large input: .ci/run runs it"]
 fn what_is_staged_is_bounded() {
     let mut state = State::default();
     let many = refusal(state.apply(&staged(0, UPLOAD, 0, puts(0..TRANSACTION_OPERATIONS_MAX + 1))));

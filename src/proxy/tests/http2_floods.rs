@@ -233,6 +233,7 @@ pub(super) fn frames_that_carry_nothing_end_the_connection() {
 
 /// A client that asks once with every few of them is none that floods.
 #[test]
+#[ignore = "large input: .ci/run runs it"]
 fn frames_that_carry_nothing_pass_beside_others() {
     for (name, bytes) in empty_frames() {
         let backend = Backend::answering(OK);
