@@ -237,6 +237,8 @@ fn row(kind: Kind, resource: &Value) -> Vec<String> {
         }
         _ => {
             let endpoints = strings(&spec["endpoints"], |endpoint| text(endpoint, "address"));
+            let registry = spec["discovery"]["source"].as_str().map(|source| format!("from {source}"));
+            let endpoints = endpoints.into_iter().chain(registry).reduce(|listed, registry| format!("{listed} and {registry}"));
             let protocol = spec["protocol"].as_str().unwrap_or("http1");
             (protocol.to_owned(), endpoints.unwrap_or_else(|| "-".to_owned()))
         }
@@ -292,6 +294,10 @@ mod tests {
         assert_eq!(row(kind("Route", "routes"), &wide)[3], "a,b,c,d,e,+2");
         let service = json!({"name": "s", "revision": 4, "updatedAt": "t", "spec": {"endpoints": [{"address": "h:1"}]}});
         assert_eq!(row(kind("Service", "services"), &service), ["s", "4", "t", "http1", "h:1"]);
+        let mut followed = json!({"spec": {"discovery": {"source": "consul"}}});
+        assert_eq!(row(kind("Service", "services"), &followed)[4], "from consul");
+        followed["spec"]["endpoints"] = service["spec"]["endpoints"].clone();
+        assert_eq!(row(kind("Service", "services"), &followed)[4], "h:1 and from consul");
         let key = rcgen::KeyPair::generate().unwrap();
         let mut parameters = rcgen::CertificateParams::new(vec!["a.com".to_owned(), "*.a.com".to_owned()]).unwrap();
         parameters.not_after = rcgen::date_time_ymd(2031, 5, 6);

@@ -77,7 +77,7 @@ fn what_cannot_be_trusted_gets_no_request() {
         },
         Refusal {
             issuer: |_, other| other.issue_as(NAME, |_| ()),
-            ..Refusal::of("another CA", CERTIFICATE, "is of no CA that the service trusts")
+            ..Refusal::of("another CA", CERTIFICATE, "is of no trusted CA")
         },
         Refusal {
             issuer: |authority, _| authority.issue_as(NAME, |params| params.not_after = date_time_ymd(2020, 1, 1)),
@@ -95,7 +95,7 @@ fn what_cannot_be_trusted_gets_no_request() {
         },
         Refusal {
             issuer: |authority, _| authority.issue_as(NAME, |params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)),
-            ..Refusal::of("a CA's certificate", CERTIFICATE, "is a CA's own, and none of those that the service trusts")
+            ..Refusal::of("a CA's certificate", CERTIFICATE, "is a CA's own, and not a trusted one")
         },
         Refusal {
             terms: |terms| terms.versions = &OLD,
@@ -104,11 +104,11 @@ fn what_cannot_be_trusted_gets_no_request() {
         },
         Refusal {
             terms: |terms| terms.alpn = &["h2"],
-            ..Refusal::of("another protocol", "tls_alert_received", "does not support the service's protocol")
+            ..Refusal::of("another protocol", "tls_alert_received", "does not support the configured protocol")
         },
         Refusal {
             protocol: "h2",
-            ..Refusal::of("another protocol than HTTP/2", "tls_alert_received", "does not support the service's protocol")
+            ..Refusal::of("another protocol than HTTP/2", "tls_alert_received", "does not support the configured protocol")
         },
         Refusal {
             protocol: "h2",
@@ -164,7 +164,7 @@ fn an_endpoint_may_show_a_certificate_that_is_trusted_itself() {
     let (trusted, shown) = (self_signed(NAME, |_| ()), self_signed(NAME, |_| ()));
     let front = Front::before(backend.address, &Terms::new(&shown, HTTP1));
     let answer = gateway(front.service_with("https", json!({"hostname": NAME, "caCertificates": trusted.pem}))).get("/");
-    assert!(status(&answer) == 502 && error(&answer).1.contains("none of those that the service trusts"), "{answer}");
+    assert!(status(&answer) == 502 && error(&answer).1.contains("not a trusted one"), "{answer}");
 }
 
 fn self_signed(name: &str, change: impl FnOnce(&mut CertificateParams)) -> Issued {

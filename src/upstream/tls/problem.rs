@@ -21,7 +21,7 @@ pub enum TlsProblem {
     #[error("{0}")]
     Protocol(&'static str),
     /// Nobody can vouch for it: the service names no CAs, and the machine has none.
-    #[error("the node's host has no CA certificates: set tls.caCertificates in the service")]
+    #[error("the node's host has no CA certificates: set tls.caCertificates")]
     NoAuthorities,
 }
 
@@ -29,9 +29,9 @@ pub enum TlsProblem {
 fn hint(alert: AlertDescription) -> &'static str {
     match alert {
         AlertDescription::CertificateRequired => ": it demands a client certificate",
-        AlertDescription::NoApplicationProtocol => ": it does not support the service's protocol",
-        AlertDescription::ProtocolVersion => ": it does not support the service's TLS versions",
-        AlertDescription::UnrecognisedName => ": it does not know the service's hostname",
+        AlertDescription::NoApplicationProtocol => ": it does not support the configured protocol",
+        AlertDescription::ProtocolVersion => ": it does not support the configured TLS versions",
+        AlertDescription::UnrecognisedName => ": it does not know the host name (tls.hostname)",
         _ => "",
     }
 }
@@ -39,7 +39,7 @@ fn hint(alert: AlertDescription) -> &'static str {
 impl TlsProblem {
     /// HTTP/2 was not agreed on.
     pub(in crate::upstream) const NO_HTTP2: TlsProblem =
-        TlsProblem::Protocol("the endpoint did not agree on HTTP/2 (ALPN h2), which the service's protocol demands");
+        TlsProblem::Protocol("the endpoint did not agree on HTTP/2 (ALPN h2), which the configured protocol demands");
     /// The host of the endpoint is nothing that a certificate is for.
     pub(super) const NO_NAME: TlsProblem = TlsProblem::Protocol("the endpoint's host is not a name that TLS knows");
 
@@ -68,7 +68,7 @@ impl TlsProblem {
                 TlsProblem::Protocol("the endpoint does not use TLS")
             }
             Error::PeerIncompatible(_) => {
-                TlsProblem::Protocol("the endpoint and the service have no version, cipher suite or extension of TLS in common")
+                TlsProblem::Protocol("the endpoint and the gateway have no version, cipher suite or extension of TLS in common")
             }
             _ => TlsProblem::Protocol("the endpoint broke the rules of TLS"),
         }
@@ -79,13 +79,13 @@ fn complaint(error: &CertificateError) -> &'static str {
     match error {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => "has expired",
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => "is not valid yet",
-        CertificateError::UnknownIssuer => "is of no CA that the service trusts",
+        CertificateError::UnknownIssuer => "is of no trusted CA (tls.caCertificates)",
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            "is not for the name that the service expects"
+            "is not for the name that is expected (tls.hostname)"
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => "is not for servers",
         CertificateError::Revoked => "is revoked",
-        error if is_of_authority(error) => "is a CA's own, and none of those that the service trusts",
+        error if is_of_authority(error) => "is a CA's own, and not a trusted one (tls.caCertificates)",
         _ => "cannot be verified",
     }
 }
