@@ -101,6 +101,9 @@ async fn a_directory_is_compared_and_applied() {
     cluster.expect("raftgate diff --prune -f d/a.YML", 3, &["other would be deleted"]).await;
     cluster.expect("mkdir empty; raftgate apply --prune -f d -f empty", 1, &["empty: no documents"]).await;
     cluster.expect("echo 'items: []' | raftgate apply --prune -f -", 1, &["would delete all"]).await;
+    cluster.expect("raftgate apply --prune -f d/a.YML", 0, &["Service other deleted", "!other changed"]).await;
+    let script = "raftgate route set late --to s >/dev/null; raftgate rollback 2";
+    cluster.expect(script, 0, &["Route late deleted", "!late changed"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -22,6 +22,12 @@ use crate::secrets::new_key;
 
 /// A client that knows the authority, and a certificate's document for this host.
 fn made(host: &str) -> (Arc<ClientConfig>, Value) {
+    let (client, certificate, _) = made_with_ca(host);
+    (client, certificate)
+}
+
+/// The same, and the authority in PEM.
+fn made_with_ca(host: &str) -> (Arc<ClientConfig>, Value, String) {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
@@ -32,7 +38,7 @@ fn made(host: &str) -> (Arc<ClientConfig>, Value) {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
     let client = builder.with_root_certificates(roots).with_no_client_auth();
-    (Arc::new(client), json!({"certificate": certificate.pem(), "privateKey": key.serialize_pem()}))
+    (Arc::new(client), json!({"certificate": certificate.pem(), "privateKey": key.serialize_pem()}), authority.pem())
 }
 
 /// The answer of the node at a port to a GET at `host`; `None` where there is none.
@@ -127,6 +133,46 @@ async fn listeners_take_up_tls_and_change_it_at_sighup() {
         wait_for_reloads(&cluster, "refused", count as u32 + 1).await;
         wait_for_log(&cluster, words).await;
         assert!(!is_served(8081, &client).await && is_served(8082, &by_second).await);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_ca_of_a_bundle_counts_however_its_files_were_joined() {
+    let cluster = with_key(&[]).await;
+    let (node, backend) = (&cluster.nodes[0], Backend::start("secure").await);
+    let (client, certificate, server_ca) = made_with_ca("shop.example");
+    let ((first, by_first), (second, by_second)) = (known(&client), known(&client));
+    cluster.put(0, "/v1/services/s", &backend.service()).await;
+    cluster.put(0, "/v1/certificates/shop", &certificate).await;
+    let mut inner = route("/", "s");
+    inner["listeners"] = json!(["clients", "inner"]);
+    cluster.put(0, "/v1/routes/inner", &inner).await;
+    let mut outer = route("/", "over-tls");
+    outer["listeners"] = json!(["public"]);
+    cluster.put(0, "/v1/routes/outer", &outer).await;
+
+    let file = cluster.path().join("clients.pem");
+    let asking = format!("tls = {{ client_ca = {file:?} }}");
+    let joins: [fn(&str, &str) -> String; 2] = [
+        |one, other| format!("{}{other}", one.trim_end()),
+        |one, other| format!("\u{feff}{one}\u{feff}{other}").replace('\n', "\r\n"),
+    ];
+    for (join, count) in joins.into_iter().zip(1..) {
+        fs::write(&file, join(&first, &second)).unwrap();
+        configure(&cluster, "", &[("public", 8081, ""), ("clients", 8082, &asking), ("inner", 8083, "tls = true")]);
+        wait_for_reloads(&cluster, "applied", count).await;
+        for client in [&by_first, &by_second] {
+            let response = get(node, 8082, client, "shop.example").await;
+            assert!(response.as_ref().is_some_and(|response| response.ends_with("secure")), "join {count}: {response:?}");
+        }
+        // The node is its own backend over TLS.
+        for (bundle, status) in [(join(&server_ca, &first), 200), (join(&first, &second), 502), (join(&first, &server_ca), 200)] {
+            let tls = json!({"hostname": "shop.example", "caCertificates": bundle});
+            let service = json!({"protocol": "https", "tls": tls, "endpoints": [{"address": format!("{}:8083", node.host)}]});
+            cluster.put(0, "/v1/services/over-tls", &service).await;
+            let response = cluster.client.get(node.proxy("/")).header("host", "shop.example").send().await.unwrap();
+            assert_eq!(response.status(), status, "join {count}: {response:?}");
+        }
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod atomicity;
 mod backup;
+mod balancer;
 mod certificates;
 mod command_line;
 mod commands;
