@@ -54,6 +54,8 @@ pub trait Cluster: Send + Sync + 'static {
     fn status(&self) -> ClusterStatus;
     /// Waits until every member that answers has published `revision`.
     fn wait_live(&self, revision: Revision, deadline: Instant) -> BoxFuture<'_, Vec<MemberLive>>;
+    /// Waits until every member that responds serves the endpoints of `version`.
+    fn wait_endpoints_live(&self, version: u64, deadline: Instant) -> BoxFuture<'_, Vec<MemberLive>>;
     /// Lets the node at `peer_address` in as a learner.
     fn add_member(
         &self,
@@ -94,6 +96,10 @@ impl Cluster for Node {
 
     fn wait_live(&self, revision: Revision, deadline: Instant) -> BoxFuture<'_, Vec<MemberLive>> {
         Box::pin(Node::wait_live(self, revision, deadline))
+    }
+
+    fn wait_endpoints_live(&self, version: u64, deadline: Instant) -> BoxFuture<'_, Vec<MemberLive>> {
+        Box::pin(Node::wait_endpoints_live(self, version, deadline))
     }
 
     fn add_member(

@@ -1,4 +1,4 @@
-//! What a node serves, in two numbers.
+//! What a node serves.
 
 use super::digest::Digest;
 use super::ids::Revision;
@@ -10,4 +10,6 @@ pub struct Published {
     pub revision: Revision,
     /// The digest of the resources at that revision.
     pub digest: Digest,
+    /// The version of the replicated endpoints that it serves; zero while it serves those that it read from registries itself.
+    pub endpoints_version: u64,
 }

@@ -25,6 +25,7 @@ use super::peers::network::NetworkFactory;
 use super::proposals::Admission;
 use super::proposals::batches::Lanes;
 use super::proposals::reads::{self, Rounds};
+use super::proposals::wait_live::Awaited;
 use super::rate_limits::{self, CountSharing};
 use super::registries::{RegistryReports, RegistryStatus};
 use super::server;
@@ -284,7 +285,12 @@ impl Node {
 
     /// Waits until every member has published `revision`, has not answered for a second, or `deadline` has passed.
     pub async fn wait_live(&self, revision: Revision, deadline: Instant) -> Vec<MemberLive> {
-        self.shared.wait_live(revision, deadline).await
+        self.shared.wait_live(Awaited { revision, endpoints_version: 0 }, deadline).await
+    }
+
+    /// The same until every member serves the endpoints of `version`.
+    pub async fn wait_endpoints_live(&self, version: u64, deadline: Instant) -> Vec<MemberLive> {
+        self.shared.wait_live(Awaited { revision: Revision::ZERO, endpoints_version: version }, deadline).await
     }
 
     /// Hands leadership to a voter that is caught up and has just answered, and waits for a new leader until `deadline`.

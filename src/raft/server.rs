@@ -20,6 +20,7 @@ use super::peers::wire::{self, WireError};
 use super::peers::{MESSAGE_BYTES_MAX, wire_outcome};
 use super::proposals::batches::BATCH_COUNT_MAX;
 use super::proposals::deadline_of;
+use super::proposals::wait_live::Awaited;
 use super::rate_limits::KEYS_MAX;
 use super::registries;
 use super::shared::{Raft, Shared};
@@ -272,9 +273,14 @@ impl Peer for PeerService {
         let (request, sender) = opened(request);
         self.shared.identity.admit(request.header.as_ref(), sender)?;
         let deadline = Instant::now() + Duration::from_millis(request.wait_ms).min(PUBLISHED_WAIT_MAX);
-        let published = self.shared.await_published(Revision(request.revision), deadline).await;
+        let awaited = Awaited { revision: Revision(request.revision), endpoints_version: request.endpoints_version };
+        let published = self.shared.await_published(awaited, deadline).await;
         let digest = Bytes::copy_from_slice(&published.digest.0);
-        Ok(Response::new(pb::AwaitPublishedResponse { revision: published.revision.0, digest }))
+        Ok(Response::new(pb::AwaitPublishedResponse {
+            revision: published.revision.0,
+            digest,
+            endpoints_version: Some(published.endpoints_version),
+        }))
     }
 
     async fn renew_endpoints(

@@ -94,14 +94,14 @@ pub struct MemberStatus {
     pub diverged: Option<String>,
 }
 
-/// What became of waiting for one member to publish a revision.
+/// What became of waiting for one member to publish a revision, or a version of the endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberLive {
     /// Which member.
     pub id: NodeId,
     /// What it had published as last heard; `None` where it never answered this node.
     pub revision: Option<Revision>,
-    /// Whether that is the awaited revision or a later one.
+    /// Whether it serves what was awaited, or something later.
     pub live: bool,
     /// Why not, where it is not live.
     pub reason: Option<String>,

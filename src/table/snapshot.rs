@@ -288,7 +288,8 @@ impl Snapshot {
 
     /// Revision and digest.
     pub fn identity(&self) -> Published {
-        Published { revision: self.revision, digest: self.digest }
+        let endpoints_version = if self.has_local_endpoints { 0 } else { self.endpoints_version };
+        Published { revision: self.revision, digest: self.digest, endpoints_version }
     }
 
     pub(super) fn note_published(&self) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use raftgate::model::limits::FEATURE_LEVEL_MAX;
 use reqwest::{Method, StatusCode};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::harness::{Backend, Cluster, Load, Traffic, eventually, route, wait_for_answers};
@@ -90,6 +91,33 @@ async fn registered_endpoints_are_served_everywhere_until_they_stop_renewing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_registration_that_waits_is_served_by_all_nodes() {
+    let cluster = Cluster::start().await;
+    let backend = Backend::start("one").await;
+    cluster.put(0, "/v1/services/orders", &json!({"endpoints": []})).await;
+    cluster.put(0, "/v1/routes/orders?wait=live", &route("/", "orders")).await;
+    let (path, body) = (format!("{PATH}/a?wait=live"), json!({"address": backend.address}));
+    let is_taken = || async { cluster.call(0, Method::PUT, &path, &body).await?.0.is_success().then_some(()) };
+    eventually("the feature level is there", is_taken).await;
+    for (turn, (method, expected)) in [(Method::DELETE, 503), (Method::PUT, 200)].into_iter().cycle().take(12).enumerate() {
+        let (_, response) = cluster.call(turn % 3, method, &path, &body).await.unwrap();
+        assert_eq!((&response["changed"], &response["live"]), (&json!(true), &json!(true)), "{response}");
+        for node in &cluster.nodes {
+            let status = cluster.client.get(node.proxy("/")).send().await.unwrap().status();
+            assert_eq!(status, expected, "turn {turn}, node {}", node.id);
+        }
+    }
+    cluster.expect("raftgate endpoint delete orders a --wait", 0, &["removed", "live on 3 of 3 members"]).await;
+
+    // A node that does not respond is named, and does not hold up the others.
+    let leader = cluster.leader(0).await;
+    let paused = &cluster.nodes[(leader + 1) % 3];
+    paused.signal(Signal::STOP);
+    let (code, text) = cluster.command(leader, &format!("endpoint set orders a --address {} --wait", backend.address)).await;
+    assert!(code == Some(0) && text.contains(&format!("node {}: ", paused.id)) && text.contains("live on 2 of 3"), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_examples_of_the_manual_register_and_leave() {
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/registration.md")).unwrap();
     let mut cluster = Cluster::prepare_light();
@@ -124,7 +152,7 @@ async fn the_examples_of_the_manual_register_and_leave() {
             continue;
         };
         eventually("the service is registered", || async { (count().await? == 1).then_some(()) }).await;
-        rustix::process::kill_process(rustix::process::Pid::from_child(&process), rustix::process::Signal::TERM).unwrap();
+        rustix::process::kill_process(rustix::process::Pid::from_child(&process), Signal::TERM).unwrap();
         assert!(process.wait().unwrap().code() == Some(0), "{language}");
         assert_eq!(count().await, Some(0), "{language}: it is gone before the process ends");
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use axum::Extension;
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
-use http::StatusCode;
+use http::{StatusCode, Uri};
 use serde_json::{Value, json};
 use tokio::time::timeout_at;
 
@@ -18,10 +18,11 @@ use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::query::Parameters;
 use crate::admin::protocol::render::json_at;
 use crate::admin::write::propose;
+use crate::admin::write::write_result::Served;
 use crate::model::spec::{canonical, format_duration, parse_registration};
 use crate::model::{
     CommandBody, ENDPOINT_ID_BYTES_MAX, ENDPOINTS_MAX, ENDPOINTS_PER_SOURCE_MAX, EndpointChange, EndpointChanges, EndpointSource,
-    Kind, Name, ResourceKey, State as Resources,
+    Kind, Name, Outcome, ResourceKey, State as Resources,
 };
 use crate::raft::ReadError;
 
@@ -33,16 +34,20 @@ pub(crate) async fn put(
     request: Request,
 ) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
-    Parameters::read(&parts.uri, &[])?;
+    let waits = waits_for_all(&parts.uri)?;
     check_id(&id)?;
     let (document, _) = Received::read(&parts, body, &shared.bodies, call.deadline).await?.json().await?;
     let registration = parse_registration(&document).map_err(Problem::invalid)?.spec;
     let document = canonical(&registration.document()).map_err(|error| Problem::invalid(vec![error]))?;
-    let (state, source) = source_of(&shared, &call, &service).await?;
+    let (mut state, source) = source_of(&shared, &call, &service).await?;
+    if waits {
+        // Another node may have removed or changed it a moment ago.
+        state = shared.admin.cluster.read(call.deadline).await.map_err(not_read)?;
+    }
     let key = (source.clone(), id.clone());
     let present = state.endpoints().get(&key);
-    let (mut status, mut is_changed) = (StatusCode::OK, present != Some(&document));
-    if is_changed {
+    let (mut status, mut change) = (StatusCode::OK, Change::none(&state));
+    if present != Some(&document) {
         let is_full = present.is_none()
             && (state.endpoints().count_of(&source) >= ENDPOINTS_PER_SOURCE_MAX || state.endpoints().count() >= ENDPOINTS_MAX);
         if is_full {
@@ -52,16 +57,16 @@ pub(crate) async fn put(
         }
         let is_new = present.is_none();
         // This node may have been behind.
-        is_changed = change(&shared, &call, source, vec![(id, document)], Vec::new()).await?;
-        if is_new && is_changed {
+        change = write(&shared, &call, source, vec![(id, document)], Vec::new()).await?;
+        if is_new && change.is_made {
             status = StatusCode::CREATED;
         }
     }
     let unconfirmed = shared.admin.cluster.renew_endpoint(key);
     // Half of its time: the service can still renew at another node.
     let is_confirmed = unconfirmed < registration.ttl / 2;
-    let body = json!({"changed": is_changed, "ttl": format_duration(registration.ttl), "confirmed": is_confirmed});
-    Ok(answer(&shared, status, body))
+    let body = json!({"ttl": format_duration(registration.ttl), "confirmed": is_confirmed});
+    Ok(respond(&shared, &call, change, waits, status, body).await)
 }
 
 /// `DELETE /v1/services/{service}/endpoints/{id}`: 200 also if there is none, for a service that stops must not have to care.
@@ -71,14 +76,18 @@ pub(crate) async fn delete(
     Path((service, id)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, Problem> {
-    Parameters::read(request.uri(), &[])?;
+    let waits = waits_for_all(request.uri())?;
     check_id(&id)?;
     let (_, source) = source_of(&shared, &call, &service).await?;
     // Another node may have registered it a moment ago.
     let state = shared.admin.cluster.read(call.deadline).await.map_err(not_read)?;
     let is_there = state.endpoints().get(&(source.clone(), id.clone())).is_some();
-    let is_changed = is_there && change(&shared, &call, source, Vec::new(), vec![id]).await?;
-    Ok(answer(&shared, StatusCode::OK, json!({"changed": is_changed})))
+    let change = if is_there { write(&shared, &call, source, Vec::new(), vec![id]).await? } else { Change::none(&state) };
+    Ok(respond(&shared, &call, change, waits, StatusCode::OK, json!({})).await)
+}
+
+fn waits_for_all(uri: &Uri) -> Result<bool, Problem> {
+    Parameters::read(uri, &["wait"])?.choice("wait", "live", "commit")
 }
 
 fn check_id(id: &str) -> Result<(), Problem> {
@@ -109,31 +118,53 @@ fn not_read(error: ReadError) -> Problem {
     Problem::unavailable(format!("nothing was changed: the cluster has no leader at present ({error})"))
 }
 
-/// Changes registrations, and waits until this node serves them so. Whether there was anything to change.
-async fn change(
+/// What a call did to the registrations.
+struct Change {
+    is_made: bool,
+    /// A version of the endpoints that has the result; `None` if this node did not learn it in time.
+    version: Option<u64>,
+}
+
+impl Change {
+    /// They are as wanted at `state`.
+    fn none(state: &Resources) -> Change {
+        Change { is_made: false, version: Some(state.endpoints().version()) }
+    }
+}
+
+async fn write(
     shared: &Shared,
     call: &Call,
     source: EndpointSource,
     put: Vec<(String, bytes::Bytes)>,
     remove: Vec<String>,
-) -> Result<bool, Problem> {
+) -> Result<Change, Problem> {
     let change = EndpointChange { source, base: None, put, remove };
     let body = CommandBody::ChangeEndpoints(EndpointChanges { term: None, changes: vec![change] });
-    let outcome = propose(shared, call, body).await?;
-    let is_changed = matches!(outcome, crate::model::Outcome::Applied { changed: true, .. });
-    if is_changed && shared.admin.live.load().published_at().is_some() {
-        // It is done, whether this node hears of it in time or not.
-        if let Ok(state) = shared.admin.cluster.read(call.deadline).await {
-            let (version, mut published) = (state.endpoints().version(), shared.admin.live.published());
-            let is_served = || shared.admin.live.load().endpoints_version >= version;
-            let _ = timeout_at(call.deadline, published.wait_for(|_| is_served())).await;
-        }
-    }
-    Ok(is_changed)
+    let is_made = matches!(propose(shared, call, body).await?, Outcome::Applied { changed: true, .. });
+    // It is done, whether this node hears of it in time or not.
+    let state = shared.admin.cluster.read(call.deadline).await.ok();
+    Ok(Change { is_made, version: state.map(|state| state.endpoints().version()) })
 }
 
-fn answer(shared: &Shared, status: StatusCode, mut body: Value) -> Response {
+/// Responds once this node serves the change; if the caller `waits`, once every member does.
+async fn respond(shared: &Shared, call: &Call, change: Change, waits: bool, status: StatusCode, mut body: Value) -> Response {
+    let served = match change.version {
+        Some(version) if waits => Served::By(shared.admin.cluster.wait_endpoints_live(version, call.deadline).await),
+        Some(version) if !change.is_made || is_served_in_time(shared, call, version).await => Served::Here,
+        _ => Served::NotHere,
+    };
+    served.add_to(&mut body);
     let state = shared.admin.cluster.state();
+    body["changed"] = json!(change.is_made);
     body["endpointsVersion"] = json!(state.endpoints().version());
     json_at(status, state.revision(), &body)
+}
+
+/// A node that serves no table yet does not wait.
+async fn is_served_in_time(shared: &Shared, call: &Call, version: u64) -> bool {
+    let mut published = shared.admin.live.published();
+    let served = published.wait_for(|published| published.endpoints_version >= version);
+    shared.admin.live.load().published_at().is_some()
+        && timeout_at(call.deadline, served).await.is_ok_and(|served| served.is_ok())
 }

@@ -126,6 +126,10 @@ impl Cluster for FakeCluster {
         Box::pin(async move { vec![member(1, true), member(2, !late)] })
     }
 
+    fn wait_endpoints_live(&self, _: u64, deadline: Instant) -> BoxFuture<'_, Vec<MemberLive>> {
+        self.wait_live(self.state().revision(), deadline)
+    }
+
     fn add_member(&self, address: String, id: Option<NodeId>, _: Instant) -> BoxFuture<'_, Result<NodeId, MemberError>> {
         Box::pin(async move {
             match address.as_str() {

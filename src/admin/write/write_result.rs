@@ -51,6 +51,20 @@ pub(crate) enum Served {
     By(Vec<MemberLive>),
 }
 
+impl Served {
+    /// Adds `live` and `members` to the body of a response.
+    pub(crate) fn add_to(&self, body: &mut Value) {
+        match self {
+            Served::Here => {}
+            Served::NotHere => body["live"] = json!(false),
+            Served::By(members) => {
+                body["live"] = json!(members.iter().all(|member| member.live));
+                body["members"] = members.iter().map(member_value).collect();
+            }
+        }
+    }
+}
+
 impl WriteResult {
     /// A write that had nothing to do.
     pub(crate) fn nothing(revision: Revision) -> WriteResult {
@@ -130,14 +144,7 @@ impl WriteResult {
         if let Some(unchanged) = self.unchanged {
             body["unchanged"] = json!(unchanged);
         }
-        match &self.served {
-            Served::Here => {}
-            Served::NotHere => body["live"] = json!(false),
-            Served::By(members) => {
-                body["live"] = json!(members.iter().all(|member| member.live));
-                body["members"] = members.iter().map(member_value).collect();
-            }
-        }
+        self.served.add_to(&mut body);
         json_at(status, self.revision, &body)
     }
 

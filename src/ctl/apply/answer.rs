@@ -25,7 +25,7 @@ pub(super) fn print_applied(answer: &Value, arguments: &ApplyArguments) -> anyho
 fn print(answer: &Value, lines_max: usize, waited: bool) -> anyhow::Result<()> {
     warnings_of(answer).iter().for_each(|text| warning(text));
     lines(answer, lines_max).iter().for_each(out);
-    if waited { check_live(answer, &plain(answer, "revision")) } else { Ok(()) }
+    if waited { check_live(answer, &format!("revision {}", plain(answer, "revision"))) } else { Ok(()) }
 }
 
 fn lines(answer: &Value, lines_max: usize) -> Vec<String> {
@@ -96,7 +96,8 @@ fn counts<'a>(words: impl Iterator<Item = &'a str>) -> String {
     counts.iter().map(|(word, count)| format!("{count} {word}")).collect::<Vec<_>>().join(", ")
 }
 
-fn check_live(answer: &Value, revision: &str) -> anyhow::Result<()> {
+/// Prints which members serve a write that waited for them; an error if one that responds does not. `what` names the write.
+pub(in crate::ctl) fn check_live(answer: &Value, what: &str) -> anyhow::Result<()> {
     let members = list(answer, "members");
     let behind: Vec<String> = members
         .iter()
@@ -115,7 +116,7 @@ fn check_live(answer: &Value, revision: &str) -> anyhow::Result<()> {
         out(format!("live on {} of {} members", members.len() - down, members.len()));
         return Ok(());
     }
-    bail!("revision {revision} was made, but not every member serves it yet\n  {}", behind.join("\n  "))
+    bail!("{what} was made, but not every member serves it yet\n  {}", behind.join("\n  "))
 }
 
 #[cfg(test)]

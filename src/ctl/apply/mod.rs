@@ -19,7 +19,7 @@ use reqwest::Method;
 use serde_json::Value;
 
 use answer::print_applied;
-pub(super) use answer::print_written;
+pub(super) use answer::{check_live, print_written};
 use check::check;
 
 use super::arguments::{ApplyArguments, DiffArguments};

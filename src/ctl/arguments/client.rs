@@ -438,6 +438,9 @@ pub enum EndpointCommand {
         /// Send no new requests
         #[arg(long)]
         drain: bool,
+        /// Wait until all nodes serve the change
+        #[arg(long)]
+        wait: bool,
     },
     /// Remove a registration
     Delete {
@@ -445,6 +448,9 @@ pub enum EndpointCommand {
         service: String,
         /// The endpoint's id
         id: String,
+        /// Wait until no node sends it new requests
+        #[arg(long)]
+        wait: bool,
     },
     /// Show all endpoints of a service as the node sees them
     List {

@@ -337,6 +337,23 @@ async fn a_node_that_lags_past_the_purge_gets_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiting_for_endpoints_names_who_serves_older_ones() {
+    let cluster = Cluster::start(3).await;
+    put_at(&cluster.node(1), "orders", "live").await;
+    let publish =
+        |id: NodeId, version| cluster.running[&id].published.send_modify(|published| published.endpoints_version = version);
+    for (id, version) in [(1, 7), (2, 8), (3, 6)] {
+        publish(id, version);
+    }
+    let node = cluster.node(1);
+    let members = node.wait_endpoints_live(7, Instant::now() + Duration::from_millis(700)).await;
+    assert_eq!(members.iter().map(|member| member.live).collect::<Vec<_>>(), [true, true, false], "{members:?}");
+    let (members, ()) = tokio::join!(node.wait_endpoints_live(7, Instant::now() + SOON), async { publish(3, 7) });
+    assert!(members.iter().all(|member| member.live), "{members:?}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_for_live_names_who_is_late_and_who_is_silent() {
     let mut cluster = Cluster::start(3).await;
     let revision = put_at(&cluster.node(1), "orders", "live").await;
