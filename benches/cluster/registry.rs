@@ -1,19 +1,24 @@
 //! `-- registry`: from a change in Consul to requests that go to the new instance, at all three nodes, beside three Traefiks.
 //!
-//! Each time a second instance of a service comes, and the first one goes once it is served everywhere. All proxies follow the same Consul, and are asked every millisecond. Traefik watches Consul's
-//! catalog (`watch=true`), which is faster than its default. That watch sees only instances with a check, so each has one. Traefik also gets
-//! a default certificate, or it would generate one at each change.
+//! Each time a second instance of a service comes, and the first one goes once it is served. The proxies are asked every millisecond.
+//! They follow the same Consul, in turns: while one group runs the others do not, or each would be measured with the others' load.
+//!
+//! Traefik watches Consul's catalog (`watch=true`), which is faster than its default. That watch sees only instances with a check, so each has
+//! one. Traefik also gets a default certificate, or it would generate one at each change. It runs twice: with its default pause of 2 s after
+//! each change, and without.
 
+use std::collections::BTreeMap;
 use std::fs;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use axum::Router;
+use futures_util::future::join_all;
 use http::Method;
 use raftgate::tls::{ClientFiles, client_config};
 use reqwest::Client;
 use serde_json::json;
-use tokio::task::JoinSet;
 
 use crate::nodes::{Raftgate, directory};
 use crate::print_times;
@@ -22,6 +27,9 @@ use crate::print_times;
 const INTERVAL: Duration = Duration::from_millis(2_500);
 /// A proxy that serves the old instance for longer has missed the change; it takes part in the next one.
 const PATIENCE: Duration = Duration::from_secs(2);
+/// The groups of Traefiks, and their `providersThrottleDuration`.
+const TRAEFIKS: [(&str, &str); 2] = [("Traefik", "2s"), ("Traefik, no pause", "1ms")];
+const ROUNDS: u64 = 3;
 const CONSUL: &str = "127.212.0.9";
 /// Of the first instance; each that follows has the next one, for an address that comes and goes too often is left out.
 const PORT: u16 = 9000;
@@ -41,88 +49,112 @@ fn start(program: &str, arguments: &[String]) -> Option<Child> {
     Command::new(program).args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok()
 }
 
-pub(crate) async fn measure(changes: u64) {
-    let port_of = |number: u64| PORT + u16::try_from(number).unwrap();
-    for port in (0..=changes).map(port_of) {
-        let listener = tokio::net::TcpListener::bind((CONSUL, port)).await.unwrap();
-        let router = Router::new().fallback(move || async move { port.to_string() });
-        tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
+fn start_traefik(address: &str, throttle: &str, tls_file: &Path) -> Option<Child> {
+    let file = tls_file.with_file_name(format!("{address}.yaml"));
+    let consul = json!({"watch": true, "exposedByDefault": false, "endpoint": {"address": format!("{CONSUL}:8500")}});
+    let config = json!({
+        "entryPoints": {"web": {"address": address}},
+        "providers": {"providersThrottleDuration": throttle, "consulCatalog": consul, "file": {"filename": tls_file}},
+        "global": {"checkNewVersion": false},
+    });
+    fs::write(&file, config.to_string()).unwrap();
+    start("traefik", &[format!("--configfile={}", file.display())])
+}
+
+/// Three proxies that follow Consul. They end when this is dropped.
+struct Group {
+    urls: Vec<String>,
+    _nodes: Option<Raftgate>,
+    _traefiks: Programs,
+}
+
+impl Group {
+    async fn of_nodes() -> Group {
+        let raftgate = Raftgate::start(&[]).await;
+        for (path, spec) in [
+            ("/v1/discoveries/consul", json!({"type": "Consul", "addresses": [format!("http://{CONSUL}:8500")]})),
+            ("/v1/services/web", json!({"discovery": {"source": "consul"}})),
+            ("/v1/routes/web", json!({"rules": [{"backendRefs": [{"name": "web"}]}]})),
+        ] {
+            raftgate.call(0, Method::PUT, path, spec.to_string()).await;
+        }
+        let urls = (0..3).map(|index| format!("http://{}/", raftgate.proxy(index))).collect();
+        Group { urls, _nodes: Some(raftgate), _traefiks: Programs(Vec::new()) }
     }
-    let words = |text: String| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
-    let consul = start("consul", &words(format!("agent -dev -bind {CONSUL} -client {CONSUL}")));
-    let mut programs = Programs(vec![consul.expect("it needs consul")]);
+
+    /// `None` if Traefik is not installed.
+    fn of_traefiks(throttle: &str, tls_file: &Path) -> Option<Group> {
+        let addresses = [1, 2, 3].map(|number| format!("127.213.0.{number}:8080"));
+        let traefiks = addresses.iter().map(|address| start_traefik(address, throttle, tls_file)).collect::<Option<_>>()?;
+        let urls = addresses.iter().map(|address| format!("http://{address}/")).collect();
+        Some(Group { urls, _nodes: None, _traefiks: Programs(traefiks) })
+    }
+
+    /// Replaces the instance at `port` that many times. Gives the time until all proxies served each new one, unless one missed it.
+    async fn measure(&self, client: &Client, port: &mut u16, changes: u64) -> Vec<Duration> {
+        let started = Instant::now();
+        for url in &self.urls {
+            while served(client, url, *port).await.is_none() {
+                assert!(started.elapsed() < 15 * PATIENCE, "{url} does not serve the first instance");
+            }
+        }
+        let mut times = Vec::new();
+        for _ in 0..changes {
+            tokio::time::sleep(INTERVAL).await;
+            *port += 1;
+            start_instance(*port).await;
+            assert!(register(client, *port).await);
+            let changed = Instant::now();
+            let served_at = join_all(self.urls.iter().map(|url| served(client, url, *port))).await;
+            times.extend(served_at.into_iter().try_fold(Duration::ZERO, |longest, at| Some(longest.max(at? - changed))));
+            assert!(deregister(client, *port - 1).await);
+        }
+        times
+    }
+}
+
+pub(crate) async fn measure(changes: u64) {
+    let arguments: Vec<String> = format!("agent -dev -bind {CONSUL} -client {CONSUL}").split(' ').map(str::to_owned).collect();
+    let _consul = Programs(vec![start("consul", &arguments).expect("it needs consul")]);
     let tls = client_config(&ClientFiles::default()).unwrap();
     let client = Client::builder().tls_backend_preconfigured(tls).timeout(Duration::from_secs(20)).build().unwrap();
-    while !register(&client, PORT).await {
+    let mut port = PORT;
+    start_instance(port).await;
+    while !register(&client, port).await {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-
-    let raftgate = Raftgate::start(&[]).await;
-    let discovery = json!({"type": "Consul", "addresses": [format!("http://{CONSUL}:8500")]});
-    raftgate.call(0, Method::PUT, "/v1/discoveries/consul", discovery.to_string()).await;
-    let service = json!({"discovery": {"source": "consul"}});
-    raftgate.call(0, Method::PUT, "/v1/services/web", service.to_string()).await;
-    raftgate.call(0, Method::PUT, "/v1/routes/web", json!({"rules": [{"backendRefs": [{"name": "web"}]}]}).to_string()).await;
-    let nodes = (0..3).map(|index| format!("http://{}/", raftgate.proxy(index))).collect::<Vec<_>>();
-    let mut groups = vec![("raftgate", nodes)];
-
     let directory = directory("traefik");
     let (issued, tls_file) = (rcgen::generate_simple_self_signed(["bench".to_owned()]).unwrap(), directory.join("tls.yaml"));
     let certificate = json!({"certFile": issued.cert.pem(), "keyFile": issued.signing_key.serialize_pem()});
     fs::write(&tls_file, json!({"tls": {"stores": {"default": {"defaultCertificate": certificate}}}}).to_string()).unwrap();
-    let traefiks = (1..=3).map_while(|number| {
-        let file = directory.join(format!("{number}.yaml"));
-        let text = format!(
-            "entryPoints: {{web: {{address: \"127.213.0.{number}:8080\"}}}}\nproviders:\n  consulCatalog:\n    watch: true\n    exposedByDefault: \
-             false\n    endpoint: {{address: \"{CONSUL}:8500\"}}\n  file: {{filename: {tls_file:?}}}\nglobal: {{checkNewVersion: false}}\n"
-        );
-        fs::write(&file, text).unwrap();
-        start("traefik", &[format!("--configfile={}", file.display())])
-    });
-    programs.0.extend(traefiks);
-    if programs.0.len() == 4 {
-        groups.push(("Traefik", (1..=3).map(|number| format!("http://127.213.0.{number}:8080/")).collect()));
-    } else {
+
+    let per_round = changes.div_ceil(ROUNDS);
+    let mut times: BTreeMap<&str, Vec<Duration>> = BTreeMap::new();
+    for _ in 0..ROUNDS {
+        times.entry("raftgate").or_default().extend(Group::of_nodes().await.measure(&client, &mut port, per_round).await);
+        for (name, throttle) in TRAEFIKS {
+            let Some(group) = Group::of_traefiks(throttle, &tls_file) else { break };
+            times.entry(name).or_default().extend(group.measure(&client, &mut port, per_round).await);
+        }
+    }
+    if times.len() == 1 {
         println!("traefik is not installed: only raftgate is measured");
     }
-
-    let started = Instant::now();
-    for url in groups.iter().flat_map(|(_, urls)| urls) {
-        while served(&client, url, PORT).await.is_none() {
-            assert!(started.elapsed() < 15 * PATIENCE, "{url} does not serve the first instance");
-        }
-    }
-    let mut times = vec![Vec::new(); groups.len()];
-    for number in 1..=changes {
-        tokio::time::sleep(INTERVAL).await;
-        let port = port_of(number);
-        assert!(register(&client, port).await);
-        let changed = Instant::now();
-        let mut asked = JoinSet::new();
-        for (group, (_, urls)) in groups.iter().enumerate() {
-            for url in urls.clone() {
-                let client = client.clone();
-                asked.spawn(async move { (group, served(&client, &url, port).await) });
-            }
-        }
-        let mut last = vec![Some(changed); groups.len()];
-        for (group, at) in asked.join_all().await {
-            last[group] = at.zip(last[group]).map(|(at, last)| at.max(last));
-        }
-        assert!(deregister(&client, port_of(number - 1)).await);
-        times.iter_mut().zip(last).for_each(|(times, last)| times.extend(last.map(|last| last - changed)));
-    }
-    for ((name, _), times) in groups.iter().zip(times) {
-        println!(
-            "{name:<8} {} of {changes} changes were missed by a node for {}s",
-            changes - times.len() as u64,
-            PATIENCE.as_secs()
-        );
+    for (name, times) in times {
+        let all = ROUNDS * per_round;
+        println!("{name:<17} {} of {all} changes were missed by a node for {}s", all - times.len() as u64, PATIENCE.as_secs());
         if !times.is_empty() {
-            print_times(&format!("{name:<8} change in Consul to all nodes"), times);
+            print_times(&format!("{name:<17} to all nodes"), times);
         }
     }
     let _ = fs::remove_dir_all(directory);
+}
+
+/// It responds with its port.
+async fn start_instance(port: u16) {
+    let listener = tokio::net::TcpListener::bind((CONSUL, port)).await.unwrap();
+    let router = Router::new().fallback(move || async move { port.to_string() });
+    tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
 }
 
 async fn register(client: &Client, port: u16) -> bool {
