@@ -154,6 +154,11 @@ impl Instances {
         used
     }
 
+    /// Whether the guard holds an instance.
+    pub(super) fn holds_any(&self) -> bool {
+        !self.held.is_empty()
+    }
+
     /// When others are used without a word of the registry.
     pub(super) fn next_change(&self) -> Option<Instant> {
         self.held.values().map(|(_, until)| *until).chain(self.flapping.values().copied()).min()

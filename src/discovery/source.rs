@@ -38,6 +38,15 @@ pub(super) struct Report {
     pub(super) answer: Result<Found, String>,
 }
 
+impl Report {
+    /// False for a set that a `later` one replaces: skipping it keeps a backlog from forming. While the guard holds instances every set counts,
+    /// because it may list them again; if they are removed after that, nothing is held.
+    fn matters(&self, instances: &Instances, later: &[Report]) -> bool {
+        let replaces = |later: &Report| later.service == self.service && later.answer.is_ok();
+        self.answer.is_err() || instances.holds_any() || !later.iter().any(replaces)
+    }
+}
+
 pub(super) struct Source {
     name: Name,
     created_revision: Revision,
@@ -143,12 +152,10 @@ impl Source {
         }
     }
 
-    /// Skips the sets that a later one replaces, so that no backlog of old ones forms.
     fn note_latest(&mut self, reports: &mut Vec<Report>) {
         let mut reports = reports.drain(..);
         while let Some(report) = reports.next() {
-            let replaces = |later: &Report| later.service == report.service && later.answer.is_ok();
-            if report.answer.is_err() || !reports.as_slice().iter().any(replaces) {
+            if self.known.get(&report.service).is_some_and(|known| report.matters(&known.instances, reports.as_slice())) {
                 self.note(report);
             }
         }
@@ -282,4 +289,25 @@ fn difference(source: EndpointSource, used: InstanceSet, state: &State, bytes_ma
         put.push((id.clone(), document));
     }
     EndpointChange { base: Some(state.endpoints().source_version(&source)), put, remove, source }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::spec::DropGuard;
+
+    fn listed(ports: &[u16]) -> Vec<Instance> {
+        ports.iter().map(|port| Instance::new("a", Some(*port))).collect()
+    }
+
+    #[test]
+    fn a_replaced_set_is_skipped_unless_it_can_end_a_hold() {
+        let reports = [&[1][..], &[2]].map(|ports| Report { service: "s".to_owned(), answer: Ok(listed(ports).into()) });
+        let mut instances = Instances::new(DropGuard::DEFAULT, one_for_each_address(listed(&[1])));
+        assert!(!reports[0].matters(&instances, &reports[1..]));
+        assert!(reports[1].matters(&instances, &[]));
+        // A registry that restarts lists nothing at first.
+        instances.list(InstanceSet::new(), Instant::now());
+        assert!(reports[0].matters(&instances, &reports[1..]));
+    }
 }

@@ -202,7 +202,9 @@ async fn faults_of_the_leader_lose_nothing(kind: Kind) {
         for old in backends.iter().chain([&flapping]) {
             scenario.registry.remove(old).await;
         }
-        eprintln!("{kind:?}, leader {fault:?}: the others have the registry's set after {:.1?}", scenario.wait_for([&new]).await);
+        // A registry that restarts may list nothing for a moment.
+        let (time, held) = scenario.wait_for_all_but_held(&new).await;
+        eprintln!("{kind:?}, leader {fault:?}: the others have the registry's set after {time:.1?}, and {held} held endpoints");
         assert_ne!(scenario.cluster.leader(scenario.nodes[0]).await, leader, "{fault:?}");
 
         match fault {

@@ -143,6 +143,27 @@ impl Scenario {
         self.wait_until(|weights| weights.keys().eq(expected.iter().copied())).await
     }
 
+    /// Gives the time until all nodes used this endpoint and no other, apart from those that the guard holds, and the number of those.
+    /// `get discovery` must name them.
+    pub(super) async fn wait_for_all_but_held(&self, backend: &Backend) -> (Duration, usize) {
+        let (start, mut held_count) = (Instant::now(), 0);
+        for &node in &self.nodes {
+            // Gives up before a blocking query ends or a subscription is repeated, which would hide a lost change.
+            held_count = eventually("the registry's set", || async {
+                let response = self.cluster.get(node, "/v1/services/orders/endpoints").await?;
+                let (held, listed): (Vec<_>, Vec<_>) =
+                    response["endpoints"].as_array()?.iter().partition(|one| one["held"] == true);
+                matches!(listed[..], [only] if only["address"] == backend.address).then_some(held.len())
+            })
+            .await;
+        }
+        let time = start.elapsed();
+        if held_count > 0 {
+            self.wait_for_report(&format!("{held_count} of its endpoints disappeared at once and are still used (guard)")).await;
+        }
+        (time, held_count)
+    }
+
     /// Fails if the endpoints of a node change within that time.
     pub(super) async fn stays(&self, seconds: u64) {
         let (expected, start) = (self.weights(self.nodes[0]).await, Instant::now());
