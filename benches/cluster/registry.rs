@@ -71,8 +71,10 @@ struct Group {
 impl Group {
     async fn of_nodes() -> Group {
         let raftgate = Raftgate::start(&[]).await;
+        // The guard would keep the replaced instances in use, and the new one would have to wait for its turn among them.
+        let guard = json!({"hold": "0s"});
         for (path, spec) in [
-            ("/v1/discoveries/consul", json!({"type": "Consul", "addresses": [format!("http://{CONSUL}:8500")]})),
+            ("/v1/discoveries/consul", json!({"type": "Consul", "addresses": [format!("http://{CONSUL}:8500")], "guard": guard})),
             ("/v1/services/web", json!({"discovery": {"source": "consul"}})),
             ("/v1/routes/web", json!({"rules": [{"backendRefs": [{"name": "web"}]}]})),
         ] {
