@@ -14,6 +14,7 @@ mod ask;
 mod backup;
 mod certificate;
 mod certs;
+mod changes;
 mod check;
 mod client;
 mod cluster;

@@ -9,7 +9,8 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::Options;
-use super::source::{NAMES, Source};
+use super::registries::NAMES;
+use super::source::Source;
 use super::target::Target;
 use crate::model::spec::{parse_discovery, parse_service};
 use crate::model::{EndpointChange, EndpointSource, Kind, Name, Resource, ResourceKey, Revision, State};

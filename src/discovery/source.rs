@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::Options;
 use super::instances::{Counts, InstanceSet, Instances};
-use super::registries::{self, Access, Found};
+use super::registries::{self, Access, NAMES, Report};
 use super::target::Target;
 use crate::model::spec::{DiscoverySpec, Instance};
 use crate::model::{EndpointChange, EndpointSource, Name, Revision, State};
@@ -25,27 +25,6 @@ const WRITE_BYTES_MAX: usize = 1024 * 1024;
 const REPORTS_MAX: usize = 64;
 /// Services that are named one by one in a status.
 const PROBLEMS_MAX: usize = 5;
-
-/// In place of a service: the names of all services.
-pub(super) const NAMES: &str = "";
-
-/// What the client of a registry found out about one service.
-#[derive(Debug)]
-pub(super) struct Report {
-    /// Its name in the registry.
-    pub(super) service: String,
-    /// All of its instances, or why they are not known at present.
-    pub(super) answer: Result<Found, String>,
-}
-
-impl Report {
-    /// False for a set that a `later` one replaces: skipping it keeps a backlog from forming. While the guard holds instances every set counts,
-    /// because it may list them again; if they are removed after that, nothing is held.
-    fn matters(&self, instances: &Instances, later: &[Report]) -> bool {
-        let replaces = |later: &Report| later.service == self.service && later.answer.is_ok();
-        self.answer.is_err() || instances.holds_any() || !later.iter().any(replaces)
-    }
-}
 
 pub(super) struct Source {
     name: Name,
@@ -155,7 +134,7 @@ impl Source {
     fn note_latest(&mut self, reports: &mut Vec<Report>) {
         let mut reports = reports.drain(..);
         while let Some(report) = reports.next() {
-            if self.known.get(&report.service).is_some_and(|known| report.matters(&known.instances, reports.as_slice())) {
+            if self.known.get(&report.service).is_some_and(|known| matters(&report, &known.instances, reports.as_slice())) {
                 self.note(report);
             }
         }
@@ -245,6 +224,13 @@ impl Source {
     }
 }
 
+/// False for a set that a `later` one replaces: skipping it keeps a backlog from forming. While the guard holds instances every set counts,
+/// because it may list them again; if they are removed after that, nothing is held.
+fn matters(report: &Report, instances: &Instances, later: &[Report]) -> bool {
+    let replaces = |later: &Report| later.service == report.service && later.answer.is_ok();
+    report.answer.is_err() || instances.holds_any() || !later.iter().any(replaces)
+}
+
 fn show_counts(metrics: &Metrics, name: &str, counts: Counts) {
     for (status, count) in
         [("ready", counts.ready), ("unready", counts.others), ("held", counts.held), ("flapping", counts.flapping)]
@@ -304,10 +290,10 @@ mod tests {
     fn a_replaced_set_is_skipped_unless_it_can_end_a_hold() {
         let reports = [&[1][..], &[2]].map(|ports| Report { service: "s".to_owned(), answer: Ok(listed(ports).into()) });
         let mut instances = Instances::new(DropGuard::DEFAULT, one_for_each_address(listed(&[1])));
-        assert!(!reports[0].matters(&instances, &reports[1..]));
-        assert!(reports[1].matters(&instances, &[]));
+        assert!(!matters(&reports[0], &instances, &reports[1..]));
+        assert!(matters(&reports[1], &instances, &[]));
         // A registry that restarts lists nothing at first.
         instances.list(InstanceSet::new(), Instant::now());
-        assert!(reports[0].matters(&instances, &reports[1..]));
+        assert!(matters(&reports[0], &instances, &reports[1..]));
     }
 }

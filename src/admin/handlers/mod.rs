@@ -15,5 +15,6 @@ pub(super) mod registries;
 pub(super) mod resources;
 pub(super) mod revisions;
 pub(super) mod rollback;
+mod target;
 pub(super) mod transaction;
 pub(super) mod watch;

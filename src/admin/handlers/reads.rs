@@ -11,7 +11,7 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::resources::TargetKind;
+use super::target::TargetKind;
 use crate::admin::Shared;
 use crate::admin::protocol::body::offload;
 use crate::admin::protocol::call::Call;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use axum::Extension;
-use axum::extract::{FromRequestParts, Path, Request, State};
+use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
-use http::request::Parts;
 use http::{StatusCode, header};
 
 use super::reads::state_for;
+use super::target::Target;
 use crate::admin::Shared;
 use crate::admin::protocol::body::{Received, offload};
 use crate::admin::protocol::call::Call;
@@ -17,45 +17,12 @@ use crate::admin::protocol::headers::{already_has, conditions, tag_of};
 use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::query::Parameters;
 use crate::admin::protocol::render::{resource_text, text_at};
-use crate::admin::write::content::{Content, Draft, at, check_limits};
+use crate::admin::write::content::{Content, Draft, check_limits};
 use crate::admin::write::sealing::{Sealer, SecretUse};
 use crate::admin::write::write_warnings::advise;
 use crate::admin::write::{Shape, WRITE_PARAMETERS, WriteOptions, perform};
 use crate::model::spelling::suggested_resource;
-use crate::model::{Kind, Name, Operation, ResourceKey, Transaction};
-
-/// The kind whose path segment this is.
-fn kind_of(plural: &str) -> Result<Kind, Problem> {
-    Kind::from_plural(plural).ok_or_else(|| Problem::not_found(format!("there is no /v1/{plural}")))
-}
-
-/// The resource that a path names.
-pub(crate) struct Target(ResourceKey);
-
-impl FromRequestParts<Arc<Shared>> for Target {
-    type Rejection = Problem;
-
-    async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<Target, Problem> {
-        let path = Path::<(String, String)>::from_request_parts(parts, shared).await;
-        let Path((plural, name)) = path.map_err(|rejection| Problem::malformed(rejection.body_text()))?;
-        let kind = kind_of(&plural)?;
-        let name = Name::new(&name).map_err(|error| Problem::invalid(vec![at("/name", error.to_string())]))?;
-        Ok(Target(ResourceKey::new(kind, name)))
-    }
-}
-
-/// The kind that a path names.
-pub(crate) struct TargetKind(pub(crate) Kind);
-
-impl FromRequestParts<Arc<Shared>> for TargetKind {
-    type Rejection = Problem;
-
-    async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<TargetKind, Problem> {
-        let path = Path::<String>::from_request_parts(parts, shared).await;
-        let Path(plural) = path.map_err(|rejection| Problem::malformed(rejection.body_text()))?;
-        kind_of(&plural).map(TargetKind)
-    }
-}
+use crate::model::{Operation, Transaction};
 
 /// `GET /v1/{kind-plural}/{name}`
 pub(crate) async fn get(

@@ -23,9 +23,9 @@ pub(super) use answer::{check_live, print_written};
 use check::check;
 
 use super::arguments::{ApplyArguments, DiffArguments};
+use super::changes::change_lines;
 use super::client::{AGAIN, ANSWER_TIME_MAX, BROKEN_OFF, CallError, Client};
 use super::documents::{DocumentError, Files, Item};
-use super::history::change_lines;
 use super::node_warning::reworded;
 use super::print::{list, out, warning, warnings_of};
 use super::reading::{Reading, lock};

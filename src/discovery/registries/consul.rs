@@ -16,8 +16,7 @@ use serde::de::IgnoredAny;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::{Access, Retry};
-use crate::discovery::source::NAMES;
+use super::{Access, NAMES, Retry};
 use crate::model::spec::{Consul, Instance, InstanceStatus};
 use crate::upstream::{Connector, HttpClient};
 

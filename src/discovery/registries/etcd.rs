@@ -21,8 +21,7 @@ use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use super::etcd_values::read;
-use super::{Access, Found, Retry, grpc_client};
-use crate::discovery::source::NAMES;
+use super::{Access, Found, NAMES, Retry, grpc_client};
 use crate::model::spec::{Etcd, EtcdFormat, Instance, ServerAddress};
 use crate::pb::etcd::{
     AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,

@@ -22,7 +22,6 @@ use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
-use super::source::Report;
 use crate::model::spec::{Instance, Registry, RegistryServers, Secret};
 use crate::model::{Kind, Name, Revision};
 use crate::secrets::SecretLocation;
@@ -40,6 +39,18 @@ const RETRY_FIRST: Duration = Duration::from_millis(500);
 const RETRY_PER_SERVICE: Duration = Duration::from_millis(100);
 const RETRY_LONGEST_MIN: Duration = Duration::from_secs(3);
 const RETRY_LONGEST_MAX: Duration = Duration::from_secs(30);
+
+/// In place of a service: the names of all services.
+pub(super) const NAMES: &str = "";
+
+/// What the client of a registry found out about one service.
+#[derive(Debug)]
+pub(super) struct Report {
+    /// Its name in the registry.
+    pub(super) service: String,
+    /// All of its instances, or why they are not known at present.
+    pub(super) answer: Result<Found, String>,
+}
 
 /// What a client of a registry works with.
 #[derive(Clone)]

@@ -22,8 +22,7 @@ use tonic::client::Grpc;
 use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
-use super::{Access, Found, Retry, grpc_client};
-use crate::discovery::source::NAMES;
+use super::{Access, Found, NAMES, Retry, grpc_client};
 use crate::model::spec::{Instance, InstanceStatus, Nacos};
 use crate::pb::nacos::Payload;
 use crate::upstream::{Connector, HttpClient};
