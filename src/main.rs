@@ -42,10 +42,7 @@ fn serve(arguments: &ServeArguments) -> anyhow::Result<ExitCode> {
     server::disable_huge_pages();
     let (path, overrides) = (arguments.node.config.clone(), arguments.overrides());
     let is_standalone = NodeConfig::is_absent(path.as_deref(), &overrides);
-    let reread = Arc::new(move || match is_standalone {
-        true => NodeConfig::standalone(overrides.clone()),
-        false => NodeConfig::load(path.as_deref(), overrides.clone()),
-    });
+    let reread = Arc::new(move || NodeConfig::load_or_standalone(path.as_deref(), overrides.clone()));
     let config = reread()?;
     if let Some(file) = &arguments.node.config {
         server::check_data_dir(&config, file)?;
@@ -107,7 +104,7 @@ fn recover(arguments: &RecoverArguments) -> anyhow::Result<ExitCode> {
 }
 
 fn restore(arguments: &RestoreArguments) -> anyhow::Result<ExitCode> {
-    let config = NodeConfig::load(arguments.node.config.as_deref(), arguments.node.overrides())?;
+    let config = NodeConfig::load_or_standalone(arguments.node.config.as_deref(), arguments.node.overrides())?;
     observe::logging::init(&config.log)?;
     ctl::say(&server::restore(&config, &arguments.file, &arguments.key_file)?.to_string());
     Ok(ExitCode::SUCCESS)

@@ -93,6 +93,17 @@ impl NodeConfig {
         source::standalone(overrides)
     }
 
+    /// [`NodeConfig::load`], or [`NodeConfig::standalone`] if there is no configuration.
+    ///
+    /// Errors: as of those.
+    pub fn load_or_standalone(path: Option<&Path>, overrides: Overrides) -> Result<NodeConfig, ConfigError> {
+        if NodeConfig::is_absent(path, &overrides) {
+            NodeConfig::standalone(overrides)
+        } else {
+            NodeConfig::load(path, overrides)
+        }
+    }
+
     /// Whether a file is meant as a node's configuration: by its extension, or because it is TOML.
     pub fn is_in(path: &Path) -> bool {
         source::is_configuration(path)

@@ -6,10 +6,12 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
+use serde_json::Value;
 use uuid::Uuid;
 
 use super::client::Client;
-use super::print::{note, out};
+use super::print::{list, note, out};
+use crate::model::Kind;
 
 /// Readable by its owner alone: secrets in it are sealed, the rest is not.
 const MODE: u32 = 0o600;
@@ -19,19 +21,30 @@ pub(super) async fn run(client: &Client, file: &Path, local: bool) -> anyhow::Re
     if file == Path::new("-") {
         let (revision, bytes) = download(client, io::stdout(), local).await?;
         note(format!("revision {revision}, {bytes} bytes"));
-        return Ok(());
+    } else {
+        let written = write(client, file, local).await;
+        let (revision, bytes) = written.with_context(|| format!("{}: no backup was written", file.display()))?;
+        out(format!("{}: revision {revision}, {bytes} bytes", file.display()));
     }
-    let written = write(client, file, local).await;
-    let (revision, bytes) = written.with_context(|| format!("{}: no backup was written", file.display()))?;
-    out(format!("{}: revision {revision}, {bytes} bytes", file.display()));
-    // An earlier version, or a node without a quorum, does not say: then there is no hint.
-    let certificates = client.get("/v1/certificates?limit=1&consistency=local").await;
-    if certificates.is_ok_and(|page| page["items"].as_array().is_some_and(|items| !items.is_empty())) {
-        note(
-            "it has encrypted private keys, and not the key that opens them: keep that too (secrets.key_file, or raftgate secrets export)",
-        );
+    if let Some(secrets) = encrypted_secrets(client).await {
+        note(format!(
+            "it has encrypted {secrets}, and not the key that opens them: keep that too (secrets.key_file, or raftgate secrets export)"
+        ));
     }
     Ok(())
+}
+
+/// What the configuration has that needs the key; `None` also if the node does not say, as an earlier version may not.
+async fn encrypted_secrets(client: &Client) -> Option<&'static str> {
+    let certificates = client.get("/v1/certificates?limit=1&consistency=local").await.unwrap_or_default();
+    let discoveries = client.get("/v1/discoveries?limit=1000&consistency=local").await.unwrap_or_default();
+    let has_secret = |item: &Value| Kind::Discovery.secret_fields().iter().any(|field| item["spec"].get(field).is_some());
+    match (!list(&certificates, "items").is_empty(), list(&discoveries, "items").iter().any(has_secret)) {
+        (true, true) => Some("private keys and credentials of registries"),
+        (true, false) => Some("private keys"),
+        (false, true) => Some("credentials of registries"),
+        (false, false) => None,
+    }
 }
 
 async fn write(client: &Client, file: &Path, local: bool) -> anyhow::Result<(String, u64)> {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 
 use super::arguments::{NodeArguments, SecretsCommand};
 use super::print::{note, out};
@@ -28,7 +28,12 @@ pub fn run_secrets(command: &SecretsCommand) -> anyhow::Result<ExitCode> {
 }
 
 fn export(node: &NodeArguments, file: &Path) -> anyhow::Result<()> {
-    let config = NodeConfig::load(node.config.as_deref(), node.overrides())?;
+    let config = NodeConfig::load_or_standalone(node.config.as_deref(), node.overrides())?;
+    ensure!(
+        config.data_dir.is_dir(),
+        "{}: there is no such data directory: name the node's with --config or --data-dir",
+        config.data_dir.display()
+    );
     let keys = ClusterKeys::open(&config.data_dir, Arc::default())?;
     let (id, key_file) = (keys.export(file)?, &config.secrets.key_file);
     let Some(id) = id else {

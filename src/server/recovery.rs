@@ -8,8 +8,9 @@ use std::sync::Arc;
 use thiserror::Error;
 
 use crate::config::NodeConfig;
-use crate::model::{Kind, Revision};
-use crate::secrets::{ClusterKeys, ImportedKey, KeyFileError, Keyring};
+use crate::model::spec::{Secret, parse_discovery};
+use crate::model::{Kind, Resource, Revision};
+use crate::secrets::{ClusterKeys, ImportedKey, KeyFileError, Keyring, SecretLocation};
 use crate::store::{self, Backup, BackupError, ClusterId, LogId, Member, Recovered, RecoveryError, Survivor, SurvivorReport};
 use crate::table::Snapshot;
 
@@ -95,7 +96,7 @@ pub struct Restored {
     cluster_id: ClusterId,
     revision: Revision,
     resource_count: usize,
-    /// Certificates whose keys no key opens, and why.
+    /// Resources with a secret that no key opens, and why.
     unopened: Vec<String>,
 }
 
@@ -133,10 +134,22 @@ pub fn restore(config: &NodeConfig, backup: &Path, key_files: &[PathBuf]) -> Res
         ClusterKeys::import(&config.data_dir, &keys)?;
     }
     ClusterKeys::open(&config.data_dir, Arc::clone(&keyring))?;
-    let table = Snapshot::with_keyring(keyring).rebuilt(backup.state());
+    let table = Snapshot::with_keyring(Arc::clone(&keyring)).rebuilt(backup.state());
     let unopened = table.not_compiled().filter(|(key, _)| key.kind == Kind::Certificate);
-    let unopened = unopened.map(|(key, reason)| format!("{key} will not be served: {reason}")).collect();
+    let unopened = unopened.map(|(key, reason)| format!("{key} will not be served: {reason}"));
+    let registries = backup.state().resources_after(Kind::Discovery, None);
+    let unopened = unopened.chain(registries.filter_map(|discovery| unopened_secret(discovery, &keyring))).collect();
     Ok(Restored { unopened, cluster_id, revision: backup.state().revision(), resource_count: backup.state().len() })
+}
+
+/// A warning, if `keyring` does not open the credentials of a registry.
+fn unopened_secret(discovery: &Resource, keyring: &Keyring) -> Option<String> {
+    let spec = parse_discovery(&serde_json::from_slice(&discovery.spec).ok()?).ok()?.spec;
+    spec.registry.secrets().find_map(|(field, secret)| {
+        let Secret::Sealed(sealed) = secret else { return None };
+        let error = keyring.open(SecretLocation { kind: Kind::Discovery, name: &discovery.key.name, field }, sealed).err()?;
+        Some(format!("{} will give no endpoints: /{field}: {error}", discovery.key))
+    })
 }
 
 /// Where the node is reached, as the configuration says; a port that is taken anew at each start only the old membership knows.

@@ -22,6 +22,23 @@ async fn a_node_starts_without_a_configuration_and_init_takes_it_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_a_configuration_is_restored_with_the_token_of_its_registry() {
+    let script = r#"
+        ! raftgate secrets export key
+        raftgate serve >out 2>log &
+        echo '{kind: Discovery, name: c, spec: {type: Consul, token: abc, addresses: ["http://127.0.0.1:8500"]}}' >c.yaml
+        soon raftgate apply -f c.yaml
+        raftgate backup b; raftgate secrets export key
+        kill $!; wait $!
+        raftgate restore b --data-dir without
+        raftgate restore b --data-dir with --key-file key >restored; if grep warning restored; then false; fi
+        raftgate serve --data-dir with >out 2>log &
+        soon raftgate get discovery c"#;
+    let parts = ["no such data directory", "encrypted credentials of registries", "will give no endpoints: /token"];
+    Cluster::prepare_light().expect_isolated(script, &parts).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn init_leads_to_three_nodes_with_https() {
     let script = r#"
         raftgate init --nodes 3 --tls --dir "it's here"; . "it's here/client.env"
