@@ -175,13 +175,13 @@ impl Instances {
             let held = named(self.held.keys().collect());
             return Some(format!("{} of its endpoints disappeared at once and are still used (guard): {held}", self.held.len()));
         }
-        if !flapping.is_empty() {
-            return Some(format!(
-                "endpoints that change more than {CHANGES_MAX} times a minute get no requests: {}",
-                named(flapping)
-            ));
-        }
-        self.listed.is_empty().then(|| "the registry lists no instance of it".to_owned())
+        (!flapping.is_empty())
+            .then(|| format!("endpoints that change more than {CHANGES_MAX} times a minute get no requests: {}", named(flapping)))
+    }
+
+    /// Whether the registry lists none.
+    pub(super) fn is_empty(&self) -> bool {
+        self.listed.is_empty()
     }
 
     pub(super) fn counts(&self) -> Counts {

@@ -10,10 +10,11 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::Options;
 use super::registries::NAMES;
-use super::source::Source;
+use super::source::{Source, remove_metrics};
 use super::target::Target;
 use crate::model::spec::{parse_discovery, parse_service};
 use crate::model::{EndpointChange, EndpointSource, Kind, Name, Resource, ResourceKey, Revision, State};
+use crate::observe::Metrics;
 use crate::raft::RegistryStatus;
 
 /// Between two looks at State and leadership.
@@ -108,11 +109,14 @@ struct Running {
     services: watch::Sender<BTreeSet<String>>,
     status: Arc<Mutex<RegistryStatus>>,
     task: AbortHandle,
+    name: Name,
+    metrics: Metrics,
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
         self.task.abort();
+        remove_metrics(&self.metrics, self.name.as_str());
     }
 }
 
@@ -230,8 +234,15 @@ fn start(resource: &Resource, services: BTreeSet<String>, target: &Target, optio
     let status = RegistryStatus { name: name.as_str().to_owned(), ..RegistryStatus::default() };
     let status = Arc::new(Mutex::new(status));
     let services = watch::Sender::new(services);
-    let source =
-        Source::new(name, created_revision, spec, target.clone(), options.clone(), services.subscribe(), Arc::clone(&status));
+    let source = Source::new(
+        name.clone(),
+        created_revision,
+        spec,
+        target.clone(),
+        options.clone(),
+        services.subscribe(),
+        Arc::clone(&status),
+    );
     let task = tokio::spawn(source.run()).abort_handle();
-    Some(Running { revision: resource.revision, services, status, task })
+    Some(Running { revision: resource.revision, services, status, task, name, metrics: options.metrics.clone() })
 }

@@ -205,10 +205,12 @@ impl Source {
                 problems.extend(known.error.as_ref().map(|error| format!("the list of services: {error}")));
             } else if let Some(error) = &known.error {
                 problems.push(format!("{service}: {error}"));
-            } else if let Some(problem) = &known.problem {
-                problems.push(format!("{service}: {problem}"));
-            } else if let Some(problem) = known.instances.problem().filter(|_| known.is_listed) {
-                problems.push(format!("{service}: {problem}"));
+            } else if known.is_listed {
+                let empty = (known.problem.is_none() && known.instances.is_empty())
+                    .then(|| "the registry lists no instance of it".to_owned());
+                let of_service = known.instances.problem().into_iter().chain(known.problem.clone()).chain(empty);
+                problems
+                    .extend(of_service.reduce(|first, next| format!("{first}; {next}")).map(|text| format!("{service}: {text}")));
             }
         }
         let more = problems.len().checked_sub(PROBLEMS_MAX).filter(|more| *more > 0);
@@ -231,12 +233,24 @@ fn matters(report: &Report, instances: &Instances, later: &[Report]) -> bool {
     report.answer.is_err() || instances.holds_any() || !later.iter().any(replaces)
 }
 
+fn by_status(counts: Counts) -> [(&'static str, usize); 4] {
+    [("ready", counts.ready), ("unready", counts.others), ("held", counts.held), ("flapping", counts.flapping)]
+}
+
 fn show_counts(metrics: &Metrics, name: &str, counts: Counts) {
-    for (status, count) in
-        [("ready", counts.ready), ("unready", counts.others), ("held", counts.held), ("flapping", counts.flapping)]
-    {
+    for (status, count) in by_status(counts) {
         metrics.discovery_instances.with_label_values(&[name, status]).set(count as i64);
     }
+}
+
+/// For a registry that this node no longer reads: old values would look like an outage, or be added to the new leader's.
+pub(super) fn remove_metrics(metrics: &Metrics, name: &str) {
+    // An error says that there was no such series.
+    for (status, _) in by_status(Counts::default()) {
+        let _ = metrics.discovery_instances.remove_label_values(&[name, status]);
+    }
+    let _ = metrics.discovery_last_success.remove_label_values(&[name]);
+    let _ = metrics.discovery_errors.remove_label_values(&[name]);
 }
 
 /// One address is one instance: if several have it, the best status and weight count, and the tags and metadata of all.

@@ -12,6 +12,7 @@ use hickory_resolver::net::{DnsError, NetError};
 use hickory_resolver::proto::op::ResponseCode;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use hickory_resolver::system_conf::read_system_conf;
+use itertools::Itertools as _;
 
 use super::{LookupError, TCP_TIMEOUT, resolver, sorted};
 
@@ -73,7 +74,10 @@ pub(crate) trait RecordSource {
         record_type: RecordType,
         read: impl Fn(&RData) -> Option<T>,
     ) -> Result<Records<T>, LookupError> {
-        let mut name = Name::from_utf8(name).map_err(|error| LookupError::Failed(format!("not a name: {error}")))?;
+        let mut name = Name::from_utf8(name).map_err(|_| {
+            let advice = if name.contains(':') { ": a port belongs in `port`" } else { "" };
+            LookupError::Failed(format!("not a DNS name{advice}"))
+        })?;
         name.set_fqdn(true);
         let Records { found, ttl } = self.query(name, record_type).await?;
         Ok(Records { found: found.iter().filter_map(read).collect(), ttl })
@@ -85,6 +89,7 @@ pub(crate) struct RecordResolver {
     tcp: ResolverConfig,
     udp: ResolverConfig,
     options: ResolverOpts,
+    servers: Vec<SocketAddr>,
 }
 
 impl RecordResolver {
@@ -119,7 +124,7 @@ impl RecordResolver {
             };
             ResolverConfig::from_parts(None, Vec::new(), servers.iter().map(server).collect())
         };
-        Ok(RecordResolver { tcp: with(ConnectionConfig::tcp), udp: with(ConnectionConfig::udp), options })
+        Ok(RecordResolver { tcp: with(ConnectionConfig::tcp), udp: with(ConnectionConfig::udp), options, servers })
     }
 }
 
@@ -151,7 +156,7 @@ impl RecordSource for RecordResolver {
             Err(NetError::Dns(DnsError::NoRecordsFound(none))) => {
                 Err(LookupError::Failed(format!("the DNS server responded with {}", none.response_code)))
             }
-            Err(error) => Err(LookupError::Failed(error.to_string())),
+            Err(error) => Err(LookupError::Failed(format!("{}: {error}", self.servers.iter().join(", ")))),
         }
     }
 }

@@ -153,6 +153,11 @@ impl DiscoveringServices {
 }
 
 impl Snapshot {
+    /// The services that take instances from `discovery`.
+    pub fn services_of<'a>(&'a self, discovery: &'a Name) -> impl Iterator<Item = &'a Arc<Service>> {
+        self.discovering.of(discovery).filter_map(|name| self.service(name))
+    }
+
     /// Gives the services their endpoints at `new`. `old` is the State that the others of this table were made of, and `changed` are the resources
     /// that changed since.
     pub(super) fn follow_endpoints<'a>(&mut self, old: Option<&State>, new: &State, changed: impl Iterator<Item = &'a Resource>) {

@@ -50,9 +50,29 @@ pub(crate) async fn list(
     let node_id = shared.admin.cluster.status().node_id;
     let body = json!({
         "service": service, "nodeId": node_id, "endpointsVersion": table.endpoints_version,
-        "discoveryProblem": missing_instances(found, &state), "endpoints": endpoints, "breakerOpenUntil": open_until, "panic": is_panic(found, &statuses),
+        "discoveryProblem": discovery_problem(&shared, found, &state), "endpoints": endpoints, "breakerOpenUntil": open_until, "panic": is_panic(found, &statuses),
     });
     Ok(json_at(StatusCode::OK, table.revision, &body))
+}
+
+/// Why a service has no endpoint from its registry. If State has no instance, the node that reads the registry knows the cause.
+fn discovery_problem(shared: &Shared, service: &Service, state: &Resources) -> Option<String> {
+    let (missing, wanted) = missing_instances(service, state).zip(service.spec.discovery.as_ref())?;
+    if instances_of(service, state).is_none_or(|source| state.endpoints().count_of(&source) > 0) {
+        return Some(missing);
+    }
+    let (_, registries) = shared.admin.cluster.registries().unzip();
+    let Some(status) = registries.into_iter().flatten().find(|status| status.name == wanted.source.as_str()) else {
+        return Some("no node reads the registry at present".to_owned());
+    };
+    let prefix = format!("{}: ", wanted.service_name(&service.id.name));
+    // A status names only the first few services.
+    Some(match status.problems.into_iter().find(|problem| problem.starts_with(&prefix)) {
+        Some(problem) => problem,
+        None if status.failed_services > 0 => format!("the registry has errors: see `raftgate get discovery {}`", status.name),
+        None if status.answered_at.is_none() => "the registry has not responded yet".to_owned(),
+        None => missing,
+    })
 }
 
 /// The ids under which each address registered with a service.

@@ -20,6 +20,7 @@ use crate::admin::protocol::render::json_at;
 use crate::admin::write::propose;
 use crate::admin::write::write_result::Served;
 use crate::model::spec::{canonical, format_duration, parse_registration};
+use crate::model::spelling::suggested_resource;
 use crate::model::{
     CommandBody, ENDPOINT_ID_BYTES_MAX, ENDPOINTS_MAX, ENDPOINTS_PER_SOURCE_MAX, EndpointChange, EndpointChanges, EndpointSource,
     Kind, Name, Outcome, ResourceKey, State as Resources,
@@ -98,8 +99,11 @@ fn check_id(id: &str) -> Result<(), Problem> {
 
 /// A State that knows the service, and where its registrations stand there.
 async fn source_of(shared: &Shared, call: &Call, service: &str) -> Result<(Resources, EndpointSource), Problem> {
-    let unknown = || Problem::not_found(format!("there is no service {service:?}: create it first, endpoints are optional"));
-    let name = Name::new(service).map_err(|_| unknown())?;
+    let name = Name::new(service).map_err(|error| {
+        let reason =
+            if service.contains(':') { "a registry's `routes` generate such names".to_owned() } else { error.to_string() };
+        Problem::not_found(format!("{service:?} is no service that takes registrations: {reason}"))
+    })?;
     let source = |state: &Resources| {
         let resource = state.get(&ResourceKey::new(Kind::Service, name.clone()))?;
         Some(EndpointSource::Registration { service: name.clone(), created_revision: resource.created_revision })
@@ -110,7 +114,11 @@ async fn source_of(shared: &Shared, call: &Call, service: &str) -> Result<(Resou
     }
     // Another node may have made it a moment ago.
     let state = shared.admin.cluster.read(call.deadline).await.map_err(not_read)?;
-    let source = source(&state).ok_or_else(unknown)?;
+    let Some(source) = source(&state) else {
+        let meant = suggested_resource(&name, Kind::Service, &state);
+        let advice = if meant.is_empty() { ": create it first, endpoints are optional" } else { &meant };
+        return Err(Problem::not_found(format!("there is no service {service:?}{advice}")));
+    };
     Ok((state, source))
 }
 

@@ -12,10 +12,11 @@ use super::reads::only_local;
 use crate::admin::Shared;
 use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::render::{json_at, system_time};
-use crate::model::Name;
+use crate::model::{EndpointSource, Kind, Name, ResourceKey, State as Resources};
 use crate::raft::RegistryStatus;
+use crate::table::{Snapshot, instances_of, missing_instances};
 
-/// Routes that cannot serve and are told of.
+/// Routes that cannot serve, and services without endpoints, that are named.
 const FAULTY_MAX: usize = 5;
 /// Routes of one registry that are named.
 const ROUTES_MAX: usize = 1_000;
@@ -24,7 +25,7 @@ const ROUTES_MAX: usize = 1_000;
 pub(crate) async fn list(State(shared): State<Arc<Shared>>, request: Request) -> Result<Response, Problem> {
     only_local(&request)?;
     let (node_id, registries) = shared.admin.cluster.registries().unzip();
-    let table = shared.admin.live.load();
+    let (table, state) = (shared.admin.live.load(), shared.admin.live.with_local_endpoints(shared.admin.cluster.state()));
     let with_routes = |status: &RegistryStatus| {
         let mut value = registry(status);
         let name = Name::new(&status.name).ok();
@@ -33,14 +34,31 @@ pub(crate) async fn list(State(shared): State<Arc<Shared>>, request: Request) ->
         let routes: Vec<&Name> = routes.into_iter().map(|(name, _)| name).collect();
         let faulty =
             faulty.iter().take(FAULTY_MAX).map(|(name, reason)| format!("no route {name}: {}", reason.unwrap_or_default()));
-        value["problems"] = json!(status.problems.iter().cloned().chain(faulty).collect::<Vec<_>>());
+        let unused = name.iter().flat_map(|name| unused_instances(name, &table, &state));
+        value["problems"] = json!(status.problems.iter().cloned().chain(faulty).chain(unused).collect::<Vec<_>>());
         value["routeCount"] = json!(routes.len());
         value["routes"] = json!(routes.into_iter().take(ROUTES_MAX).collect::<Vec<_>>());
         value
     };
     let registries: Vec<Value> = registries.unwrap_or_default().iter().map(with_routes).collect();
     let body = json!({"nodeId": node_id, "registries": registries});
-    Ok(json_at(StatusCode::OK, shared.admin.cluster.state().revision(), &body))
+    Ok(json_at(StatusCode::OK, state.revision(), &body))
+}
+
+/// What the registry lists and the configuration cannot use: instances of services without an endpoint, and names of which none gets a route.
+fn unused_instances(name: &Name, table: &Snapshot, state: &Resources) -> Vec<String> {
+    let is_listed = |source: Option<EndpointSource>| source.is_some_and(|source| state.endpoints().count_of(&source) > 0);
+    let services =
+        table.services_of(name).filter(|service| service.endpoints().is_empty() && is_listed(instances_of(service, state)));
+    let problems =
+        services.filter_map(|service| Some(format!("service {}: {}", service.id.name, missing_instances(service, state)?)));
+    let mut problems: Vec<String> = problems.take(FAULTY_MAX).collect();
+    let discovery = state.get(&ResourceKey::new(Kind::Discovery, name.clone()));
+    let names = discovery.map(|discovery| EndpointSource::names(name.clone(), discovery.created_revision));
+    if is_listed(names) && table.generated_routes(name).next().is_none() {
+        problems.push("`routes` includes none of the names that the registry lists".to_owned());
+    }
+    problems
 }
 
 fn registry(status: &RegistryStatus) -> Value {

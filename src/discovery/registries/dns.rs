@@ -67,7 +67,7 @@ impl Seen {
             return Ok((addresses.into_iter().map(|ip| Instance::new(ip.to_string(), None)).collect::<Vec<_>>().into(), ttl));
         }
         let Records { found, mut ttl } = resolver.services(name).await.map_err(|error| error.to_string())?;
-        let (mut instances, mut problem) = (Vec::new(), None);
+        let (mut instances, mut problem, mut without_address) = (Vec::new(), None, None);
         for record in preferred(found) {
             let (addresses, ttl_of_target) = self.addresses(resolver, &record.target).await.unwrap_or_else(|error| {
                 // It keeps its last addresses, and does not hold up the other targets.
@@ -75,6 +75,9 @@ impl Seen {
                 (self.families.get(&record.target).map(|known| known.concat()).unwrap_or_default(), TTL_OF_ZERO)
             });
             ttl = ttl.min(ttl_of_target);
+            if addresses.is_empty() {
+                without_address = Some(format!("target {} has no address", record.target));
+            }
             let instance =
                 |ip: IpAddr| Instance { weight: record.weight.into(), ..Instance::new(ip.to_string(), Some(record.port)) };
             instances.extend(addresses.into_iter().map(instance));
@@ -84,7 +87,7 @@ impl Seen {
         {
             return Err(problem);
         }
-        Ok((Found { instances, problem }, ttl))
+        Ok((Found { instances, problem: problem.or(without_address) }, ttl))
     }
 
     /// If one family is not known at present, its last addresses stay.

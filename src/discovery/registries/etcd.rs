@@ -21,7 +21,7 @@ use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use super::etcd_values::read;
-use super::{Access, Found, NAMES, Retry, grpc_client};
+use super::{Access, Found, NAMES, Retry, grpc_client, grpc_error};
 use crate::model::spec::{Etcd, EtcdFormat, Instance, ServerAddress};
 use crate::pb::etcd::{
     AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
@@ -74,6 +74,10 @@ impl Values {
             let names: BTreeSet<String> = self.instances.keys().filter_map(name).filter(|name| !name.is_empty()).collect();
             return names.into_iter().map(|name| Instance::new(name, None)).collect::<Vec<_>>().into();
         }
+        if self.instances.is_empty() {
+            let problem = format!("the registry lists no instance of it: no key begins with {:?}", self.prefix);
+            return Found { instances: Vec::new(), problem: Some(problem) };
+        }
         let mut unread = self.instances.iter().filter(|(_, instances)| instances.is_none());
         let problem = unread.next().map(|(first, _)| {
             format!(
@@ -106,6 +110,7 @@ impl Client {
             let session = Arc::clone(&*self.session.lock().await);
             // Without an error it is time to read everything again.
             if let Err(error) = session.follow_once(&access, &service, &mut retry).await {
+                let error = grpc_error(&session.server, error, "name the client port of etcd, usually 2379");
                 self.replace(session).await;
                 access.report(&service, Err(error)).await;
                 retry.wait(&access).await;

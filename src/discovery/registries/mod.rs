@@ -22,7 +22,7 @@ use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
-use crate::model::spec::{Instance, Registry, RegistryServers, Secret};
+use crate::model::spec::{Instance, Registry, RegistryServers, Secret, ServerAddress};
 use crate::model::{Kind, Name, Revision};
 use crate::secrets::SecretLocation;
 use crate::table::{Live, ServiceId};
@@ -87,6 +87,16 @@ fn grpc_client(connector: Connector, above: u16) -> Grpc<Channel> {
         async move { connector.connect(above, ServerProtocol::Http2).await.map(TokioIo::new) }
     }));
     Grpc::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+/// `error` with the server that it is about, and with `advice` if that server does not seem to use gRPC.
+fn grpc_error(server: &ServerAddress, error: String, advice: &str) -> String {
+    match error.contains("http2 error") {
+        true => format!("{server} does not respond with gRPC: {advice} ({error})"),
+        // Errors of connecting name it.
+        false if error.contains(&server.host) => error,
+        false => format!("{server}: {error}"),
+    }
 }
 
 /// Follows the wanted services until it is dropped.

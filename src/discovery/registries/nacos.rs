@@ -22,7 +22,7 @@ use tonic::client::Grpc;
 use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
-use super::{Access, Found, NAMES, Retry, grpc_client};
+use super::{Access, Found, NAMES, Retry, grpc_client, grpc_error};
 use crate::model::spec::{Instance, InstanceStatus, Nacos};
 use crate::pb::nacos::Payload;
 use crate::upstream::{Connector, HttpClient};
@@ -56,6 +56,7 @@ pub(super) async fn follow(nacos: Nacos, mut access: Access) {
         let server = connector.server().clone();
         let Err(error) = follow_once(&nacos, &connector, &mut access, &mut known, &mut retry).await else { return };
         connector.avoid(&server);
+        let error = grpc_error(&server, error, "name the HTTP port of Nacos, usually 8848; gRPC is at that port + 1000");
         let wanted = access.services.borrow().clone();
         for service in wanted {
             access.report(&service, Err(error.clone())).await;

@@ -66,9 +66,17 @@ impl<'a> HttpClient<'a> {
             self.connection = Some(connection);
             return Ok(response);
         }
-        let text = String::from_utf8_lossy(response.body()).trim().chars().take(DETAIL_CHARS_MAX).collect::<String>();
-        Err(fail(Some(status), format!("{server} responded with {status}: {text}")))
+        Err(fail(Some(status), format!("{server} responded with {status}: {}", detail(response.body()))))
     }
+}
+
+/// The beginning of an error response, in one line.
+fn detail(body: &[u8]) -> String {
+    let text = String::from_utf8_lossy(body);
+    if text.trim_start().starts_with('<') {
+        return "a web page; is this the right address and port?".to_owned();
+    }
+    text.trim().chars().take(DETAIL_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
 async fn exchange(

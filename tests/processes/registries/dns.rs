@@ -72,11 +72,14 @@ async fn srv_records_are_followed_past_a_target_that_fails() {
     let (host, (_, port)) = (&cluster.nodes[1].host, backend.address.rsplit_once(':').unwrap());
     let script = format!(
         "dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --bind-interfaces --listen-address={host} --port=5353 \
-             --local=/good.test/ --host-record=a.good.test,127.0.0.1 --srv-host=_s._tcp.good.test,{{a.good.test,refused.test}},{port} &
+             --local=/good.test/ --host-record=a.good.test,127.0.0.1 --srv-host=_s._tcp.good.test,{{a.good.test,refused.test}},{port} \
+             --srv-host=_t._tcp.good.test,none.good.test,1 &
          echo '[{{kind: Discovery, name: dns, spec: {{type: DNS, servers: [\"{host}:5353\"]}}}},
                 {{kind: Service, name: s, spec: {{discovery: {{source: dns, service: _s._tcp.good.test}}}}}}]' | raftgate apply -f -
          raftgate route set r --to s; soon curl -f $PROXY; curl -s $PROXY
-         reported() {{ raftgate get discovery | grep 'target refused.test'; }}; soon reported"
+         reported() {{ raftgate get discovery | grep 'target refused.test'; }}; soon reported
+         echo '{{kind: Service, name: t, spec: {{discovery: {{source: dns, service: _t._tcp.good.test}}}}}}' | raftgate apply -f -
+         reported() {{ raftgate get service t | grep 'target none.good.test. has no address'; }}; soon reported"
     );
     cluster.expect(&script, 0, &["\nfound\n"]).await;
 }

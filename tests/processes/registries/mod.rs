@@ -8,6 +8,7 @@ mod dns_secured;
 mod etcd;
 mod every_kind;
 mod imitations;
+mod mistakes;
 mod nacos;
 mod scenario;
 mod server;
