@@ -100,6 +100,8 @@ async fn routes_of_two_gateways_serve_where_they_are_bound() {
     let (code, text) = cluster.command(0, &apply).await;
     assert!(code == Some(1) && text.contains("--gateway default/internal=LISTENER"), "{code:?} {text}");
     assert_eq!(cluster.get(0, "/v1/routes").await.unwrap()["items"], json!([]));
+    let (code, text) = cluster.command(0, &format!("{apply} --gateway internl=private")).await;
+    assert!(code == Some(1) && text.contains("none of [\"internal\"] is a Gateway"), "{code:?} {text}");
     succeeds(&cluster, &format!("{apply} --gateway internal=private --gateway external=public")).await;
     assert_eq!(spec(&cluster, "/v1/routes/admin").await["listeners"], json!(["private"]));
     assert_eq!(spec(&cluster, "/v1/routes/shop").await["listeners"], json!(["public"]));

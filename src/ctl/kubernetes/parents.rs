@@ -18,6 +18,9 @@ impl Reading<'_> {
         if !is_list {
             return Err("/spec/parentRefs: expected an array of objects".to_owned());
         }
+        let listed = parents.iter().filter_map(Value::as_array).flatten();
+        let names =
+            listed.filter_map(|parent| parent["name"].as_str()).map(|name| format!("{name:?}")).collect::<Vec<_>>().join(", ");
         let (mut listeners, mut of_all): (Vec<String>, bool) = (Vec::new(), false);
         for (parent, path) in objects(parents.as_mut(), "/spec/parentRefs") {
             match self.binding(parent, &path)? {
@@ -36,10 +39,8 @@ impl Reading<'_> {
         if !listeners.is_empty() {
             spec.insert("listeners".to_owned(), json!(listeners));
         } else if self.met.gateways.are_named() {
-            self.note(
-                "/spec/parentRefs",
-                "/spec/parentRefs: none of them is a Gateway that --gateway names; the route is left out",
-            );
+            let text = format!("/spec/parentRefs: none of [{names}] is a Gateway that --gateway names; the route is left out");
+            self.note("/spec/parentRefs", &text);
             return Ok(false);
         } else {
             self.note("/spec/parentRefs", "/spec/parentRefs: there are none; the route serves on all listeners");
