@@ -163,10 +163,9 @@ async fn respond(shared: &Shared, call: &Call, change: Change, waits: bool, stat
         _ => Served::NotHere,
     };
     served.add_to(&mut body);
-    let state = shared.admin.cluster.state();
     body["changed"] = json!(change.is_made);
-    body["endpointsVersion"] = json!(state.endpoints().version());
-    json_at(status, state.revision(), &body)
+    body["endpointsVersion"] = json!(change.version);
+    json_at(status, shared.admin.cluster.state().revision(), &body)
 }
 
 /// A node that serves no table yet does not wait.

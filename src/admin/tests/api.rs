@@ -34,6 +34,8 @@ pub(super) enum Fault {
     NoLeader,
     /// Applied, and the answer lost.
     AnswerLost,
+    /// The others apply a command, and this node does not.
+    Behind,
     OneNotLive,
 }
 
@@ -90,6 +92,7 @@ impl Cluster for FakeCluster {
                     self.apply(&command);
                     Err(ProposeError::Unknown { reason: "the leader did not answer".to_owned() })
                 }
+                Fault::Behind => Ok(self.state().apply(&command)),
                 Fault::None | Fault::OneNotLive => Ok(self.apply(&command)),
             }
         })
@@ -99,6 +102,7 @@ impl Cluster for FakeCluster {
         Box::pin(async move {
             match self.fault() {
                 Fault::NoLeader => Err(ReadError::Unavailable("no leader".to_owned())),
+                Fault::Behind => Err(ReadError::Unavailable("the node did not catch up in time".to_owned())),
                 Fault::None | Fault::AnswerLost | Fault::OneNotLive => Ok(self.state()),
             }
         })

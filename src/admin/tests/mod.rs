@@ -5,6 +5,7 @@ mod certificates;
 mod configuration;
 mod departures;
 mod pages;
+mod registration;
 mod revisions;
 mod secured;
 mod waiting;
