@@ -39,6 +39,8 @@ pub(crate) struct EndpointLog(Mutex<Inner>);
 #[derive(Debug, Default)]
 struct Inner {
     instances: BTreeMap<u32, Known>,
+    /// The newest version that was acknowledged to each instance.
+    acknowledged: BTreeMap<u32, u64>,
     /// The digest of each version that a node had.
     digests: BTreeMap<u64, String>,
     wrong: Vec<String>,
@@ -63,6 +65,15 @@ impl EndpointLog {
 
     fn set(&self, identity: u32, known: Known) {
         self.inner().instances.insert(identity, known);
+    }
+
+    /// Notes a response at `version`. One from a node that lacks the instance's last change says nothing about the present.
+    fn acknowledge(&self, identity: u32, version: u64, known: Known) {
+        let mut log = self.inner();
+        if log.acknowledged.get(&identity).is_none_or(|newest| *newest <= version) {
+            log.acknowledged.insert(identity, version);
+            log.instances.insert(identity, known);
+        }
     }
 }
 
@@ -126,7 +137,7 @@ async fn call(scene: &TestContext, node: u32, method: Method, identity: u32, bod
     tokio::time::timeout(PATIENCE * 2, answer).await.ok()?.ok()
 }
 
-/// Registers or renews. False: the outcome of a change is unknown.
+/// Registers or renews. False: the outcome of a change, or its version, is unknown.
 async fn register(scene: &TestContext, node: u32, identity: u32, drains: bool, is_certain: bool) -> bool {
     let before = scene.endpoints.inner().instances.get(&identity).copied().unwrap_or(Known::Unsure);
     let is_renewal = matches!(before, Known::There { drains: as_before, .. } if as_before == drains);
@@ -141,23 +152,20 @@ async fn register(scene: &TestContext, node: u32, identity: u32, drains: bool, i
     if is_renewal && is_changed {
         scene.endpoints.inner().wrong.push(format!("{} renewed in time through node {node}, and was not there", id(identity)));
     }
-    if let Some(version) = answer["endpointsVersion"].as_u64()
-        && !is_renewal
-        && (is_changed || is_certain)
-    {
-        scene.endpoints.set(identity, Known::There { version, drains });
+    let Some(version) = answer["endpointsVersion"].as_u64() else { return false };
+    if !is_renewal && (is_changed || is_certain) {
+        scene.endpoints.acknowledge(identity, version, Known::There { version, drains });
     }
     true
 }
 
-/// False: the outcome is unknown.
+/// False: the outcome, or its version, is unknown.
 async fn leave(scene: &TestContext, node: u32, identity: u32) -> bool {
     scene.endpoints.set(identity, Known::Unsure);
     let answer = call(scene, node, Method::DELETE, identity, &Json::Null).await;
     let Some((200, answer)) = answer else { return false };
-    if let Some(version) = answer["endpointsVersion"].as_u64() {
-        scene.endpoints.set(identity, Known::Gone { version });
-    }
+    let Some(version) = answer["endpointsVersion"].as_u64() else { return false };
+    scene.endpoints.acknowledge(identity, version, Known::Gone { version });
     true
 }
 
@@ -280,6 +288,17 @@ mod tests {
         log.set(0, Known::Unsure);
         judge(&log, 1, &before, &list(6, &[]));
         assert!(log.inner().wrong.is_empty());
+    }
+
+    #[test]
+    fn a_response_from_before_the_last_change_is_no_acknowledgement() {
+        let log = EndpointLog::default();
+        log.acknowledge(0, 6, Known::Gone { version: 6 });
+        log.set(0, Known::Unsure);
+        log.acknowledge(0, 5, Known::There { version: 5, drains: false });
+        assert_eq!(log.inner().instances[&0], Known::Unsure);
+        log.acknowledge(0, 7, Known::There { version: 7, drains: false });
+        assert_eq!(log.inner().instances[&0], Known::There { version: 7, drains: false });
     }
 
     #[test]
