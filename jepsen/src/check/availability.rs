@@ -11,8 +11,11 @@
 //! | disk full, slow, broken | nothing while it lasts; the restart that heals it, as a kill |
 //! | broken backends | 502, 503 and 504 whose `Proxy-Status` blames one of them, at every node, until 1 s after their healing |
 //! | partitions, loss, delay, clocks, leader transfer, storms of changes | nothing |
+//!
+//! While all nodes are down none can respond. Of such a fault I6 is judged by the requests of the 5 s after their start.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::ops::Range;
 
 use super::Finding;
 use super::effect::Effects;
@@ -53,6 +56,7 @@ pub(crate) fn check(operations: &[Operation<'_>], effects: &Effects<'_>, faults:
         failed: 0,
         excused: 0,
     };
+    let cold_starts = cold_starts(operations, faults);
     let (mut in_faults, mut in_changes) = (0, 0);
     let (mut of_faults, mut of_changes) = (Vec::new(), Vec::new());
     for operation in operations {
@@ -65,7 +69,7 @@ pub(crate) fn check(operations: &[Operation<'_>], effects: &Effects<'_>, faults:
         let fault = faults.windows.iter().find(|window| window.effect.is_some() && window.overlaps(begin, end));
         let changing = changes.any(begin, end);
         let Some(why) = failure(operation) else {
-            in_faults += u64::from(fault.is_some());
+            in_faults += u64::from(fault.is_some() || cold_starts.iter().any(|span| span.contains(&begin)));
             in_changes += u64::from(changing);
             continue;
         };
@@ -92,6 +96,16 @@ pub(crate) fn check(operations: &[Operation<'_>], effects: &Effects<'_>, faults:
             .push_str(&format!(", {excused} failed at nodes that were down or for backends that were broken"));
     }
     found
+}
+
+/// The first seconds after each fault that ended all nodes that get requests.
+fn cold_starts(operations: &[Operation<'_>], faults: &Faults<'_>) -> Vec<Range<u64>> {
+    let requests = operations.iter().filter(|operation| matches!(operation.invoke.op, Op::Request { .. }));
+    let nodes: BTreeSet<u32> = requests.filter_map(Operation::node).collect();
+    let ended_all = |window: &&Window<'_>| {
+        window.class == Class::Down && window.effect.is_some() && nodes.iter().all(|node| window.hits(*node))
+    };
+    faults.windows.iter().filter(ended_all).map(|window| window.end..window.end.saturating_add(START_NANOS)).collect()
 }
 
 /// Why a request failed; none for one that was served.
@@ -269,6 +283,18 @@ mod tests {
         slow.run(1, NODE, Kind::Ok, request(1, 0, 10)).fault("kill", &[NODE]).heal("kill", &[NODE]).wait(4_900);
         slow.run(1, NODE, Kind::Fail, request(1, 1, 10)).is("I6", Outcome::NotTested, "");
         slow.wait(200).run(1, NODE, Kind::Fail, request(1, 1, 10)).is("I6", Outcome::Fail, "");
+    }
+
+    #[test]
+    fn a_fault_of_all_nodes_is_judged_by_the_requests_after_their_start() {
+        for (nodes, millis, outcome) in
+            [(&[1, NODE][..], 100, Outcome::Pass), (&[1, NODE], 5_100, Outcome::NotTested), (&[NODE], 100, Outcome::NotTested)]
+        {
+            let mut story = HistoryBuilder::new();
+            story.run(2, 1, Kind::Ok, request(1, 0, 10)).wait(100).fault("kill", nodes);
+            story.run(1, NODE, Kind::Fail, request(1, 0, 10)).heal("kill", nodes).wait(millis);
+            story.run(1, NODE, Kind::Ok, request(1, 0, 10)).is("I6", outcome, "");
+        }
     }
 
     #[test]
