@@ -3,7 +3,7 @@
 //! A node that answers at some version of the endpoints knows everything that was acknowledged up to it. So its list must hold each instance that
 //! registered by then and has renewed since, as it was acknowledged, and none that left. Equal versions have equal digests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -41,6 +41,8 @@ struct Inner {
     instances: BTreeMap<u32, Known>,
     /// The newest version that was acknowledged to each instance.
     acknowledged: BTreeMap<u32, u64>,
+    /// Instances with a renewal that got no response. A paused node handles it when it wakes, and so undoes a change in between.
+    unanswered: BTreeSet<u32>,
     /// The digest of each version that a node had.
     digests: BTreeMap<u64, String>,
     wrong: Vec<String>,
@@ -95,7 +97,8 @@ pub(crate) async fn set_up(cluster: &Cluster) -> anyhow::Result<()> {
     made.await.ok_or_else(|| anyhow::anyhow!("the service that instances register with was not made"))
 }
 
-/// One instance, until the test ends. After a change whose outcome is unknown it goes on as another one: the change may come later.
+/// One instance, until the test ends. After a change whose outcome is unknown it goes on as another one: the change may come later. After a
+/// renewal without a response it does so before its next change.
 pub(super) async fn run(scene: TestContext, instance: u32) {
     let mut choice = Choice::new(scene.seed, FIRST_INSTANCE + instance);
     let (mut turn, mut drains, mut identity) = (instance as usize, false, instance);
@@ -108,6 +111,10 @@ pub(super) async fn run(scene: TestContext, instance: u32) {
         renewals += 1;
         let mut is_known = true;
         if choice.percent(EVENTS) {
+            if scene.endpoints.inner().unanswered.remove(&identity) {
+                scene.endpoints.set(identity, Known::Unsure);
+                identity += INSTANCES;
+            }
             match choice.key(3) {
                 0 => drains = !drains,
                 1 => {
@@ -147,6 +154,9 @@ async fn register(scene: &TestContext, node: u32, identity: u32, drains: bool, i
     let status = if drains { "Draining" } else { "Ready" };
     let body = json!({"address": address(identity), "ttl": TTL, "status": status});
     let answer = call(scene, node, Method::PUT, identity, &body).await;
+    if answer.is_none() {
+        scene.endpoints.inner().unanswered.insert(identity);
+    }
     let Some((200 | 201, answer)) = answer else { return is_renewal };
     let is_changed = answer["changed"] == true;
     if is_renewal && is_changed {
