@@ -136,9 +136,12 @@ async fn a_damaged_snapshot_is_refused_and_says_how_to_replace_the_member() {
     for number in 0..9 {
         cluster.commit(number % 3, &large_transaction(8, number)).await;
     }
-    eventually("a snapshot", || async { cluster.get(0, "/v1/cluster").await?["snapshotIndex"].as_u64() }).await;
+    // The index is 0 until the first snapshot is complete; a start deletes one that is not.
+    let snapshot_index = || async { cluster.get(0, "/v1/cluster").await?["snapshotIndex"].as_u64().filter(|index| *index > 0) };
+    eventually("a snapshot", snapshot_index).await;
     cluster.nodes[0].kill();
     let snapshots = files_under(&cluster.nodes[0].data_dir().join("snapshots"));
+    let snapshots: Vec<PathBuf> = snapshots.into_iter().filter(|path| path.extension() == Some("snapshot".as_ref())).collect();
     assert!(!snapshots.is_empty());
     for snapshot in snapshots {
         let mut bytes = fs::read(&snapshot).unwrap();
