@@ -1,6 +1,7 @@
-//! Consul: snapshots, tokens and TLS, many services; and a node that reads it without a quorum.
+//! Consul: snapshots, tokens and TLS, datacenters, many services; and a node that reads it without a quorum.
 
 use std::fs;
+use std::net::SocketAddr;
 
 use reqwest::Method;
 use serde_json::json;
@@ -74,6 +75,32 @@ async fn a_restored_snapshot_is_followed() {
         scenario.cluster.expect(&format!("consul snapshot restore -http-addr {url} saved"), 0, &[]).await;
         eprintln!("a restored snapshot is at all nodes after {:.1?}", scenario.wait_for([&first]).await);
     }
+    scenario.finish().await;
+}
+
+/// Consul, not raftgate, decides between the two addresses of an instance in another datacenter.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/long runs it"]
+async fn another_datacenter_is_reached_at_the_address_that_consul_gives() {
+    let mut scenario = Scenario::prepare(Kind::Consul, 1).await;
+    let (at_lan, at_wan) = (Backend::start("lan").await, Backend::start("wan").await);
+    let mut remote = Registry::apart(Kind::Consul, &scenario.cluster);
+    remote.arguments = vec!["-datacenter=dc2".into(), format!("-retry-join-wan={}", scenario.registry.hosts[0])];
+    scenario.registry.start().await;
+    remote.start().await;
+    let [lan, wan] = [&at_lan, &at_wan].map(|backend| backend.address.parse::<SocketAddr>().unwrap());
+    let tagged = json!({"wan": {"Address": wan.ip(), "Port": wan.port()}});
+    let service = json!({"Service": "orders", "Address": lan.ip(), "Port": lan.port(), "TaggedAddresses": tagged});
+    let instance = json!({"Node": "far", "Address": lan.ip(), "Service": service});
+    remote.call(Method::PUT, "/v1/catalog/register", &instance).await.unwrap();
+    scenario.follow(json!({"datacenter": "dc2", "guard": {"hold": "0s"}})).await;
+    scenario.wait_for([&at_lan]).await;
+    scenario.start_traffic().await;
+
+    scenario.registry.kill();
+    scenario.registry.arguments = vec!["-hcl=translate_wan_addrs=true".into(), format!("-retry-join-wan={}", remote.hosts[0])];
+    scenario.registry.start().await;
+    scenario.wait_for([&at_wan]).await;
     scenario.finish().await;
 }
 

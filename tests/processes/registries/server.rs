@@ -92,6 +92,11 @@ impl Registry {
         }
     }
 
+    /// One member, which shares nothing with those of [`Registry::new`].
+    pub(super) fn apart(kind: Kind, cluster: &Cluster) -> Registry {
+        Registry { hosts: vec![cluster.host(21)], dir: cluster.path().join("other-registry"), ..Registry::new(kind, 1, cluster) }
+    }
+
     pub(super) fn url(&self, member: usize) -> String {
         format!("http://{}:{}", self.hosts[member], self.kind.facts().2)
     }
