@@ -4,6 +4,7 @@ mod api;
 mod certificates;
 mod configuration;
 mod departures;
+mod discoveries;
 mod pages;
 mod registration;
 mod revisions;

@@ -4,12 +4,16 @@ use serde_json::Value;
 
 use super::sealing::{AdmittedResource, Sealer};
 use crate::model::ResourceKey;
-use crate::model::spec::{DiscoverySpec, FieldError, SealedSecret, Secret, parse_discovery};
+use crate::model::spec::{DiscoverySpec, FieldError, Parsed, SealedSecret, Secret, parse_discovery};
 
 impl Sealer {
-    /// Checks a `Discovery` and encrypts its secrets.
-    pub(super) fn discovery(&self, key: &ResourceKey, document: &Value) -> Result<AdmittedResource, Vec<FieldError>> {
-        let parsed = parse_discovery(document)?;
+    /// Encrypts the secrets of a `Discovery`, whose `document` was read as `parsed`.
+    pub(super) fn discovery(
+        &self,
+        key: &ResourceKey,
+        document: &Value,
+        parsed: Parsed<DiscoverySpec>,
+    ) -> Result<AdmittedResource, Vec<FieldError>> {
         let mut sealed = document.clone();
         let mut had_plain_secret = false;
         let stored = self.stored_document(key).and_then(|document| parse_discovery(&document).ok()).map(|parsed| parsed.spec);

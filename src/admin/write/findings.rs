@@ -10,6 +10,7 @@ use super::certificates::{Outline, Written, warnings};
 use super::content::at;
 use super::hostnames::with_ascii_hosts;
 use super::limit_captures::LimitCaptures;
+use super::missing_ports::MissingPorts;
 use super::named_resources::NamedResources;
 use super::sealing::Sealer;
 use super::warnings::Warnings;
@@ -18,8 +19,8 @@ use crate::admin::cluster::Listener;
 use crate::admin::protocol::problem::Problem;
 use crate::model::limits::TRANSACTION_BYTES_MAX;
 use crate::model::spec::{
-    ALL_LISTENERS, FieldError, Protocol, RouteSpec, canonical, check_bundle, parse_consumer, parse_grpc_route, parse_policy,
-    parse_route, parse_service,
+    ALL_LISTENERS, FieldError, Protocol, RouteSpec, canonical, check_bundle, parse_consumer, parse_discovery, parse_grpc_route,
+    parse_policy, parse_route, parse_service,
 };
 use crate::model::spelling::suggestion;
 use crate::model::{Kind, Name, ResourceKey, State};
@@ -65,6 +66,7 @@ pub(crate) struct Document {
     /// What others may show too, where it is a consumer.
     credentials: Vec<Credential>,
     limit_captures: LimitCaptures,
+    missing_ports: MissingPorts,
     /// Whether it came with a secret in plain text.
     had_plain_secret: bool,
 }
@@ -77,7 +79,7 @@ pub(crate) fn document(sealer: &Sealer, key: &ResourceKey, spec: &Value, pointer
     let (mut route, mut listeners) = (None, Vec::new());
     let (mut sealed, mut had_plain_secret) = (None, false);
     let mut shown_credentials = Vec::new();
-    let mut limit_captures = LimitCaptures::default();
+    let (mut limit_captures, mut missing_ports) = (LimitCaptures::default(), MissingPorts::default());
     let (warnings, references) = match kind {
         Kind::Route | Kind::GrpcRoute => {
             let is_grpc = kind == Kind::GrpcRoute;
@@ -104,6 +106,9 @@ pub(crate) fn document(sealer: &Sealer, key: &ResourceKey, spec: &Value, pointer
                 return Err(vec![at(format!("{pointer}{CA_CERTIFICATES}"), message)]);
             }
             protocol = Some(parsed.spec.protocol);
+            if let Some(discovery) = &parsed.spec.discovery {
+                missing_ports.add_service(key, pointer, discovery);
+            }
             let shown = parsed.spec.client_certificate().cloned();
             let shown = shown.map(|name| (format!("{pointer}/tls/clientCertificate"), ResourceKey::new(Kind::Certificate, name)));
             let source = parsed.spec.discovery.as_ref().map(|discovery| discovery.source.clone());
@@ -120,7 +125,9 @@ pub(crate) fn document(sealer: &Sealer, key: &ResourceKey, spec: &Value, pointer
             (warnings, Vec::new())
         }
         Kind::Discovery => {
-            let admitted = sealer.discovery(key, spec).map_err(|errors| under(pointer, errors))?;
+            let parsed = parse_discovery(spec).map_err(|errors| under(pointer, errors))?;
+            missing_ports.add_registry(&key.name, &parsed.spec.registry);
+            let admitted = sealer.discovery(key, spec, parsed).map_err(|errors| under(pointer, errors))?;
             had_plain_secret = admitted.had_plain_secret;
             sealed = Some(admitted.document);
             (admitted.warnings, Vec::new())
@@ -170,6 +177,7 @@ pub(crate) fn document(sealer: &Sealer, key: &ResourceKey, spec: &Value, pointer
         certificate,
         credentials: shown_credentials,
         limit_captures,
+        missing_ports,
         had_plain_secret,
     })
 }
@@ -212,6 +220,7 @@ pub(crate) struct Findings {
     /// What consumers show.
     credentials: Vec<(Name, Credential)>,
     pub(super) limit_captures: LimitCaptures,
+    missing_ports: MissingPorts,
     /// Whether a secret came in plain text.
     pub(crate) had_plain_secret: bool,
 }
@@ -245,6 +254,7 @@ impl Findings {
         }
         self.pattern_count += document.pattern_count;
         self.limit_captures.append(document.limit_captures);
+        self.missing_ports.append(document.missing_ports);
         if key.kind == Kind::Service {
             self.services.insert(key.name.clone(), document.protocol);
         }
@@ -301,6 +311,7 @@ impl Findings {
         });
         let mut warnings = self.warnings.clone();
         warnings.add(waiting);
+        warnings.add(self.missing_ports.warnings(state, gone));
         let mut missing = Warnings::default();
         missing.add_told(of_references, |(warning, absent)| {
             let stored = state.resources_after(Kind::Service, None).map(|service| &service.key).filter(|key| !gone.contains(key));
@@ -321,7 +332,9 @@ impl Findings {
 
     /// Those warnings that hold in every cluster and on every node.
     pub(super) fn own_warnings(&self) -> Warnings {
-        self.warnings.clone()
+        let mut warnings = self.warnings.clone();
+        warnings.add(self.missing_ports.warnings(&State::default(), &BTreeSet::new()));
+        warnings
     }
 
     /// Credentials that another consumer of `table` has too.

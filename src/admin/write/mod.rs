@@ -10,6 +10,7 @@ mod discoveries;
 pub(super) mod findings;
 mod hostnames;
 mod limit_captures;
+mod missing_ports;
 mod named_resources;
 pub(super) mod offline;
 pub(super) mod sealing;

@@ -62,7 +62,7 @@ struct Seen {
 
 impl Seen {
     async fn look_up(&mut self, resolver: &impl RecordSource, name: &str) -> Result<(Found, Duration), String> {
-        if !name.starts_with('_') {
+        if !Dns::is_srv_name(name) {
             let (addresses, ttl) = self.addresses(resolver, name).await.map_err(|error| error.to_string())?;
             return Ok((addresses.into_iter().map(|ip| Instance::new(ip.to_string(), None)).collect::<Vec<_>>().into(), ttl));
         }

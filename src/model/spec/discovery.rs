@@ -240,6 +240,13 @@ impl Registry {
     }
 }
 
+impl Dns {
+    /// Whether `name` is looked up as SRV records, which have a port, and not as A and AAAA records.
+    pub fn is_srv_name(name: &str) -> bool {
+        name.starts_with('_')
+    }
+}
+
 impl ServiceDiscovery {
     /// The name in the registry, of the `Service` named `own`.
     pub fn service_name<'a>(&'a self, own: &'a Name) -> &'a str {

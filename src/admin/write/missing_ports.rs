@@ -1,0 +1,60 @@
+//! Warns of services that take addresses from DNS and name no port for them.
+//!
+//! It is no error, because a service and its registry may be written in any order.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::model::spec::{Dns, Registry, ServiceDiscovery, parse_discovery};
+use crate::model::{Kind, Name, ResourceKey, State};
+
+/// Services of one write that are checked, at most.
+const SERVICES_MAX: usize = 10_000;
+
+/// The services of a write that need a port if their registry is DNS, and the registries of that write.
+#[derive(Debug, Default)]
+pub(super) struct MissingPorts {
+    /// The warning for each, by its registry.
+    services: Vec<(Name, String)>,
+    /// Whether a registry is DNS.
+    registries: BTreeMap<Name, bool>,
+}
+
+impl MissingPorts {
+    pub(super) fn add_service(&mut self, key: &ResourceKey, pointer: &str, discovery: &ServiceDiscovery) {
+        let name = discovery.service_name(&key.name);
+        if discovery.port.is_none() && !Dns::is_srv_name(name) {
+            let warning = format!(
+                "{key}: {pointer}/discovery/port: the DNS addresses of {name:?} have no port and get no requests; set `port`, or \
+                 set `service` to an SRV name such as \"_http._tcp.{name}\""
+            );
+            self.services.push((discovery.source.clone(), warning));
+        }
+    }
+
+    pub(super) fn add_registry(&mut self, name: &Name, registry: &Registry) {
+        self.registries.insert(name.clone(), matches!(registry, Registry::Dns(_)));
+    }
+
+    pub(super) fn append(&mut self, other: MissingPorts) {
+        self.services.extend(other.services);
+        self.services.truncate(SERVICES_MAX);
+        self.registries.extend(other.registries);
+    }
+
+    /// Registries that the write does not have are those of `state`, unless they are `gone`.
+    pub(super) fn warnings(&self, state: &State, gone: &BTreeSet<ResourceKey>) -> impl Iterator<Item = String> {
+        let mut registries = self.registries.clone();
+        let of_dns = self.services.iter().filter(move |(source, _)| {
+            *registries.entry(source.clone()).or_insert_with(|| {
+                let key = ResourceKey::new(Kind::Discovery, source.clone());
+                !gone.contains(&key) && state.get(&key).is_some_and(|stored| is_dns(&stored.spec))
+            })
+        });
+        of_dns.map(|(_, warning)| warning.clone())
+    }
+}
+
+fn is_dns(spec: &[u8]) -> bool {
+    let parsed = serde_json::from_slice(spec).ok().and_then(|document| parse_discovery(&document).ok());
+    parsed.is_some_and(|parsed| matches!(parsed.spec.registry, Registry::Dns(_)))
+}
