@@ -59,7 +59,7 @@ pub(crate) async fn put(
     let preconditions = conditions(&parts.headers, &key)?.into_iter().collect();
     let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
     let wishes = WriteOptions::read(&parts, &parameters, &call.actor, &received.bytes)?;
-    let secrets = SecretUse::of(key.kind);
+    let secrets = SecretUse::of_body(key.kind, &received.bytes).await?;
     let sealer = Sealer::of_call(&shared, &call, secrets).await?;
     let Received { bytes, share: _share } = received;
     // Hashes of passwords take long, however short these are.

@@ -1,4 +1,4 @@
-//! What a write says about services that follow a registry.
+//! Writes of registries, and of services that follow one.
 
 use super::certificates::raise;
 use super::*;
@@ -29,5 +29,22 @@ async fn a_service_that_follows_dns_addresses_without_a_port_gets_a_warning() {
                        requests; set `port`, or set `service` to an SRV name such as \"_http._tcp.orders\"";
         let expected = json!(has_warning.then_some(warning).as_slice());
         assert_eq!(response.body["warnings"], expected, "{discovery}, {registry:?}: {response:?}");
+    }
+}
+
+/// The clock is paused: it moves only if the call waits.
+#[tokio::test(start_paused = true)]
+async fn only_a_registry_with_credentials_waits_for_the_key_of_the_cluster() {
+    let api = Api::open();
+    raise(&api, FEATURE_LEVEL_MAX);
+    let open = json!({"type": "Consul", "addresses": ["http://127.0.0.1:8500"]});
+    let with_token = json!({"type": "Consul", "addresses": ["http://127.0.0.1:8500"], "token": "secret"});
+    for (spec, has_secret) in [(open, false), (with_token, true)] {
+        let transaction = json!({"operations": [put_operation("Discovery", "second", &spec)]});
+        for (call, body) in [("PUT /v1/discoveries/first", &spec), ("POST /v1/transactions", &transaction)] {
+            let start = tokio::time::Instant::now();
+            let response = api.send(call, &[], body.to_string()).await;
+            assert_eq!((response.status == 422, !start.elapsed().is_zero()), (has_secret, has_secret), "{call}: {response:?}");
+        }
     }
 }

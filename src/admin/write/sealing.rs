@@ -6,15 +6,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde_json::{Map, Value};
 use tokio::time::{Instant, timeout_at};
 use zeroize::Zeroizing;
 
 use super::content::at;
 use crate::admin::Shared;
+use crate::admin::protocol::body::offload;
 use crate::admin::protocol::call::Call;
+use crate::admin::protocol::document::read_json;
 use crate::admin::protocol::problem::{Problem, unreadable};
-use crate::model::spec::{CertificateSpec, FieldError, SealedSecret, Secret, parse_certificate};
+use crate::model::spec::{CertificateSpec, FieldError, SealedSecret, Secret, parse_certificate, parse_discovery};
 use crate::model::{Kind, ResourceKey, State};
 use crate::secrets::{Keyring, SecretLocation};
 use crate::table::{CertificateError, Chain};
@@ -58,12 +61,25 @@ pub(crate) enum SecretUse {
 }
 
 impl SecretUse {
-    /// Of a write of this kind.
-    pub(crate) fn of(kind: Kind) -> SecretUse {
+    /// Of a write of one resource, whose spec is `body`.
+    pub(crate) async fn of_body(kind: Kind, body: &Bytes) -> Result<SecretUse, Problem> {
+        if kind != Kind::Discovery {
+            return Ok(SecretUse::of(kind, &Value::Null));
+        }
+        let body = body.clone();
+        offload(body.len(), move || Ok(SecretUse::of(kind, &read_json(&body)?))).await
+    }
+
+    /// `spec` matters for a `Discovery` alone: one without credentials must not wait for a key that the cluster may never have.
+    fn of(kind: Kind, spec: &Value) -> SecretUse {
+        let has_secret = || parse_discovery(spec).is_ok_and(|parsed| parsed.spec.registry.secrets().next().is_some());
         match kind {
-            Kind::Certificate | Kind::Discovery => SecretUse::Seals,
+            Kind::Certificate => SecretUse::Seals,
+            Kind::Discovery if has_secret() => SecretUse::Seals,
             Kind::Consumer => SecretUse::Hashes,
-            Kind::Route | Kind::GrpcRoute | Kind::Service | Kind::Policy | Kind::Unknown(_) => SecretUse::Nothing,
+            Kind::Discovery | Kind::Route | Kind::GrpcRoute | Kind::Service | Kind::Policy | Kind::Unknown(_) => {
+                SecretUse::Nothing
+            }
         }
     }
 }
@@ -212,11 +228,12 @@ impl Sealer {
     }
 }
 
-/// What a request body of `{"operations": [{"kind"}]}` does with secrets.
+/// What a request body of `{"operations": [{"kind", "spec"}]}` does with secrets.
 pub(crate) fn secret_use(body: &Value) -> SecretUse {
     let operations = body.get("operations").and_then(Value::as_array).into_iter().flatten();
-    let kinds = operations.filter_map(|operation| operation.get("kind")?.as_str()?.parse::<Kind>().ok());
-    kinds.map(SecretUse::of).max().unwrap_or(SecretUse::Nothing)
+    let uses = operations
+        .filter_map(|operation| Some(SecretUse::of(operation.get("kind")?.as_str()?.parse().ok()?, &operation["spec"])));
+    uses.max().unwrap_or(SecretUse::Nothing)
 }
 
 /// The same key has one digest however a file of it is indented, and however its lines end.
