@@ -18,7 +18,11 @@ use std::time::Duration;
 /// | 9 | `Policy` and `Consumer`, and what names them |
 /// | 10 | `rateLimit` of a policy |
 /// | 11 | `tls` and a key for a `Discovery` of type DNS |
-pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") { 12 } else { 11 };
+/// | 12 | `tls` and `queryParam` of a token issuer; `exemptPreflights` of `authentication` |
+pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") { 13 } else { 12 };
+
+/// The feature level of `tls` and `queryParam` of a token issuer, and of `exemptPreflights`.
+pub const LOGIN_OPTIONS_LEVEL: u32 = 12;
 
 /// The feature level of DNS registries that are asked over TLS or with a key.
 pub const SECURED_DNS_LEVEL: u32 = 11;
