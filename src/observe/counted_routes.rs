@@ -4,7 +4,7 @@
 //! more memory than the table. So the routes that were asked for first are counted by name, and all others together.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use foldhash::fast::RandomState;
 
@@ -23,10 +23,7 @@ type Names = HashSet<Box<str>, RandomState>;
 #[derive(Debug)]
 struct Inner {
     max: usize,
-    /// As long as there is room.
-    first: Mutex<Names>,
-    /// Once there is none: then nothing changes any more, and workers need not wait for each other.
-    all: OnceLock<Names>,
+    names: RwLock<Names>,
 }
 
 impl Default for CountedRoutes {
@@ -38,23 +35,44 @@ impl Default for CountedRoutes {
 impl CountedRoutes {
     /// As many as `max`.
     pub(super) fn with_names(max: usize) -> CountedRoutes {
-        CountedRoutes(Arc::new(Inner { max, first: Mutex::default(), all: OnceLock::new() }))
+        CountedRoutes(Arc::new(Inner { max, names: RwLock::default() }))
     }
 
-    /// What the route `name` is counted under: its name, unless as many others as have one came before it.
+    /// Returns the label of the route `name`: its name, or [`OTHER_ROUTES`] if all labels are taken.
     pub fn label<'n>(&self, name: &'n str) -> &'n str {
-        if let Some(all) = self.0.all.get() {
-            return if all.contains(name) { name } else { OTHER_ROUTES };
+        let find = |names: &Names| match names.contains(name) {
+            true => Some(name),
+            false => (names.len() >= self.0.max).then_some(OTHER_ROUTES),
+        };
+        if let Some(label) = find(&self.read()) {
+            return label;
         }
-        let mut first = self.0.first.lock().unwrap_or_else(PoisonError::into_inner);
-        if !first.contains(name) {
-            if first.len() >= self.0.max {
-                // Who waited for the lock meanwhile finds it set.
-                self.0.all.get_or_init(|| first.clone());
-                return OTHER_ROUTES;
-            }
-            first.insert(Box::from(name));
-        }
-        name
+        let mut names = self.write();
+        find(&names).unwrap_or_else(|| {
+            names.insert(Box::from(name));
+            name
+        })
+    }
+
+    /// Returns the names that have a label.
+    pub(super) fn names(&self) -> Vec<Box<str>> {
+        self.read().iter().cloned().collect()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.read().len() >= self.0.max
+    }
+
+    /// Makes room for another name. Returns false if `name` had no label.
+    pub(super) fn release(&self, name: &str) -> bool {
+        self.write().remove(name)
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, Names> {
+        self.0.names.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, Names> {
+        self.0.names.write().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -10,6 +10,7 @@ use prometheus::{
 };
 
 use super::counted_routes::CountedRoutes;
+use super::route_series::NamedRoutes;
 
 /// Only ever grows.
 pub type Counter = IntCounter;
@@ -47,6 +48,7 @@ macro_rules! families {
             pub timed_routes: CountedRoutes,
             /// Consumers that `policy_refusals` has labels for.
             pub counted_consumers: CountedRoutes,
+            pub(super) named_routes: Arc<NamedRoutes>,
             sampling: Arc<Mutex<()>>,
             $( $(#[doc = $doc])+ pub $field: $type, )+
         }
@@ -57,7 +59,7 @@ macro_rules! families {
                 let registry = Arc::new(Registry::new());
                 $( let $field = make::$type(&registry, $name, concat!($($doc),+).trim(), &[$($($label),+)?]); )+
                 let [timed_routes, counted_consumers] = [TIMED_ROUTES_MAX; 2].map(CountedRoutes::with_names);
-                Metrics { registry, counted_routes: CountedRoutes::default(), timed_routes, counted_consumers, sampling: Arc::default(), $($field),+ }
+                Metrics { registry, counted_routes: CountedRoutes::default(), timed_routes, counted_consumers, named_routes: Arc::default(), sampling: Arc::default(), $($field),+ }
             }
         }
     };

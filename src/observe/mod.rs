@@ -9,6 +9,7 @@ mod log_throttle;
 pub mod logging;
 mod metrics;
 mod request_metrics;
+mod route_series;
 mod scheduling_monitor;
 mod traces;
 mod whole_lines;
@@ -22,6 +23,7 @@ pub use crash_points::{CRASH_POINTS, arm_crash_points, crash_point};
 pub use known_bugs::{KnownBug, delay_sync};
 pub use metrics::{Counter, CounterVec, Gauge, GaugeVec, Histogram, HistogramVec, Metrics};
 pub use request_metrics::RequestMetrics;
+pub(crate) use route_series::RouteSeries;
 pub use traces::{Span, Trace, TraceOptions, Traces, TracesError};
 
 /// What is told of every request, one by one.

@@ -25,6 +25,7 @@ mod huge_pages;
 mod preflight;
 mod recovery;
 mod reload;
+mod series;
 mod signals;
 mod sinks;
 
@@ -231,6 +232,7 @@ impl Server {
         node.share_keys(cluster_keys, certificates.peer.is_some());
         let options = discovery::Options { node: node.clone(), live: Arc::clone(&live), metrics: metrics.clone() };
         let discovery = Discovery::start(options).map_err(system("the thread that follows registries"))?;
+        tasks.spawn(series::free_unused(node.clone(), Arc::clone(&live), metrics.clone()));
         let phase = watch::Sender::new(Phase::Starting);
         let endpoints = Arc::new(EndpointRegistry::new());
         let issuer_keys = Arc::new(IssuerKeys::default());

@@ -5,11 +5,12 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 
 use http::{Method, StatusCode};
 
 use crate::model::{Name, known_method};
-use crate::observe::{CountedRoutes, CounterVec, HistogramVec, Metrics, OTHER_ROUTES, RequestMetrics};
+use crate::observe::{CountedRoutes, Metrics, OTHER_ROUTES, RequestMetrics, RouteSeries};
 
 /// Handles of a kind that one worker keeps. Beyond, it starts anew: there are more in use than it can hold anyway.
 const HANDLES_MAX: usize = 65_536;
@@ -52,10 +53,8 @@ impl Hash for Identity {
 /// The handles of one worker.
 #[derive(Debug)]
 pub(crate) struct Counters {
-    requests: CounterVec,
+    series: Arc<RouteSeries>,
     counted_routes: CountedRoutes,
-    durations: HistogramVec,
-    timed_routes: CountedRoutes,
     /// Of the routes that are counted by name.
     named: RefCell<Handles>,
     /// Of all others together: no route is part of what these are found by.
@@ -67,10 +66,8 @@ type Handles = HashMap<Identity, RequestMetrics, foldhash::fast::RandomState>;
 impl Counters {
     pub(crate) fn new(metrics: &Metrics) -> Counters {
         Counters {
-            requests: metrics.requests.clone(),
+            series: RouteSeries::new(metrics),
             counted_routes: metrics.counted_routes.clone(),
-            durations: metrics.route_duration.clone(),
-            timed_routes: metrics.timed_routes.clone(),
             named: RefCell::default(),
             others: RefCell::default(),
         }
@@ -78,7 +75,7 @@ impl Counters {
 
     /// Where requests with these labels are counted.
     pub(crate) fn handle(&self, labels: Labels<'_>) -> RequestMetrics {
-        if let Some(handle) = self.named.borrow().get(&labels.identity()) {
+        if let Some(handle) = self.named.borrow().get(&labels.identity()).filter(|handle| !handle.is_freed()) {
             return handle.clone();
         }
         let route = labels.route.map_or("", |name| self.counted_routes.label(name.as_str()));
@@ -91,15 +88,15 @@ impl Counters {
     /// The same but for the route's label, which is `route`.
     fn handle_in(&self, handles: &mut Handles, labels: Labels<'_>, route: &str) -> RequestMetrics {
         let identity = labels.identity();
-        if let Some(handle) = handles.get(&identity) {
+        if let Some(handle) = handles.get(&identity).filter(|handle| !handle.is_freed()) {
             return handle.clone();
         }
         let Labels { kind, service, method, status, .. } = labels;
         let service = service.map_or("", Name::as_str);
-        let count = self.requests.with_label_values(&[kind, route, service, method, status.as_str()]);
-        let timed = if route == OTHER_ROUTES { OTHER_ROUTES } else { self.timed_routes.label(route) };
-        let duration = (!service.is_empty()).then(|| self.durations.with_label_values(&[timed, service]));
-        let counter = RequestMetrics { count, duration };
+        let counter = self.series.handle([kind, route, service, method, status.as_str()]);
+        if handles.len() == handles.capacity() {
+            handles.retain(|_, handle| !handle.is_freed());
+        }
         if handles.len() >= HANDLES_MAX {
             handles.clear();
         }

@@ -1,0 +1,243 @@
+//! Creates and frees the metric series that carry the name of a route or consumer.
+//!
+//! Workers and rules cache handles. Freeing a route's series revokes the [`Lease`] of each handle,
+//! so that a later request creates the series again instead of counting into a removed one.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use prometheus::core::Collector as _;
+
+use super::{CountedRoutes, Counter, CounterVec, HistogramVec, Metrics, OTHER_ROUTES, RequestMetrics};
+
+/// The time without requests after which a route loses its label, if all labels are taken.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// The values of `kind`, `route`, `service`, `method` and `code`.
+type Labels = [Box<str>; 5];
+
+/// The routes that have series under their own name.
+pub(super) type NamedRoutes = Mutex<HashMap<Box<str>, NamedRoute>>;
+
+#[derive(Debug, Default)]
+pub(super) struct NamedRoute {
+    counters: HashMap<Labels, Counter>,
+    leases: Vec<Weak<Lease>>,
+    /// The number of requests, and the time at which a sweep first saw that number.
+    activity: Option<(u64, Instant)>,
+}
+
+/// The link from a cached handle to its series.
+#[derive(Debug)]
+pub(super) struct Lease {
+    is_revoked: AtomicBool,
+    series: Arc<RouteSeries>,
+    labels: Labels,
+    /// The handle that counts after the revocation.
+    successor: Mutex<Option<RequestMetrics>>,
+}
+
+impl Lease {
+    pub(super) fn is_revoked(&self) -> bool {
+        self.is_revoked.load(Ordering::Relaxed)
+    }
+
+    /// Records a request of a handle whose series were freed.
+    #[cold]
+    pub(super) fn record_anew(&self, duration: f64) {
+        let mut successor = self.successor.lock().unwrap_or_else(PoisonError::into_inner);
+        successor.take_if(|handle| handle.is_freed());
+        let create = || self.series.handle(self.labels.each_ref().map(|label| &**label));
+        successor.get_or_insert_with(create).record(duration);
+    }
+}
+
+/// The families of [`Metrics`] that have a `route` label.
+#[derive(Debug)]
+pub(crate) struct RouteSeries {
+    requests: CounterVec,
+    durations: HistogramVec,
+    counted: CountedRoutes,
+    timed: CountedRoutes,
+    named: Arc<NamedRoutes>,
+}
+
+impl RouteSeries {
+    pub(crate) fn new(metrics: &Metrics) -> Arc<RouteSeries> {
+        Arc::new(RouteSeries {
+            requests: metrics.requests.clone(),
+            durations: metrics.route_duration.clone(),
+            counted: metrics.counted_routes.clone(),
+            timed: metrics.timed_routes.clone(),
+            named: Arc::clone(&metrics.named_routes),
+        })
+    }
+
+    /// Returns a handle for the values of `kind`, `route`, `service`, `method` and `code`.
+    pub(crate) fn handle(self: &Arc<Self>, [kind, route, service, method, code]: [&str; 5]) -> RequestMetrics {
+        // The lock keeps a sweep from freeing the label before the series is registered.
+        let mut named = self.named.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_shared = |route: &str| route.is_empty() || route == OTHER_ROUTES;
+        let route = if is_shared(route) { route } else { self.counted.label(route) };
+        let labels = [kind, route, service, method, code];
+        let count = self.requests.with_label_values(&labels);
+        let duration = (!service.is_empty()).then(|| {
+            let timed = if is_shared(route) { route } else { self.timed.label(route) };
+            self.durations.with_label_values(&[timed, service])
+        });
+        let lease = (!is_shared(route)).then(|| {
+            let labels = labels.map(Box::from);
+            let entry = named.entry(route.into()).or_default();
+            entry.counters.insert(labels.clone(), count.clone());
+            let series = Arc::clone(self);
+            let lease = Arc::new(Lease { is_revoked: AtomicBool::new(false), series, labels, successor: Mutex::default() });
+            entry.leases.retain(|lease| lease.strong_count() > 0);
+            entry.leases.push(Arc::downgrade(&lease));
+            lease
+        });
+        RequestMetrics { count, duration, lease }
+    }
+}
+
+impl NamedRoute {
+    /// Notes the number of requests, and returns the time since it last changed.
+    fn idle_time(&mut self, now: Instant) -> Duration {
+        let total = self.counters.values().map(Counter::get).sum();
+        let since = self.activity.filter(|(seen, _)| *seen == total).map_or(now, |(_, since)| since);
+        self.activity = Some((total, since));
+        now.saturating_duration_since(since)
+    }
+}
+
+impl Metrics {
+    /// Frees the series of deleted routes and, if all labels are taken, of idle routes.
+    pub(crate) fn free_routes(&self, now: Instant, exists: impl Fn(&str) -> bool) {
+        let lacks_counters = self.counted_routes.is_full();
+        let lacks_histograms = self.timed_routes.is_full();
+        // The lock is taken for each route, so that workers never wait for a whole sweep.
+        for name in self.counted_routes.names() {
+            let is_deleted = !exists(&name);
+            let mut named = self.named_routes.lock().unwrap_or_else(PoisonError::into_inner);
+            let route = named.entry(name.clone()).or_default();
+            let is_idle = route.idle_time(now) >= IDLE_TIMEOUT;
+            let frees_all = is_deleted || (is_idle && lacks_counters);
+            if !(frees_all || (is_idle && lacks_histograms)) {
+                continue;
+            }
+            let was_timed = self.timed_routes.release(&name);
+            if frees_all || was_timed {
+                for lease in route.leases.drain(..).filter_map(|lease| lease.upgrade()) {
+                    lease.is_revoked.store(true, Ordering::Relaxed);
+                }
+            }
+            // Removal fails only for a series that does not exist.
+            for labels in route.counters.keys() {
+                let _ = self.route_duration.remove_label_values(&[&*name, &*labels[2]]);
+                if frees_all {
+                    let _ = self.requests.remove_label_values(labels);
+                }
+            }
+            if frees_all {
+                named.remove(&name);
+                self.counted_routes.release(&name);
+            }
+        }
+    }
+
+    /// Frees the series of deleted consumers.
+    pub(crate) fn free_consumers(&self, exists: impl Fn(&str) -> bool) {
+        let deleted: HashSet<Box<str>> = self.counted_consumers.names().into_iter().filter(|name| !exists(name)).collect();
+        if deleted.is_empty() {
+            return;
+        }
+        for name in &deleted {
+            self.counted_consumers.release(name);
+        }
+        let families = self.policy_refusals.collect();
+        for series in families.iter().flat_map(|family| family.get_metric()) {
+            let labels: HashMap<&str, &str> = series.get_label().iter().map(|label| (label.name(), label.value())).collect();
+            if labels.get("consumer").is_some_and(|name| deleted.contains(*name)) {
+                let _ = self.policy_refusals.remove(&labels);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limited(counted: usize, timed: usize) -> Metrics {
+        let mut metrics = Metrics::new();
+        metrics.counted_routes = CountedRoutes::with_names(counted);
+        metrics.timed_routes = CountedRoutes::with_names(timed);
+        metrics
+    }
+
+    fn request(metrics: &Metrics, route: &str) -> RequestMetrics {
+        let handle = RouteSeries::new(metrics).handle(["Route", route, "s", "GET", "200"]);
+        handle.record(0.0);
+        handle
+    }
+
+    /// Returns `route=count` for each series of a family.
+    fn series(metrics: &Metrics, family: &str) -> String {
+        let text = metrics.render();
+        let lines = text.lines().filter(|line| line.starts_with(&format!("raftgate_{family}{{")));
+        let entry = |line: &str| {
+            let route = line.split("route=\"").nth(1).unwrap().split('"').next().unwrap();
+            format!("{route}={}", line.rsplit(' ').next().unwrap())
+        };
+        lines.map(entry).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn a_deleted_route_makes_room_for_a_new_one() {
+        let metrics = limited(2, 2);
+        for route in ["a", "b", "c"] {
+            request(&metrics, route);
+        }
+        metrics.free_routes(Instant::now(), |name| name != "a");
+        request(&metrics, "d");
+        assert_eq!(series(&metrics, "requests_total"), "*=1 b=1 d=1");
+        assert_eq!(series(&metrics, "route_duration_seconds_count"), "*=1 b=1 d=1");
+    }
+
+    #[test]
+    fn an_idle_route_is_freed_only_if_all_labels_are_taken() {
+        for (counted, timed, requests, durations) in
+            [(3, 3, "busy=2 idle=1", "busy=2 idle=1"), (3, 2, "busy=2 idle=1", "busy=2"), (2, 2, "busy=2", "busy=2")]
+        {
+            let metrics = limited(counted, timed);
+            let start = Instant::now();
+            let busy = request(&metrics, "busy");
+            let idle = request(&metrics, "idle");
+            metrics.free_routes(start, |_| true);
+            busy.record(0.0);
+            metrics.free_routes(start + IDLE_TIMEOUT / 2, |_| true);
+            assert_eq!(series(&metrics, "requests_total"), "busy=2 idle=1");
+            metrics.free_routes(start + IDLE_TIMEOUT, |_| true);
+            assert_eq!(series(&metrics, "requests_total"), requests);
+            assert_eq!(series(&metrics, "route_duration_seconds_count"), durations);
+
+            // A cached handle keeps counting visibly.
+            idle.record(0.0);
+            idle.record(0.0);
+            let expected = if counted == 2 { "busy=2 idle=2" } else { "busy=2 idle=3" };
+            assert_eq!(series(&metrics, "requests_total"), expected);
+        }
+    }
+
+    #[test]
+    fn a_deleted_consumer_loses_its_series() {
+        let metrics = Metrics::new();
+        for name in ["kept", "gone"] {
+            metrics.policy_refusals.with_label_values(&["p", "access", metrics.counted_consumers.label(name)]).inc();
+        }
+        metrics.free_consumers(|name| name == "kept");
+        let text = metrics.render();
+        assert!(text.contains("consumer=\"kept\"") && !text.contains("consumer=\"gone\""), "{text}");
+    }
+}
