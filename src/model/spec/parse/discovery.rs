@@ -14,6 +14,7 @@ use serde_json::json;
 use super::certificate::secret;
 use super::cursor::{Cursor, Object};
 use super::health_check::{integer, time};
+use super::lookalikes::path_warning;
 use super::report::Report;
 use super::tls::optional;
 use super::{host, parse_route, service, tls};
@@ -22,6 +23,7 @@ use crate::model::spec::discovery::{
     Consul, DiscoverySpec, Dns, DnsKey, DropGuard, Etcd, EtcdFormat, Nacos, Registry, RegistryServers, RouteTemplate,
     ServerAddress, ServiceDiscovery,
 };
+use crate::model::spec::route::PathMatchType;
 use crate::model::spec::secret::Secret;
 
 const ADDRESSES_MAX: usize = 16;
@@ -205,6 +207,12 @@ fn route_template(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteTempl
         let message = errors.first().map_or("is no path", |error| error.message.as_str());
         object.get("path").unwrap_or_else(|| cursor.clone()).fail(report, message);
     }
+    if let Some(field) = object.get("path").filter(|_| path_warning(PathMatchType::PathPrefix, &example).is_some()) {
+        report.warn(
+            field.path(),
+            "looks like a pattern, but is a literal prefix apart from {service}; write it like \"/api/{service}\"",
+        );
+    }
     let faulty = hostnames.iter().find_map(|hostname| host::hostname_or_wildcard(&hostname.replace(SERVICE, "a")).err());
     if let (Some(message), Some(field)) = (faulty, object.get("hostnames")) {
         field.fail(report, message);
@@ -257,6 +265,9 @@ fn server_address(text: &str, default_port: u16) -> Result<ServerAddress, String
         "https" => true,
         _ => return Err(fault()),
     };
+    if rest.contains('@') {
+        return Err("must not contain credentials: use `token`, or `username` and `password`".to_owned());
+    }
     let authority = rest.strip_suffix('/').unwrap_or(rest);
     if authority.contains('/') {
         return Err(fault());

@@ -6,6 +6,7 @@ use http::{HeaderName, Method};
 use smol_str::SmolStr;
 
 use super::cursor::{Cursor, Object};
+use super::lookalikes::{path_warning, value_warning};
 use super::report::{PATTERNS_MAX, Report};
 use crate::model::path::{self, EscapedSlashes};
 use crate::model::spec::pattern::{PATTERN_BYTES_MAX, Pattern};
@@ -108,6 +109,10 @@ fn path_match(cursor: &Cursor<'_>, report: &mut Report) -> Option<PathMatch> {
     }
     let Some(field) = object.get("value") else { return Some(PathMatch { match_type, ..every_path() }) };
     let value = field.read(1..=PATH_BYTES_MAX, |text| path_value(match_type, text), report)?;
+    // The normal form escapes some characters of patterns.
+    if let Some(warning) = path_warning(match_type, field.string(1..=PATH_BYTES_MAX, report)?) {
+        report.warn(field.path(), &warning);
+    }
     Some(PathMatch { match_type, value: value.into(), pattern: None })
 }
 
@@ -115,6 +120,8 @@ fn path_pattern(field: &Cursor<'_>, report: &mut Report) -> Option<Arc<Pattern>>
     let pattern = pattern(field, report)?;
     if pattern.literal().first().is_some_and(|first| *first != b'/') {
         report.warn(field.path(), "matches nothing: it must match the whole path, which starts with `/`");
+    } else if let Some(warning) = path_warning(PathMatchType::RegularExpression, pattern.text()) {
+        report.warn(field.path(), &warning);
     }
     Some(pattern)
 }
@@ -189,7 +196,16 @@ fn condition<'a>(cursor: &Cursor<'a>, value_bytes_max: usize, report: &mut Repor
     let name = object.require("name", report);
     let field = object.require("value", report);
     let value = match is_pattern? {
-        false => field?.string(1..=value_bytes_max, report).map(|text| ValueMatch::Exact(text.to_owned())),
+        false => {
+            let field = field?;
+            let text = field.string(1..=value_bytes_max, report)?;
+            // The caller reports a name that is not a string.
+            let name = name.as_ref().and_then(|name| name.string(0..=usize::MAX, &mut Report::default()));
+            if let Some(warning) = value_warning(name.unwrap_or_default(), text) {
+                report.warn(field.path(), &warning);
+            }
+            Some(ValueMatch::Exact(text.to_owned()))
+        }
         true => pattern(&field?, report).map(ValueMatch::RegularExpression),
     };
     Some((name?, value?))

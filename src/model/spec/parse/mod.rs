@@ -14,6 +14,7 @@ mod grpc;
 mod health_check;
 mod host;
 mod jwt;
+mod lookalikes;
 mod matches;
 mod mirror;
 mod overload;
