@@ -90,6 +90,7 @@ fn check(arguments: &CheckArguments) -> anyhow::Result<ExitCode> {
 
 fn check_configuration(file: &Path) -> anyhow::Result<()> {
     let config = NodeConfig::load(Some(file), Overrides::default())?;
+    config.admin.placeholder_errors().next().map_or(Ok(()), Err)?;
     observe::logging::check(&config.log)?;
     server::check_data_dir(&config, file)?;
     Ok(on_runtime(server::check_files(&config))??)

@@ -7,7 +7,7 @@
 //!
 //! | folder | purpose |
 //! |---|---|
-//! | `server` | connections, TLS, authentication |
+//! | `server` | connections, TLS, authentication, the check of origins |
 //! | `protocol` | headers and query of a call, bodies, documents, problem responses |
 //! | `handlers` | one module for each group of calls |
 //! | `write` | from a resource to an outcome: validation, encryption of secrets, warnings, proposal |
@@ -31,7 +31,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{from_fn, from_fn_with_state};
 use axum::routing::{any, get, patch, post};
 use tokio::sync::Semaphore;
 use tokio::sync::watch::Receiver;
@@ -159,7 +159,10 @@ pub fn router(admin: AdminState) -> Router {
         .route("/readyz/control", get(handlers::health::readyz_control))
         .route("/raftgate.peer.v1.Peer/{call}", post(handlers::misdirected::peer_call))
         .method_not_allowed_fallback(wrong_method);
-    open.merge(guarded).layer(from_fn_with_state(Arc::clone(&shared), protocol::call::finish)).with_state(shared)
+    open.merge(guarded)
+        .layer(from_fn(server::origin::check))
+        .layer(from_fn_with_state(Arc::clone(&shared), protocol::call::finish))
+        .with_state(shared)
 }
 
 /// Planned calls that this version does not support.

@@ -30,6 +30,7 @@ use ipnet::IpNet;
 use thiserror::Error;
 
 use crate::model::Name;
+use crate::model::secret_text::{PLACEHOLDER_ERROR, is_placeholder};
 
 pub use source::Overrides;
 #[cfg(test)]
@@ -164,6 +165,16 @@ pub struct AdminConfig {
     pub advertise: Option<String>,
     /// HTTPS in place of HTTP. Off loopback it is needed, and with it `tokens` or `client_ca`, unless `insecure` is set.
     pub tls: Option<AdminTlsConfig>,
+}
+
+impl AdminConfig {
+    /// Returns an error for each token that is a placeholder, such as `${TOKEN}`.
+    ///
+    /// Loading accepts these, so that a restarted node keeps proxying. The admin API rejects them.
+    pub fn placeholder_errors(&self) -> impl Iterator<Item = ConfigError> {
+        let placeholders = self.tokens.iter().enumerate().filter(|(_, caller)| is_placeholder(&caller.token));
+        placeholders.map(|(index, _)| ConfigError::key(format!("admin.tokens[{index}].token"), PLACEHOLDER_ERROR))
+    }
 }
 
 /// `admin.tls`: the admin API's certificate. Files are PEM, and looked at again as those of [`PeerTlsConfig`].

@@ -144,12 +144,29 @@ fn with_origin(error: ConfigError, variable: &str) -> ConfigError {
 
 fn read(path: &Path) -> Result<Table, ConfigError> {
     let text = fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-    let root: Table = text.parse().map_err(|source| ConfigError::Syntax { path: path.to_owned(), source })?;
+    let root: Table = text.parse().map_err(|mut source: toml::de::Error| {
+        // The error quotes its line, which may contain a token.
+        source.set_input(Some(&without_values(&text)));
+        ConfigError::Syntax { path: path.to_owned(), source }
+    })?;
     let has_routers = |protocol| root.get(protocol).is_some_and(|section| section.get("routers").is_some());
     if ["entryPoints", "providers"].iter().any(|key| root.contains_key(*key)) || ["http", "tcp"].into_iter().any(has_routers) {
         return Err(ConfigError::Traefik(path.to_owned()));
     }
     Ok(root)
+}
+
+/// Replaces everything but each line's key and the punctuation with `*`, keeping all offsets.
+fn without_values(text: &str) -> String {
+    let is_key = |key: &&str| key.bytes().all(|byte| byte.is_ascii_lowercase() || b" ._".contains(&byte));
+    let mask = |byte: u8| if b" \t\r\n\"'=,[]{}".contains(&byte) { char::from(byte) } else { '*' };
+    let mut masked = String::with_capacity(text.len());
+    for line in text.split_inclusive('\n') {
+        let key = line.split_once('=').map(|(key, _)| key).filter(is_key).unwrap_or_default();
+        masked.push_str(key);
+        masked.extend(line[key.len()..].bytes().map(mask));
+    }
+    masked
 }
 
 /// Numbers, booleans, quoted strings, arrays and inline tables are TOML; everything else is text.
@@ -225,7 +242,12 @@ fn set_listener(root: &mut Table, path: &[String], value: Value) -> Result<Strin
 fn resolve(root: Table) -> Result<NodeConfig, ConfigError> {
     let file: NodeFile = serde_path_to_error::deserialize(Value::Table(root)).map_err(|error| {
         let path = error.path().to_string();
-        let message = error.inner().message().to_owned();
+        let mut message = error.inner().message().to_owned();
+        // A type error quotes the value.
+        if path.starts_with("admin.tokens") && message.starts_with("invalid ") {
+            r#"invalid type: write tokens = [{ name = "NAME", token = "SECRET" }], with all values in quotes"#
+                .clone_into(&mut message);
+        }
         // A missing key has the path of its section: name the key itself.
         let key = match (message.strip_prefix("missing field `").and_then(|rest| rest.strip_suffix('`')), path.as_str()) {
             (Some(missing), ".") => missing.to_owned(),

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::model::Name;
 use crate::model::hostname::to_ascii;
+use crate::model::secret_text::is_placeholder;
 use crate::model::spec::{canonical_network, hostname_or_wildcard};
 
 /// The longest span that any key takes: a day.
@@ -186,8 +187,12 @@ fn tokens(file: Vec<TokenFile>) -> Checked<Vec<AdminToken>> {
             return Err(ConfigError::key(format!("admin.tokens[{index}].name"), message));
         }
         if !names.insert(&token.name) {
-            let message = format!("duplicate token name `{}`", token.name);
+            let message = "duplicate token name: give each token its own";
             return Err(ConfigError::key(format!("admin.tokens[{index}].name"), message));
+        }
+        // The node starts and rejects this token; see `AdminConfig::placeholder_errors`.
+        if is_placeholder(&token.token) {
+            continue;
         }
         let key = || format!("admin.tokens[{index}].token");
         if token.token.is_empty() || token.token.len() > 1024 || !token.token.bytes().all(|b| b.is_ascii_graphic()) {

@@ -7,7 +7,7 @@ use itertools::Itertools as _;
 use serde_json::Value;
 
 use super::arguments::CheckArguments;
-use super::print::{out, warning};
+use super::print::{check_strict, out, warning};
 use super::reading::{Reading, lock};
 use crate::model::spec::FieldError;
 
@@ -34,7 +34,10 @@ pub fn check_resources(
     let files = lock(&files);
     files.warnings().for_each(|text| warning(&text));
     match judged {
-        Ok(warnings) => warnings.iter().for_each(|text| warning(&files.locate_warning(text, &items))),
+        Ok(warnings) => {
+            warnings.iter().for_each(|text| warning(&files.locate_warning(text, &items)));
+            check_strict(arguments.strict, files.warnings().count() + warnings.len())?;
+        }
         Err(errors) => {
             bail!(errors.iter().map(|error| format!("{}: {}", files.locate(&error.path, &items), error.message)).join("\n  "))
         }

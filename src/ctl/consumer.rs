@@ -37,7 +37,12 @@ pub(super) async fn run(client: &Client, command: &ConsumerCommand) -> anyhow::R
             change(client, consumer, |keys| {
                 let before = keys.len();
                 keys.retain(|key| key["name"] != *name);
-                ensure!(keys.len() < before, "consumer {consumer} has no key {name:?}; it has {}", names(keys));
+                // Neither argument is repeated, because either could be the key itself.
+                ensure!(
+                    keys.len() < before,
+                    "the consumer has no key of that name; it has {}. Give the key's name, not the key",
+                    names(keys)
+                );
                 Ok(())
             })
             .await?;

@@ -53,6 +53,7 @@ pub use completions::{complete, print_completions};
 pub use init::{announce_standalone, init};
 pub use secrets::run_secrets;
 
+use crate::model::secret_text::HIDDEN;
 use crate::observe::within_patience;
 
 /// The exit status of a `diff` that found differences.
@@ -60,7 +61,24 @@ const DIFFERS: u8 = 3;
 
 /// Runs a command that asks the nodes of `connection`.
 pub async fn run(connection: Connection, command: ClientCommand) -> ExitCode {
-    answer(&connection, command).await.unwrap_or_else(|error| fail(&error))
+    let secrets = possible_secrets(&connection, &command);
+    answer(&connection, command).await.unwrap_or_else(|error| {
+        print::error(&secrets.iter().fold(chain(&error), |text, secret| text.replace(secret, HIDDEN)));
+        ExitCode::FAILURE
+    })
+}
+
+/// Returns the arguments that an error must not repeat: the token, and names of consumers that are
+/// long enough to be an API key.
+fn possible_secrets(connection: &Connection, command: &ClientCommand) -> Vec<String> {
+    let names = match command {
+        ClientCommand::Get { kind: Kinds::One(kind), name, .. } if kind.name == "Consumer" => name.as_slice(),
+        ClientCommand::Delete { kind, names, .. } if kind.name == "Consumer" => names.as_slice(),
+        _ => &[],
+    };
+    // Replacing a very short token would garble ordinary words.
+    let token = connection.token.iter().filter(|token| token.len() >= 12);
+    names.iter().filter(|name| name.len() >= 20).chain(token).cloned().collect()
 }
 
 /// Makes certificates.

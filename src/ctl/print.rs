@@ -6,6 +6,7 @@ use anstyle::{AnsiColor, Style};
 use serde_json::Value;
 
 use super::arguments::Output;
+use crate::model::secret_text::masked;
 
 /// What went well.
 pub(super) const GOOD: Style = AnsiColor::Green.on_default().bold();
@@ -41,12 +42,18 @@ pub(super) fn note(text: impl std::fmt::Display) {
 
 /// Why it failed.
 pub(super) fn error(text: &str) {
-    note(format!("{} {text}", styled(BAD, "error:")));
+    note(format!("{} {}", styled(BAD, "error:"), masked(text)));
 }
 
 /// What its author should know all the same.
 pub(super) fn warning(text: &str) {
-    note(format!("{} {text}", styled(WARN, "warning:")));
+    note(format!("{} {}", styled(WARN, "warning:"), masked(text)));
+}
+
+/// Fails if `--strict` is set and there were warnings.
+pub(super) fn check_strict(is_strict: bool, warning_count: usize) -> anyhow::Result<()> {
+    anyhow::ensure!(!is_strict || warning_count == 0, "--strict treats warnings as errors; found {warning_count}");
+    Ok(())
 }
 
 /// The answer as the node gave it. False for [`Output::Table`], which every command prints in its own way.

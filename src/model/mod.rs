@@ -25,6 +25,7 @@ pub mod pem;
 mod published;
 mod record;
 mod resource;
+pub mod secret_text;
 pub mod spec;
 pub mod spelling;
 mod staging;

@@ -438,6 +438,9 @@ fn peers_host(config: &NodeConfig) -> Option<&str> {
 }
 
 fn callers(config: &NodeConfig) -> Callers {
+    for error in config.admin.placeholder_errors() {
+        error!(%error, "an admin token is rejected until the node restarts with a real one");
+    }
     let tokens = config.admin.tokens.iter().map(|caller| (caller.name.clone(), caller.token.clone()));
     let mut callers = Callers::new(tokens, config.admin.tls.as_ref().is_some_and(|tls| tls.client_ca.is_some()));
     for AdminToken { name, endpoints_of, .. } in &config.admin.tokens {

@@ -52,6 +52,7 @@ impl Server {
     async fn take_over(&mut self, reread: &Reread) -> Result<(), ReloadError> {
         let read = Arc::clone(reread);
         let config = task::spawn_blocking(move || read()).await??;
+        config.admin.placeholder_errors().next().map_or(Ok(()), Err)?;
         let Changes { sites, added, changed, gone } = Changes::of(&self.sites, &config)?;
         let counts = (added.len(), changed.len(), gone.len());
         match &mut self.proxy {

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "in a test an unexpected answer is a failure")]
 #![expect(clippy::print_stderr, reason = "a crash test says what it measured")]
 
+mod admin_guards;
 mod atomicity;
 mod backup;
 mod balancer;

@@ -82,6 +82,12 @@ pub(crate) async fn put(
     let rest = OtherResources { state: base.clone(), gone: std::mem::take(&mut wanted.gone), removed };
     let aftermath = WriteWarnings::of(&shared, &wanted.findings);
     let mut told = warnings(&shared, std::mem::take(&mut wanted.findings), rest).await?;
+    if wishes.strict && aftermath.is_some() {
+        let warning = "conflicts between Routes and GRPCRoutes cannot be checked before a write of more than 10,000 routes: \
+                       write fewer at a time, or without strict";
+        told.add([warning.to_owned()]);
+    }
+    wishes.check_warnings(&told)?;
     let done = make_so(&shared, &mut pace, base, &mut wanted, upload, expected, &wishes).await?;
     // The results may be those of an earlier call with the same idempotency key: what that deleted is not named, and needs no operation any more.
     let deleted = deleted(wanted.pending.operations());

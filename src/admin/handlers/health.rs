@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use http::{HeaderValue, StatusCode, header};
 use serde_json::json;
@@ -35,7 +35,7 @@ pub(crate) async fn livez() -> &'static str {
 }
 
 /// `GET /readyz`
-pub(crate) async fn readyz(State(shared): State<Arc<Shared>>) -> Response {
+pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, request: Request) -> Response {
     let mut reasons = match *shared.admin.phase.borrow() {
         Phase::Serving => Vec::new(),
         Phase::Starting => vec!["starting: no committed table is served yet".to_owned()],
@@ -44,21 +44,41 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>) -> Response {
     let status = shared.admin.cluster.status();
     // Its table will never change again.
     reasons.extend(status.removed.iter().map(|reason| format!("removed: {reason}")));
-    let mut warnings = control_reasons(&status, shared.admin.live.divergence());
+    let may_read = may_read(&shared, &request);
+    let mut warnings = visible(control_reasons(&status, shared.admin.live.divergence()), may_read);
+    let mut add = |summary: &str, details: Vec<String>| match may_read {
+        true => warnings.extend(details),
+        false => warnings.extend((!details.is_empty()).then(|| summary.to_owned())),
+    };
     let table = shared.admin.live.load();
-    warnings.extend(without_certificate(&shared.admin.listeners(), &table));
-    warnings.extend(unopened(&table));
-    warnings.extend(excluded(&shared.admin.endpoints, &table));
-    warnings.extend(shared.admin.cluster.registries().into_iter().flat_map(|(_, registries)| registries::warnings(registries)));
-    warnings.extend(shared.admin.endpoints.open_breakers().into_iter().map(|(service, until)| {
+    add("a TLS listener has no certificate", without_certificate(&shared.admin.listeners(), &table).collect());
+    add("a certificate is not served by this node", unopened(&table).into_iter().collect());
+    add("an endpoint gets no requests", excluded(&shared.admin.endpoints, &table).collect());
+    let registries = shared.admin.cluster.registries().into_iter();
+    add("a registry has a problem", registries.flat_map(|(_, registries)| registries::warnings(registries)).collect());
+    let breakers = shared.admin.endpoints.open_breakers().into_iter().map(|(service, until)| {
         let until = humantime::format_rfc3339_seconds(until);
         format!("service {service}: its breaker is open until {until}: too many requests failed")
-    }));
-    report(&shared, &reasons, &warnings)
+    });
+    add("the breaker of a service is open", breakers.collect());
+    report(&shared, &visible(reasons, may_read), &warnings)
+}
+
+fn may_read(shared: &Shared, request: &Request) -> bool {
+    shared.admin.callers.may_read(request.headers(), request.extensions().get())
+}
+
+/// Removes the details after the colon unless the client may read, because they name resources,
+/// members and files.
+fn visible(mut reasons: Vec<String>, may_read: bool) -> Vec<String> {
+    for reason in reasons.iter_mut().filter(|_| !may_read) {
+        reason.truncate(reason.find(':').unwrap_or(reason.len()));
+    }
+    reasons
 }
 
 /// `GET /readyz/control`
-pub(crate) async fn readyz_control(State(shared): State<Arc<Shared>>) -> Response {
+pub(crate) async fn readyz_control(State(shared): State<Arc<Shared>>, request: Request) -> Response {
     let mut reasons = control_reasons(&shared.admin.cluster.status(), shared.admin.live.divergence());
     match *shared.admin.phase.borrow() {
         Phase::Serving => {}
@@ -66,7 +86,7 @@ pub(crate) async fn readyz_control(State(shared): State<Arc<Shared>>) -> Respons
         Phase::Starting => reasons.push("lagging: no committed table is served yet".to_owned()),
         Phase::Draining => reasons.push("draining: this node is stopping".to_owned()),
     }
-    report(&shared, &reasons, &[])
+    report(&shared, &visible(reasons, may_read(&shared, &request)), &[])
 }
 
 fn report(shared: &Shared, reasons: &[String], warnings: &[String]) -> Response {

@@ -74,6 +74,7 @@ pub(crate) async fn put(
     check_limits(&content.operations)?;
     let wishes = wishes.guarded(&shared, content.findings.had_plain_secret);
     let (content, warnings) = advise(&shared, content).await?;
+    wishes.check_warnings(&warnings)?;
     let transaction = Transaction { preconditions, operations: content.operations, idempotency: wishes.idempotency.clone() };
     let done = perform(&shared, &call, transaction, &wishes, Shape::Single).await?;
     Ok(done.answer_of_one(true, &warnings.lines()))
@@ -92,6 +93,7 @@ pub(crate) async fn delete(
     let wishes = WriteOptions::read(&parts, &parameters, &call.actor, &[])?;
     let content = Content { operations: vec![Operation::Delete { key }], ..Content::default() };
     let (content, warnings) = advise(&shared, content).await?;
+    wishes.check_warnings(&warnings)?;
     let transaction = Transaction { preconditions, operations: content.operations, idempotency: wishes.idempotency.clone() };
     let done = perform(&shared, &call, transaction, &wishes, Shape::Single).await?;
     Ok(done.answer_of_one(false, &warnings.lines()))

@@ -78,6 +78,7 @@ async fn roll_back(
         let state = shared.admin.cluster.read(pace.step(Duration::ZERO).deadline).await;
         let state = state.map_err(|error| unreadable(&error))?;
         let Way { operations, warnings } = way(&state, to).map_err(|problem| problem.at(state.revision()))?;
+        wishes.check_warnings(&warnings)?;
         if wishes.dry_run {
             return Ok((rehearsed(call, operations, expected.unwrap_or(state.revision()), state).await?, warnings));
         }

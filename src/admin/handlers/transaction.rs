@@ -47,6 +47,7 @@ pub(crate) async fn post(
     check_limits(&content.operations)?;
     let wishes = wishes.guarded(&shared, content.findings.had_plain_secret);
     let (content, warnings) = advise(&shared, content).await?;
+    wishes.check_warnings(&warnings)?;
     let transaction = Transaction { preconditions, operations: content.operations, idempotency: wishes.idempotency.clone() };
     let done = perform(&shared, &call, transaction, &wishes, Shape::Transaction).await?;
     Ok(done.answer(StatusCode::OK, &warnings.lines()))

@@ -8,6 +8,7 @@ use http::{HeaderValue, StatusCode, header};
 use serde_json::{Map, Value, json};
 
 use crate::model::Revision;
+use crate::model::secret_text::masked;
 use crate::model::spec::FieldError;
 use crate::raft::ReadError;
 
@@ -198,9 +199,10 @@ impl Problem {
         body.insert("type".to_owned(), json!(format!("urn:raftgate:problem:{}", self.slug)));
         body.insert("title".to_owned(), json!(self.title));
         body.insert("status".to_owned(), json!(self.status.as_u16()));
-        body.insert("detail".to_owned(), json!(self.detail));
+        body.insert("detail".to_owned(), json!(masked(&self.detail)));
         if !self.errors.is_empty() {
-            body.insert("errors".to_owned(), json!(self.errors.iter().take(ERRORS_MAX).collect::<Vec<_>>()));
+            let shown = |error: &FieldError| json!({"path": masked(&error.path), "message": masked(&error.message)});
+            body.insert("errors".to_owned(), self.errors.iter().take(ERRORS_MAX).map(shown).collect());
         }
         if let Some(present) = self.present {
             body.insert("presentRevision".to_owned(), json!(present));

@@ -13,6 +13,7 @@ use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use crate::admin::protocol::problem::Problem;
+use crate::model::secret_text::{PLACEHOLDER_ERROR, is_placeholder};
 use crate::model::{Digest, Name};
 use crate::tls::CallerName;
 
@@ -64,6 +65,11 @@ impl Callers {
         if is_allowed { Ok(()) } else { Err(Problem::forbidden(detail())) }
     }
 
+    /// Returns true if the client may read resources.
+    pub(crate) fn may_read(&self, headers: &HeaderMap, shown: Option<&CallerName>) -> bool {
+        self.caller(headers, shown).is_ok_and(|caller| !self.restricted.contains_key(&*caller))
+    }
+
     /// The name of the caller that sent `headers` on a connection with a certificate for `shown`.
     pub(crate) fn caller(&self, headers: &HeaderMap, shown: Option<&CallerName>) -> Result<Arc<str>, Problem> {
         let is_open = self.tokens.is_empty() && !self.by_certificate;
@@ -75,6 +81,13 @@ impl Callers {
             (Some(given), _) if !self.tokens.is_empty() => {
                 let token = given.to_str().ok().and_then(bearer);
                 let token = token.ok_or_else(|| Problem::unauthorized("header authorization is not \"Bearer <token>\""))?;
+                if headers.get_all(header::AUTHORIZATION).iter().count() > 1 {
+                    return Err(Problem::unauthorized("duplicate header authorization"));
+                }
+                // A configured placeholder stays in `tokens`, so that it keeps the API closed.
+                if is_placeholder(token) {
+                    return Err(Problem::unauthorized(format!("the token {PLACEHOLDER_ERROR}")));
+                }
                 self.holder(token).ok_or_else(|| Problem::unauthorized("the token is not known"))
             }
             (_, Some(CallerName(name))) => Ok(Arc::clone(name)),

@@ -5,6 +5,7 @@
 
 pub(super) mod auth;
 pub(super) mod connections;
+pub(super) mod origin;
 
 use std::io;
 use std::pin::pin;

@@ -5,6 +5,7 @@ mod certificates;
 mod configuration;
 mod departures;
 mod discoveries;
+mod guards;
 mod pages;
 mod registration;
 mod revisions;

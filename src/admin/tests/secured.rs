@@ -89,6 +89,8 @@ async fn a_certificate_or_a_token_says_who_calls() {
     assert_eq!(put(&alice, Some("s3cret")).await, 200);
     assert_eq!(put(&nobody, None).await, 401);
     assert_eq!(put(&alice, Some("wrong")).await, 401);
+    let from_page = alice.delete(served.url("/v1/services/a")).header("sec-fetch-site", "cross-site");
+    assert_eq!(from_page.send().await.unwrap().status(), 403, "browsers present certificates automatically");
     let state = crate::admin::Cluster::state(&*served.api.cluster);
     let actors: Vec<_> = (1..=3).filter_map(|n| state.history_at(Revision(n)).map(|entry| entry.actor.to_string())).collect();
     assert_eq!(actors, ["alice", "ci", "ci"]);

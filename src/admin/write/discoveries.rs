@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 
+use super::content::at;
 use super::sealing::{AdmittedResource, Sealer};
 use crate::model::ResourceKey;
-use crate::model::spec::{DiscoverySpec, FieldError, Parsed, SealedSecret, Secret, parse_discovery};
+use crate::model::spec::{DiscoverySpec, FieldError, Parsed, Registry, SealedSecret, Secret, parse_discovery};
 
 impl Sealer {
     /// Encrypts the secrets of a `Discovery`, whose `document` was read as `parsed`.
@@ -19,11 +20,33 @@ impl Sealer {
         let stored = self.stored_document(key).and_then(|document| parse_discovery(&document).ok()).map(|parsed| parsed.spec);
         for (field, secret) in parsed.spec.registry.secrets() {
             had_plain_secret |= matches!(secret, Secret::Plain(_));
+            let changed = stored.as_ref().and_then(|stored| changed_destination(&stored.registry, &parsed.spec.registry));
+            if let (Secret::Kept { .. }, Some(changed)) = (secret, changed) {
+                let message = format!(
+                    "the stored secret cannot be kept while `{changed}` changes, because it could reach another server: send the secret as text"
+                );
+                return Err(vec![at(format!("/{field}"), message)]);
+            }
             let secret = self.secret(key, field, secret, stored.as_ref().and_then(|stored| sealed_secret(stored, field)));
             sealed[field] = secret.map_err(|error| vec![error])?.document();
         }
         Ok(AdmittedResource { document: sealed, warnings: warnings(&parsed.spec, parsed.warnings), had_plain_secret })
     }
+}
+
+/// Returns the first changed field among those that decide which server receives the secret.
+fn changed_destination(stored: &Registry, written: &Registry) -> Option<&'static str> {
+    if stored.type_name() != written.type_name() {
+        return Some("type");
+    }
+    let changes = match (stored, written) {
+        (Registry::Dns(old), Registry::Dns(new)) => [("servers", old.servers != new.servers), ("tls", old.tls != new.tls)],
+        _ => {
+            let (old, new) = stored.servers().zip(written.servers())?;
+            [("addresses", old.addresses != new.addresses), ("tls", old.tls != new.tls)]
+        }
+    };
+    changes.into_iter().find_map(|(field, is_changed)| is_changed.then_some(field))
 }
 
 fn sealed_secret<'a>(spec: &'a DiscoverySpec, wanted: &str) -> Option<&'a SealedSecret> {

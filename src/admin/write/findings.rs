@@ -12,6 +12,7 @@ use super::hostnames::with_ascii_hosts;
 use super::limit_captures::LimitCaptures;
 use super::missing_ports::MissingPorts;
 use super::named_resources::NamedResources;
+use super::placeholders::check_placeholders;
 use super::sealing::Sealer;
 use super::warnings::Warnings;
 use super::write_warnings::unreached;
@@ -74,6 +75,7 @@ pub(crate) struct Document {
 /// Checks the spec of a resource, and seals its secrets. `pointer` is where it stands in the request: `/operations/3/spec`.
 pub(crate) fn document(sealer: &Sealer, key: &ResourceKey, spec: &Value, pointer: &str) -> Result<Document, Vec<FieldError>> {
     let kind = key.kind;
+    check_placeholders(kind, spec, pointer)?;
     let spec = &*with_ascii_hosts(kind, spec);
     let (mut pattern_count, mut protocol, mut named, mut admitted) = (0, None, Vec::new(), None);
     let (mut route, mut listeners) = (None, Vec::new());

@@ -13,6 +13,7 @@ mod limit_captures;
 mod missing_ports;
 mod named_resources;
 pub(super) mod offline;
+mod placeholders;
 pub(super) mod sealing;
 pub(super) mod warnings;
 pub(super) mod write_result;
@@ -23,6 +24,7 @@ use http::request::Parts;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use self::warnings::Warnings;
 use self::write_result::{Served, WriteResult, deleted};
 use super::Shared;
 use super::protocol::body::offload;
@@ -36,7 +38,7 @@ use crate::model::{Command, CommandBody, Digest, IdempotencyKey, Outcome, Refusa
 use crate::raft::{NotAppliedKind, ProposeError};
 
 /// Query parameters of every write.
-pub(crate) const WRITE_PARAMETERS: [&str; 2] = ["dryRun", "wait"];
+pub(crate) const WRITE_PARAMETERS: [&str; 3] = ["dryRun", "wait", "strict"];
 
 /// What the client wants beside the change itself.
 #[derive(Debug)]
@@ -45,6 +47,8 @@ pub(crate) struct WriteOptions {
     pub(crate) dry_run: bool,
     /// Answer once it is live everywhere.
     wait_live: bool,
+    /// Whether a warning refuses the write.
+    pub(crate) strict: bool,
     /// Apply it once, however often it is sent.
     pub(crate) idempotency: Option<IdempotencyKey>,
 }
@@ -62,7 +66,16 @@ impl WriteOptions {
         if dry_run && wait_live {
             return Err(Problem::malformed("query parameters \"dryRun\" and \"wait\" exclude each other"));
         }
-        Ok(WriteOptions { dry_run, wait_live, idempotency: None })
+        Ok(WriteOptions { dry_run, wait_live, strict: parameters.flag("strict")?, idempotency: None })
+    }
+
+    /// Refuses a strict write that has warnings. Each becomes an error without a path.
+    pub(crate) fn check_warnings(&self, warnings: &Warnings) -> Result<(), Problem> {
+        let lines = if self.strict { warnings.clone().lines() } else { Vec::new() };
+        if lines.is_empty() {
+            return Ok(());
+        }
+        Err(Problem::invalid(lines.into_iter().map(|line| error(String::new(), line)).collect()))
     }
 
     /// Reads the idempotency key of a request whose body has this SHA-256.

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::content::{Fields, at};
 use super::findings::{Findings, document};
+use super::placeholders::check_placeholders;
 use super::sealing::Sealer;
 use crate::model::limits::DOCUMENT_BYTES_MAX;
 use crate::model::spec::{FieldError, parse_certificate, parse_consumer, parse_discovery};
@@ -49,7 +50,7 @@ impl Check {
             return Err(vec![at(fields.path("name"), format!("duplicate {key}"))]);
         }
         if keeps_stored_secrets(key.kind, spec) {
-            return Ok(());
+            return check_placeholders(key.kind, spec, &pointer);
         }
         let bytes = self.findings.add(&key, document(&self.sealer, &key, spec, &pointer)?, &pointer).len();
         if bytes > DOCUMENT_BYTES_MAX {

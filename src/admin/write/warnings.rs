@@ -1,5 +1,7 @@
 //! The warnings in one response: a bounded list, and the number of those that did not fit.
 
+use crate::model::secret_text::masked;
+
 /// Warnings that one answer lists at most.
 const LISTED_MAX: usize = 100;
 
@@ -50,7 +52,7 @@ impl Warnings {
             (more, true) => Some(format!("and at least {more} more warnings")),
         };
         self.listed.extend(more);
-        self.listed
+        self.listed.iter().map(|warning| masked(warning).into_owned()).collect()
     }
 }
 

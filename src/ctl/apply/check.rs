@@ -13,12 +13,12 @@ use serde_json::Value;
 use crate::ctl::client::{CallError, Client};
 use crate::ctl::documents::Files;
 use crate::ctl::kubernetes::{Created, Rivalry};
-use crate::ctl::print::warning;
+use crate::ctl::print::{check_strict, warning};
 use crate::ctl::reading::lock;
 use crate::ctl::stored::find;
 
 /// Refuses what would send requests elsewhere than the files say, and warns of what already does.
-pub(super) async fn check(client: &Client, is_pruning: bool, files: &Mutex<Files>) -> anyhow::Result<()> {
+pub(super) async fn check(client: &Client, is_pruning: bool, is_strict: bool, files: &Mutex<Files>) -> anyhow::Result<()> {
     let (not_met, gateways, everywhere, (mut rivalries, is_cut)) = {
         let files = lock(files);
         let kubernetes = files.kubernetes();
@@ -27,6 +27,12 @@ pub(super) async fn check(client: &Client, is_pruning: bool, files: &Mutex<Files
     };
     // The oldest first: in this order they have to be applied.
     rivalries.sort_by(|one, other| (one.first.at, one.first.origin()).cmp(&(other.first.at, other.first.origin())));
+    // The caller prints the warnings of the files.
+    let mut warning_count = lock(files).warnings().count();
+    let mut warning = |text: &str| {
+        warning_count += 1;
+        warning(text);
+    };
     if !not_met.is_empty() {
         let text = format!("--gateway: no route names {}", not_met.join(" or "));
         if is_pruning {
@@ -51,7 +57,7 @@ pub(super) async fn check(client: &Client, is_pruning: bool, files: &Mutex<Files
     if !errors.is_empty() {
         bail!(errors.join("\n"));
     }
-    Ok(())
+    check_strict(is_strict, warning_count)
 }
 
 /// A warning that the routes of `gateway` serve on several listeners: those of another Gateway, applied earlier or later, meet them there.

@@ -40,7 +40,7 @@ pub(super) async fn run(client: &Client, arguments: &ApplyArguments) -> anyhow::
 /// Prints what `apply` would change, field by field. Gives whether that is anything.
 pub(super) async fn diff(client: &Client, DiffArguments { files, gateways, prune }: DiffArguments) -> anyhow::Result<bool> {
     let reading = Reading::of(files.clone(), gateways.clone());
-    let arguments = ApplyArguments { files, gateways, prune, dry_run: true, wait: false, verbose: true };
+    let arguments = ApplyArguments { files, gateways, prune, dry_run: true, wait: false, strict: false, verbose: true };
     let response = send(client, &arguments, reading).await?;
     warnings_of(&response).iter().for_each(|text| warning(text));
     change_lines(&response, "would be ").iter().for_each(out);
@@ -61,7 +61,9 @@ async fn send(client: &Client, arguments: &ApplyArguments, mut reading: Reading)
             "the files hold no resources, so --prune would delete all; nothing was applied"
         );
         lock(&reading.files()).warnings().for_each(|text| warning(&text));
-        check(client, arguments.prune, &reading.files()).await.map_err(|error| anyhow!("{error}\n  nothing was applied"))?;
+        check(client, arguments.prune, arguments.strict, &reading.files())
+            .await
+            .map_err(|error| anyhow!("{error}\n  nothing was applied"))?;
         return Ok(transact(client, arguments, &items, &reading.files()).await?);
     }
     upload(client, arguments, items, reading).await
@@ -80,7 +82,12 @@ async fn fill(reading: &mut Reading, items: &mut Vec<Item>) -> Result<bool, Docu
 
 /// Path and query of a write.
 fn path_of(path: &str, arguments: &ApplyArguments) -> String {
-    let flags = [(arguments.prune, "prune=true"), (arguments.dry_run, "dryRun=true"), (arguments.wait, "wait=live")];
+    let flags = [
+        (arguments.prune, "prune=true"),
+        (arguments.dry_run, "dryRun=true"),
+        (arguments.wait, "wait=live"),
+        (arguments.strict, "strict=true"),
+    ];
     let query: Vec<&str> = flags.iter().filter(|(is_set, _)| *is_set).map(|(_, parameter)| *parameter).collect();
     if query.is_empty() { path.to_owned() } else { format!("{path}?{}", query.join("&")) }
 }
@@ -118,6 +125,7 @@ async fn upload(client: &Client, arguments: &ApplyArguments, first: Vec<Item>, r
     let body = Upload {
         client: client.clone(),
         is_pruning: arguments.prune,
+        is_strict: arguments.strict,
         first,
         reading,
         is_first: true,
@@ -138,6 +146,7 @@ struct Upload {
     /// For what is checked at the end of the files.
     client: Client,
     is_pruning: bool,
+    is_strict: bool,
     /// What was read before it began.
     first: Vec<Item>,
     reading: Reading,
@@ -181,7 +190,7 @@ impl Upload {
         }
         let batch = self.reading.next().await?;
         if batch.is_none() {
-            check(&self.client, self.is_pruning, &self.reading.files()).await?;
+            check(&self.client, self.is_pruning, self.is_strict, &self.reading.files()).await?;
         }
         Ok(batch)
     }
@@ -191,7 +200,14 @@ impl Upload {
 fn located(error: CallError, files: &Files, items: &[Item]) -> CallError {
     match error {
         CallError::Refused(mut problem) => {
-            for (path, _) in &mut problem.errors {
+            for (path, message) in &mut problem.errors {
+                // With --strict, a warning is an error without a path.
+                if path.is_empty() {
+                    if problem.detail.contains(message.as_str()) {
+                        problem.detail.clear();
+                    }
+                    *message = files.locate_warning(message, items);
+                }
                 *path = files.locate(path, items);
             }
             if problem.errors.len() == 1 {

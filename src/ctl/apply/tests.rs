@@ -75,7 +75,15 @@ pub(in crate::ctl) fn client(servers: &[&str]) -> Client {
 }
 
 fn arguments() -> ApplyArguments {
-    ApplyArguments { files: Vec::new(), gateways: Vec::new(), dry_run: false, prune: false, wait: false, verbose: false }
+    ApplyArguments {
+        files: Vec::new(),
+        gateways: Vec::new(),
+        dry_run: false,
+        prune: false,
+        wait: false,
+        strict: false,
+        verbose: false,
+    }
 }
 
 /// A text that is made while it is read.

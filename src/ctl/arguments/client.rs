@@ -242,6 +242,9 @@ pub struct ApplyArguments {
     /// Wait until all nodes serve the change
     #[arg(long, conflicts_with = "dry_run")]
     pub wait: bool,
+    /// Fail and change nothing if there is a warning
+    #[arg(long)]
+    pub strict: bool,
     /// Print a line for every resource, however many there are
     #[arg(long, short)]
     pub verbose: bool,

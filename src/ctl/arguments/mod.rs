@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
@@ -23,6 +23,7 @@ pub(super) use self::client::{
 pub use self::client::{ClientCommand, Connection, ConsumerCommand, EndpointCommand};
 pub(super) use self::gateway::GatewayArgument;
 use crate::config::Overrides;
+use crate::model::secret_text::HIDDEN;
 
 /// The command line.
 #[derive(Debug, Parser)]
@@ -68,7 +69,7 @@ impl Arguments {
 
     fn read(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Arguments, clap::Error> {
         let mut command = Arguments::definition();
-        let matches = command.try_get_matches_from_mut(words)?;
+        let matches = command.try_get_matches_from_mut(words).map_err(without_secrets)?;
         let arguments = Arguments::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
         if let Some(name) = matches.subcommand_name().filter(|name| !ClientCommand::has_subcommand(name))
             && let Some(option) = CONNECTION_OPTIONS.iter().find(|id| matches.value_source(id) == Some(ValueSource::CommandLine))
@@ -79,6 +80,22 @@ impl Arguments {
         }
         Ok(arguments)
     }
+}
+
+/// Hides the offending word of a usage error if it could be a key or token.
+fn without_secrets(mut error: clap::Error) -> clap::Error {
+    let context = match error.kind() {
+        ErrorKind::UnknownArgument => ContextKind::InvalidArg,
+        ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
+        _ => ContextKind::InvalidValue,
+    };
+    let could_be_secret = |word: &str| word.len() >= 20 || (word.len() >= 12 && word.contains(|c: char| c.is_ascii_digit()));
+    if matches!(error.get(context), Some(ContextValue::String(word)) if could_be_secret(word)) {
+        error.insert(context, ContextValue::String(HIDDEN.to_owned()));
+        // Tips repeat the word.
+        error.remove(ContextKind::Suggested);
+    }
+    error
 }
 
 /// What to do.
@@ -141,6 +158,9 @@ pub struct CheckArguments {
     /// The Kubernetes Gateway whose routes count, as for `apply`
     #[arg(long = "gateway", value_name = "[NAMESPACE/]NAME[=LISTENER,...]", value_parser = gateway::gateway)]
     pub gateways: Vec<GatewayArgument>,
+    /// Fail if there is a warning
+    #[arg(long)]
+    pub strict: bool,
 }
 
 /// Which node a command is about that runs or works on one.
