@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use http::{Request, Uri};
+use http::header::{ACCEPT, HOST, LOCATION};
+use http::{Request, Response, Uri};
 use http_body_util::Full;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -34,6 +35,7 @@ const LOOK: Duration = Duration::from_secs(1);
 /// Of one response.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
+const REDIRECTS_MAX: usize = 3;
 
 /// What fetching keys stands on.
 #[derive(Debug)]
@@ -106,7 +108,7 @@ impl Issuers {
 
     /// Takes the keys that were fetched before this node started.
     fn recall(&self, source: &KeySource, stored: &File) {
-        let Some(known) = source.url().and_then(|url| stored.get(&url)) else { return };
+        let Some(known) = stored.get(&stored_name(source)) else { return };
         let fetched_at = UNIX_EPOCH + Duration::from_secs(known.fetched_at);
         if let Ok(set) = KeySet::parse(known.jwks.to_string().as_bytes(), fetched_at) {
             self.keys.set(source.clone(), set);
@@ -123,7 +125,7 @@ impl Issuers {
                 let fetched_at = now.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
                 let gauge = self.metrics.issuer_keys_last_success.with_label_values(&[url.as_str()]);
                 gauge.set(i64::try_from(fetched_at).unwrap_or(i64::MAX));
-                stored.insert(url, Stored { fetched_at, jwks });
+                stored.insert(stored_name(source), Stored { fetched_at, jwks });
                 self.keys.set(source.clone(), set);
                 true
             }
@@ -133,6 +135,12 @@ impl Issuers {
             }
         }
     }
+}
+
+/// Returns the name of a source in the file. Keys are not reused with other TLS settings.
+fn stored_name(source: &KeySource) -> String {
+    let url = source.url().unwrap_or_default();
+    source.tls().map_or_else(|| url.clone(), |tls| format!("{url} {}", tls.digest))
 }
 
 /// What was kept. Without a file, or with one that cannot be read, the issuers are asked.
@@ -156,33 +164,110 @@ async fn fetch(source: KeySource, live: Arc<Live>) -> (KeySource, Result<Value, 
 }
 
 async fn fetch_keys(source: &KeySource, live: &Arc<Live>) -> Result<Value, String> {
-    let url = source.url().ok_or("nobody has to be asked")?;
-    let document = get(&url, live).await?;
-    let KeySource::Issuer(issuer) = source else { return Ok(document) };
+    let url = source.url().ok_or("inline keys are not fetched")?;
+    let (location, tls) = match source {
+        KeySource::WithTls(location, tls) => (&**location, Arc::clone(&tls.settings)),
+        _ => (source, Arc::default()),
+    };
+    let client = Client { live, tls, first: parse_url(&url)? };
+    let document = client.get(&url).await?;
+    let KeySource::Issuer(issuer) = location else { return Ok(document) };
     // Else one issuer could answer for another (OpenID Connect Discovery 4.3).
     if document.get("issuer").and_then(Value::as_str) != Some(issuer) {
         return Err(format!("{url} is about the issuer {}, not {issuer}", document.get("issuer").unwrap_or(&Value::Null)));
     }
     let keys = document.get("jwks_uri").and_then(Value::as_str).ok_or_else(|| format!("{url} has no jwks_uri"))?;
-    get(keys, live).await
+    client.get(keys).await
 }
 
-async fn get(url: &str, live: &Arc<Live>) -> Result<Value, String> {
-    let uri: Uri = url.parse().map_err(|_| format!("{url} is not a URL"))?;
-    let is_tls = uri.scheme_str() == Some("https");
-    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-    let is_own_machine = host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
-    if !is_tls && !is_own_machine {
-        return Err(format!("{url} is not https: others could answer with keys of their own"));
+/// Fetches the documents of one issuer.
+struct Client<'a> {
+    live: &'a Arc<Live>,
+    tls: Arc<ServiceTls>,
+    /// The configured URL. `tls.hostname` applies only to its host.
+    first: Uri,
+}
+
+impl Client<'_> {
+    /// Fetches a JSON document, following redirects.
+    async fn get(&self, url: &str) -> Result<Value, String> {
+        let mut uri = parse_url(url)?;
+        for _ in 0..=REDIRECTS_MAX {
+            let response = self.send(&uri).await?;
+            if !response.status().is_redirection() {
+                return serde_json::from_slice(response.body()).map_err(|error| format!("{url} has no JSON: {error}"));
+            }
+            // The location is not logged, because its query may contain a signature.
+            let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
+            let next = location.and_then(|location| resolve(&uri, location));
+            uri = next.ok_or_else(|| format!("{url} responded with {} and no valid Location", response.status()))?;
+            if uri.scheme_str() != Some("https") {
+                return Err(format!("{url} redirects to a URL that is not https: set `jwksUrl` to the keys' own URL"));
+            }
+        }
+        Err(format!("{url} redirects more than {REDIRECTS_MAX} times: set `jwksUrl` to the keys' own URL"))
     }
-    let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-    let servers = RegistryServers { addresses: vec![ServerAddress { is_tls, host, port }], tls: Arc::new(ServiceTls::default()) };
-    let name = Name::new("issuer").map_err(|error| error.to_string())?;
-    let connector = Connector::new(servers, ServiceId { name, created_revision: Revision::ZERO }, Arc::clone(live));
-    let target = uri.path_and_query().map_or("/", |target| target.as_str());
-    let request = Request::get(target).header("accept", "application/json").body(Full::<Bytes>::default());
-    let request = request.map_err(|error| format!("{url}: {error}"))?;
-    let response = HttpClient::new(&connector).reading(RESPONSE_BYTES_MAX).send(request, TIMEOUT).await;
-    let response = response.map_err(|error| error.message)?;
-    serde_json::from_slice(response.body()).map_err(|error| format!("{url} has no JSON: {error}"))
+
+    async fn send(&self, uri: &Uri) -> Result<Response<Bytes>, String> {
+        let is_tls = uri.scheme_str() == Some("https");
+        let host = uri.host().unwrap_or_default();
+        let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
+        let address = ServerAddress { is_tls, host: host.trim_matches(['[', ']']).to_owned(), port };
+        let is_loopback = host == "localhost" || address.host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+        if !is_tls && !is_loopback {
+            return Err(format!("{address} is not https, so its keys could be forged"));
+        }
+        let mut request = Request::get(uri.path_and_query().map_or("/", |target| target.as_str()));
+        // An issuer may build its name from `Host`, so a port is sent exactly if the URL has one.
+        if uri.port().is_some() {
+            request = request.header(HOST, address.authority());
+        }
+        let request = request.header(ACCEPT, "application/json").body(Full::<Bytes>::default());
+        let request = request.map_err(|error| format!("{address}: {error}"))?;
+        let is_first_host = self.first.host().is_some_and(|first| first.eq_ignore_ascii_case(host));
+        let hostname = self.tls.hostname.clone().filter(|_| is_first_host);
+        let servers = RegistryServers { addresses: vec![address], tls: Arc::new(ServiceTls { hostname, ..(*self.tls).clone() }) };
+        let name = Name::new("issuer").map_err(|error| error.to_string())?;
+        let connector = Connector::new(servers, ServiceId { name, created_revision: Revision::ZERO }, Arc::clone(self.live));
+        let mut client = HttpClient::new(&connector).reading(RESPONSE_BYTES_MAX).returning_redirects();
+        client.send(request, TIMEOUT).await.map_err(|error| error.message)
+    }
+}
+
+fn parse_url(url: &str) -> Result<Uri, String> {
+    url.parse().map_err(|_| format!("{url} is not a URL"))
+}
+
+/// Resolves a `Location` against the requested URL (RFC 3986 5.2). Dot segments are kept.
+fn resolve(base: &Uri, location: &str) -> Option<Uri> {
+    let scheme = base.scheme_str()?;
+    let authority = base.authority()?;
+    let has_scheme = location.split(['/', '?', '#']).next().is_some_and(|first| first.contains(':'));
+    let url = match location.as_bytes() {
+        _ if has_scheme => location.to_owned(),
+        [b'/', b'/', ..] => format!("{scheme}:{location}"),
+        [b'/', ..] => format!("{scheme}://{authority}{location}"),
+        [b'?', ..] => format!("{scheme}://{authority}{}{location}", base.path()),
+        _ => format!("{scheme}://{authority}{}/{location}", base.path().rsplit_once('/')?.0),
+    };
+    url.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn locations_are_resolved_against_the_requested_url() {
+        let base = Uri::from_static("https://a.test/realm/keys?v=1");
+        for (location, expected) in [
+            ("http://b.test/k", "http://b.test/k"),
+            ("//b.test:8443/k", "https://b.test:8443/k"),
+            ("/k?next=https://c.test", "https://a.test/k?next=https://c.test"),
+            ("certs", "https://a.test/realm/certs"),
+            ("?v=2", "https://a.test/realm/keys?v=2"),
+        ] {
+            assert_eq!(resolve(&base, location).unwrap().to_string(), expected);
+        }
+    }
 }

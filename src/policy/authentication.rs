@@ -4,15 +4,15 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use http::header::{AUTHORIZATION, COOKIE};
-use http::{HeaderMap, HeaderName, HeaderValue};
-use percent_encoding::percent_decode_str;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use http::HeaderValue;
+use http::header::AUTHORIZATION;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
-use super::passwords::{PasswordError, Passwords};
+use super::credentials::{Lookup, in_cookie, in_header, in_query};
+use super::passwords::{Login, PasswordError, Passwords};
 use super::tokens::{Claims, TOKEN_BYTES_MAX, TokenError, claimed_issuer};
 use super::{Caller, Checks, ClientCertificate, Hidden, Passed, Question, Reason, Verdict, replace_headers};
 use crate::model::spec::is_group;
@@ -36,8 +36,24 @@ enum Found {
 /// Why a credential is refused.
 enum Fault {
     Wrong(&'static str),
+    InvalidToken(&'static str),
     Unchecked(PasswordError),
     NoKeys,
+}
+
+/// A verified token.
+struct Verified<'m> {
+    method: &'m JwtMethod,
+    caller: Caller,
+    /// The places that the backend must not see.
+    hidden: Vec<Hidden>,
+}
+
+/// Returns the query parameters that may contain credentials. A preflight has them too, unverified.
+pub(super) fn query_credentials(methods: &Authentication) -> impl Iterator<Item = Hidden> {
+    let of_key = methods.api_key.iter().map(|method| &method.query_param);
+    let of_tokens = methods.jwt.iter().map(|method| &method.query_param);
+    of_key.chain(of_tokens).flatten().cloned().map(Hidden::QueryParam)
 }
 
 /// Asks all methods of one policy.
@@ -64,6 +80,10 @@ pub(super) async fn authenticate(
         }
         if !method.forward {
             passed.hidden.push(Hidden::Header(method.header.clone()));
+        }
+        // If there is a header, the query parameter was not verified.
+        let has_header = matches!(in_header(question.headers, &method.header, "Bearer"), Ok(Some(_)));
+        if !method.forward || has_header {
             passed.hidden.extend(method.query_param.clone().map(Hidden::QueryParam));
         }
     }
@@ -82,16 +102,13 @@ pub(super) async fn authenticate(
     if !methods.jwt.is_empty() {
         match token(&methods.jwt, question, checks).await {
             Ok(None) => {}
-            Ok(Some((method, place, caller))) => {
+            Ok(Some(Verified { method, caller, hidden })) => {
                 if let Some(claims) = &caller.claims {
                     let told =
                         method.claim_headers.iter().filter_map(|(name, claim)| Some((name.clone(), told(claim.of(&claims.0)?)?)));
                     replace_headers(&mut passed.claim_headers, told.collect());
                 }
-                if !method.forward {
-                    passed.hidden.extend(method.cookie.clone().map(Hidden::Cookie).filter(|cookie| *cookie != place));
-                    passed.hidden.push(place);
-                }
+                passed.hidden.extend(hidden);
                 note(Found::Caller(caller));
             }
             Err(fault) => return refuses(fault),
@@ -117,7 +134,11 @@ pub(super) async fn authenticate(
 
 fn reason(methods: &Authentication, fault: Fault) -> Reason {
     match fault {
-        Fault::Wrong(detail) => Reason::Unauthenticated { challenges: challenges(methods), detail },
+        Fault::Wrong(detail) => Reason::Unauthenticated { challenges: challenges(methods, "Bearer"), detail },
+        // This tells the client to get a new token (RFC 6750 3.1).
+        Fault::InvalidToken(detail) => {
+            Reason::Unauthenticated { challenges: challenges(methods, "Bearer error=\"invalid_token\""), detail }
+        }
         Fault::NoKeys => Reason::NoKeys,
         Fault::Unchecked(PasswordError::Busy) => Reason::Busy,
         Fault::Unchecked(PasswordError::TooManyWrong(wait)) => Reason::WrongPasswords(wait),
@@ -125,19 +146,19 @@ fn reason(methods: &Authentication, fault: Fault) -> Reason {
 }
 
 /// How a client can show who it is. A certificate belongs to the connection: no request brings one.
-fn challenges(methods: &Authentication) -> Vec<HeaderValue> {
+fn challenges(methods: &Authentication, bearer: &str) -> Vec<HeaderValue> {
     let key = methods.api_key.as_ref().map(|method| format!("Key header=\"{}\"", method.header));
     // UTF-8 (RFC 7617 2.1).
     let basic = |method: &BasicMethod| format!("Basic realm=\"{}\", charset=\"UTF-8\"", method.realm);
     let texts = methods.basic.as_ref().map(basic).into_iter().chain(key);
-    let bearer = (!methods.jwt.is_empty()).then(|| "Bearer".to_owned());
+    let bearer = (!methods.jwt.is_empty()).then(|| bearer.to_owned());
     bearer.into_iter().chain(texts).filter_map(|text| HeaderValue::try_from(text).ok()).collect()
 }
 
 fn api_key(method: &ApiKeyMethod, question: &Question<'_>) -> Result<Found, Fault> {
-    let given = match key_in_header(question.headers, &method.header)? {
-        Some(key) => Some(key),
-        None => method.query_param.as_ref().and_then(|name| key_in_query(question.query?, name)),
+    let given = match (in_header(question.headers, &method.header, "Bearer").map_err(Fault::Wrong)?, &method.query_param) {
+        (None, Some(name)) => in_query(question.query, name).map_err(Fault::Wrong)?,
+        (key, _) => key,
     };
     let Some(key) = given else { return Ok(Found::Nothing) };
     let credential = Credential::ApiKey(hexadecimal(&Sha256::digest(key.as_bytes())).into());
@@ -156,95 +177,80 @@ fn owner(consumers: &Consumers, credential: &Credential) -> Option<Arc<Consumer>
     consumers.find(credential).filter(|consumer| consumer.spec.enabled).cloned()
 }
 
-/// In `Authorization` a key is a bearer's token, as clients of many APIs send it; another scheme there is no key.
-fn key_in_header(headers: &HeaderMap, header: &HeaderName) -> Result<Option<Zeroizing<String>>, Fault> {
-    let mut values = headers.get_all(header).iter();
-    let Some(value) = values.next() else { return Ok(None) };
-    if values.next().is_some() {
-        return Err(Fault::Wrong("several API keys"));
-    }
-    let text = value.to_str().map_err(|_| Fault::Wrong("malformed API key"))?;
-    let key = if *header == AUTHORIZATION { credentials_of(text, "Bearer") } else { Some(text.trim()) };
-    Ok(key.map(|key| Zeroizing::new(key.to_owned())))
-}
-
-fn key_in_query(query: &str, wanted: &str) -> Option<Zeroizing<String>> {
-    let parameters = query.split('&').map(|parameter| parameter.split_once('=').unwrap_or((parameter, "")));
-    let mut found = parameters.filter(|(name, _)| percent_decode_str(name).eq(wanted.bytes()));
-    found.next().map(|(_, value)| Zeroizing::new(percent_decode_str(value).decode_utf8_lossy().into_owned()))
-}
-
-/// What follows the scheme in `Authorization` (RFC 9110 11.6.2).
-fn credentials_of<'t>(text: &'t str, scheme: &str) -> Option<&'t str> {
-    let (found, rest) = text.split_once(' ')?;
-    found.eq_ignore_ascii_case(scheme).then(|| rest.trim())
-}
-
 async fn basic(question: &Question<'_>, passwords: &Passwords) -> Result<Found, Fault> {
     const MALFORMED: Fault = Fault::Wrong("malformed user name and password");
-    let mut values = question.headers.get_all(AUTHORIZATION).iter();
-    let Some(value) = values.next() else { return Ok(Found::Nothing) };
-    let Some(encoded) = value.to_str().ok().and_then(|text| credentials_of(text, "Basic")) else { return Ok(Found::Nothing) };
-    if values.next().is_some() {
-        return Err(Fault::Wrong("several user names"));
-    }
-    let decoded = Zeroizing::new(STANDARD.decode(encoded).map_err(|_| MALFORMED)?);
+    let Some(encoded) = in_header(question.headers, &AUTHORIZATION, "Basic").map_err(Fault::Wrong)? else {
+        return Ok(Found::Nothing);
+    };
+    let decoded = Zeroizing::new(STANDARD_NO_PAD.decode(encoded.trim_end_matches('=')).map_err(|_| MALFORMED)?);
     let (username, password) = str::from_utf8(&decoded).ok().and_then(|text| text.split_once(':')).ok_or(MALFORMED)?;
     let consumer = owner(question.consumers, &Credential::Username(username.into()));
     let entries = consumer.iter().flat_map(|consumer| &consumer.spec.passwords);
     let hash = entries.clone().find(|entry| *entry.username == *username).and_then(|entry| HashedSecret::hash(&entry.password));
     // An unknown user takes as long as a wrong password.
-    let is_right = passwords.check(question.client, hash, password).await.map_err(Fault::Unchecked)?;
+    let is_right =
+        passwords.check(Login { client: question.client, username, password, hash }).await.map_err(Fault::Unchecked)?;
     match consumer.filter(|_| is_right) {
         Some(consumer) => Ok(Found::Caller(Caller::of(Some(consumer), format!("user {username}")))),
         None => Err(Fault::Wrong("unknown user or wrong password")),
     }
 }
 
-/// Who shows a token, where, and the method that it suits; `None`: there is no token.
+/// Verifies the request's token with the method that suits it. Returns `None` if there is no token.
 async fn token<'m>(
     methods: &'m [Arc<JwtMethod>],
     question: &Question<'_>,
     checks: &Checks,
-) -> Result<Option<(&'m JwtMethod, Hidden, Caller)>, Fault> {
+) -> Result<Option<Verified<'m>>, Fault> {
     // Entries may share an issuer, for different audiences.
     let mut fault = None;
     for method in methods {
-        let Some((token, place)) = shown_token(method, question.headers)? else { continue };
-        fault.get_or_insert(Fault::Wrong("the token is of another issuer"));
+        let Some(token) = shown_token(method, question).map_err(Fault::InvalidToken)? else { continue };
+        fault.get_or_insert(Fault::InvalidToken("the token is of another issuer"));
         if token.len() > TOKEN_BYTES_MAX {
-            return Err(Fault::Wrong("the token is over 8 KiB"));
+            return Err(Fault::InvalidToken("the token is over 32 KiB"));
         }
-        // The issuer is judged with the rest of the token; of several methods it tells which is meant.
-        if methods.len() > 1 && claimed_issuer(token).is_none_or(|issuer| *issuer != *method.issuer) {
+        // The unverified issuer only selects the method. It is verified with the rest of the token.
+        if methods.len() > 1 && claimed_issuer(&token).is_none_or(|issuer| *issuer != *method.issuer) {
             continue;
         }
-        fault = Some(match checks.tokens.verify(token, method, &checks.issuers).await {
-            Ok(claims) => return Ok(Some((method, place, token_caller(method, claims, question.consumers)?))),
-            Err(TokenError::Refused(reason)) => Fault::Wrong(reason),
+        fault = Some(match checks.tokens.verify(&token, method, &checks.issuers).await {
+            Ok(claims) => {
+                let caller = token_caller(method, claims, question.consumers)?;
+                return Ok(Some(Verified { method, caller, hidden: hidden_places(method, question, &token) }));
+            }
+            Err(TokenError::Refused(reason)) => Fault::InvalidToken(reason),
             Err(TokenError::NoKeys) => Fault::NoKeys,
         });
     }
     fault.map_or(Ok(None), Err)
 }
 
-/// The token, and where it stands.
-fn shown_token<'h>(method: &JwtMethod, headers: &'h HeaderMap) -> Result<Option<(&'h str, Hidden)>, Fault> {
-    let mut values = headers.get_all(&method.header).iter();
-    if let Some(value) = values.next() {
-        let text = value.to_str().map_err(|_| Fault::Wrong("malformed token"))?;
-        let token = if method.header == AUTHORIZATION { credentials_of(text, "Bearer") } else { Some(text.trim()) };
-        match (token, values.next()) {
-            (Some(_), Some(_)) => return Err(Fault::Wrong("several tokens")),
-            (Some(token), None) => return Ok(Some((token, Hidden::Header(method.header.clone())))),
-            (None, _) => {}
-        }
+/// Returns the token in the header, or else in the query parameter, or else in the cookie.
+fn shown_token<'q>(method: &JwtMethod, question: &Question<'q>) -> Lookup<'q> {
+    let mut token = in_header(question.headers, &method.header, "Bearer")?;
+    if let (None, Some(name)) = (&token, &method.query_param) {
+        token = in_query(question.query, name)?;
     }
-    let Some(wanted) = &method.cookie else { return Ok(None) };
-    let cookies = headers.get_all(COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    let mut found =
-        cookies.filter_map(|cookie| str::from_utf8(cookie).ok()?.trim().split_once('=')).filter(|(name, _)| *name == &**wanted);
-    Ok(found.next().map(|(name, value)| (value, Hidden::Cookie(name.into()))))
+    if let (None, Some(name)) = (&token, &method.cookie) {
+        token = in_cookie(question.headers, name)?;
+    }
+    Ok(token)
+}
+
+/// Returns the places to remove. Even with `forward`, the backend sees only the verified token.
+fn hidden_places(method: &JwtMethod, question: &Question<'_>, verified: &str) -> Vec<Hidden> {
+    let is_hidden = |found: Lookup<'_>| match found {
+        Ok(None) => false,
+        Ok(Some(token)) => !method.forward || token != verified,
+        Err(_) => true,
+    };
+    // The header has precedence, so a token in it is the verified one.
+    let has_header = || is_hidden(in_header(question.headers, &method.header, "Bearer"));
+    let header = (!method.forward && has_header()).then(|| Hidden::Header(method.header.clone()));
+    let parameter = method.query_param.as_ref().filter(|name| is_hidden(in_query(question.query, name)));
+    let cookie = method.cookie.as_ref().filter(|name| is_hidden(in_cookie(question.headers, name)));
+    header.into_iter().chain(parameter.cloned().map(Hidden::QueryParam)).chain(cookie.cloned().map(Hidden::Cookie)).collect()
 }
 
 fn token_caller(method: &JwtMethod, claims: Claims, consumers: &Consumers) -> Result<Caller, Fault> {
@@ -253,7 +259,7 @@ fn token_caller(method: &JwtMethod, claims: Claims, consumers: &Consumers) -> Re
     let known = TokenSubject { issuer: method.issuer.clone(), subject: subject.into() };
     let consumer = consumers.find(&Credential::Token(known));
     if consumer.is_some_and(|consumer| !consumer.spec.enabled) {
-        return Err(Fault::Wrong("the token's consumer is disabled"));
+        return Err(Fault::InvalidToken("the token's consumer is disabled"));
     }
     let mut caller = Caller::of(consumer.cloned(), credential);
     // As those of a consumer are: they stand in one header with commas between.

@@ -4,12 +4,12 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant, SystemTime};
 
-use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey};
 use serde_json::Value;
 use tokio::sync::watch;
 
-use crate::model::spec::KeySource;
+use super::tokens::library_algorithm;
+use crate::model::spec::{Jwk, KeyMaterial, KeySource};
 
 /// Keys of one issuer that are kept at most.
 const KEYS_MAX: usize = 100;
@@ -57,7 +57,7 @@ impl KeySet {
     pub fn parse(text: &[u8], fetched_at: SystemTime) -> Result<KeySet, String> {
         let document: Value = serde_json::from_slice(text).map_err(|error| format!("the JWKS is not JSON: {error}"))?;
         let listed = document.get("keys").and_then(Value::as_array).ok_or("the JWKS has no list `keys`")?;
-        let keys: Vec<IssuerKey> = listed.iter().take(KEYS_MAX).filter_map(issuer_key).collect();
+        let keys: Vec<IssuerKey> = listed.iter().filter_map(issuer_key).take(KEYS_MAX).collect();
         match keys.is_empty() {
             true => Err(format!("of {} keys in the JWKS none can verify a token", listed.len())),
             false => Ok(KeySet { keys, fetched_at }),
@@ -72,27 +72,13 @@ impl KeySet {
 }
 
 fn issuer_key(document: &Value) -> Option<IssuerKey> {
-    let jwk: Jwk = serde_json::from_value(document.clone()).ok()?;
-    if jwk.common.public_key_use.as_ref().is_some_and(|purpose| *purpose != PublicKeyUse::Signature) {
-        return None;
-    }
-    let suiting = match &jwk.algorithm {
-        AlgorithmParameters::RSA(_) => {
-            use Algorithm::{PS256, PS384, PS512, RS256, RS384, RS512};
-            vec![RS256, RS384, RS512, PS256, PS384, PS512]
-        }
-        AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P256 => vec![Algorithm::ES256],
-        AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P384 => vec![Algorithm::ES384],
-        AlgorithmParameters::OctetKeyPair(key) if key.curve == EllipticCurve::Ed25519 => vec![Algorithm::EdDSA],
-        // A shared secret is no business of a list that anybody may read.
-        _ => return None,
+    let jwk = Jwk::read(document).ok()?;
+    let key = match &jwk.material {
+        KeyMaterial::Rsa { modulus, exponent } => DecodingKey::from_rsa_raw_components(modulus, exponent),
+        KeyMaterial::EllipticCurve(point) => DecodingKey::from_ec_der(point),
+        KeyMaterial::Ed25519(point) => DecodingKey::from_ed_der(point),
     };
-    let algorithms = match document.get("alg").and_then(Value::as_str) {
-        None => suiting,
-        Some(named) => suiting.into_iter().filter(|algorithm| named.parse() == Ok(*algorithm)).collect(),
-    };
-    let key = DecodingKey::from_jwk(&jwk).ok()?;
-    Some(IssuerKey { id: jwk.common.key_id, key, algorithms }).filter(|key| !key.algorithms.is_empty())
+    Some(IssuerKey { id: jwk.id, key, algorithms: jwk.algorithms.into_iter().map(library_algorithm).collect() })
 }
 
 impl IssuerKeys {

@@ -19,8 +19,11 @@
 
 mod authentication;
 mod client;
+mod credentials;
+mod guesses;
 mod issuer_keys;
 mod passwords;
+mod preflight;
 mod rate_limits;
 mod refusal;
 mod tokens;
@@ -32,8 +35,9 @@ use std::time::Instant;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 
-use self::authentication::authenticate;
+use self::authentication::{authenticate, query_credentials};
 pub use self::client::{ClientCertificate, client_address};
+pub(crate) use self::credentials::{cookie_value, parameter_value};
 pub use self::issuer_keys::{IssuerKeys, KEPT, KeySet};
 use self::passwords::Passwords;
 pub use self::rate_limits::{LimitState, LimitUsage, limit_usage};
@@ -41,7 +45,7 @@ pub use self::refusal::{Reason, Refusal};
 pub use self::tokens::Claims;
 use self::tokens::Tokens;
 use crate::limits::Limits;
-use crate::model::spec::{AccessRule, AddressRules, ClaimRule, ExternalAuth, FixedResponse, PolicySpec};
+use crate::model::spec::{AccessRule, AddressRules, Authentication, ClaimRule, ExternalAuth, FixedResponse, PolicySpec};
 use crate::table::{AttachedPolicy, Consumer, Consumers, Matched};
 
 /// A part of a policy that may refuse a request, in the order in which they are asked.
@@ -228,6 +232,8 @@ enum Verdict {
     Refuses(Reason),
 }
 
+const EXEMPT_PREFLIGHT: Verdict = Verdict::Exempt("CORS preflights are exempt");
+
 /// The sections that may refuse, with the place of their policy in the chain, in the order in which they are asked.
 fn steps(chain: &[AttachedPolicy]) -> impl Iterator<Item = (usize, &AttachedPolicy, Section)> {
     let has =
@@ -258,7 +264,16 @@ pub async fn decide(
             limits: Vec::new(),
         });
     }
-    let mut judge = Judge { chain, question, checks, services, counts: true, counted_at: [None; 2], passed: Passed::default() };
+    let mut judge = Judge {
+        chain,
+        question,
+        checks,
+        services,
+        counts: true,
+        counted_at: [None; 2],
+        preflight: None,
+        passed: Passed::default(),
+    };
     for (_, attached, section) in steps(chain) {
         if let Verdict::Refuses(reason) = judge.ask(attached, section).await {
             let caller = judge.passed.callers.pop();
@@ -294,6 +309,7 @@ pub async fn explain(chain: &[AttachedPolicy], question: &Question<'_>, checks: 
         services: &NobodyAsked,
         counts: false,
         counted_at: [None; 2],
+        preflight: None,
         passed: Passed::default(),
     };
     for (policy, attached, section) in steps(chain) {
@@ -328,6 +344,8 @@ struct Judge<'a, S> {
     counts: bool,
     /// One time for all limits before, and one for all after authentication, so that a look ahead stays true.
     counted_at: [Option<Instant>; 2],
+    /// The announced method, once a policy has exempted the request as a preflight.
+    preflight: Option<Method>,
     passed: Passed,
 }
 
@@ -337,10 +355,11 @@ impl<S: AuthService> Judge<'_, S> {
         match section {
             Section::Addresses => spec.addresses.as_ref().map_or(Verdict::Passes, |rules| self.address(rules)),
             Section::Respond => spec.respond.as_ref().map_or(Verdict::Passes, |response| self.respond(response)),
+            Section::CallerRateLimit if self.preflight.is_some() => EXEMPT_PREFLIGHT,
             Section::RateLimit | Section::CallerRateLimit => self.rate_limit(attached),
             Section::Authentication => match &spec.authentication {
                 None => Verdict::Passes,
-                Some(methods) => authenticate(methods, self.question, self.checks, &mut self.passed).await,
+                Some(methods) => self.authentication(methods).await,
             },
             Section::ExternalAuth => match &spec.external_auth {
                 None => Verdict::Passes,
@@ -348,6 +367,17 @@ impl<S: AuthService> Judge<'_, S> {
             },
             Section::Access => spec.access.as_ref().map_or(Verdict::Passes, |rules| self.access(rules)),
         }
+    }
+
+    async fn authentication(&mut self, methods: &Authentication) -> Verdict {
+        if methods.exempt_preflights
+            && let Some(announced) = preflight::announced_method(methods, self.question)
+        {
+            self.preflight = Some(announced);
+            self.passed.hidden.extend(query_credentials(methods));
+            return EXEMPT_PREFLIGHT;
+        }
+        authenticate(methods, self.question, self.checks, &mut self.passed).await
     }
 
     fn respond(&self, response: &Arc<FixedResponse>) -> Verdict {
@@ -406,9 +436,13 @@ impl<S: AuthService> Judge<'_, S> {
     }
 
     fn access(&self, rules: &[AccessRule]) -> Verdict {
+        if let Some(announced) = &self.preflight
+            && rules.iter().any(|rule| rule.needs_caller() || rule.methods.contains(announced))
+        {
+            return EXEMPT_PREFLIGHT;
+        }
         let holds = |rule: &AccessRule| {
             let is_method = rule.methods.is_empty() || rule.methods.contains(self.question.method);
-            let is_anybody = rule.groups.is_empty() && rule.consumers.is_empty() && rule.claims.is_empty();
             let is_meant = |caller: &Caller| {
                 let is_consumer = |consumer: &Arc<Consumer>| rule.consumers.contains(&consumer.name);
                 let has_claim = |rule: &ClaimRule| {
@@ -419,7 +453,7 @@ impl<S: AuthService> Judge<'_, S> {
                     && (rule.groups.is_empty() || caller.groups.iter().any(|group| rule.groups.contains(group)))
                     && rule.claims.iter().all(has_claim)
             };
-            is_method && (is_anybody || self.passed.callers.iter().any(is_meant))
+            is_method && (!rule.needs_caller() || self.passed.callers.iter().any(is_meant))
         };
         let is_nobody = self.passed.callers.is_empty();
         if rules.iter().any(holds) { Verdict::Passes } else { Verdict::Refuses(Reason::Forbidden { is_nobody }) }

@@ -1,7 +1,7 @@
 //! Checks passwords against bcrypt hashes, which takes tens of milliseconds by design.
 //!
-//! Two threads do it beside the traffic, and few requests wait for them. A pair that was right is remembered for five minutes, by a digest that only this
-//! process can make. An address from which many wrong ones came has to wait.
+//! Two threads with a short queue do the hashing. A correct password is remembered for five
+//! minutes, as a digest that only this process can compute. [`Guesses`] limits wrong ones.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -14,59 +14,71 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
-use crate::model::spec::client_network;
+use super::guesses::{Admission, Digest, Guess, Guesses, Outcome, Source};
 
 const THREADS: usize = 2;
-/// Requests that wait for a thread at most.
+/// The maximum number of passwords that wait for a thread.
 const WAITING_MAX: usize = 64;
-/// How much these threads yield to those that serve.
+/// The priority of these threads, which is below that of the workers.
 const NICENESS: i32 = 10;
-/// How long a pair that was right is remembered.
+/// How long a correct password is remembered.
 const REMEMBERED: Duration = Duration::from_secs(300);
-/// Pairs that are remembered at most.
-const PAIRS_MAX: usize = 4096;
-/// Wrong passwords that an address may send within [`WRONG_WINDOW`].
-const WRONG_MAX: u32 = 10;
-const WRONG_WINDOW: Duration = Duration::from_secs(60);
-/// Addresses whose wrong passwords are counted at most.
-const ADDRESSES_MAX: usize = 65_536;
-/// What an unknown user's password is compared with: the hash of nothing that anybody knows.
+/// The maximum number of users whose passwords are remembered.
+const USERS_MAX: usize = 4096;
+/// The hash that an unknown user's password is compared with. Its password is unknown.
 const NOBODY: &str = "$2b$10$abcdefghijklmnopqrstuuJ5jw0qE1kVqgHqE3uZr2Cq0aY1x3n5K";
 
-/// Why a password was not checked.
+/// The reason why a password was not checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PasswordError {
-    /// Too many others are waiting.
+    /// The queue is full.
     Busy,
-    /// Too many wrong ones came from the address; for this long none is checked.
+    /// The client sent too many wrong passwords and must wait this long.
     TooManyWrong(Duration),
 }
 
+/// A client's attempt to log in.
+#[derive(Clone, Copy)]
+pub(super) struct Login<'a> {
+    pub(super) client: Option<IpAddr>,
+    pub(super) username: &'a str,
+    pub(super) password: &'a str,
+    /// The user's hash, or `None` if the user is unknown.
+    pub(super) hash: Option<&'a str>,
+}
+
 struct Job {
-    digest: [u8; 32],
-    client: Option<IpAddr>,
-    /// `None`: nobody has this name.
+    source: Source,
+    guess: Guess,
     hash: Option<String>,
     password: Zeroizing<String>,
     done: watch::Sender<Option<bool>>,
 }
 
-/// Checks passwords for all workers of a node.
-pub(super) struct Passwords {
-    /// Of digests of pairs.
-    key: [u8; 32],
-    /// Started when the first password comes.
-    jobs: OnceLock<SyncSender<Job>>,
-    seen: Arc<Seen>,
+/// The next step of a check.
+enum Progress {
+    Done(bool),
+    /// The password is being hashed.
+    Checking(Outcome),
+    /// The check must start again once another one has finished.
+    Behind(Outcome),
 }
 
-/// What was found out so far.
+/// Checks passwords for all workers of a node.
+pub(super) struct Passwords {
+    /// The secret key of all digests.
+    key: [u8; 32],
+    /// The queue. Its threads start with the first password.
+    jobs: OnceLock<SyncSender<Job>>,
+    seen: Arc<Mutex<Seen>>,
+}
+
+/// The results of earlier checks.
 #[derive(Default)]
 struct Seen {
-    right: Mutex<HashMap<[u8; 32], Instant>>,
-    wrong: Mutex<HashMap<IpAddr, (u32, Instant)>>,
-    /// Those that are being checked: a browser sends one pair with many requests at once.
-    pending: Mutex<HashMap<[u8; 32], watch::Receiver<Option<bool>>>>,
+    /// The correct password of each user, and when it is forgotten.
+    correct: HashMap<Digest, (Digest, Instant)>,
+    guesses: Guesses,
 }
 
 impl fmt::Debug for Passwords {
@@ -83,118 +95,94 @@ impl Default for Passwords {
 }
 
 impl Passwords {
-    /// Whether `password` has this hash. Without a hash it is wrong, and takes as long.
+    /// Returns true if the password matches the hash. An unknown user takes as long to fail.
     ///
     /// # Errors
     ///
-    /// Nobody looked.
-    pub(super) async fn check(&self, client: Option<IpAddr>, hash: Option<&str>, password: &str) -> Result<bool, PasswordError> {
-        let client = client.map(client_network);
-        // Before what is remembered, or that would confirm any number of guesses.
-        self.seen.admit(client)?;
-        let digest = self.digest(hash.unwrap_or(NOBODY), password);
-        if lock(&self.seen.right).get(&digest).is_some_and(|until| *until > Instant::now()) {
-            return Ok(true);
+    /// The password was not checked.
+    pub(super) async fn check(&self, login: Login<'_>) -> Result<bool, PasswordError> {
+        // Neither the hash nor the length can run into the text that follows it.
+        let user = Sha256::new().chain_update(self.key).chain_update(login.hash.unwrap_or(NOBODY));
+        let user = user.chain_update(login.username.len().to_le_bytes()).chain_update(login.username);
+        let guess = Guess { user: shortened(user.clone()), password: shortened(user.chain_update(login.password)) };
+        loop {
+            match self.begin(login, guess)? {
+                Progress::Done(is_correct) => return Ok(is_correct),
+                Progress::Checking(outcome) => return finished(outcome).await,
+                Progress::Behind(outcome) => _ = finished(outcome).await?,
+            }
         }
-        let mut outcome = self.outcome(digest, client, hash, password)?;
-        let found = outcome.wait_for(Option::is_some).await.map_err(|_| PasswordError::Busy)?;
-        Ok(*found == Some(true))
     }
 
-    /// Tells whether the password is right, once that is known.
-    fn outcome(
-        &self,
-        digest: [u8; 32],
-        client: Option<IpAddr>,
-        hash: Option<&str>,
-        password: &str,
-    ) -> Result<watch::Receiver<Option<bool>>, PasswordError> {
-        // Held until the job is noted: it may be done at once.
-        let mut pending = lock(&self.seen.pending);
-        if let Some(outcome) = pending.get(&digest) {
-            return Ok(outcome.clone());
+    fn begin(&self, login: Login<'_>, guess: Guess) -> Result<Progress, PasswordError> {
+        let mut seen = lock(&self.seen);
+        let now = Instant::now();
+        let source = seen.guesses.source(login.client, now);
+        // This comes first, because a remembered password would confirm any number of guesses.
+        match seen.guesses.admit(source, guess, now) {
+            Admission::Locked(wait) => return Err(PasswordError::TooManyWrong(wait)),
+            Admission::KnownWrong => return Ok(Progress::Done(false)),
+            Admission::InFlight(outcome) => return Ok(Progress::Checking(outcome)),
+            Admission::Behind(outcome) => return Ok(Progress::Behind(outcome)),
+            Admission::Allowed => {}
         }
-        self.seen.admit(client)?;
+        let remembered = seen.correct.get(&guess.user).filter(|(_, until)| *until > now).map(|(password, _)| *password);
+        if remembered == Some(guess.password) {
+            return Ok(Progress::Done(true));
+        }
         let (done, outcome) = watch::channel(None);
-        let job = Job { digest, client, hash: hash.map(str::to_owned), password: Zeroizing::new(password.to_owned()), done };
-        // Counted before it is looked at, or many could be tried at one time.
-        client.into_iter().for_each(|client| self.seen.count_wrong(client));
+        let password = Zeroizing::new(login.password.to_owned());
+        let job = Job { source, guess, hash: login.hash.map(str::to_owned), password, done };
         if self.jobs.get_or_init(|| start(&self.seen)).try_send(job).is_err() {
-            self.seen.forgive(client);
+            // The correct password would have passed, so the client has learned that this is wrong.
+            if remembered.is_some() {
+                seen.guesses.finish(source, guess, false, now);
+            }
             return Err(PasswordError::Busy);
         }
-        pending.insert(digest, outcome.clone());
-        Ok(outcome)
-    }
-
-    fn digest(&self, hash: &str, password: &str) -> [u8; 32] {
-        // The hash has a fixed form, so that no two pairs run together.
-        Sha256::new().chain_update(self.key).chain_update(hash).chain_update([0]).chain_update(password).finalize().into()
+        seen.guesses.begin(source, guess, outcome.clone());
+        Ok(Progress::Checking(outcome))
     }
 }
 
 impl Seen {
-    fn admit(&self, client: Option<IpAddr>) -> Result<(), PasswordError> {
-        client.and_then(|client| self.wait(client)).map_or(Ok(()), |wait| Err(PasswordError::TooManyWrong(wait)))
-    }
-
-    /// How long `client` has to wait, if it has to.
-    fn wait(&self, client: IpAddr) -> Option<Duration> {
-        let (count, since) = lock(&self.wrong).get(&client).copied()?;
-        let left = (since + WRONG_WINDOW).saturating_duration_since(Instant::now());
-        (count >= WRONG_MAX && !left.is_zero()).then_some(left)
-    }
-
-    fn count_wrong(&self, client: IpAddr) {
-        let (mut wrong, now) = (lock(&self.wrong), Instant::now());
-        let is_current = |(_, since): &(u32, Instant)| now.saturating_duration_since(*since) < WRONG_WINDOW;
-        make_room(&mut wrong, ADDRESSES_MAX, is_current);
-        let entry = wrong.entry(client).or_insert((0, now));
-        if !is_current(entry) {
-            *entry = (0, now);
+    fn finish(&mut self, job: &Job, is_correct: bool) {
+        let now = Instant::now();
+        self.guesses.finish(job.source, job.guess, is_correct, now);
+        if is_correct {
+            if self.correct.len() >= USERS_MAX {
+                self.correct.retain(|_, (_, until)| *until > now);
+            }
+            if self.correct.len() >= USERS_MAX {
+                self.correct.clear();
+            }
+            self.correct.insert(job.guess.user, (job.guess.password, now + REMEMBERED));
         }
-        entry.0 += 1;
+        job.done.send_replace(Some(is_correct));
     }
+}
 
-    /// One that was counted when it came was not wrong.
-    fn forgive(&self, client: Option<IpAddr>) {
-        if let Some(client) = client {
-            lock(&self.wrong).entry(client).and_modify(|(count, _)| *count = count.saturating_sub(1));
-        }
-    }
+fn shortened(hasher: Sha256) -> Digest {
+    let digest = hasher.finalize();
+    std::array::from_fn(|index| digest[index])
+}
 
-    fn end(&self, job: &Job, is_right: bool) {
-        if is_right {
-            let (mut right, now) = (lock(&self.right), Instant::now());
-            make_room(&mut right, PAIRS_MAX, |until| *until > now);
-            right.insert(job.digest, now + REMEMBERED);
-            self.forgive(job.client);
-        }
-        lock(&self.pending).remove(&job.digest);
-        job.done.send_replace(Some(is_right));
-    }
+async fn finished(mut outcome: Outcome) -> Result<bool, PasswordError> {
+    let found = outcome.wait_for(Option::is_some).await.map_err(|_| PasswordError::Busy)?;
+    Ok(*found == Some(true))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Forgets what is over if there is no room, and then everything if that is not enough.
-fn make_room<K, V>(map: &mut HashMap<K, V>, max: usize, is_current: impl Fn(&V) -> bool) {
-    if map.len() >= max {
-        map.retain(|_, value| is_current(value));
-        if map.len() >= max {
-            map.clear();
-        }
-    }
-}
-
-/// Threads that end once nobody can give them work.
-fn start(seen: &Arc<Seen>) -> SyncSender<Job> {
+/// Starts the threads. They end when the returned sender is dropped.
+fn start(seen: &Arc<Mutex<Seen>>) -> SyncSender<Job> {
     let (sender, jobs) = sync_channel::<Job>(WAITING_MAX);
     let jobs = Arc::new(Mutex::new(jobs));
     for index in 0..THREADS {
-        let (jobs, seen) = (Arc::clone(&jobs), Arc::clone(seen));
+        let jobs = Arc::clone(&jobs);
+        let seen = Arc::clone(seen);
         let spawned = std::thread::Builder::new().name(format!("passwords-{index}")).spawn(move || work(&jobs, &seen));
         if let Err(error) = spawned {
             tracing::error!(%error, "no thread to check passwords");
@@ -203,41 +191,89 @@ fn start(seen: &Arc<Seen>) -> SyncSender<Job> {
     sender
 }
 
-fn work(jobs: &Mutex<Receiver<Job>>, seen: &Seen) {
-    // Of this thread alone, on Linux.
+fn work(jobs: &Mutex<Receiver<Job>>, seen: &Mutex<Seen>) {
+    // On Linux this affects only the calling thread.
     let _ = rustix::process::nice(NICENESS);
     loop {
         let Ok(job) = lock(jobs).recv() else { return };
-        let is_right = bcrypt::verify(job.password.as_bytes(), job.hash.as_deref().unwrap_or(NOBODY)).unwrap_or(false);
-        seen.end(&job, is_right && job.hash.is_some());
+        let matches = bcrypt::verify(job.password.as_bytes(), job.hash.as_deref().unwrap_or(NOBODY)).unwrap_or(false);
+        lock(seen).finish(&job, matches && job.hash.is_some());
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures_util::future::join_all;
+
     use super::*;
+    use crate::policy::guesses::USER_FAILURES_MAX;
+
+    const OFFICE: Option<IpAddr> = Some(IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1)));
+
+    fn login<'a>(username: &'a str, password: &'a str, hash: &'a str) -> Login<'a> {
+        Login { client: OFFICE, username, password, hash: Some(hash) }
+    }
 
     #[tokio::test]
-    async fn right_ones_are_remembered_and_many_wrong_ones_have_to_wait() {
+    async fn many_users_behind_one_address_log_in_together() {
         let passwords = Passwords::default();
         let hash = bcrypt::hash("secret", 4).unwrap();
-        let client = Some("192.0.2.1".parse().unwrap());
-        let other = Some("192.0.2.2".parse().unwrap());
-        for _ in 0..3 {
-            assert_eq!(passwords.check(client, Some(&hash), "secret").await, Ok(true));
+        let names: Vec<String> = (0..16).map(|number| format!("user{number}")).collect();
+        // A page sends the same password with each of its requests.
+        let checks = names.iter().cycle().take(320).map(|name| passwords.check(login(name, "secret", &hash)));
+        assert_eq!(join_all(checks).await, [Ok(true); 320]);
+        assert_eq!(lock(&passwords.seen).correct.len(), 16);
+    }
+
+    #[tokio::test]
+    async fn an_old_password_locks_out_no_user() {
+        let passwords = Passwords::default();
+        let hash = bcrypt::hash("secret", 4).unwrap();
+        for _ in 0..200 {
+            assert_eq!(passwords.check(login("team", "old", &hash)).await, Ok(false));
         }
-        assert_eq!(lock(&passwords.seen.right).len(), 1);
-        for attempt in 0..WRONG_MAX {
-            assert_eq!(passwords.check(client, Some(&hash), &format!("wrong {attempt}")).await, Ok(false));
+        assert_eq!(passwords.check(login("team", "secret", &hash)).await, Ok(true));
+    }
+
+    #[tokio::test]
+    async fn parallel_guesses_are_bounded_and_lock_out_only_their_user() {
+        let hash = bcrypt::hash("secret", 4).unwrap();
+        for client in [OFFICE, None] {
+            let passwords = Passwords::default();
+            let check = |username, password| passwords.check(Login { client, ..login(username, password, &hash) });
+            assert_eq!(check("ada", "secret").await, Ok(true));
+            let guesses: Vec<String> = (0..25).map(|number| format!("guess{number}")).chain(["secret".to_owned()]).collect();
+            let results = join_all(guesses.iter().map(|guess| passwords.check(Login { client, ..login("ada", guess, &hash) })));
+            let results = results.await;
+            let (checked, refused) = results.split_at(USER_FAILURES_MAX);
+            assert_eq!(checked, [Ok(false); USER_FAILURES_MAX]);
+            assert!(refused.iter().all(|result| matches!(result, Err(PasswordError::TooManyWrong(_)))), "{refused:?}");
+            assert_eq!(check("grace", "secret").await, Ok(true));
+            let elsewhere = Login { client: "192.0.2.2".parse().ok(), ..login("ada", "secret", &hash) };
+            assert_eq!(passwords.check(elsewhere).await, Ok(true));
         }
-        assert!(matches!(passwords.check(client, Some(&hash), "another").await, Err(PasswordError::TooManyWrong(_))));
-        assert!(passwords.check(client, Some(&hash), "secret").await.is_err(), "a right guess is not confirmed");
-        // A page asks for many things at once, and each of them brings the password.
-        let slow = bcrypt::hash("secret", 8).unwrap();
-        let all = futures_util::future::join_all((0..50).map(|_| passwords.check(other, Some(&slow), "secret"))).await;
-        assert!(all.iter().all(|found| *found == Ok(true)), "{all:?}");
-        assert_eq!(passwords.check(other, Some(&hash), "wrong").await, Ok(false));
-        assert_eq!(passwords.check(other, None, "secret").await, Ok(false), "nobody has this name");
-        assert!(bcrypt::verify("x", NOBODY).is_ok(), "it takes as long as another hash");
+    }
+
+    #[tokio::test]
+    async fn a_full_queue_allows_no_free_guesses() {
+        let (sender, _jobs) = sync_channel(0);
+        let hash = bcrypt::hash("secret", 4).unwrap();
+        let idle = Passwords::default();
+        assert_eq!(idle.check(login("ada", "secret", &hash)).await, Ok(true));
+        let busy = Passwords { jobs: OnceLock::from(sender), ..idle };
+        assert_eq!(busy.check(login("ada", "secret", &hash)).await, Ok(true));
+        for number in 0..USER_FAILURES_MAX {
+            for user in ["ada", "grace"] {
+                assert_eq!(busy.check(login(user, &number.to_string(), &hash)).await, Err(PasswordError::Busy));
+            }
+        }
+        assert!(matches!(busy.check(login("ada", "secret", &hash)).await, Err(PasswordError::TooManyWrong(_))));
+        assert_eq!(busy.check(login("grace", "secret", &hash)).await, Err(PasswordError::Busy));
+    }
+
+    #[tokio::test]
+    async fn an_unknown_user_is_checked_like_any_other() {
+        assert!(bcrypt::verify("x", NOBODY).is_ok());
+        assert_eq!(Passwords::default().check(Login { hash: None, ..login("ada", "secret", "") }).await, Ok(false));
     }
 }

@@ -1,9 +1,12 @@
 //! The section `rateLimit`: which bucket a request takes from, and how much that gives.
 
+use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
+use http::HeaderName;
+use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 use super::{Caller, Question};
@@ -103,8 +106,14 @@ fn write(key: &mut KeyHasher, part: &LimitKey, question: &Question<'_>, callers:
         LimitKey::Consumer => (b'c', consumer().map(|consumer| consumer.name.as_str().as_bytes())),
         LimitKey::Host => (b'h', Some(question.host.as_bytes())),
         LimitKey::Route => (b'r', Some(question.matched.rule.route.as_str().as_bytes())),
-        LimitKey::Header(name) => (b'f', question.headers.get(name).map(|value| value.as_bytes())),
-        LimitKey::Capture(name) => (b'p', question.matched.captures().get(name).map(str::as_bytes)),
+        LimitKey::Header(name) => (b'f', header_key(question, name)),
+        LimitKey::Capture(name) => {
+            return match question.matched.captures().get(name) {
+                // Backends decode the value, so `a%40b` and `a@b` must share a bucket.
+                Some(value) => write_part(key, b'p', &Cow::from(percent_decode_str(value))),
+                None => write_address(key, question.client),
+            };
+        }
         LimitKey::Claim(path) => {
             let value = callers.iter().find_map(|caller| path.of(&caller.claims.as_ref()?.0));
             return match value {
@@ -118,6 +127,12 @@ fn write(key: &mut KeyHasher, part: &LimitKey, question: &Question<'_>, callers:
         Some(value) => write_part(key, kind, value),
         None => write_address(key, question.client),
     }
+}
+
+/// Returns the header's only value. With several, the backend may read another one than the limit.
+fn header_key<'q>(question: &Question<'q>, name: &HeaderName) -> Option<&'q [u8]> {
+    let mut values = question.headers.get_all(name).iter();
+    values.next().filter(|_| values.next().is_none()).map(|value| value.as_bytes())
 }
 
 fn write_part(key: &mut KeyHasher, kind: u8, value: &[u8]) {
@@ -153,7 +168,7 @@ pub(super) fn described(settings: &RateLimit, question: &Question<'_>, callers: 
             }
             LimitKey::Host => Some(format!("host {}", question.host)),
             LimitKey::Route => Some(format!("route {}", question.matched.rule.route)),
-            LimitKey::Header(name) => question.headers.contains_key(name).then(|| format!("this value of header {name}")),
+            LimitKey::Header(name) => header_key(question, name).map(|_| format!("this value of header {name}")),
             LimitKey::Capture(name) => question.matched.captures().get(name).map(|value| format!("{name} {value}")),
             LimitKey::Claim(path) => {
                 let has = |caller: &Caller| caller.claims.as_ref().is_some_and(|claims| path.of(&claims.0).is_some());

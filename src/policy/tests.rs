@@ -257,7 +257,7 @@ async fn good_tokens_pass_and_bad_ones_get_one_answer() {
         ("without an end", signer.token(&with("exp", Value::Null))),
         ("not yet", signer.token(&with("nbf", json!(now + 3600)))),
         ("one claim twice", signer.sign(r#"{"alg":"EdDSA","kid":"k1"}"#, &twice)),
-        ("too long", signer.token(&with("x", json!("x".repeat(9 * 1024))))),
+        ("too long", signer.token(&with("x", json!("x".repeat(25 * 1024))))),
         ("no token", "abc".to_owned()),
         ("changed", good.replace('.', ".e")),
     ];
@@ -270,7 +270,7 @@ async fn good_tokens_pass_and_bad_ones_get_one_answer() {
             other => panic!("{what}: {other:?}"),
         }
     }
-    assert!(challenges.iter().all(|found| found == &["Bearer"]), "{challenges:?}");
+    assert!(challenges.iter().all(|found| found == &["Bearer error=\"invalid_token\""]), "{challenges:?}");
     let reader = format!("Bearer {}", signer.token(&with("scope", json!("orders:read"))));
     let (decided, _) = ask(&table, Method::GET, (vec![("authorization", &reader)], None, None)).await;
     assert_eq!(decided.unwrap_err().section, Some(Section::Access));
@@ -348,4 +348,89 @@ async fn keys_are_asked_for_when_a_token_names_a_new_one() {
     // A key that is withdrawn verifies nothing more, remembered or not.
     set(&[&new], 0);
     assert!(matches!(ask(&old).await, Err(Reason::Unauthenticated { .. })));
+}
+
+#[tokio::test]
+async fn the_backend_sees_no_credential_but_the_verified_one() {
+    let signer = Signer::new("k1");
+    let jwt = json!({"issuer": ISSUER, "keys": {"keys": [signer.jwk()]}, "cookie": "s", "queryParam": "t"});
+    let methods = json!({"jwt": [jwt], "apiKey": {"queryParam": "key", "forward": true}, "basic": {}, "anonymous": true});
+    let table = table(json!({"authentication": methods}), json!({}));
+    let good = signer.token(&claims());
+    let cookie = || Hidden::Cookie("s".into());
+    let parameter = |name: &str| Hidden::QueryParam(name.into());
+    // The headers, the query, and the removed places; `None` if the request is refused.
+    let cases = [
+        (vec![], "t=GOOD&t=GOOD", Some(vec![])),
+        (vec![("cookie", "s=\"GOOD\"")], "", Some(vec![])),
+        (vec![("authorization", "bearer  GOOD"), ("cookie", "s=GOOD")], "", Some(vec![])),
+        (vec![("authorization", "Bearer GOOD"), ("cookie", "s=forged")], "t=forged", Some(vec![parameter("t"), cookie()])),
+        (vec![("cookie", "s=a; s=b")], "t=GOOD", Some(vec![cookie()])),
+        (vec![("x-api-key", KEY)], "key=forged", Some(vec![parameter("key")])),
+        (vec![], "t=GOOD&%74=forged", None),
+        (vec![], "key=8SxLpGq4kWn0ZbHyEvUc&key=forged", None),
+        (vec![("cookie", "s=GOOD"), ("cookie", "s =forged")], "", None),
+        (vec![("cookie", "s=forgé")], "", None),
+        (vec![("authorization", "Bearer\tforged")], "", None),
+        (vec![("authorization", "Basic forgé")], "", None),
+        (vec![("authorization", "Other x"), ("authorization", "Bearer forged")], "", None),
+    ];
+    for (headers, query, expected) in cases {
+        let values: Vec<String> = headers.iter().map(|(_, value)| value.replace("GOOD", &good)).collect();
+        let sent = headers.iter().zip(&values).map(|((name, _), value)| (*name, value.as_str())).collect();
+        let (decided, steps) = ask(&table, Method::GET, (sent, Some(&query.replace("GOOD", &good)), None)).await;
+        assert!(decided.iter().all(|passed| passed.callers.len() == 1), "{headers:?} {query}");
+        assert_eq!(decided.ok().map(|passed| passed.hidden), expected, "{headers:?} {query}: {steps:?}");
+    }
+}
+
+#[tokio::test]
+async fn only_real_preflights_are_exempt() {
+    let login = json!({
+        "authentication": {"apiKey": {"queryParam": "key"}, "exemptPreflights": true},
+        "access": {"allow": [{"groups": ["silver"], "methods": ["GET"]}]},
+        "rateLimit": {"requests": 1, "per": "1h", "by": ["consumer"]},
+    });
+    let preflight = vec![("origin", "https://a.example"), ("access-control-request-method", "PUT")];
+    let exempt = table(login.clone(), json!({}));
+    let (decided, steps) = ask(&exempt, Method::OPTIONS, (preflight.clone(), Some("key=x"), None)).await;
+    assert_eq!(decided.unwrap(), Passed { hidden: vec![Hidden::QueryParam("key".into())], ..Passed::default() });
+    assert!(steps.len() == 3 && steps.iter().all(|step| step.ends_with("CORS preflights are exempt")), "{steps:?}");
+
+    let mut others = vec![
+        (Method::PUT, preflight.clone()),
+        (Method::from_bytes(b"options").unwrap(), preflight.clone()),
+        (Method::OPTIONS, vec![preflight[0]]),
+        (Method::OPTIONS, vec![preflight[1]]),
+        (Method::OPTIONS, vec![preflight[0], ("access-control-request-method", "")]),
+    ];
+    let additions = [
+        ("x-api-key", KEY),
+        ("authorization", "Bearer x"),
+        ("cookie", "a=b"),
+        ("content-length", "1"),
+        ("transfer-encoding", "chunked"),
+        ("x_http_method_override", "DELETE"),
+        preflight[0],
+    ];
+    others.extend(additions.map(|header| (Method::OPTIONS, [&preflight[..], &[header]].concat())));
+    for (method, headers) in others {
+        assert!(ask(&exempt, method.clone(), (headers.clone(), None, None)).await.0.is_err(), "{method} {headers:?}");
+    }
+    for (second, refused_by) in [
+        (json!({"authentication": {"basic": {}}}), Some(Section::Authentication)),
+        (json!({"addresses": {"deny": ["192.0.2.1"]}}), Some(Section::Addresses)),
+        (json!({"access": {"allow": [{"methods": ["GET"]}]}}), Some(Section::Access)),
+        (json!({"access": {"allow": [{"methods": ["PUT"]}]}}), None),
+    ] {
+        let (decided, steps) = ask(&table(login.clone(), second), Method::OPTIONS, (preflight.clone(), None, None)).await;
+        assert_eq!(decided.err().and_then(|refusal| refusal.section), refused_by, "{steps:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_repeated_header_chooses_no_bucket() {
+    let table = table(json!({"rateLimit": {"requests": 2, "per": "1h", "by": ["header:x-tenant"]}}), json!({}));
+    let (_, steps) = ask(&table, Method::GET, (vec![("x-tenant", "random"), ("x-tenant", "acme")], None, None)).await;
+    assert!(steps[0].ends_with("for address 192.0.2.1"), "{steps:?}");
 }

@@ -18,9 +18,11 @@ use super::issuer_keys::{IssuerKeys, KeySet};
 use crate::model::spec::{JwtMethod, SignatureAlgorithm};
 
 /// Longer tokens are refused unread.
-pub(super) const TOKEN_BYTES_MAX: usize = 8 * 1024;
+pub(super) const TOKEN_BYTES_MAX: usize = 32 * 1024;
 /// Tokens that are remembered at most.
 const REMEMBERED_MAX: usize = 8192;
+/// The maximum total size of remembered tokens.
+const REMEMBERED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Why a token is not taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +50,34 @@ struct Known {
 /// Verifies tokens for all workers of a node.
 #[derive(Debug, Default)]
 pub(super) struct Tokens {
-    known: Mutex<HashMap<Box<str>, Known, foldhash::quality::RandomState>>,
+    known: Mutex<KnownTokens>,
+}
+
+#[derive(Debug, Default)]
+struct KnownTokens {
+    by_token: HashMap<Box<str>, Known, foldhash::quality::RandomState>,
+    /// The total size of the tokens.
+    bytes: usize,
+}
+
+impl KnownTokens {
+    fn is_full(&self) -> bool {
+        self.by_token.len() >= REMEMBERED_MAX || self.bytes >= REMEMBERED_BYTES_MAX
+    }
+
+    fn insert(&mut self, token: &str, known: Known) {
+        if self.is_full() {
+            let now = now();
+            self.by_token.retain(|_, known| known.until > now);
+            self.bytes = self.by_token.keys().map(|token| token.len()).sum();
+        }
+        if self.is_full() {
+            *self = KnownTokens::default();
+        }
+        if self.by_token.insert(token.into(), known).is_none() {
+            self.bytes += token.len();
+        }
+    }
 }
 
 impl Tokens {
@@ -66,7 +95,7 @@ impl Tokens {
         let present = keys.ok_or(TokenError::NoKeys)?;
         let header = decode_header(token).map_err(|_| TokenError::Refused("malformed token"))?;
         let algorithm = header.alg;
-        if !method.algorithms.is_empty() && !method.algorithms.iter().any(|allowed| same(*allowed, algorithm)) {
+        if !method.algorithms.is_empty() && !method.algorithms.iter().any(|allowed| library_algorithm(*allowed) == algorithm) {
             return Err(TokenError::Refused("the token's algorithm is not allowed"));
         }
         let id = header.kid.as_deref();
@@ -90,24 +119,16 @@ impl Tokens {
 
     fn recall(&self, token: &str, method: &Arc<JwtMethod>, keys: &Arc<KeySet>) -> Option<Claims> {
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let found = known.get(token)?;
+        let found = known.by_token.get(token)?;
         let is_same = Arc::ptr_eq(&found.method, method) && Arc::ptr_eq(&found.keys, keys) && found.until > now();
         is_same.then(|| found.claims.clone())
     }
 
     fn remember(&self, token: &str, method: &Arc<JwtMethod>, keys: &Arc<KeySet>, claims: &Claims) {
         let Some(expires) = claims.0.get("exp").and_then(Value::as_f64) else { return };
-        let until = expires as u64 + method.leeway.as_secs();
+        let until = (expires as u64).saturating_add(method.leeway.as_secs());
         let known = Known { method: Arc::clone(method), keys: Arc::clone(keys), until, claims: claims.clone() };
-        let mut all = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if all.len() >= REMEMBERED_MAX {
-            let now = now();
-            all.retain(|_, known| known.until > now);
-            if all.len() >= REMEMBERED_MAX {
-                all.clear();
-            }
-        }
-        all.insert(token.into(), known);
+        self.known.lock().unwrap_or_else(PoisonError::into_inner).insert(token, known);
     }
 }
 
@@ -157,20 +178,19 @@ fn verify_with(token: &str, algorithm: Algorithm, key: &DecodingKey, method: &Jw
     Ok(Claims(Arc::new(claims.claims)))
 }
 
-fn same(allowed: SignatureAlgorithm, found: Algorithm) -> bool {
+pub(super) fn library_algorithm(algorithm: SignatureAlgorithm) -> Algorithm {
     use SignatureAlgorithm::{ES256, ES384, EdDSA, PS256, PS384, PS512, RS256, RS384, RS512};
-    found
-        == match allowed {
-            RS256 => Algorithm::RS256,
-            RS384 => Algorithm::RS384,
-            RS512 => Algorithm::RS512,
-            PS256 => Algorithm::PS256,
-            PS384 => Algorithm::PS384,
-            PS512 => Algorithm::PS512,
-            ES256 => Algorithm::ES256,
-            ES384 => Algorithm::ES384,
-            EdDSA => Algorithm::EdDSA,
-        }
+    match algorithm {
+        RS256 => Algorithm::RS256,
+        RS384 => Algorithm::RS384,
+        RS512 => Algorithm::RS512,
+        PS256 => Algorithm::PS256,
+        PS384 => Algorithm::PS384,
+        PS512 => Algorithm::PS512,
+        ES256 => Algorithm::ES256,
+        ES384 => Algorithm::ES384,
+        EdDSA => Algorithm::EdDSA,
+    }
 }
 
 /// Verifies with ring, and signs nothing.

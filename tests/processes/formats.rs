@@ -4,7 +4,8 @@
 //! (two snapshots, one of them with a staged upload, and the log after them), a backup, the sealing key, and what that program showed of both. The
 //! resources are of every kind and field that there was. `tests/fixtures/level-N.tar.gz` has the same of a later feature level, with what that
 //! level brought: registered endpoints and a key of the cluster's own (7), registries and their instances (8), policies and
-//! consumers (9), rate limits (10), DNS with TLS and a key (11).
+//! consumers (9), rate limits (10), DNS with TLS and a key (11), TLS and query parameters for tokens and
+//! exempt preflights (12).
 
 use std::fs;
 use std::path::Path;
@@ -144,4 +145,17 @@ async fn a_data_directory_of_level_11_opens_with_the_key_of_its_dns_server() {
     assert_eq!(cluster.get(0, "/v1/cluster").await.unwrap()["stateDigest"], expected["state"]);
     // A query is signed before the connection is opened.
     cluster.expect("tried() { raftgate get discovery | grep '127.0.0.1:1: Connection refused'; }; soon tried", 0, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_data_directory_of_level_12_opens_with_its_login_options() {
+    let (mut cluster, expected) = unpack("level-12.tar.gz");
+    check(&mut cluster, &expected).await;
+    assert_eq!(cluster.get(0, "/v1/cluster").await.unwrap()["stateDigest"], expected["state"]);
+    let url = cluster.nodes[0].proxy("/?token=a&token=b");
+    let refused = cluster.client.get(&url).send().await.unwrap();
+    assert_eq!(refused.headers()["www-authenticate"], "Bearer error=\"invalid_token\"");
+    // The service has no endpoints, so a request that passes gets 503.
+    let preflight = cluster.client.request(Method::OPTIONS, &url).header("origin", "https://a.test");
+    assert_eq!(preflight.header("access-control-request-method", "PUT").send().await.unwrap().status(), 503);
 }

@@ -22,6 +22,7 @@ mod frames;
 mod harness;
 mod health;
 mod https;
+mod issuers;
 mod listeners;
 mod liveness;
 mod members;

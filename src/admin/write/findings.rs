@@ -142,6 +142,11 @@ pub(crate) fn document(sealer: &Sealer, key: &ResourceKey, spec: &Value, pointer
             named.extend(consumers.map(|(rule, name)| {
                 (format!("{pointer}/access/allow/{rule}/consumers"), ResourceKey::new(Kind::Consumer, name.clone()))
             }));
+            let issuers = parsed.spec.authentication.iter().flat_map(|methods| &methods.jwt).enumerate();
+            named.extend(issuers.filter_map(|(index, issuer)| {
+                let key = ResourceKey::new(Kind::Certificate, issuer.keys.tls()?.settings.client_certificate.clone()?);
+                Some((format!("{pointer}/authentication/jwt/{index}/tls/clientCertificate"), key))
+            }));
             listeners = parsed.spec.listeners.iter().filter(|name| *name != ALL_LISTENERS).cloned().collect();
             let asked = parsed.spec.external_auth.iter().map(|settings| Reference {
                 place: format!("{pointer}/externalAuth/backendRef"),

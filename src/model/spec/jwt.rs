@@ -1,10 +1,14 @@
 //! Tokens of callers: JSON Web Tokens (RFC 7519), and where the keys of their issuers come from.
 
+use std::cmp::Ordering;
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderName;
 use serde_json::Value;
+
+use super::tls::ServiceTls;
 
 /// Tokens of one issuer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,6 +27,8 @@ pub struct JwtMethod {
     pub header: HeaderName,
     /// Or in this cookie.
     pub cookie: Option<Box<str>>,
+    /// The query parameter for clients that cannot set headers, such as WebSockets in browsers.
+    pub query_param: Option<Box<str>>,
     /// Headers that tell the backend of claims.
     pub claim_headers: Box<[(HeaderName, ClaimPath)]>,
     /// The claim that has the caller's groups.
@@ -40,6 +46,43 @@ pub enum KeySource {
     Url(Arc<str>),
     /// This JWKS.
     Inline(Arc<str>),
+    /// An issuer or URL with its own TLS settings. It shares no keys with other settings.
+    WithTls(Arc<KeySource>, IssuerTls),
+}
+
+/// The TLS settings for fetching keys. They are compared by their digest.
+#[derive(Debug, Clone)]
+pub struct IssuerTls {
+    /// The same settings as those of a service.
+    pub settings: Arc<ServiceTls>,
+    /// The SHA-256 of their JSON text, in base64url.
+    pub digest: Arc<str>,
+}
+
+impl PartialEq for IssuerTls {
+    fn eq(&self, other: &IssuerTls) -> bool {
+        self.digest == other.digest
+    }
+}
+
+impl Eq for IssuerTls {}
+
+impl PartialOrd for IssuerTls {
+    fn partial_cmp(&self, other: &IssuerTls) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for IssuerTls {
+    fn cmp(&self, other: &IssuerTls) -> Ordering {
+        self.digest.cmp(&other.digest)
+    }
+}
+
+impl Hash for IssuerTls {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.digest.hash(state);
+    }
 }
 
 /// How a token is signed (RFC 7518 3.1). `none` is not among them, and neither are shared secrets.
@@ -55,6 +98,21 @@ pub enum SignatureAlgorithm {
     ES256,
     ES384,
     EdDSA,
+}
+
+impl SignatureAlgorithm {
+    /// All algorithms, by their names in the standard.
+    pub(crate) const NAMES: [(&'static str, SignatureAlgorithm); 9] = [
+        ("RS256", SignatureAlgorithm::RS256),
+        ("RS384", SignatureAlgorithm::RS384),
+        ("RS512", SignatureAlgorithm::RS512),
+        ("PS256", SignatureAlgorithm::PS256),
+        ("PS384", SignatureAlgorithm::PS384),
+        ("PS512", SignatureAlgorithm::PS512),
+        ("ES256", SignatureAlgorithm::ES256),
+        ("ES384", SignatureAlgorithm::ES384),
+        ("EdDSA", SignatureAlgorithm::EdDSA),
+    ];
 }
 
 /// A claim by its name, or by a JSON pointer if it lies deeper: `/realm_access/roles`.
@@ -97,6 +155,15 @@ impl KeySource {
             KeySource::Issuer(issuer) => Some(format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'))),
             KeySource::Url(url) => Some(url.to_string()),
             KeySource::Inline(_) => None,
+            KeySource::WithTls(source, _) => source.url(),
+        }
+    }
+
+    /// Returns the TLS settings, or `None` if the defaults apply.
+    pub fn tls(&self) -> Option<&IssuerTls> {
+        match self {
+            KeySource::WithTls(_, tls) => Some(tls),
+            _ => None,
         }
     }
 }

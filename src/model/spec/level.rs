@@ -8,7 +8,7 @@ use serde::de::IgnoredAny;
 
 use super::service::Protocol;
 use crate::model::Kind;
-use crate::model::limits::{DISCOVERY_LEVEL, POLICY_LEVEL, RATE_LIMIT_LEVEL, SECURED_DNS_LEVEL};
+use crate::model::limits::{DISCOVERY_LEVEL, LOGIN_OPTIONS_LEVEL, POLICY_LEVEL, RATE_LIMIT_LEVEL, SECURED_DNS_LEVEL};
 
 /// The level of services over TLS.
 const TLS_LEVEL: u32 = 2;
@@ -49,6 +49,24 @@ struct Outline<'a> {
 struct PolicyOutline {
     #[serde(default, rename = "rateLimit")]
     rate_limit: Option<IgnoredAny>,
+    #[serde(default)]
+    authentication: Option<AuthenticationOutline>,
+}
+
+#[derive(Deserialize)]
+struct AuthenticationOutline {
+    #[serde(default, rename = "exemptPreflights")]
+    exempt_preflights: Option<IgnoredAny>,
+    #[serde(default)]
+    jwt: Option<Vec<JwtOutline>>,
+}
+
+#[derive(Deserialize)]
+struct JwtOutline {
+    #[serde(default)]
+    tls: Option<IgnoredAny>,
+    #[serde(default, rename = "queryParam")]
+    query_param: Option<IgnoredAny>,
 }
 
 /// Those parts of a `Discovery` that came after its first version.
@@ -123,8 +141,15 @@ fn level_of_service(document: &[u8]) -> u32 {
 }
 
 fn level_of_policy(document: &[u8]) -> u32 {
-    let outline = serde_json::from_slice::<PolicyOutline>(document);
-    if outline.is_ok_and(|outline| outline.rate_limit.is_some()) { RATE_LIMIT_LEVEL } else { 0 }
+    let Ok(outline) = serde_json::from_slice::<PolicyOutline>(document) else { return 0 };
+    let has_login_options = outline.authentication.is_some_and(|methods| {
+        let mut issuers = methods.jwt.iter().flatten();
+        methods.exempt_preflights.is_some() || issuers.any(|issuer| issuer.tls.is_some() || issuer.query_param.is_some())
+    });
+    if has_login_options {
+        return LOGIN_OPTIONS_LEVEL;
+    }
+    if outline.rate_limit.is_some() { RATE_LIMIT_LEVEL } else { 0 }
 }
 
 fn level_of_discovery(document: &[u8]) -> u32 {
@@ -173,6 +198,10 @@ mod tests {
             (Kind::Discovery, r#"{"type":"DNS","keyName":"a"}"#, 11),
             (Kind::Policy, "{}", 9),
             (Kind::Policy, r#"{"addresses":{},"rateLimit":{}}"#, 10),
+            (Kind::Policy, r#"{"authentication":{"apiKey":{"queryParam":"k"},"jwt":[{"issuer":"a"}]}}"#, 9),
+            (Kind::Policy, r#"{"authentication":{"jwt":[{},{"tls":{}}]},"rateLimit":{}}"#, 12),
+            (Kind::Policy, r#"{"authentication":{"jwt":[{"queryParam":"t"}]}}"#, 12),
+            (Kind::Policy, r#"{"authentication":{"exemptPreflights":false}}"#, 12),
             (Kind::Consumer, "{}", 9),
             (Kind::Service, r#"{"policies":["a"]}"#, 9),
             (Kind::Route, r#"{"policies":["a"],"rules":[]}"#, 9),

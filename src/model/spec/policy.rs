@@ -141,6 +141,8 @@ pub struct Authentication {
     pub anonymous: bool,
     /// Clients that need not show anything.
     pub exempt_addresses: Networks,
+    /// Whether CORS preflights pass without a credential, for backends that respond to them.
+    pub exempt_preflights: bool,
 }
 
 /// Where an API key stands.
@@ -191,6 +193,13 @@ pub struct AccessRule {
     pub methods: Box<[Method]>,
     /// Each of these claims has one of its values; empty: any.
     pub claims: Box<[ClaimRule]>,
+}
+
+impl AccessRule {
+    /// Returns true if only an authenticated caller can match the rule.
+    pub fn needs_caller(&self) -> bool {
+        !(self.groups.is_empty() && self.consumers.is_empty() && self.claims.is_empty())
+    }
 }
 
 /// A claim that a token has to have.

@@ -3,9 +3,8 @@
 use http::header::COOKIE;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
-use percent_encoding::percent_decode_str;
 
-use crate::policy::Hidden;
+use crate::policy::{Hidden, cookie_value, parameter_value};
 
 /// Takes all of them out.
 pub(super) fn hide(hidden: &[Hidden], headers: &mut HeaderMap, uri: &mut Uri) {
@@ -23,7 +22,7 @@ pub(super) fn hide(hidden: &[Hidden], headers: &mut HeaderMap, uri: &mut Uri) {
 }
 
 fn remove_cookie(headers: &mut HeaderMap, name: &str) {
-    let is_meant = |cookie: &[u8]| cookie.strip_prefix(name.as_bytes()).is_some_and(|rest| rest.starts_with(b"="));
+    let is_meant = |cookie: &[u8]| cookie_value(cookie, name).is_some();
     let cookies = headers.get_all(COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
     let rest = cookies.map(<[u8]>::trim_ascii).filter(|cookie| !is_meant(cookie)).collect::<Vec<_>>().join(&b"; "[..]);
     headers.remove(COOKIE);
@@ -35,10 +34,7 @@ fn remove_cookie(headers: &mut HeaderMap, name: &str) {
 /// `None`: it is not there.
 fn without_parameter(uri: &Uri, name: &str) -> Option<Uri> {
     let query = uri.query()?;
-    let is_meant = |parameter: &str| {
-        let found = parameter.split_once('=').map_or(parameter, |(name, _)| name);
-        percent_decode_str(found).eq(name.bytes())
-    };
+    let is_meant = |parameter: &str| parameter_value(parameter, name).is_some();
     if !query.split('&').any(is_meant) {
         return None;
     }
@@ -79,7 +75,9 @@ mod tests {
 
     #[test]
     fn a_cookie_is_taken_out_of_its_line() {
-        for (sent, rest) in [("a=1; session=x; b=2", Some("a=1; b=2")), ("session=x", None), ("sessions=x", Some("sessions=x"))] {
+        for (sent, rest) in
+            [("a=1; session=x; b=2", Some("a=1; b=2")), ("session=x; session =y", None), ("sessions=x", Some("sessions=x"))]
+        {
             let mut headers = HeaderMap::from_iter([(COOKIE, HeaderValue::from_static(sent))]);
             hide(&[Hidden::Cookie("session".into())], &mut headers, &mut Uri::from_static("/"));
             assert_eq!(headers.get(COOKIE).map(|value| value.to_str().unwrap()), rest, "{sent}");

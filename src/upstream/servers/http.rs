@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::HOST;
+use http::header::{HOST, USER_AGENT};
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1::{SendRequest, handshake};
@@ -11,9 +11,12 @@ use hyper_util::rt::TokioIo;
 use tokio::time::timeout;
 
 use super::connector::Connector;
+use crate::model::spec::ServerAddress;
 use crate::upstream::tls::ServerProtocol;
 
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The `User-Agent`. Firewalls in front of some servers refuse requests without one.
+const PRODUCT: HeaderValue = HeaderValue::from_static(concat!("raftgate/", env!("CARGO_PKG_VERSION")));
 /// Characters of an error response that people are shown.
 const DETAIL_CHARS_MAX: usize = 200;
 
@@ -22,6 +25,7 @@ const DETAIL_CHARS_MAX: usize = 200;
 pub struct HttpClient<'a> {
     connector: &'a Connector,
     response_bytes_max: usize,
+    returns_redirects: bool,
     connection: Option<SendRequest<Full<Bytes>>>,
 }
 
@@ -37,12 +41,17 @@ pub struct HttpError {
 impl<'a> HttpClient<'a> {
     /// Asks the servers of `connector`.
     pub fn new(connector: &'a Connector) -> HttpClient<'a> {
-        HttpClient { connector, response_bytes_max: RESPONSE_BYTES_MAX, connection: None }
+        HttpClient { connector, response_bytes_max: RESPONSE_BYTES_MAX, returns_redirects: false, connection: None }
     }
 
     /// The same, without reading more than `bytes` of a response.
     pub fn reading(self, bytes: usize) -> HttpClient<'a> {
         HttpClient { response_bytes_max: bytes, ..self }
+    }
+
+    /// Makes [`HttpClient::send`] return redirects instead of treating them as errors.
+    pub(crate) fn returning_redirects(self) -> HttpClient<'a> {
+        HttpClient { returns_redirects: true, ..self }
     }
 
     /// Sends a request whose target is a path, and reads the whole response. After an error the next request goes to another server.
@@ -56,18 +65,25 @@ impl<'a> HttpClient<'a> {
             self.connector.avoid(&server);
             HttpError { status, message: reason }
         };
-        let authority = HeaderValue::from_str(&server.authority()).map_err(|error| fail(None, error.to_string()))?;
-        request.headers_mut().insert(HOST, authority);
+        let authority = HeaderValue::from_str(&host_header(&server)).map_err(|error| fail(None, error.to_string()))?;
+        request.headers_mut().entry(HOST).or_insert(authority);
+        request.headers_mut().entry(USER_AGENT).or_insert(PRODUCT);
         let response = timeout(limit, exchange(self.connector, self.connection.take(), request, self.response_bytes_max)).await;
         let response = response.unwrap_or_else(|_| Err(format!("{server}: no response within {}s", limit.as_secs())));
         let (response, connection) = response.map_err(|reason| fail(None, reason))?;
         let status = response.status();
-        if status == StatusCode::OK {
+        if status == StatusCode::OK || self.returns_redirects && status.is_redirection() {
             self.connection = Some(connection);
             return Ok(response);
         }
         Err(fail(Some(status), format!("{server} responded with {status}: {}", detail(response.body()))))
     }
+}
+
+/// Returns the server's authority without the default port, as other clients send it.
+fn host_header(server: &ServerAddress) -> String {
+    let authority = server.authority();
+    authority.strip_suffix(if server.is_tls { ":443" } else { ":80" }).unwrap_or(&authority).to_owned()
 }
 
 /// The beginning of an error response, in one line.
@@ -100,4 +116,21 @@ async fn exchange(
     let (parts, body) = connection.send_request(request).await.map_err(told)?.into_parts();
     let body = Limited::new(body, response_bytes_max).collect().await.map_err(|error| format!("{server}: {error}"))?;
     Ok((Response::from_parts(parts, body.to_bytes()), connection))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_host_header_omits_the_default_port() {
+        for (is_tls, host, port, expected) in [
+            (true, "a.test", 443, "a.test"),
+            (true, "a.test", 8443, "a.test:8443"),
+            (true, "a.test", 80, "a.test:80"),
+            (false, "::1", 80, "[::1]"),
+        ] {
+            assert_eq!(host_header(&ServerAddress { is_tls, host: host.to_owned(), port }), expected);
+        }
+    }
 }

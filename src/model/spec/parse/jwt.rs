@@ -5,15 +5,20 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::{HeaderName, Uri, header};
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
 
 use super::cursor::{Cursor, Object};
 use super::health_check::time;
 use super::matches::header_name;
 use super::policy::is_empty_list;
 use super::report::Report;
-use super::tls::optional;
-use crate::model::spec::jwt::{ClaimPath, JwtMethod, KeySource, SignatureAlgorithm};
+use super::tls::{check_bundle, optional, tls};
+use crate::model::spec::jwk::Jwk;
+use crate::model::spec::jwt::{ClaimPath, IssuerTls, JwtMethod, KeySource, SignatureAlgorithm};
 
 /// Issuers of one policy at most.
 const ISSUERS_MAX: usize = 16;
@@ -24,17 +29,7 @@ const KEYS_BYTES_MAX: usize = 256 * 1024;
 const LEEWAY_DEFAULT: Duration = Duration::from_secs(60);
 const LEEWAYS: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(3600);
 
-const ALGORITHMS: [(&str, SignatureAlgorithm); 9] = [
-    ("RS256", SignatureAlgorithm::RS256),
-    ("RS384", SignatureAlgorithm::RS384),
-    ("RS512", SignatureAlgorithm::RS512),
-    ("PS256", SignatureAlgorithm::PS256),
-    ("PS384", SignatureAlgorithm::PS384),
-    ("PS512", SignatureAlgorithm::PS512),
-    ("ES256", SignatureAlgorithm::ES256),
-    ("ES384", SignatureAlgorithm::ES384),
-    ("EdDSA", SignatureAlgorithm::EdDSA),
-];
+const ALGORITHMS: [(&str, SignatureAlgorithm); 9] = SignatureAlgorithm::NAMES;
 
 /// Headers that no claim may stand in.
 const OWN_HEADERS: [&str; 8] =
@@ -52,10 +47,12 @@ fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
         "audiences",
         "jwksUrl",
         "keys",
+        "tls",
         "algorithms",
         "leeway",
         "header",
         "cookie",
+        "queryParam",
         "claimHeaders",
         "groupsClaim",
         "forward",
@@ -64,6 +61,10 @@ fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
     let text = |field: &Cursor<'_>, report: &mut Report| field.string(1..=TEXT_BYTES_MAX, report).map(Box::<str>::from);
     let issuer = object.require("issuer", report).and_then(|field| text(&field, report));
     let keys = issuer.as_deref().and_then(|issuer| key_source(&object, issuer, report));
+    let keys = match object.get("tls") {
+        None => keys,
+        Some(field) => with_tls(&field, keys, report),
+    };
     let audiences = object.list("audiences", ENTRIES_MAX, report);
     let audiences: Box<[Box<str>]> = audiences.iter().filter_map(|field| text(field, report)).collect();
     if let Some(field) = object.get("audiences").filter(is_empty_list) {
@@ -74,14 +75,20 @@ fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
         report.warn(cursor.path(), message);
     }
     let algorithms = object.list("algorithms", ALGORITHMS.len(), report);
-    let algorithms = algorithms.iter().filter_map(|field| algorithm(field, report)).collect();
+    let algorithms: Box<[SignatureAlgorithm]> = algorithms.iter().filter_map(|field| algorithm(field, report)).collect();
     let leeway = time(&object, "leeway", LEEWAY_DEFAULT, LEEWAYS, report);
     let header = match object.get("header") {
         None => Some(header::AUTHORIZATION),
         Some(field) => field.read(1..=TEXT_BYTES_MAX, header_name, report),
     };
     let cookie = optional(&object, "cookie", |field| text(field, report));
+    let query_param = optional(&object, "queryParam", |field| text(field, report));
     let claim_headers = claim_headers(&object, report);
+    if let Some(KeySource::Inline(text)) = &keys
+        && let Some(field) = object.get("keys")
+    {
+        warn_of_unusable_keys(&field, text, &algorithms, report);
+    }
     let groups_claim = object.get("groupsClaim").map_or(Some("groups".into()), |field| text(&field, report));
     let forward = object.get("forward").map_or(Some(true), |field| field.boolean(report));
     Some(JwtMethod {
@@ -92,6 +99,7 @@ fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
         leeway: leeway?,
         header: header?,
         cookie: cookie?,
+        query_param: query_param?,
         claim_headers: claim_headers?,
         groups_claim: ClaimPath(groups_claim?),
         forward: forward?,
@@ -136,7 +144,39 @@ fn key_source(object: &Object<'_>, issuer: &str, report: &mut Report) -> Option<
     }
 }
 
-/// A URL whose answer nobody else can give.
+/// Reads `tls` and attaches it to the source of the keys.
+fn with_tls(cursor: &Cursor<'_>, source: Option<KeySource>, report: &mut Report) -> Option<KeySource> {
+    let settings = Arc::new(tls(cursor, report)?);
+    let text = cursor.text();
+    // Services also accept damaged bundles that earlier versions stored. This field has none.
+    let document: Value = serde_json::from_str(&text).unwrap_or_default();
+    if let Some(Err(message)) = document["caCertificates"].as_str().map(check_bundle) {
+        report.error(format!("{}/caCertificates", cursor.path()), message);
+    }
+    let source = source?;
+    let url = source.url().and_then(|url| url.parse::<Uri>().ok());
+    if url.is_none_or(|url| url.scheme_str() != Some("https")) {
+        cursor.fail(report, "has no effect because the keys are not fetched over HTTPS: remove it");
+    }
+    let digest = URL_SAFE_NO_PAD.encode(Sha256::digest(text)).into();
+    Some(KeySource::WithTls(Arc::new(source), IssuerTls { settings, digest }))
+}
+
+/// Warns if no key of an inline JWKS can verify a token, and names the first key's problem.
+fn warn_of_unusable_keys(cursor: &Cursor<'_>, jwks: &str, allowed: &[SignatureAlgorithm], report: &mut Report) {
+    let problem = |key: &Value| match Jwk::read(key) {
+        Ok(key) if allowed.is_empty() || key.algorithms.iter().any(|algorithm| allowed.contains(algorithm)) => None,
+        Ok(_) => Some("`algorithms` must include one for this type of key"),
+        Err(problem) => Some(problem),
+    };
+    let document: Value = serde_json::from_str(jwks).unwrap_or_default();
+    let problems: Option<Vec<&str>> = document["keys"].as_array().into_iter().flatten().map(problem).collect();
+    if let Some(first) = problems.unwrap_or_default().first() {
+        report.warn(cursor.path(), &format!("no key is usable, so every token is refused. In the first key, {first}"));
+    }
+}
+
+/// Accepts HTTPS and loopback URLs, whose responses cannot be forged.
 fn safe_url(text: &str) -> Result<String, String> {
     let shape = "must be a URL that begins with https://";
     let uri: Uri = text.parse().map_err(|_| shape.to_owned())?;

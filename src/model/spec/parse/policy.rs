@@ -69,8 +69,7 @@ pub(super) fn policy(cursor: &Cursor<'_>, report: &mut Report) -> Option<PolicyS
     let cors = optional(&object, "cors", |field| cors::cors(field, report).map(Box::new));
     let security_headers = optional(&object, "securityHeaders", |field| security_headers(field, report));
     let compression = optional(&object, "compression", |field| compression(field, report).map(Arc::new));
-    let is_for_callers = |rule: &AccessRule| !(rule.groups.is_empty() && rule.consumers.is_empty() && rule.claims.is_empty());
-    if object.get("authentication").is_none() && access.iter().flatten().any(|rules| rules.iter().all(is_for_callers)) {
+    if object.get("authentication").is_none() && access.iter().flatten().any(|rules| rules.iter().all(AccessRule::needs_caller)) {
         report.warn("/access", "lets nobody pass unless another policy with `authentication` holds for the same requests");
     }
     if FIELDS[2..].iter().all(|section| object.get(section).is_none()) {
@@ -148,12 +147,14 @@ fn content_type(text: &str) -> Result<HeaderValue, &'static str> {
 }
 
 fn authentication(cursor: &Cursor<'_>, report: &mut Report) -> Option<Authentication> {
-    let object = cursor.object(&["apiKey", "basic", "jwt", "certificate", "anonymous", "exemptAddresses"], &[], report)?;
+    let fields = ["apiKey", "basic", "jwt", "certificate", "anonymous", "exemptAddresses", "exemptPreflights"];
+    let object = cursor.object(&fields, &[], report)?;
     let api_key = optional(&object, "apiKey", |field| api_key(field, report));
     let basic = optional(&object, "basic", |field| basic(field, report));
     let certificate = optional(&object, "certificate", |field| field.object(&[], &[], report).map(|_| ()));
     let anonymous = boolean(&object, "anonymous", false, report);
     let exempt_addresses = networks(&object, "exemptAddresses", report);
+    let exempt_preflights = boolean(&object, "exemptPreflights", false, report);
     let jwt = jwt::methods(&object, report);
     let is_bearer = |header: &HeaderName| *header == AUTHORIZATION;
     if api_key.as_ref().is_some_and(|method| method.as_ref().is_some_and(|method| is_bearer(&method.header)))
@@ -172,6 +173,7 @@ fn authentication(cursor: &Cursor<'_>, report: &mut Report) -> Option<Authentica
         certificate: certificate?.is_some(),
         anonymous: anonymous?,
         exempt_addresses,
+        exempt_preflights: exempt_preflights?,
     })
 }
 
@@ -218,7 +220,8 @@ fn external_auth(cursor: &Cursor<'_>, report: &mut Report) -> Option<ExternalAut
     let path = |name: &'static str, report: &mut Report| {
         http.as_ref().map_or(Some(None), |http| optional(http, name, |field| field.read(0..=TEXT_BYTES_MAX, auth_path, report)))
     };
-    let (prefix, path_override) = (path("path", report), path("pathOverride", report));
+    let prefix = path("path", report);
+    let path_override = path("pathOverride", report);
     let names = |name: &'static str, report: &mut Report| -> Option<Box<[HeaderName]>> {
         let http = http.as_ref().filter(|http| http.get(name).is_some())?;
         let fields = http.list(name, ENTRIES_MAX, report);
@@ -228,7 +231,8 @@ fn external_auth(cursor: &Cursor<'_>, report: &mut Report) -> Option<ExternalAut
     let allowed_response_headers = names("allowedResponseHeaders", report).unwrap_or_default();
     Some(ExternalAuth {
         service: service?,
-        path: prefix?.unwrap_or_default(),
+        // The request's path follows the prefix and brings its own slash.
+        path: prefix?.map(|prefix| prefix.strip_suffix('/').unwrap_or(&prefix).into()).unwrap_or_default(),
         path_override: path_override?,
         allowed_headers,
         allowed_response_headers,
@@ -236,10 +240,11 @@ fn external_auth(cursor: &Cursor<'_>, report: &mut Report) -> Option<ExternalAut
     })
 }
 
-/// A path that others are put behind, so without a slash at its end.
+/// Reads a path as it is written. An empty one means `/`.
 fn auth_path(text: &str) -> Result<Box<str>, &'static str> {
-    let is_path = text.is_empty() || text.starts_with('/') && text.parse::<PathAndQuery>().is_ok();
-    if is_path { Ok(text.strip_suffix('/').unwrap_or(text).into()) } else { Err("must be a path such as \"/verify\"") }
+    let path = if text.is_empty() { "/" } else { text };
+    let is_path = path.starts_with('/') && path.parse::<PathAndQuery>().is_ok();
+    if is_path { Ok(path.into()) } else { Err("must be a path such as \"/verify\"") }
 }
 
 fn access(cursor: &Cursor<'_>, report: &mut Report) -> Option<Box<[AccessRule]>> {

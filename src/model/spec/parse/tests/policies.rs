@@ -102,3 +102,40 @@ fn slips_in_issuers_are_named() {
         assert!(parsed.warnings.len() == 1 && parsed.warnings[0].contains("`audiences`"), "{parsed:?}");
     }
 }
+
+#[test]
+fn only_the_prefix_of_an_authorization_service_loses_its_last_slash() {
+    for (written, prefix, whole) in [("", "", "/"), ("/", "", "/"), ("/check/", "/check", "/check/"), ("/a", "/a", "/a")] {
+        let settings = json!({"backendRef": {"name": "a"}, "http": {"path": written, "pathOverride": written}});
+        let parsed = parse_policy(&json!({"externalAuth": settings})).unwrap().spec.external_auth.unwrap();
+        assert_eq!((&*parsed.path, parsed.path_override.as_deref()), (prefix, Some(whole)));
+    }
+}
+
+#[test]
+fn inline_keys_without_a_usable_one_get_a_warning() {
+    let warnings = |keys: Value, algorithm: &str| {
+        let jwt = json!({"issuer": "a", "audiences": ["b"], "algorithms": [algorithm], "keys": {"keys": keys}});
+        parse_policy(&json!({"authentication": {"jwt": [jwt]}})).unwrap().warnings
+    };
+    let good = json!({"kty": "OKP", "crv": "Ed25519", "x": "A".repeat(43)});
+    assert_eq!(warnings(json!([{"kty": "oct"}, good]), "EdDSA"), [""; 0]);
+    for (key, problem) in [
+        (json!({"kty": "oct", "k": "c2VjcmV0"}), "`kty` must be"),
+        (json!({"kty": "RSA", "n": "AQAB", "e": "AQAB"}), "2048 to 8192 bits"),
+        (json!({"kty": "RSA", "use": "enc"}), "`use` must be"),
+        (good, "`algorithms` must include"),
+    ] {
+        let found = warnings(json!([key]), "RS256");
+        assert!(
+            found.len() == 1 && found[0].starts_with("/authentication/jwt/0/keys: ") && found[0].contains(problem),
+            "{found:?}"
+        );
+    }
+}
+
+#[test]
+fn tls_of_an_issuer_needs_https() {
+    let jwt = json!({"issuer": "http://localhost", "audiences": ["b"], "tls": {}});
+    assert_fault(parse_policy(&json!({"authentication": {"jwt": [jwt]}})).unwrap_err(), "/authentication/jwt/0/tls", "no effect");
+}
