@@ -81,7 +81,8 @@ pub(super) async fn explain(client: &Client, question: &Value, output: Output) -
 fn verdict(answer: &Value) -> String {
     if let Some(refused) = answer.get("refused").filter(|refused| !refused.is_null()) {
         let (status, detail) = (plain(refused, "status"), text(refused, "detail"));
-        return format!("{}: the proxy responds with {status}: {detail}", styled(BAD, "no rule is tried"));
+        let summary = if answer["outcome"].is_null() { "no rule is tried" } else { "refused" };
+        return format!("{}: the proxy responds with {status}: {detail}", styled(BAD, summary));
     }
     let is_grpc = answer.get("grpc").and_then(Value::as_bool).unwrap_or(false);
     let (unmatched, failed) = if is_grpc { ("UNIMPLEMENTED", "UNAVAILABLE") } else { ("404", "500") };

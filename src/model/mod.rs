@@ -13,6 +13,7 @@ pub mod client_info;
 mod command;
 mod digest;
 mod endpoints;
+pub mod folding;
 mod history;
 pub mod hostname;
 mod idempotency;

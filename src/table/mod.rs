@@ -31,12 +31,15 @@
 //! | `index` | finds candidates; `index::conditions` tests them |
 //! | `conflicts` | which of two conflicting routes is active |
 //! | `policies`, `consumers` | what requests have to pass, and who is known |
+//! | `guards`, `bypass` | refuses other spellings of a guarded path |
+//! | `preflight` | matches a CORS preflight by the request that it announces |
 //! | `explain` | the same search as [`Snapshot::find`], with reasons; previews of a write |
 //!
 //! With a million routes the cost of a look-up is that of its cache misses. What it reads is therefore stored together: a leaf of
 //! the trie with its candidates, the rule with its match, and the path's text. Host patterns are compared by number. Absent on
 //! purpose: a mutable hash map, which every change would have to copy.
 
+mod bypass;
 mod certificate;
 mod certificates;
 mod check;
@@ -46,10 +49,12 @@ mod consumers;
 mod endpoints;
 mod explain;
 mod generated;
+mod guards;
 mod index;
 mod live;
 mod monitored;
 mod policies;
+mod preflight;
 mod request;
 mod snapshot;
 
@@ -61,6 +66,7 @@ pub use self::explain::references::References;
 pub use self::index::conditions::Condition;
 pub use self::index::conditions::{RequestView, is_grpc};
 pub use self::index::rule::{CompiledRule, Service, ServiceId, UsualCounter};
+pub use bypass::Bypass;
 pub use certificate::{Certificate, CertificateError, Chain};
 pub use consumers::{Consumer, Consumers, Credential, credentials};
 pub use endpoints::{instances_of, missing_instances, registrations_of};

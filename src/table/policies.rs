@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use http::HeaderName;
 use imbl::OrdMap;
 
 use super::index::rule::{CompiledRule, Service};
@@ -22,6 +23,31 @@ pub struct Policy {
     pub created_revision: Revision,
     /// Its spec.
     pub spec: PolicySpec,
+}
+
+impl Policy {
+    /// Returns true if the policy has a guard and attaches itself to listeners.
+    pub(super) fn guards_listeners(&self) -> bool {
+        !self.spec.listeners.is_empty() && has_guard(&self.spec)
+    }
+
+    /// Returns the headers in which this policy reports the caller to backends.
+    pub fn identity_headers(&self) -> impl Iterator<Item = &HeaderName> {
+        let issuers = self.spec.authentication.iter().flat_map(|authentication| &authentication.jwt);
+        let from_tokens = issuers.flat_map(|issuer| &issuer.claim_headers).map(|(name, _)| name);
+        let from_service = self.spec.external_auth.iter().flat_map(|auth| &auth.allowed_response_headers);
+        from_tokens.chain(from_service)
+    }
+}
+
+/// Returns true if a section of the policy can refuse a request.
+fn has_guard(spec: &PolicySpec) -> bool {
+    spec.addresses.is_some()
+        || spec.respond.is_some()
+        || spec.rate_limit.is_some()
+        || spec.authentication.is_some()
+        || spec.external_auth.is_some()
+        || spec.access.is_some()
 }
 
 /// Where a policy was attached, the nearest to the rule first.
@@ -57,6 +83,11 @@ impl AttachedPolicy {
         Some(&policy.spec).filter(|spec| spec.enabled)
     }
 
+    /// Returns true if the policy applies and has a guard, or is missing and so fails closed.
+    pub(super) fn can_refuse(&self) -> bool {
+        self.is_missing() || self.spec().is_some_and(has_guard)
+    }
+
     /// Whether it should hold and cannot.
     pub fn is_missing(&self) -> bool {
         self.policy.is_none() && self.switched_off_by.is_none()
@@ -69,6 +100,8 @@ pub(super) struct Policies {
     by_name: OrdMap<Name, Arc<Policy>>,
     /// Those that name listeners.
     of_listeners: OrdMap<Name, Arc<Policy>>,
+    /// The policies that have identity headers.
+    identifying: OrdMap<Name, Arc<Policy>>,
     /// How many ask who is calling.
     authenticating: usize,
 }
@@ -80,6 +113,9 @@ impl Policies {
         if !policy.spec.listeners.is_empty() {
             self.of_listeners.insert(policy.name.clone(), Arc::clone(&policy));
         }
+        if policy.identity_headers().next().is_some() {
+            self.identifying.insert(policy.name.clone(), Arc::clone(&policy));
+        }
         self.by_name.insert(policy.name.clone(), policy);
     }
 
@@ -87,6 +123,11 @@ impl Policies {
         let Some(policy) = self.by_name.remove(name) else { return };
         self.authenticating -= usize::from(policy.spec.authentication.is_some());
         self.of_listeners.remove(name);
+        self.identifying.remove(name);
+    }
+
+    pub(super) fn guard_listeners(&self) -> bool {
+        self.of_listeners.values().any(|policy| policy.guards_listeners())
     }
 
     pub(super) fn get(&self, name: &Name) -> Option<&Arc<Policy>> {
@@ -119,6 +160,46 @@ impl Snapshot {
     pub fn has_authentication(&self) -> bool {
         self.policies.authenticating > 0
     }
+
+    /// Returns true if any rule for `service` names a policy with identity headers.
+    pub fn identifies_callers_to(&self, service: &Service) -> bool {
+        !self.policies.identifying.is_empty() && self.identity_policies(service).next().is_some()
+    }
+
+    /// Returns the policies with identity headers that any rule for `service` names.
+    ///
+    /// The service trusts these headers, and cannot see which rule a request has matched.
+    pub fn identity_policies<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Arc<Policy>> {
+        let policies = self.policies.identifying.values();
+        policies.filter(|policy| self.guards.protect(&service.id.name, &policy.name))
+    }
+
+    /// Returns the policies of a rule: one chain for each service that gets a share of requests.
+    pub(super) fn policy_chains(&self, rule: &CompiledRule, listener: &str) -> Vec<Vec<AttachedPolicy>> {
+        let backends = rule.rule.backend_refs.iter().filter(|backend| backend.weight > 0);
+        let services = backends.filter_map(|backend| self.service(&backend.name));
+        let chains: Vec<_> = services.map(|service| self.policy_chain(rule, listener, Some(service))).collect();
+        if chains.is_empty() { vec![self.policy_chain(rule, listener, None)] } else { chains }
+    }
+
+    fn policy_chain(&self, rule: &CompiledRule, listener: &str, service: Option<&Service>) -> Vec<AttachedPolicy> {
+        let mut attached: Vec<AttachedPolicy> = Vec::new();
+        let switches = switched_off(rule);
+        let mut add = |name: &Name, from: Attachment| {
+            if attached.iter().all(|present| present.name != *name) {
+                let switched_off_by = switches.iter().find(|(off, _)| *off == name).map(|(_, filter)| *filter);
+                let policy = self.policy(name).cloned();
+                attached.push(AttachedPolicy { name: name.clone(), from, switched_off_by, policy });
+            }
+        };
+        for (filter, PolicyRef { name, is_of_route, .. }) in references(rule).filter(|(_, reference)| reference.enabled) {
+            add(name, if *is_of_route { Attachment::Route } else { Attachment::Rule(filter) });
+        }
+        service.into_iter().flat_map(|service| &service.spec.policies).for_each(|name| add(name, Attachment::Service));
+        let of_listener = self.policies.of_listeners.values().filter(|policy| policy.spec.holds_for_listener(listener));
+        of_listener.for_each(|policy| add(&policy.name, Attachment::Listener));
+        attached
+    }
 }
 
 impl Matched {
@@ -129,26 +210,12 @@ impl Matched {
 
     /// The policies that hold for a request that came by `listener` and goes to `service`: the nearest to the rule first, each once.
     pub fn policies(&self, listener: &str, service: Option<&Service>) -> Vec<AttachedPolicy> {
-        let mut attached: Vec<AttachedPolicy> = Vec::new();
-        let switches = switched_off(&self.rule);
-        let mut add = |name: &Name, from: Attachment| {
-            if attached.iter().all(|present| present.name != *name) {
-                let switched_off_by = switches.iter().find(|(off, _)| *off == name).map(|(_, filter)| *filter);
-                let policy = self.snapshot.policy(name).cloned();
-                attached.push(AttachedPolicy { name: name.clone(), from, switched_off_by, policy });
-            }
-        };
-        for (filter, PolicyRef { name, is_of_route, .. }) in references(&self.rule).filter(|(_, reference)| reference.enabled) {
-            add(name, if *is_of_route { Attachment::Route } else { Attachment::Rule(filter) });
-        }
-        service.into_iter().flat_map(|service| &service.spec.policies).for_each(|name| add(name, Attachment::Service));
-        let of_listener = self.snapshot.policies.of_listeners.values().filter(|policy| policy.spec.holds_for_listener(listener));
-        of_listener.for_each(|policy| add(&policy.name, Attachment::Listener));
-        attached
+        self.snapshot.policy_chain(&self.rule, listener, service)
     }
 }
 
-fn references(rule: &CompiledRule) -> impl Iterator<Item = (usize, &PolicyRef)> {
+/// Returns the policies that a rule and its route name, with the index of each filter.
+pub(super) fn references(rule: &CompiledRule) -> impl Iterator<Item = (usize, &PolicyRef)> {
     rule.rule.filters.iter().enumerate().filter_map(|(index, filter)| match filter {
         Filter::Policy(reference) => Some((index, reference)),
         _ => None,

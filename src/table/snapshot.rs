@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
+use http::Method;
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 
@@ -14,6 +15,7 @@ use super::conflicts::{RouteConflicts, Verdict};
 use super::consumers::Consumers;
 use super::endpoints::DiscoveringServices;
 use super::generated::{Generated, generated, may_differ};
+use super::guards::Guards;
 use super::index::Index;
 use super::index::conditions::{Failure, RequestView, first_failure};
 use super::index::key::{TextMap, text_map};
@@ -43,6 +45,7 @@ pub struct Snapshot {
     /// Whether this node found them itself.
     pub has_local_endpoints: bool,
     pub(super) index: Index,
+    pub(super) guards: Guards,
     /// By key, so that a route's candidates can be found when it goes.
     pub(super) routes: Routes,
     /// Which of the routes serve.
@@ -94,6 +97,7 @@ impl Snapshot {
             endpoints_version: 0,
             has_local_endpoints: false,
             index: Index::default(),
+            guards: Guards::new(std::iter::empty(), false),
             routes: Routes::default(),
             contest: RouteConflicts::default(),
             services: text_map(),
@@ -193,7 +197,8 @@ impl Snapshot {
 
     /// As [`Snapshot::find`], for who needs this snapshot for nothing else: what is found keeps it. Error: nothing is found.
     pub fn answer(self: Arc<Self>, request: &RequestView<'_>) -> Result<Matched, Arc<Snapshot>> {
-        let Some(candidate) = self.winner(request) else { return Err(self) };
+        let announced = if request.method == Method::OPTIONS { self.preflight_winner(request) } else { None };
+        let Some(candidate) = announced.or_else(|| self.winner(request)) else { return Err(self) };
         let (rule, match_index) = (Arc::clone(&candidate.rule), usize::from(candidate.match_index));
         Ok(Matched::new(self, rule, match_index, request.path))
     }
@@ -296,7 +301,8 @@ impl Snapshot {
         self.published_at.get_or_init(SystemTime::now);
     }
 
-    fn winner(&self, request: &RequestView<'_>) -> Option<&Candidate> {
+    #[inline(always)]
+    pub(super) fn winner(&self, request: &RequestView<'_>) -> Option<&Candidate> {
         let found = self.index.walk(request.host, request.path, &mut |candidate| match self.failure(candidate, request) {
             None => ControlFlow::Break(candidate),
             Some(_) => ControlFlow::Continue(()),
@@ -312,7 +318,20 @@ impl Snapshot {
         }
     }
 
+    /// Indexes all routes again if a service or a listener got its first guard.
+    fn refresh_guards(&mut self) {
+        if !self.guards.is_stale() {
+            return;
+        }
+        let mut guards = Guards::new(self.services.values(), self.policies.guard_listeners());
+        for route in self.routes.values().filter(|route| self.contest.serves(route)) {
+            guards.insert(route);
+        }
+        self.guards = guards;
+    }
+
     fn stamp(mut self, state: &State) -> Snapshot {
+        self.refresh_guards();
         self.revision = state.revision();
         self.digest = state.digest();
         self.published_at = OnceLock::new();
@@ -333,13 +352,19 @@ impl Snapshot {
         match compiled {
             Compiled::Route(route) => return Some(route),
             Compiled::Service(service) => {
+                self.guards.note_service(&service);
                 self.monitored.set(&service);
                 self.discovering.add(&service);
                 self.services.insert(resource.key.name.clone(), service);
             }
             Compiled::Certificate(certificate) => self.certificates.insert(certificate),
             Compiled::Discovery => drop(self.discoveries.insert(resource.key.name.clone())),
-            Compiled::Policy(policy) => self.policies.insert(policy),
+            Compiled::Policy(policy) => {
+                if policy.guards_listeners() {
+                    self.guards.note_listener_guard();
+                }
+                self.policies.insert(policy);
+            }
             Compiled::Consumer(consumer) => {
                 self.consumers.remove(&consumer.name);
                 self.consumers.insert(consumer);
@@ -381,6 +406,8 @@ impl Snapshot {
     /// Puts a route that serves in the place of another.
     fn relist(&mut self, old: &CompiledRoute, new: &CompiledRoute) {
         if new.stands_as(old) {
+            self.guards.remove(old);
+            self.guards.insert(new);
             return new.candidates().for_each(|candidate| self.index.replace(&candidate));
         }
         self.unlist(old);
@@ -410,6 +437,9 @@ impl Snapshot {
                 (Routes::of(routes.iter().cloned()), bound, pattern_count)
             },
         );
+        for route in serving() {
+            self.guards.insert(route);
+        }
         (self.index, self.routes, self.bound, self.pattern_count) = (index, by_key, bound, pattern_count);
     }
 
@@ -424,6 +454,7 @@ impl Snapshot {
 
     fn list(&mut self, route: &CompiledRoute) {
         route.candidates().for_each(|candidate| self.index.insert(candidate));
+        self.guards.insert(route);
         for (listener, key) in route.bindings() {
             self.bound.entry(listener.to_owned()).or_default().insert(key);
         }
@@ -431,6 +462,7 @@ impl Snapshot {
 
     fn unlist(&mut self, route: &CompiledRoute) {
         route.candidates().for_each(|candidate| self.index.remove(&candidate));
+        self.guards.remove(route);
         route.bindings().for_each(|(listener, key)| self.unbind(listener, &key));
     }
 

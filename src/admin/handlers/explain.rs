@@ -58,12 +58,16 @@ pub(crate) async fn post(
     // Whether a fault would be told by a status of gRPC.
     answer["grpc"] = json!(refusal.is_none() && is_grpc(view.method, view.headers));
     let matched = explanation.outcome.and_then(|_| snapshot.find(&view));
+    let bypass = matched.as_ref().and_then(|matched| matched.bypass(&view));
+    let matched = matched.filter(|_| bypass.is_none());
     answer["backends"] = matched.as_ref().map_or_else(|| json!([]), |matched| backends(&shared, &snapshot, matched));
     answer["mirrors"] = matched.as_ref().map_or_else(|| json!([]), |matched| mirrors(&shared, &snapshot, matched));
     answer["policies"] = match matched.as_ref().filter(|_| refusal.is_none()) {
         Some(matched) => policies(&shared, &snapshot, matched, &question).await,
         None => json!([]),
     };
+    let refusal = refusal.map(|(status, detail)| (status, detail.to_owned()));
+    let refusal = refusal.or(bypass.map(|bypass| (StatusCode::BAD_REQUEST, bypass.to_string())));
     answer["refused"] = json!(refusal.map(|(status, detail)| json!({"status": status.as_u16(), "detail": detail})));
     Ok(json_at(StatusCode::OK, snapshot.revision, &answer))
 }

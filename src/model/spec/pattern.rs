@@ -88,6 +88,25 @@ impl Pattern {
         }
     }
 
+    /// Returns the same pattern for paths in lower case, or `None` if it names no upper-case letter.
+    pub fn ignoring_case(&self) -> Option<Pattern> {
+        if !self.text.bytes().any(|byte| byte.is_ascii_uppercase()) && !self.text.contains("\\x") {
+            return None;
+        }
+        // An expression that becomes too large keeps its case.
+        let relaxed =
+            |regex: &Arc<Regex>| compiled(&KNOWN, &format!("(?i){}", regex.as_str())).unwrap_or_else(|_| Arc::clone(regex));
+        let form = match &self.form {
+            Form::Whole(regex) => Form::Whole(relaxed(regex)),
+            Form::Call { service, method } => {
+                Form::Call { service: service.as_ref().map(relaxed), method: method.as_ref().map(relaxed) }
+            }
+        };
+        // Escapes keep their upper-case digits in a path, so the literal ends before the first.
+        let literal = self.literal.iter().take_while(|byte| **byte != b'%').map(u8::to_ascii_lowercase).collect();
+        Some(Pattern { text: self.text.clone(), form, literal, lengths: self.lengths, is_literal: false })
+    }
+
     /// The text that it was made of.
     pub fn text(&self) -> &str {
         &self.text

@@ -2,7 +2,7 @@
 
 use http::header::COOKIE;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use http::{HeaderMap, HeaderValue, Uri};
 
 use crate::policy::{Hidden, cookie_value, parameter_value};
 
@@ -46,12 +46,6 @@ fn without_parameter(uri: &Uri, name: &str) -> Option<Uri> {
     let mut parts = uri.clone().into_parts();
     parts.path_and_query = Some(PathAndQuery::try_from(target).ok()?);
     Uri::from_parts(parts).ok()
-}
-
-/// Removes headers of these names, in every spelling that a backend may take for one.
-pub(super) fn remove_claims(headers: &mut HeaderMap, is_claim: impl Fn(&HeaderName) -> bool) {
-    let claims: Vec<HeaderName> = headers.keys().filter(|name| is_claim(name)).cloned().collect();
-    claims.into_iter().for_each(|name| drop(headers.remove(name)));
 }
 
 #[cfg(test)]

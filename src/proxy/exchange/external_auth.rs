@@ -17,12 +17,13 @@ use super::admit::Admitted;
 use super::credentials::hide;
 use super::forward::note_response;
 use super::overload;
-use crate::model::client_info::is_told_of_senders;
+use crate::model::client_info::{X_FORWARDED_HOST, is_told_of_senders};
 use crate::model::spec::{ExternalAuth, Filter};
 use crate::policy::{AuthAnswer, AuthService, Hidden};
 use crate::proxy::connection::ClientConnection;
 use crate::proxy::message::header_set::HeaderSet;
 use crate::proxy::message::headers;
+use crate::proxy::message::overrides::{describes_target, remove_where};
 use crate::table::{Matched, Service};
 use crate::upstream::{RequestBody, Reuse, UpstreamBody};
 
@@ -40,6 +41,8 @@ pub(super) struct AuthServices<'a> {
     pub(super) head: &'a request::Parts,
     pub(super) admitted: &'a Admitted<'a>,
     pub(super) matched: &'a Matched,
+    /// The identity headers that the client sent, which are no longer in `head`.
+    pub(super) removed: &'a HeaderMap,
 }
 
 impl AuthService for AuthServices<'_> {
@@ -120,6 +123,11 @@ impl AuthServices<'_> {
         let path = self.admitted.path.of(&head.uri);
         let target = head.uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
         let (mut sent, mut uri) = (head.headers.clone(), Uri::from(PathAndQuery::try_from(target).ok()?));
+        for name in &settings.allowed_response_headers {
+            if !sent.contains_key(name) {
+                sent.extend(self.removed.get_all(name).iter().map(|value| (name.clone(), value.clone())));
+            }
+        }
         hide(hidden, &mut sent, &mut uri);
         let target = uri.path_and_query().map_or("/", PathAndQuery::as_str);
         let asked = match &settings.path_override {
@@ -138,12 +146,14 @@ impl AuthServices<'_> {
             let is_core = |name: &HeaderName| {
                 matches!(name.as_str(), "host" | "authorization" | "cookie") || is_told_of_senders(name.as_str())
             };
-            let others: Vec<HeaderName> = sent.keys().filter(|name| !is_core(name) && !allowed.contains(name)).cloned().collect();
-            others.into_iter().for_each(|name| drop(sent.remove(name)));
+            remove_where(&mut sent, |name| !is_core(name) && !allowed.contains(name));
         }
+        // Even a trusted proxy may pass these on from its client.
+        remove_where(&mut sent, describes_target);
+        sent.insert(X_FORWARDED_HOST, self.admitted.authority.field.clone());
         sent.insert(X_FORWARDED_METHOD, HeaderValue::from_str(head.method.as_str()).ok()?);
         sent.insert(X_FORWARDED_URI, HeaderValue::from_str(target).ok()?);
-        sent.entry(HOST).or_insert_with(|| self.admitted.authority.field.clone());
+        sent.insert(HOST, self.admitted.authority.field.clone());
         *request.headers_mut() = sent;
         Some(request)
     }

@@ -13,6 +13,7 @@ use crate::model::spec::{Filter, RequestRedirect};
 use crate::proxy::connection::ClientConnection;
 use crate::proxy::message::cors::Sharing;
 use crate::proxy::message::error::ProxyError;
+use crate::proxy::message::overrides::{overrides_path, remove_where};
 use crate::proxy::message::redirect::ClientOrigin;
 use crate::proxy::message::{filter, redirect, rewrite};
 use crate::table::{Matched, RequestView};
@@ -20,20 +21,20 @@ use crate::table::{Matched, RequestView};
 /// Loads the table: what follows uses its revision alone.
 pub(super) fn find_rule(
     connection: &ClientConnection,
-    head: &request::Parts,
+    head: &mut request::Parts,
     admitted: &Admitted<'_>,
     record: &mut ExchangeRecord,
 ) -> Result<Matched, ProxyError> {
     let listener = &admitted.options.name;
-    let found = connection.worker().live.load().answer(&RequestView {
+    let request = RequestView {
         listener,
         host: admitted.authority.host(),
         path: admitted.path.of(&head.uri),
         query: head.uri.query(),
         method: &head.method,
         headers: &head.headers,
-    });
-    let matched = match found {
+    };
+    let matched = match connection.worker().live.load().answer(&request) {
         Ok(matched) => matched,
         Err(snapshot) => {
             record.note_rule(snapshot.revision, None);
@@ -42,10 +43,16 @@ pub(super) fn find_rule(
         }
     };
     record.note_rule(matched.snapshot.revision, Some(&matched));
-    match matched.rule.unservable() {
-        Some(reason) => Err(ProxyError::configuration(format!("route {}: {reason}", matched.rule.route))),
-        None => Ok(matched),
+    if let Some(reason) = matched.rule.unservable() {
+        return Err(ProxyError::configuration(format!("route {}: {reason}", matched.rule.route)));
     }
+    if matched.is_on_guarded_host(request.host) {
+        if matched.bypass(&request).is_some() {
+            return Err(ProxyError::ambiguous_path());
+        }
+        remove_where(&mut head.headers, overrides_path);
+    }
+    Ok(matched)
 }
 
 /// The response of a `redirect` that the rule has or, with the filters `of_backend`, the backend that was chosen.

@@ -23,6 +23,7 @@ pub(super) mod exchange_record;
 mod external_auth;
 mod find_rule;
 pub(super) mod forward;
+mod identity;
 pub(super) mod min_revision;
 pub(super) mod mirror;
 mod overload;
@@ -55,7 +56,7 @@ use super::message::error::ProxyError;
 use super::message::header_set::HeaderSet;
 use super::message::upgrade::Upgrade;
 use super::message::{filter, headers};
-use crate::table::is_grpc;
+use crate::table::{Service, is_grpc};
 use crate::upstream::ClientBody;
 
 /// Handles one request. Never an error: every failure has a response, or ends the connection through the body.
@@ -154,7 +155,7 @@ async fn run<'c>(
     }
 
     set_client_headers(connection, &mut head, &admitted.authority, present);
-    let matched = find_rule(connection, &head, &admitted, record)?;
+    let matched = find_rule(connection, &mut head, &admitted, record)?;
     if matched.has_policies() {
         note_response_headers(&matched, &admitted, &head, response_headers);
     }
@@ -165,7 +166,8 @@ async fn run<'c>(
     let backend = choose_backend(connection, &matched, record);
     let service = backend.as_ref().ok().map(|backend| &*backend.service);
     let is_claimed = present.has(HeaderSet::CONSUMER) && matched.snapshot.has_authentication();
-    let caller = if is_claimed || matched.has_policies() || service.is_some_and(|service| !service.spec.policies.is_empty()) {
+    let is_protected = |service: &Service| !service.spec.policies.is_empty() || matched.snapshot.identifies_callers_to(service);
+    let caller = if is_claimed || matched.has_policies() || service.is_some_and(is_protected) {
         let enforced = enforce(connection, &mut head, &admitted, &matched, service, response_headers, record);
         match Box::pin(enforced).await? {
             Enforced::Passes(caller) => Some(caller),

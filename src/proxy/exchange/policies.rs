@@ -4,29 +4,26 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, RETRY_AFTER, SET_COOKIE};
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, request};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, request};
 
 use super::admit::Admitted;
-use super::credentials::{hide, remove_claims};
+use super::credentials::hide;
 use super::exchange_record::ExchangeRecord;
 use super::external_auth::AuthServices;
+use super::identity::CallerHeaders;
 use super::respond::{Content, Reply};
-use crate::model::client_info::{X_FORWARDED_PROTO, is_consumer_claim, is_spelled_like};
-use crate::model::spec::{ContentCoding, FixedResponse};
-use crate::policy::{Caller, LimitState, Passed, Question, Reason, client_address, decide};
+use crate::model::client_info::X_FORWARDED_PROTO;
+use crate::model::spec::{ContentCoding, FixedResponse, PolicySpec};
+use crate::policy::{LimitState, Passed, Question, Reason, client_address, decide};
 use crate::proxy::connection::ClientConnection;
 use crate::proxy::message::compression::{CompressionOffer, offer_strong_tags};
 use crate::proxy::message::cors::Sharing;
 use crate::proxy::message::error::ProxyError;
 use crate::proxy::message::filter;
+use crate::proxy::message::overrides::{overrides_method, remove_where};
 use crate::proxy::message::rate_limit;
 use crate::proxy::message::security_headers::SecurityAdvice;
 use crate::table::{AttachedPolicy, Matched, Service, is_grpc};
-
-/// Who asks.
-const X_CONSUMER: HeaderName = HeaderName::from_static("x-consumer");
-/// Its groups, with commas between.
-const X_CONSUMER_GROUPS: HeaderName = HeaderName::from_static("x-consumer-groups");
 
 /// What every response of a rule says, the gateway's own too.
 #[derive(Debug, Default)]
@@ -87,60 +84,6 @@ impl ResponseHeaders {
     }
 }
 
-/// What the backend is told of who asks.
-#[derive(Debug)]
-pub(super) struct CallerHeaders {
-    /// Whether the gateway alone says who asks.
-    vouches: bool,
-    callers: Vec<Caller>,
-    claims: Vec<(HeaderName, HeaderValue)>,
-    /// The headers that tell of claims, whether there are any or not.
-    claim_names: Vec<HeaderName>,
-}
-
-impl CallerHeaders {
-    /// For a request that meets these policies. What the client says itself is taken out here, so that nobody sees it who is asked.
-    fn new(chain: &[AttachedPolicy], matched: &Matched, headers: &mut HeaderMap) -> CallerHeaders {
-        let specs = || chain.iter().filter_map(AttachedPolicy::spec);
-        let jwt = specs().filter_map(|spec| spec.authentication.as_ref()).flat_map(|authentication| &authentication.jwt);
-        let of_tokens = jwt.flat_map(|method| &method.claim_headers).map(|(name, _)| name);
-        let of_services = specs().filter_map(|spec| spec.external_auth.as_ref()).flat_map(|auth| &auth.allowed_response_headers);
-        let caller = CallerHeaders {
-            // Trusted proxies are believed what they say of addresses; most pass on all else that a client sends.
-            vouches: matched.snapshot.has_authentication(),
-            callers: Vec::new(),
-            claims: Vec::new(),
-            claim_names: of_tokens.chain(of_services).cloned().collect(),
-        };
-        remove_claims(headers, |name| caller.are_about(name));
-        caller
-    }
-
-    /// Whether the gateway alone may write a header of this name.
-    pub(super) fn are_about(&self, name: &HeaderName) -> bool {
-        self.vouches && is_consumer_claim(name.as_str()) || self.claim_names.iter().any(|own| is_spelled_like(name, own))
-    }
-
-    /// Writes them into the request. To be done after what the client's `Connection` lists is gone.
-    pub(super) fn write(&self, headers: &mut HeaderMap) {
-        self.claims.iter().for_each(|(name, _)| _ = headers.remove(name));
-        for (name, value) in &self.claims {
-            headers.append(name, value.clone());
-        }
-        let Some(caller) = self.callers.iter().find(|caller| caller.consumer.is_some() || !caller.groups.is_empty()) else {
-            return;
-        };
-        if let Some(name) = caller.consumer.as_ref().and_then(|consumer| HeaderValue::from_str(consumer.name.as_str()).ok()) {
-            headers.insert(X_CONSUMER, name);
-        }
-        if let Ok(groups) = HeaderValue::try_from(caller.groups.join(","))
-            && !groups.is_empty()
-        {
-            headers.insert(X_CONSUMER_GROUPS, groups);
-        }
-    }
-}
-
 /// Notes what the policies of rule, route and listener say of responses: of redirects too, which nothing else of a policy concerns.
 pub(super) fn note_response_headers(
     matched: &Matched,
@@ -177,7 +120,10 @@ pub(super) async fn enforce(
     if let Some(reply) = response_headers.preflight() {
         return Ok(Enforced::Responds(reply));
     }
-    let mut caller_headers = CallerHeaders::new(&chain, matched, &mut head.headers);
+    let mut caller_headers = CallerHeaders::new(&chain, matched, service, &mut head.headers);
+    if chain.iter().filter_map(AttachedPolicy::spec).any(judges_method) {
+        remove_where(&mut head.headers, overrides_method);
+    }
     let client = match connection.is_trusted() {
         true => client_address(&head.headers, &admitted.options.trusted_proxies),
         false => Some(connection.peer()),
@@ -192,7 +138,7 @@ pub(super) async fn enforce(
         certificate: connection.secured().and_then(|secured| secured.client.as_ref()).map(|client| &client.certificate),
         consumers: matched.snapshot.consumers(),
     };
-    let services = AuthServices { connection, head, admitted, matched };
+    let services = AuthServices { connection, head, admitted, matched, removed: caller_headers.removed() };
     let decided = decide(&chain, &question, &connection.worker().checks, &services).await;
     let Passed { callers, hidden, claim_headers, cookies, limits } = match decided {
         Ok(passed) => passed,
@@ -213,8 +159,13 @@ pub(super) async fn enforce(
         record.note_caller(caller);
     }
     hide(&hidden, &mut head.headers, &mut head.uri);
-    (caller_headers.callers, caller_headers.claims) = (callers, claim_headers);
+    caller_headers.accept(callers, claim_headers, &mut head.headers);
     Ok(Enforced::Passes(Box::new(caller_headers)))
+}
+
+/// Returns true if the policy may allow one method and refuse another.
+fn judges_method(spec: &PolicySpec) -> bool {
+    spec.external_auth.is_some() || spec.access.iter().flatten().any(|rule| !rule.methods.is_empty())
 }
 
 fn denied(response: Response<Bytes>) -> Reply {

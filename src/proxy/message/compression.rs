@@ -20,45 +20,85 @@ pub(crate) struct CompressionOffer {
     settings: Arc<Compression>,
     /// The best that the client takes.
     coding: Option<ContentCoding>,
+    is_head: bool,
+    /// The entity tags in the client's `If-None-Match`.
+    cached_tags: Vec<HeaderValue>,
 }
 
 impl CompressionOffer {
-    /// Of a request.
+    /// Reads the offer from a request.
     pub(crate) fn of(settings: &Arc<Compression>, head: &request::Parts) -> CompressionOffer {
-        // A response without a body has nothing, and HTTP/1.0 no chunks.
-        let is_possible = head.method != Method::HEAD && head.version != Version::HTTP_10;
-        let coding = if is_possible { best(&settings.encodings, &head.headers) } else { None };
-        CompressionOffer { settings: Arc::clone(settings), coding }
+        // HTTP/1.0 has no chunks.
+        let is_possible = head.version != Version::HTTP_10;
+        CompressionOffer {
+            settings: Arc::clone(settings),
+            coding: if is_possible { best(&settings.encodings, &head.headers) } else { None },
+            is_head: head.method == Method::HEAD,
+            cached_tags: head.headers.get_all(IF_NONE_MATCH).iter().cloned().collect(),
+        }
     }
 
-    /// Marks a backend's response of `length` bytes, if that is known, as compressed or as one that might be. `None`: it stays as it is.
+    /// Sets the headers of a backend's response, and returns the coding to apply to its body.
+    ///
+    /// `length` is the length of the body, if known. A response to HEAD and a 304 get the headers
+    /// of the 200 that they stand for, because caches update the stored response with them.
     pub(crate) fn apply(&self, head: &mut Response<()>, length: Option<u64>) -> Option<ContentCoding> {
         let status = head.status();
         let headers = head.headers_mut();
-        let has_content = !matches!(status, StatusCode::NO_CONTENT | StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED);
-        let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
-        let is_suitable = has_content
-            && !status.is_informational()
-            && !headers.contains_key(CONTENT_ENCODING)
-            && !has_word(headers, &CACHE_CONTROL, "no-transform")
-            && self.settings.includes(content_type)
-            && length.is_none_or(|length| length >= self.settings.min_size.max(1));
-        if !is_suitable {
+        if !self.may_compress(status, headers, length) {
             return None;
         }
         if !has_word(headers, &VARY, "accept-encoding") && !has_word(headers, &VARY, "*") {
             headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
         }
-        let coding = self.coding?;
-        headers.insert(CONTENT_ENCODING, HeaderValue::from_static(coding.as_str()));
+        let coding = self.coding.filter(|_| status != StatusCode::PARTIAL_CONTENT)?;
         headers.remove(CONTENT_LENGTH);
         headers.remove(ACCEPT_RANGES);
-        DIGESTS.iter().for_each(|name| drop(headers.remove(name)));
-        // The bytes are others, and say the same (RFC 9110 8.8.1).
-        let weak = headers.get(ETAG).filter(|tag| tag.as_bytes().starts_with(b"\""));
-        let weak = weak.and_then(|tag| HeaderValue::from_bytes(&[b"W/", tag.as_bytes()].concat()).ok());
-        weak.map(|tag| headers.insert(ETAG, tag));
-        Some(coding)
+        for name in DIGESTS {
+            headers.remove(name);
+        }
+        // The bytes differ but mean the same (RFC 9110 8.8.1).
+        let strong = headers.get(ETAG).filter(|tag| tag.as_bytes().starts_with(b"\""));
+        if let Some(weak) = strong.and_then(|tag| HeaderValue::from_bytes(&[b"W/", tag.as_bytes()].concat()).ok()) {
+            headers.insert(ETAG, weak);
+        }
+        if status == StatusCode::NOT_MODIFIED {
+            return None;
+        }
+        headers.insert(CONTENT_ENCODING, HeaderValue::from_static(coding.as_str()));
+        (!self.is_head).then_some(coding)
+    }
+
+    /// Returns true if a client that accepts a coding would get the full response compressed.
+    fn may_compress(&self, status: StatusCode, headers: &HeaderMap, length: Option<u64>) -> bool {
+        if status == StatusCode::NO_CONTENT
+            || status.is_informational()
+            || headers.contains_key(CONTENT_ENCODING)
+            || has_word(headers, &CACHE_CONTROL, "no-transform")
+        {
+            return false;
+        }
+        let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        if status == StatusCode::NOT_MODIFIED {
+            // A 304 rarely has a type or a length, so the client's copy shows how the 200 was sent.
+            let was_skipped = self.coding.is_some() && self.has_uncompressed_copy(headers);
+            return !was_skipped && content_type.is_none_or(|name| self.settings.includes(name));
+        }
+        let length = match status {
+            StatusCode::PARTIAL_CONTENT => None,
+            _ if self.is_head => headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok()),
+            _ => length,
+        };
+        self.settings.includes(content_type.unwrap_or_default())
+            && length.is_none_or(|length| length >= self.settings.min_size.max(1))
+    }
+
+    /// Returns true if the client sent the response's strong entity tag, and not its weak form.
+    fn has_uncompressed_copy(&self, headers: &HeaderMap) -> bool {
+        let Some(tag) = headers.get(ETAG).and_then(|tag| tag.to_str().ok()) else { return false };
+        let lines = self.cached_tags.iter().filter_map(|line| line.to_str().ok());
+        let cached: Vec<&str> = lines.flat_map(|line| line.split(',')).map(str::trim).collect();
+        tag.starts_with('"') && cached.contains(&tag) && !cached.iter().any(|own| own.strip_prefix("W/") == Some(tag))
     }
 }
 

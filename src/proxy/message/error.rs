@@ -102,6 +102,12 @@ impl ProxyError {
         ProxyError::new(StatusCode::NOT_FOUND, "destination_not_found", "no route matches the request")
     }
 
+    /// Backends may read the path as a guarded one. The client is not told which.
+    pub(crate) fn ambiguous_path() -> ProxyError {
+        let detail = "the path is ambiguous: check its letter case, slashes, parameters and escapes";
+        ProxyError::new(StatusCode::BAD_REQUEST, "http_request_error", detail)
+    }
+
     /// No listener of the address takes the host.
     pub(crate) fn no_listener() -> ProxyError {
         ProxyError::new(StatusCode::NOT_FOUND, "destination_not_found", "no listener of this address accepts the host")

@@ -10,6 +10,7 @@ pub(super) mod framing_error;
 pub(super) mod grpc;
 pub(super) mod header_set;
 pub(super) mod headers;
+pub(super) mod overrides;
 pub(super) mod rate_limit;
 pub(super) mod redirect;
 pub(super) mod rewrite;

@@ -101,6 +101,41 @@ fn what_is_small_finished_or_no_text_stays_as_it_is() {
     assert!(body == long.as_bytes() && field(&head, "content-encoding").is_none(), "{head}");
 }
 
+#[test]
+fn head_and_304_have_the_headers_of_the_200() {
+    let backend = Backend::with(|_, seen, stream| {
+        let content_type = if seen.bytes.contains(" /image ") { "image/png" } else { "text/plain" };
+        let body = if seen.bytes.starts_with("HEAD") { String::new() } else { "x".repeat(4096) };
+        let response = match field(&seen.bytes, "if-none-match") {
+            Some(_) => "HTTP/1.1 304 Not Modified\r\nETag: \"a\"\r\n\r\n".to_owned(),
+            None => {
+                format!("HTTP/1.1 200 OK\r\nContent-Type: {content_type}\r\nETag: \"a\"\r\nContent-Length: 4096\r\n\r\n{body}")
+            }
+        };
+        stream.write_all(response.as_bytes()).is_ok()
+    });
+    let gateway = gateway(&backend, json!({}));
+    let send = |start: &str, headers: &str| {
+        let mut client = gateway.connect();
+        client.send(&format!("{start} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{headers}\r\n"));
+        client.until("\r\n\r\n")
+    };
+    let gzip = "Accept-Encoding: gzip\r\n";
+    for (path, accepted, tag) in [("/text", gzip, "W/\"a\""), ("/text", "", "\"a\""), ("/image", gzip, "\"a\"")] {
+        let full = send(&format!("GET {path}"), accepted);
+        assert_eq!(field(&full, "etag"), Some(tag));
+        let head = send(&format!("HEAD {path}"), accepted);
+        for name in ["etag", "vary", "content-encoding", "content-length"] {
+            assert_eq!(field(&head, name), field(&full, name), "{name}: {head}");
+        }
+        let unchanged = send(&format!("GET {path}"), &format!("{accepted}If-None-Match: {tag}\r\n"));
+        assert_eq!(status(&unchanged), 304);
+        for name in ["etag", "vary"] {
+            assert_eq!(field(&unchanged, name), field(&full, name), "{name}: {unchanged}");
+        }
+    }
+}
+
 /// The client has each part before the backend sends the next one.
 #[test]
 fn a_stream_that_pauses_is_not_held_back() {

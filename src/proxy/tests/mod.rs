@@ -11,6 +11,7 @@ mod framing;
 mod gateway;
 mod grpc;
 mod grpc_calls;
+mod guards;
 mod health;
 mod http2;
 mod http2_backends;

@@ -161,7 +161,7 @@ fn the_client_behind_a_trusted_proxy_is_judged() {
 }
 
 /// A gateway whose rule asks the service `auth` with these settings.
-fn asking(auth: &Backend, backend: &Backend, mut settings: Value) -> Gateway {
+pub(super) fn asking(auth: &Backend, backend: &Backend, mut settings: Value) -> Gateway {
     settings["backendRef"] = json!({"name": "auth"});
     let documents = [
         (Service, "s", service(&[backend.address])),

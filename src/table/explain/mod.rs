@@ -7,6 +7,7 @@ mod shadowed;
 
 use std::ops::ControlFlow;
 
+use http::Method;
 use serde::Serialize;
 
 use super::index::conditions::{Condition, Failure, RequestView};
@@ -82,12 +83,15 @@ impl Snapshot {
         let mut candidates = Vec::new();
         let mut outcome = None;
         let mut truncated = false;
+        let announced = if request.method == Method::OPTIONS { self.preflight_winner(request) } else { None };
         let _: ControlFlow<()> = self.index.walk(request.host, request.path, &mut |candidate| {
             truncated = candidates.len() == CANDIDATES_MAX;
             if truncated && outcome.is_some() {
                 return ControlFlow::Break(());
             }
-            let passed_over = passed_over(self.failure(candidate, request), request, outcome.is_some());
+            let failure = self.failure(candidate, request).filter(|_| announced != Some(candidate));
+            let is_taken = outcome.is_some() || announced.is_some_and(|winner| winner != candidate);
+            let passed_over = passed_over(failure, request, is_taken);
             let answers = passed_over.is_none();
             let report = report(candidate, passed_over);
             if answers {

@@ -8,7 +8,7 @@ use percent_encoding::percent_decode_str;
 use serde::Serialize;
 
 use super::rule::{Candidate, CompiledRule};
-use crate::model::spec::{HeaderMatch, QueryMatch, ValueMatch};
+use crate::model::spec::{HeaderMatch, QueryMatch, RouteMatch, ValueMatch};
 
 /// The parts of a request that rules look at.
 #[derive(Debug, Clone, Copy)]
@@ -116,7 +116,7 @@ fn scope_failure<'t>(rule: &'t CompiledRule, request: &RequestView<'_>) -> Optio
 }
 
 /// Compares the values joined with commas (RFC 9110 5.3); those of `Cookie`, which HTTP/2 brings in pieces, with semicolons (RFC 9113 8.2.3).
-fn header_holds(expected: &HeaderMatch, headers: &http::HeaderMap) -> bool {
+pub(crate) fn header_holds(expected: &HeaderMatch, headers: &http::HeaderMap) -> bool {
     let between: &[u8] = if expected.name == http::header::COOKIE { b"; " } else { b"," };
     let mut values = headers.get_all(&expected.name).iter().map(http::HeaderValue::as_bytes);
     let Some(first) = values.next() else { return false };
@@ -140,6 +140,11 @@ fn is_joined<'v>(text: &[u8], first: &[u8], others: impl Iterator<Item = &'v [u8
         rest = after;
     }
     rest.is_empty()
+}
+
+/// Returns true if all conditions on query parameters hold.
+pub(crate) fn queries_hold(conditions: &RouteMatch, query: Option<&str>) -> bool {
+    conditions.query_params.iter().all(|expected| query_holds(expected, query))
 }
 
 /// The first parameter of that name decides. `+` stands for itself: only forms make it a space.

@@ -11,6 +11,8 @@ pub(super) mod shard;
 pub(super) mod trie;
 pub(super) mod walk;
 
+use std::ops::ControlFlow;
+
 use self::bucket::{Bucket, Placed};
 use self::depths::{DepthCounts, narrow};
 use self::hosts::{HostId, Hosts};
@@ -24,13 +26,13 @@ use crate::model::spec::{PathMatchType, Pattern};
 pub(super) struct IndexPosition<'c> {
     pub(super) kind: PathMatchType,
     pub(super) depth: usize,
-    host: HostPattern<'c>,
-    host_hash: u64,
+    pub(super) host: HostPattern<'c>,
+    pub(super) host_hash: u64,
     key: u64,
 }
 
 impl IndexPosition<'_> {
-    fn of(candidate: &Candidate) -> IndexPosition<'_> {
+    pub(super) fn of(candidate: &Candidate) -> IndexPosition<'_> {
         let (kind, path) = candidate.pattern();
         let (hash, depth) = match kind {
             PathMatchType::Exact => (text_hash(path), 0),
@@ -145,6 +147,15 @@ impl Index {
     /// The candidates that share a position with `candidate`, in order of precedence.
     pub(super) fn neighbours(&self, candidate: &Candidate) -> impl Iterator<Item = &Candidate> + use<'_> {
         self.bucket(candidate).into_iter().flat_map(Bucket::iter).map(|placed| &placed.candidate)
+    }
+
+    /// Returns true if a request for `host` can meet an exact path, a template or an expression.
+    pub(super) fn has_more_than_prefixes(&self, host: &str) -> bool {
+        let kinds = [PathMatchType::Exact, PathMatchType::PathTemplate, PathMatchType::RegularExpression];
+        let found = self.hosts.levels(host, &mut |level| {
+            if kinds.iter().any(|kind| level.host.depths.has(*kind)) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        found.is_break()
     }
 
     fn bucket(&self, candidate: &Candidate) -> Option<&Bucket> {

@@ -136,17 +136,7 @@ impl CompiledRoute {
 
     /// One candidate for each hostname and match.
     pub(crate) fn candidates(&self) -> impl Iterator<Item = Candidate> {
-        self.rules.iter().flat_map(|rule| {
-            let takes_all = !rule.is_grpc && rule.scope.listeners.is_empty();
-            (0..rule.scope.hostnames.len()).flat_map(move |host| {
-                (0..rule.rule.matches.len()).map(move |index| Candidate {
-                    rule: Arc::clone(rule),
-                    match_index: index as u16,
-                    host_index: host as u16,
-                    takes_all,
-                })
-            })
-        })
+        self.rules.iter().flat_map(Candidate::all_of)
     }
 }
 
@@ -198,6 +188,19 @@ pub(crate) struct Candidate {
 }
 
 impl Candidate {
+    /// Returns one candidate for each hostname and match of a rule.
+    pub(crate) fn all_of(rule: &Arc<CompiledRule>) -> impl Iterator<Item = Candidate> {
+        let takes_all = !rule.is_grpc && rule.scope.listeners.is_empty();
+        (0..rule.scope.hostnames.len()).flat_map(move |host| {
+            (0..rule.rule.matches.len()).map(move |index| Candidate {
+                rule: Arc::clone(rule),
+                match_index: index as u16,
+                host_index: host as u16,
+                takes_all,
+            })
+        })
+    }
+
     pub(crate) fn route_match(&self) -> &RouteMatch {
         &self.rule.rule.matches[usize::from(self.match_index)]
     }

@@ -158,7 +158,7 @@ fn is_same(one: &str, other: &str) -> bool {
 }
 
 /// Whether the end of a path is one that the end of a template stands for, as the walk of a trie with this template alone finds.
-fn fits(template: &str, path: &str) -> bool {
+pub(crate) fn fits(template: &str, path: &str) -> bool {
     let (mut template, mut path) = (template.as_bytes(), path.as_bytes());
     while let [b'/', element @ ..] = template {
         let [b'/', value @ ..] = path else { return false };

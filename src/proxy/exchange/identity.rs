@@ -1,0 +1,106 @@
+//! The headers that tell a backend who the caller is. Only the gateway may set them.
+
+use http::header::{AUTHORIZATION, COOKIE};
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+use crate::model::client_info::{is_consumer_claim, is_spelled_like};
+use crate::policy::Caller;
+use crate::proxy::message::overrides::remove_where;
+use crate::table::{AttachedPolicy, Matched, Service};
+
+/// The consumer's name.
+const X_CONSUMER: HeaderName = HeaderName::from_static("x-consumer");
+/// The caller's groups, separated by commas.
+const X_CONSUMER_GROUPS: HeaderName = HeaderName::from_static("x-consumer-groups");
+
+/// The identity headers of one request.
+#[derive(Debug)]
+pub(super) struct CallerHeaders {
+    /// Whether `X-Consumer` and its relatives are reserved for the gateway.
+    reserves_consumer: bool,
+    /// The other reserved headers, whether or not this request gets a value for them.
+    reserved: Vec<HeaderName>,
+    /// The values that the client sent in reserved headers.
+    removed: HeaderMap,
+    callers: Vec<Caller>,
+    claims: Vec<(HeaderName, HeaderValue)>,
+}
+
+impl CallerHeaders {
+    /// Removes the client's own identity headers, so that no policy relies on them.
+    ///
+    /// This includes the headers of policies that are switched off, or that only other rules for
+    /// `service` name: the backend trusts them in every request. This applies to trusted proxies
+    /// too, because most of them pass on whatever a client sends.
+    pub(super) fn new(
+        chain: &[AttachedPolicy],
+        matched: &Matched,
+        service: Option<&Service>,
+        headers: &mut HeaderMap,
+    ) -> CallerHeaders {
+        let mut reserved = Vec::new();
+        for attached in chain {
+            let names = attached.policy.iter().flat_map(|policy| policy.identity_headers());
+            reserved.extend(names.filter(|name| attached.spec().is_some() || !is_credential(name)).cloned());
+        }
+        for policy in service.into_iter().flat_map(|service| matched.snapshot.identity_policies(service)) {
+            reserved.extend(policy.identity_headers().filter(|name| !is_credential(name)).cloned());
+        }
+        let mut identity = CallerHeaders {
+            reserves_consumer: matched.snapshot.has_authentication(),
+            reserved,
+            removed: HeaderMap::new(),
+            callers: Vec::new(),
+            claims: Vec::new(),
+        };
+        identity.removed = remove_where(headers, |name| identity.are_about(name) && !is_credential(name));
+        identity
+    }
+
+    /// Returns the values that the client sent in reserved headers.
+    pub(super) fn removed(&self) -> &HeaderMap {
+        &self.removed
+    }
+
+    /// Stores the result of the policies, and removes the credentials that they replace.
+    pub(super) fn accept(&mut self, callers: Vec<Caller>, claims: Vec<(HeaderName, HeaderValue)>, headers: &mut HeaderMap) {
+        for name in self.reserved.iter().filter(|name| is_credential(name)) {
+            headers.remove(name);
+        }
+        self.callers = callers;
+        self.claims = claims;
+    }
+
+    /// Returns true if only the gateway may set a header of this name.
+    pub(super) fn are_about(&self, name: &HeaderName) -> bool {
+        (self.reserves_consumer && is_consumer_claim(name.as_str())) || self.reserved.iter().any(|own| is_spelled_like(name, own))
+    }
+
+    /// Writes the headers. Call it after removing those that the client's `Connection` lists.
+    pub(super) fn write(&self, headers: &mut HeaderMap) {
+        for (name, _) in &self.claims {
+            headers.remove(name);
+        }
+        for (name, value) in &self.claims {
+            headers.append(name, value.clone());
+        }
+        let Some(caller) = self.callers.iter().find(|caller| caller.consumer.is_some() || !caller.groups.is_empty()) else {
+            return;
+        };
+        if let Some(name) = caller.consumer.as_ref().and_then(|consumer| HeaderValue::from_str(consumer.name.as_str()).ok()) {
+            headers.insert(X_CONSUMER, name);
+        }
+        if let Ok(groups) = HeaderValue::try_from(caller.groups.join(","))
+            && !groups.is_empty()
+        {
+            headers.insert(X_CONSUMER_GROUPS, groups);
+        }
+    }
+}
+
+/// Returns true for headers with a client's credentials.
+///
+/// Policies need to read them, and a backend verifies them itself if no policy replaces them.
+fn is_credential(name: &HeaderName) -> bool {
+    name == AUTHORIZATION || name == COOKIE
+}

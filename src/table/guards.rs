@@ -1,0 +1,161 @@
+//! An index of the rules that may have guards, so that other hosts skip the search for a bypass.
+//!
+//! A guard is a policy section that can refuse a request. Rules only name their policies, so this
+//! index counts every rule that names a policy, or a service with policies, as possibly guarded.
+
+use std::hash::Hash;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use imbl::OrdSet;
+
+use super::index::hosts::Hosts;
+use super::index::key::{TextMap, text_map};
+use super::index::rule::{Candidate, CompiledRoute, CompiledRule, Service};
+use super::index::{Index, IndexPosition};
+use super::policies::references;
+use crate::model::Name;
+use crate::model::folding::{Folding, lower_case};
+use crate::model::spec::{PathMatch, PathMatchType};
+
+/// The possibly guarded rules of a snapshot. A clone costs O(1).
+#[derive(Debug, Clone)]
+pub(super) struct Guards {
+    /// The services with policies. It may contain services that have since lost them.
+    services: OrdSet<Name>,
+    /// Whether a listener's policy has or had a guard, which then applies to every rule.
+    covers_all_rules: bool,
+    /// Whether one of the two fields above grew, so that all routes must be counted again.
+    is_stale: bool,
+    /// The host patterns on which rules may differ in their guards.
+    hosts: Hosts,
+    /// Copies of guarded rules under their folded paths, if these differ from the written ones.
+    pub(super) folded_rules: Index,
+    /// The number of rules that name each pair of service and policy.
+    policies_of_services: TextMap<(Name, Name), usize>,
+}
+
+impl Guards {
+    pub(super) fn new<'s>(services: impl Iterator<Item = &'s Arc<Service>>, covers_all_rules: bool) -> Guards {
+        let with_policies = services.filter(|service| !service.spec.policies.is_empty());
+        Guards {
+            services: with_policies.map(|service| service.id.name.clone()).collect(),
+            covers_all_rules,
+            is_stale: false,
+            hosts: Hosts::default(),
+            folded_rules: Index::default(),
+            policies_of_services: text_map(),
+        }
+    }
+
+    /// Returns true if the index must be built again before the snapshot is used.
+    pub(super) fn is_stale(&self) -> bool {
+        self.is_stale
+    }
+
+    pub(super) fn note_service(&mut self, service: &Service) {
+        self.is_stale |= !service.spec.policies.is_empty() && !self.services.contains(&service.id.name);
+    }
+
+    pub(super) fn note_listener_guard(&mut self) {
+        self.is_stale |= !self.covers_all_rules;
+    }
+
+    /// Returns true if rules for this host of a request may differ in their guards.
+    pub(super) fn cover(&self, host: &str) -> bool {
+        self.hosts.levels(host, &mut |_| ControlFlow::Break(())).is_break()
+    }
+
+    /// Returns true if any rule names `policy` and sends requests to `service`.
+    pub(super) fn protect(&self, service: &Name, policy: &Name) -> bool {
+        self.policies_of_services.contains_key(&(service.clone(), policy.clone()))
+    }
+
+    /// Adds a route that has started to serve.
+    pub(super) fn insert(&mut self, route: &CompiledRoute) {
+        for candidate in self.guarded(route) {
+            let position = IndexPosition::of(&candidate);
+            self.hosts.count(position.host, position.host_hash, &position);
+        }
+        for candidate in self.folded(route) {
+            self.folded_rules.insert(candidate);
+        }
+        for pair in service_policy_pairs(route) {
+            *self.policies_of_services.entry(pair).or_default() += 1;
+        }
+    }
+
+    /// Removes a route that was inserted.
+    pub(super) fn remove(&mut self, route: &CompiledRoute) {
+        for candidate in self.guarded(route) {
+            let position = IndexPosition::of(&candidate);
+            self.hosts.discount(position.host, position.host_hash, &position);
+        }
+        for candidate in self.folded(route) {
+            self.folded_rules.remove(&candidate);
+        }
+        for pair in service_policy_pairs(route) {
+            decrement(&mut self.policies_of_services, &pair);
+        }
+    }
+
+    /// Returns true if the rule has policies of its own, or is unreadable and so might have some.
+    fn may_have_guards(&self, rule: &CompiledRule) -> bool {
+        let has_guarded_service = || rule.rule.backend_refs.iter().any(|backend| self.services.contains(&backend.name));
+        rule.has_policies || rule.is_unservable || has_guarded_service()
+    }
+
+    fn guarded(&self, route: &CompiledRoute) -> Vec<Candidate> {
+        let rules = route.rules.iter().filter(|rule| self.may_have_guards(rule));
+        rules.flat_map(Candidate::all_of).collect()
+    }
+
+    fn folded(&self, route: &CompiledRoute) -> Vec<Candidate> {
+        let rules = route.rules.iter().filter(|rule| self.covers_all_rules || self.may_have_guards(rule));
+        rules.flat_map(|rule| folded_candidates(rule)).collect()
+    }
+}
+
+fn service_policy_pairs(route: &CompiledRoute) -> impl Iterator<Item = (Name, Name)> {
+    route.rules.iter().filter(|rule| rule.has_policies).flat_map(|rule| {
+        references(rule)
+            .flat_map(|(_, policy)| rule.rule.backend_refs.iter().map(|backend| (backend.name.clone(), policy.name.clone())))
+    })
+}
+
+fn decrement<K: Hash + Eq + Clone>(counts: &mut TextMap<K, usize>, key: &K) {
+    match counts.get_mut(key) {
+        Some(count) if *count > 1 => *count -= 1,
+        _ => {
+            counts.remove(key);
+        }
+    }
+}
+
+/// Returns a candidate under the folded path for each match whose path folding changes.
+fn folded_candidates(rule: &CompiledRule) -> Vec<Candidate> {
+    let paths: Vec<Option<PathMatch>> = rule.rule.matches.iter().map(|route_match| folded_path(&route_match.path)).collect();
+    if paths.iter().all(Option::is_none) {
+        return Vec::new();
+    }
+    let mut matches = rule.rule.matches.to_vec();
+    for (route_match, path) in matches.iter_mut().zip(&paths) {
+        if let Some(path) = path {
+            route_match.path = path.clone();
+        }
+    }
+    let mut copy = rule.clone();
+    copy.rule.matches = matches.into();
+    let copy = Arc::new(copy);
+    Candidate::all_of(&copy).filter(|candidate| paths[usize::from(candidate.match_index)].is_some()).collect()
+}
+
+fn folded_path(path: &PathMatch) -> Option<PathMatch> {
+    if path.match_type == PathMatchType::RegularExpression {
+        let pattern = path.pattern.as_ref()?.ignoring_case()?;
+        return Some(PathMatch { pattern: Some(Arc::new(pattern)), ..path.clone() });
+    }
+    let folded = Folding::ALL.apply(&path.value);
+    let lower = lower_case(&folded);
+    (*lower != *path.value).then(|| PathMatch { match_type: path.match_type, value: lower.as_ref().into(), pattern: None })
+}

@@ -1,0 +1,70 @@
+//! Matches a CORS preflight by the request that it announces.
+//!
+//! A browser sends a preflight with the method OPTIONS and without the page's headers, so it would
+//! miss a rule for `POST` or for a header, and the browser would never send the real request.
+
+use std::ops::ControlFlow;
+
+use http::header::{ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, ORIGIN};
+use http::{HeaderMap, HeaderName, Method};
+
+use super::index::conditions::{Failure, RequestView, header_holds, queries_hold};
+use super::index::rule::{Candidate, CompiledRule};
+use super::snapshot::Snapshot;
+use crate::model::spec::{Filter, PolicySpec};
+
+/// Headers that a browser may add to the real request without announcing them.
+const UNANNOUNCED: [&str; 6] = ["accept", "accept-language", "content-language", "content-type", "cookie", "range"];
+
+impl Snapshot {
+    /// Returns the rule that the announced request could match, if that rule expects preflights.
+    ///
+    /// Other rules are skipped because they have not asked for OPTIONS requests. Returns `None` if
+    /// `request` is not a preflight, or if a rule for OPTIONS matches it.
+    #[cold]
+    pub(super) fn preflight_winner(&self, request: &RequestView<'_>) -> Option<&Candidate> {
+        request.headers.get(ORIGIN)?;
+        let method = Method::from_bytes(request.headers.get(ACCESS_CONTROL_REQUEST_METHOD)?.as_bytes()).ok()?;
+        if self.winner(request).is_some_and(|winner| winner.route_match().method.is_some()) {
+            return None;
+        }
+        let announced = RequestView { method: &method, ..*request };
+        let found = self.index.walk(request.host, request.path, &mut |candidate| {
+            let expects_preflights = || self.expects_preflights(&candidate.rule, request.listener);
+            match self.failure(candidate, &announced) {
+                None => ControlFlow::Break(expects_preflights().then_some(candidate)),
+                Some(Failure::Header(_)) if could_match(candidate, request) && expects_preflights() => {
+                    ControlFlow::Break(Some(candidate))
+                }
+                Some(_) => ControlFlow::Continue(()),
+            }
+        });
+        found.break_value().flatten()
+    }
+
+    fn expects_preflights(&self, rule: &CompiledRule, listener: &str) -> bool {
+        if rule.rule.filters.iter().any(|filter| matches!(filter, Filter::Cors(_))) {
+            return true;
+        }
+        let chains = self.policy_chains(rule, listener);
+        chains.iter().all(|chain| chain.iter().filter_map(|attached| attached.spec()).any(handles_preflights))
+    }
+}
+
+fn handles_preflights(spec: &PolicySpec) -> bool {
+    spec.cors.is_some()
+}
+
+/// Returns true if the query matches and the real request could have the required headers.
+fn could_match(candidate: &Candidate, preflight: &RequestView<'_>) -> bool {
+    let conditions = candidate.route_match();
+    let headers = preflight.headers;
+    conditions.headers.iter().all(|header| header_holds(header, headers) || may_be_sent(&header.name, headers))
+        && queries_hold(conditions, preflight.query)
+}
+
+fn may_be_sent(name: &HeaderName, preflight: &HeaderMap) -> bool {
+    let lines = preflight.get_all(ACCESS_CONTROL_REQUEST_HEADERS).iter().filter_map(|line| line.to_str().ok());
+    let mut names = lines.flat_map(|line| line.split(',')).map(str::trim).chain(UNANNOUNCED);
+    names.any(|announced| announced.eq_ignore_ascii_case(name.as_str()))
+}
