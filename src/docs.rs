@@ -159,7 +159,7 @@ fn every_call_of_the_admin_api_has_its_line() {
 
 #[test]
 fn every_field_of_a_resource_is_explained() {
-    let pages = ["routes", "services", "registration", "registries", "policies", "rate-limits", "tls"]
+    let pages = ["routes", "services", "registration", "registries", "policies", "external-auth", "rate-limits", "tls"]
         .map(|page| read(&format!("docs/{page}.md")))
         .concat();
     let is_word = |c: char| c.is_ascii_alphanumeric();

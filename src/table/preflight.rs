@@ -52,7 +52,7 @@ impl Snapshot {
 }
 
 fn handles_preflights(spec: &PolicySpec) -> bool {
-    spec.cors.is_some()
+    spec.cors.is_some() || spec.authentication.as_ref().is_some_and(|methods| methods.exempt_preflights)
 }
 
 /// Returns true if the query matches and the real request could have the required headers.

@@ -10,15 +10,18 @@ mod balancer;
 mod certificates;
 mod command_line;
 mod commands;
+mod counterparts;
 mod crashes;
 mod disk;
 mod dns_server;
+mod external_auth;
 mod first_start;
 mod floods;
 mod formats;
 #[expect(dead_code, reason = "the tests of the proxy use more of it")]
 #[path = "../../src/proxy/tests/frames.rs"]
 mod frames;
+mod guarded_paths;
 mod harness;
 mod health;
 mod https;

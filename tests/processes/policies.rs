@@ -1,19 +1,18 @@
 //! The examples of docs/policies.md as a user would try them, and what log and metrics say of it.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader};
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use reqwest::Method;
 use serde_json::{Value, json};
 
+use crate::counterparts::provider;
 use crate::harness::{Backend, Cluster, bare, eventually, route};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/policies.md");
 
 /// Blocks of one language, in order.
-fn blocks<'p>(page: &'p str, language: &str) -> Vec<&'p str> {
+pub(crate) fn blocks<'p>(page: &'p str, language: &str) -> Vec<&'p str> {
     let begin = format!("```{language}\n");
     page.split(&begin).skip(1).map(|rest| rest.split("```").next().unwrap()).collect()
 }
@@ -89,38 +88,13 @@ async fn the_examples_of_the_manual_let_in_whom_they_say() {
     }
 }
 
-/// A process that ends with the test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// An OpenID provider, and where it listens. `None`: it is not installed.
-fn provider(keys: &Path, port: u16, callback: Option<&str>) -> Option<(Running, String)> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let clients = root.join("target/clients");
-    if !clients.join("node_modules/oidc-provider").exists() {
-        eprintln!("not run: no OpenID provider; npm install --prefix target/clients oidc-provider@9");
-        return None;
-    }
-    let mut command = bare("node");
-    command.arg(root.join("tests/fixtures/issuer.mjs")).args([&clients, keys]).arg(port.to_string()).args(callback);
-    let mut provider = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    let mut address = String::new();
-    BufReader::new(provider.stdout.take().unwrap()).read_line(&mut address).unwrap();
-    Some((Running(provider), address.trim().to_owned()))
-}
-
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs oidc-provider"]
 async fn tokens_of_a_real_provider_pass_while_it_changes_keys_and_while_it_is_away() {
     let mut cluster = Cluster::prepare_light();
     let keys = |name: &str| cluster.path().join(name);
     let (first, second) = (keys("first.json"), keys("second.json"));
-    let Some((running, issuer)) = provider(&first, 0, None) else { return };
+    let (running, issuer) = provider(&first, 0, None);
     cluster.prepare_single("tokens", "");
     cluster.nodes[0].start();
     cluster.wait_ready(0).await;
@@ -146,7 +120,7 @@ async fn tokens_of_a_real_provider_pass_while_it_changes_keys_and_while_it_is_aw
     // The same provider with another key.
     let port = issuer.rsplit(':').next().unwrap().parse().unwrap();
     drop(running);
-    let (running, again) = provider(&second, port, None).unwrap();
+    let (running, again) = provider(&second, port, None);
     assert_eq!(again, issuer);
     let rotated = token("orders:read").await;
     assert_eq!(ask(&rotated).await, 200, "the first request with a new key has it fetched");
@@ -159,70 +133,10 @@ async fn tokens_of_a_real_provider_pass_while_it_changes_keys_and_while_it_is_aw
     eventually("keys are there without the provider", || async { (ask(&rotated).await == 200).then_some(()) }).await;
 }
 
-/// Chromium, oauth2-proxy and a provider; `.ci/long` installs them.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs chromium, oauth2-proxy and puppeteer-core"]
-async fn a_browser_logs_in_through_oauth2_proxy() {
-    let mut cluster = Cluster::prepare_light();
-    cluster.prepare_single("login", "");
-    cluster.nodes[0].start();
-    cluster.wait_ready(0).await;
-    let site = cluster.nodes[0].proxy("");
-    let callback = format!("{}/oauth2/callback", site.trim_end_matches('/'));
-    let (_provider, issuer) = provider(&cluster.path().join("keys.json"), 0, Some(&callback)).expect("an OpenID provider");
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let address = format!("127.0.0.1:{port}");
-    let mut login = bare("oauth2-proxy");
-    login.args(["--provider=oidc", "--client-id=browser", "--client-secret=secret", "--scope=openid", "--email-domain=*"]);
-    login.args([
-        "--reverse-proxy",
-        "--upstream=static://202",
-        "--skip-provider-button",
-        "--cookie-secure=false",
-        "--set-xauthrequest",
-    ]);
-    login.args(["--oidc-email-claim=sub", "--cookie-secret=0123456789abcdef0123456789abcdef"]);
-    login
-        .arg(format!("--oidc-issuer-url={issuer}"))
-        .arg(format!("--http-address={address}"))
-        .arg(format!("--redirect-url={callback}"));
-    let _login = Running(login.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("oauth2-proxy"));
-
-    let backend = Backend::start("the wiki").await;
-    cluster.put(0, "/v1/services/orders", &backend.service()).await;
-    cluster.put(0, "/v1/services/login", &json!({"endpoints": [{"address": address}]})).await;
-    let ping = format!("http://{address}/ping");
-    eventually("oauth2-proxy listens", || async { cluster.client.get(&ping).send().await.ok()?.error_for_status().ok() }).await;
-    // As the manual has it.
-    let page = fs::read_to_string(PAGE).unwrap();
-    let block = blocks(&page, "yaml").into_iter().find(|block| block.contains("browser-login")).unwrap();
-    let file = cluster.path().join("login.yaml");
-    fs::write(&file, block.replace("127.0.0.1:4180", &address)).unwrap();
-    let (code, text) = cluster.command(0, &format!("apply -f {}", file.display())).await;
-    assert_eq!(code, Some(0), "{text}");
-
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut browser = bare("node");
-    browser.arg(root.join("tests/fixtures/login.mjs")).arg(root.join("target/clients"));
-    let output = browser.args(["/usr/bin/chromium", &cluster.nodes[0].proxy("/wiki/page")]).output().unwrap();
-    let text = String::from_utf8_lossy(&output.stdout);
-    let visits: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert_eq!(visits.len(), 3, "{text} {}", String::from_utf8_lossy(&output.stderr));
-    assert!(
-        visits.iter().all(|visit| visit["text"] == "the wiki" && visit["url"].as_str().unwrap().ends_with("/wiki/page")),
-        "{text}"
-    );
-    // Who has a session is not asked again; without its cookie the provider, which knows the person, sends it back.
-    assert_eq!((&visits[0]["forms"][0], &visits[1]["forms"]), (&json!("login"), &json!([])), "{text}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs htpasswd"]
 async fn users_of_htpasswd_are_taken() {
-    let made = bare("htpasswd").args(["-nbB", "ada", "engine"]).output();
-    let Ok(made) = made.map(|output| String::from_utf8(output.stdout).unwrap()) else {
-        eprintln!("not run: htpasswd is missing (Debian: apache2-utils)");
-        return;
-    };
+    let made = String::from_utf8(bare("htpasswd").args(["-nbB", "ada", "engine"]).output().unwrap().stdout).unwrap();
     let md5 = String::from_utf8(bare("htpasswd").args(["-nbm", "ada", "engine"]).output().unwrap().stdout).unwrap();
     let mut cluster = Cluster::prepare_light();
     cluster.prepare_single("htpasswd", "");

@@ -194,7 +194,7 @@ impl Question {
         if url.contains('#') {
             return Err(at("/url", "a fragment (`#...`) is not sent to a server: leave it out"));
         }
-        let uri: Uri = escaped_for_clients(url).parse().map_err(|error| at("/url", format!("{url:?} is not a URL: {error}")))?;
+        let uri: Uri = escaped_for_clients(url).parse().map_err(|error| at("/url", format!("is not a URL: {error}")))?;
         if let Some(scheme) = uri.scheme_str().filter(|scheme| !["http", "https"].contains(scheme)) {
             return Err(at("/url", format!("a URL has the scheme http or https, not {scheme}")));
         }

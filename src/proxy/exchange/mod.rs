@@ -36,7 +36,7 @@ pub(super) mod trace;
 use std::convert::Infallible;
 use std::rc::Rc;
 
-use http::header::{CONNECTION, UPGRADE};
+use http::header::{ACCESS_CONTROL_REQUEST_METHOD, CONNECTION, UPGRADE};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use hyper::body::Body as _;
 
@@ -154,6 +154,10 @@ async fn run<'c>(
         Box::pin(connection.worker().parking.wait(&head.headers)).await?;
     }
 
+    if head.method == Method::OPTIONS && !body.is_end_stream() {
+        // A preflight has no body, so this request must not be exempt like one.
+        head.headers.remove(ACCESS_CONTROL_REQUEST_METHOD);
+    }
     set_client_headers(connection, &mut head, &admitted.authority, present);
     let matched = find_rule(connection, &mut head, &admitted, record)?;
     if matched.has_policies() {

@@ -122,10 +122,12 @@ fn a_preflight_finds_the_rule_of_the_request_that_it_announces() {
         with("/own", json!({"method": "OPTIONS"}), json!([])),
         with("/site/api", json!({"method": "PUT"}), policy("web", true)),
         rule("/site", json!([])),
+        with("/exempt", json!({"method": "POST"}), policy("login", true)),
     ];
     let documents = [
         (Service, "s", service(&[backend.address])),
         (Policy, "web", json!({"cors": cors})),
+        (Policy, "login", json!({"authentication": {"basic": {}, "exemptPreflights": true}})),
         (Route, "r", json!({"rules": rules})),
     ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);
@@ -137,6 +139,7 @@ fn a_preflight_finds_the_rule_of_the_request_that_it_announces() {
         ("/cookie", "PUT", "a", 204),
         ("/plain", "POST", "a", 404),
         ("/own", "POST", "a", 200),
+        ("/exempt", "POST", "a", 200),
         ("/site/api", "PUT", "a", 204),
         ("/site/api", "POST", "a", 200),
     ] {
