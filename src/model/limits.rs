@@ -19,7 +19,12 @@ use std::time::Duration;
 /// | 10 | `rateLimit` of a policy |
 /// | 11 | `tls` and a key for a `Discovery` of type DNS |
 /// | 12 | `tls` and `queryParam` of a token issuer; `exemptPreflights` of `authentication` |
-pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") { 13 } else { 12 };
+/// | 13 | `priority` of endpoints; `headers` and `statuses` of health checks; `records`, `routes.tags` and `routes.metadata` of a `Discovery` |
+pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") { 14 } else { 13 };
+
+/// The feature level of endpoint priorities, of `headers` and `statuses` of health checks, and of
+/// `records`, `routes.tags` and `routes.metadata` of a `Discovery`.
+pub const DEPLOY_OPTIONS_LEVEL: u32 = 13;
 
 /// The feature level of `tls` and `queryParam` of a token issuer, and of `exemptPreflights`.
 pub const LOGIN_OPTIONS_LEVEL: u32 = 12;
