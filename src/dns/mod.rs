@@ -8,25 +8,25 @@
 //! connection by what it knew when it was opened.
 
 mod records;
+mod servers;
+#[cfg(test)]
+mod tests;
 
 use std::fs;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, SystemTime};
 
-use hickory_resolver::config::{
-    LookupIpStrategy, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts, ServerOrderingStrategy,
-};
-use hickory_resolver::lookup_ip::LookupIp;
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use hickory_resolver::net::{DnsError, NetError};
-use hickory_resolver::proto::op::{Query, ResponseCode};
-use hickory_resolver::proto::rr::{Name, RecordType};
+use hickory_resolver::Hosts;
+use hickory_resolver::config::{ConnectionConfig, ResolverConfig, ResolverOpts};
+use hickory_resolver::proto::op::Query;
+use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use hickory_resolver::system_conf::read_system_conf;
-use hickory_resolver::{Hosts, TokioResolver};
+use itertools::Itertools as _;
 use thiserror::Error;
 
 pub(crate) use self::records::{RecordResolver, RecordSource, Records, ServiceRecord};
+use self::servers::{QueryError, Transport, query_in_turn};
 
 /// What the resolver is made of.
 const FILES: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
@@ -34,8 +34,6 @@ const FILES: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
 const TCP_TIMEOUT: Duration = Duration::from_secs(2);
 /// From so many addresses on a response over UDP may be incomplete.
 const ADDRESSES_OVER_UDP: usize = 3;
-/// Queries in flight on one connection.
-const QUERIES_MAX: usize = 512;
 /// How long addresses from the hosts file are valid: it is read again when it changes.
 const HOSTS_TTL: Duration = Duration::from_secs(60);
 
@@ -62,46 +60,39 @@ pub(crate) enum LookupError {
 /// Looks up names by the files of one moment. It runs on the runtime that it is used on.
 pub(crate) struct Resolver {
     hosts: Hosts,
-    udp: TokioResolver,
-    /// For resolvers of one query each.
-    tcp: (ResolverConfig, ResolverOpts),
+    servers: Vec<SocketAddr>,
+    search: Vec<Name>,
+    /// A name with at least this many dots is tried as it is before the search list.
+    ndots: usize,
+    timeout: Duration,
+    udp: Transport,
+    tcp: Transport,
     stamps: [Option<SystemTime>; 2],
 }
 
 impl Resolver {
     /// Reads the system's files. What is missing or malformed in them is missing here.
-    ///
-    /// # Errors
-    ///
-    /// The resolver cannot be made.
-    pub(crate) fn from_system() -> Result<Resolver, NetError> {
+    pub(crate) fn from_system() -> Resolver {
         // Before the files are read: a change after that is noticed.
         let stamps = stamps();
-        let (config, mut options) = read_system_conf().unwrap_or_else(|error| {
+        let (config, options) = read_system_conf().unwrap_or_else(|error| {
             tracing::warn!(%error, "/etc/resolv.conf is not usable: host names are looked up in /etc/hosts and by the system only");
             (ResolverConfig::from_parts(None, Vec::new(), Vec::new()), ResolverOpts::default())
         });
-        // Whoever asks decides when to ask again.
-        options.cache_size = 0;
-        options.use_hosts_file = ResolveHosts::Never;
-        options.ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
-        options.server_ordering_strategy = ServerOrderingStrategy::UserProvidedOrder;
-        options.num_concurrent_reqs = 1;
-        options.max_active_requests = QUERIES_MAX;
-        let (domain, search, servers) = config.into_parts();
-        let with = |server: fn(IpAddr) -> NameServerConfig| {
-            let servers = servers.iter().map(|known| server(known.ip)).collect();
-            ResolverConfig::from_parts(domain.clone(), search.clone(), servers)
-        };
-        let mut tcp_options = options.clone();
-        tcp_options.timeout = TCP_TIMEOUT.min(options.timeout);
-        tcp_options.attempts = 1;
-        Ok(Resolver {
-            hosts: Hosts::from_system().unwrap_or_default(),
-            udp: resolver(with(NameServerConfig::udp), options)?,
-            tcp: (with(NameServerConfig::tcp), tcp_options),
+        Resolver::new(&config, &options, Hosts::from_system().unwrap_or_default(), stamps)
+    }
+
+    fn new(config: &ResolverConfig, options: &ResolverOpts, hosts: Hosts, stamps: [Option<SystemTime>; 2]) -> Resolver {
+        Resolver {
+            hosts,
+            servers: config.name_servers().iter().map(|server| SocketAddr::new(server.ip, 53)).collect(),
+            search: config.domain().into_iter().chain(config.search()).cloned().collect(),
+            ndots: options.ndots,
+            timeout: options.timeout,
+            udp: Transport::new(ConnectionConfig::udp(), options.clone(), options.timeout),
+            tcp: Transport::new(ConnectionConfig::tcp(), options.clone(), TCP_TIMEOUT.min(options.timeout)),
             stamps,
-        })
+        }
     }
 
     /// Whether the files have changed since.
@@ -122,21 +113,50 @@ impl Resolver {
         if let Some(addresses) = self.look_up_in_hosts(host) {
             return Ok(Answer { addresses, ttl: HOSTS_TTL });
         }
-        let found = answer(self.udp.lookup_ip(host).await);
-        let is_complete = match &found {
-            Ok(found) => found.addresses.len() < ADDRESSES_OVER_UDP,
-            Err(LookupError::NotFound) => true,
-            // Truncated, or the way for UDP is closed.
-            Err(LookupError::Failed(_)) => false,
+        let name = Name::from_utf8(host).map_err(|error| LookupError::Failed(error.to_string()))?;
+        let candidates = self.candidates(name);
+        let Records { found, ttl } =
+            query_in_turn(&self.servers, self.timeout, |server| self.search_at(server, &candidates)).await?;
+        if found.is_empty() { Err(LookupError::NotFound) } else { Ok(Answer { addresses: found, ttl }) }
+    }
+
+    /// Returns the absolute names that `name` may stand for, in the order of resolv.conf(5).
+    fn candidates(&self, mut name: Name) -> Vec<Name> {
+        if name.is_fqdn() {
+            return vec![name];
+        }
+        let mut candidates: Vec<Name> = self.search.iter().filter_map(|domain| name.clone().append_domain(domain).ok()).collect();
+        let position = if usize::from(name.num_labels()) > self.ndots { 0 } else { candidates.len() };
+        name.set_fqdn(true);
+        candidates.insert(position, name);
+        candidates.into_iter().unique().collect()
+    }
+
+    /// Returns the addresses of the first candidate that has any. The result is empty only if the
+    /// server says so for every candidate and both address families.
+    async fn search_at(&self, server: SocketAddr, candidates: &[Name]) -> Result<Records<IpAddr>, QueryError> {
+        let mut first_error = None;
+        for name in candidates {
+            let (ipv4, ipv6) = tokio::join!(self.query(server, name, RecordType::A), self.query(server, name, RecordType::AAAA));
+            let (mut families, errors): (Vec<_>, Vec<_>) = [ipv4, ipv6].into_iter().partition_result();
+            families.retain(|records| records.found.iter().any(|data| data.ip_addr().is_some()));
+            if let Some(ttl) = families.iter().map(|records| records.ttl).min() {
+                let addresses = families.iter().flat_map(|records| &records.found).filter_map(RData::ip_addr);
+                return Ok(Records { found: sorted(addresses), ttl });
+            }
+            first_error = first_error.or(errors.into_iter().next());
+        }
+        first_error.map_or(Ok(Records { found: Vec::new(), ttl: Duration::ZERO }), Err)
+    }
+
+    async fn query(&self, server: SocketAddr, name: &Name, kind: RecordType) -> Result<Records<RData>, QueryError> {
+        let over_udp = self.udp.query(server, name, kind).await;
+        let needs_tcp = match &over_udp {
+            Ok(records) => records.found.iter().filter_map(RData::ip_addr).count() >= ADDRESSES_OVER_UDP,
+            // The response was truncated, or UDP is blocked.
+            Err(error) => matches!(error, QueryError::Transport(_)),
         };
-        if is_complete {
-            return found;
-        }
-        let (config, options) = self.tcp.clone();
-        match resolver(config, options) {
-            Ok(resolver) => answer(resolver.lookup_ip(host).await).or(found),
-            Err(_) => found,
-        }
+        if needs_tcp { self.tcp.query(server, name, kind).await.or(over_udp) } else { over_udp }
     }
 
     /// A name that stands there is not asked for elsewhere, whichever address families it has.
@@ -147,33 +167,6 @@ impl Resolver {
         let addresses =
             found.flat_map(|lookup| lookup.answers().iter().filter_map(|record| record.data.ip_addr()).collect::<Vec<_>>());
         Some(sorted(addresses)).filter(|addresses| !addresses.is_empty())
-    }
-}
-
-fn resolver(config: ResolverConfig, options: ResolverOpts) -> Result<TokioResolver, NetError> {
-    TokioResolver::builder_with_config(config, TokioRuntimeProvider::default()).with_options(options).build()
-}
-
-fn answer(found: Result<LookupIp, NetError>) -> Result<Answer, LookupError> {
-    match found {
-        Ok(found) => {
-            let ttl = found.as_lookup().answers().iter().map(|record| record.ttl).min().unwrap_or(0);
-            let addresses = sorted(found.iter());
-            if addresses.is_empty() {
-                Err(LookupError::NotFound)
-            } else {
-                Ok(Answer { addresses, ttl: Duration::from_secs(ttl.into()) })
-            }
-        }
-        Err(NetError::Dns(DnsError::NoRecordsFound(none)))
-            if matches!(none.response_code, ResponseCode::NXDomain | ResponseCode::NoError) =>
-        {
-            Err(LookupError::NotFound)
-        }
-        Err(NetError::Dns(DnsError::NoRecordsFound(none))) => {
-            Err(LookupError::Failed(format!("the DNS server responded with {}", none.response_code)))
-        }
-        Err(error) => Err(LookupError::Failed(error.to_string())),
     }
 }
 
@@ -208,29 +201,4 @@ fn sorted(addresses: impl Iterator<Item = IpAddr>) -> Vec<IpAddr> {
 
 fn stamps() -> [Option<SystemTime>; 2] {
     FILES.map(|file| fs::metadata(file).and_then(|file| file.modified()).ok())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn the_hosts_file_and_the_system_know_this_machine() {
-        let resolver = Resolver::from_system().unwrap();
-        assert!(!resolver.is_outdated());
-        let found = resolver.look_up("localhost").await.unwrap();
-        assert!(!found.addresses.is_empty() && found.addresses.iter().all(IpAddr::is_loopback), "{found:?}");
-        let found = look_up_by_system("localhost").await.unwrap();
-        assert!(!found.is_empty() && found.iter().all(IpAddr::is_loopback), "{found:?}");
-    }
-
-    #[test]
-    fn addresses_without_a_route_go_as_long_as_there_are_others() {
-        let here = IpAddr::from(Ipv4Addr::LOCALHOST);
-        // An address that the system lets nobody send to.
-        let nowhere = IpAddr::from(Ipv4Addr::new(240, 0, 0, 1));
-        let is_without_route = !has_route(nowhere);
-        assert_eq!(routable(vec![here, nowhere]).len(), if is_without_route { 1 } else { 2 });
-        assert_eq!(routable(vec![nowhere]), [nowhere]);
-    }
 }

@@ -6,15 +6,16 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts};
-use hickory_resolver::lookup::Lookup;
-use hickory_resolver::net::{DnsError, NetError};
-use hickory_resolver::proto::op::ResponseCode;
+use hickory_resolver::config::{ConnectionConfig, ResolverOpts};
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use hickory_resolver::system_conf::read_system_conf;
-use itertools::Itertools as _;
 
-use super::{LookupError, TCP_TIMEOUT, resolver, sorted};
+use super::servers::{QueryError, Transport, query_in_turn};
+use super::{LookupError, TCP_TIMEOUT, sorted};
+
+/// The time that an empty response waits for earlier servers. Short, because most names have no
+/// AAAA records, so a silent server would delay every update.
+const EMPTY_GRACE: Duration = Duration::from_secs(1);
 
 /// What a server says, and for how long; nothing if there are no such records.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,9 +87,8 @@ pub(crate) trait RecordSource {
 
 /// Asks for records. It runs on the runtime that it is used on.
 pub(crate) struct RecordResolver {
-    tcp: ResolverConfig,
-    udp: ResolverConfig,
-    options: ResolverOpts,
+    tcp: Transport,
+    udp: Transport,
     servers: Vec<SocketAddr>,
 }
 
@@ -109,54 +109,21 @@ impl RecordResolver {
         if servers.is_empty() {
             return Err(io::Error::other("/etc/resolv.conf names no server"));
         }
-        let mut options = ResolverOpts::default();
-        options.cache_size = 0;
-        options.use_hosts_file = ResolveHosts::Never;
-        options.attempts = 1;
-        options.timeout = TCP_TIMEOUT;
-        options.num_concurrent_reqs = 1;
-        let with = |connection: fn() -> ConnectionConfig| {
-            let server = |address: &SocketAddr| {
-                let (mut server, mut connection) = (NameServerConfig::udp(address.ip()), connection());
-                connection.port = address.port();
-                server.connections = vec![connection];
-                server
-            };
-            ResolverConfig::from_parts(None, Vec::new(), servers.iter().map(server).collect())
-        };
-        Ok(RecordResolver { tcp: with(ConnectionConfig::tcp), udp: with(ConnectionConfig::udp), options, servers })
+        let transport = |connection| Transport::new(connection, ResolverOpts::default(), TCP_TIMEOUT);
+        Ok(RecordResolver { tcp: transport(ConnectionConfig::tcp()), udp: transport(ConnectionConfig::udp()), servers })
+    }
+
+    async fn query_at(&self, server: SocketAddr, name: &Name, record_type: RecordType) -> Result<Records<RData>, QueryError> {
+        match self.tcp.query(server, name, record_type).await {
+            // TCP may be blocked.
+            Err(QueryError::Transport(_)) => self.udp.query(server, name, record_type).await,
+            result => result,
+        }
     }
 }
 
 impl RecordSource for RecordResolver {
     async fn query(&self, name: Name, record_type: RecordType) -> Result<Records<RData>, LookupError> {
-        // A connection for each query, as `Resolver` has.
-        let over = async |config: &ResolverConfig| -> Result<Lookup, NetError> {
-            resolver(config.clone(), self.options.clone())?.lookup(name.clone(), record_type).await
-        };
-        let mut answer = over(&self.tcp).await;
-        if let Err(error) = &answer
-            && !matches!(error, NetError::Dns(DnsError::NoRecordsFound(_)))
-        {
-            // The way for TCP may be closed.
-            answer = over(&self.udp).await;
-        }
-        match answer {
-            Ok(found) => {
-                let ttl = found.answers().iter().map(|record| record.ttl).min().unwrap_or(0);
-                let found = found.answers().iter().map(|record| record.data.clone()).collect();
-                Ok(Records { found, ttl: Duration::from_secs(ttl.into()) })
-            }
-            Err(NetError::Dns(DnsError::NoRecordsFound(none)))
-                if matches!(none.response_code, ResponseCode::NXDomain | ResponseCode::NoError) =>
-            {
-                let ttl = Duration::from_secs(none.negative_ttl.unwrap_or(0).into());
-                Ok(Records { found: Vec::new(), ttl })
-            }
-            Err(NetError::Dns(DnsError::NoRecordsFound(none))) => {
-                Err(LookupError::Failed(format!("the DNS server responded with {}", none.response_code)))
-            }
-            Err(error) => Err(LookupError::Failed(format!("{}: {error}", self.servers.iter().join(", ")))),
-        }
+        query_in_turn(&self.servers, EMPTY_GRACE, |server| self.query_at(server, &name, record_type)).await
     }
 }

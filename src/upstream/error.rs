@@ -108,6 +108,22 @@ impl SendFailure {
         }
     }
 
+    /// Returns true if the request itself could not be sent, or was rejected as malformed.
+    pub fn is_of_request(&self) -> bool {
+        match self {
+            SendFailure::Terminated { source: ExchangeError::Http1(error), .. } => {
+                matches!(error, Http1Error::Body(_) | Http1Error::BodyLength)
+            }
+            SendFailure::Terminated { source: ExchangeError::Http2(error), .. } => match error.reason() {
+                Some(h2::Reason::PROTOCOL_ERROR | h2::Reason::FRAME_SIZE_ERROR) => error.is_reset() && error.is_remote(),
+                Some(_) => false,
+                // h2 refused to encode it.
+                None => !error.is_io(),
+            },
+            _ => false,
+        }
+    }
+
     /// What is known of the request: whether the endpoint can have done anything with it.
     pub fn delivery(&self) -> Delivery {
         match self {
@@ -212,6 +228,6 @@ impl SendError {
     /// Whether it says something against the endpoint: the connection ended in the middle of the exchange.
     pub fn is_of_endpoint(&self) -> bool {
         let is_closed = matches!(*self.failure, SendFailure::Terminated { .. }) && self.failure.delivery() == Delivery::Closed;
-        is_closed && !self.is_reused
+        is_closed && !self.is_reused && !self.failure.is_of_request()
     }
 }

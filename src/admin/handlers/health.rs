@@ -37,6 +37,9 @@ pub(crate) async fn livez() -> &'static str {
 /// `GET /readyz`
 pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, request: Request) -> Response {
     let mut reasons = match *shared.admin.phase.borrow() {
+        Phase::Serving if shared.admin.endpoints.awaits_first_checks() => {
+            vec!["starting: the first health checks of endpoints are in progress".to_owned()]
+        }
         Phase::Serving => Vec::new(),
         Phase::Starting => vec!["starting: no committed table is served yet".to_owned()],
         Phase::Draining => vec!["draining: this node is stopping".to_owned()],

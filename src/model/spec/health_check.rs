@@ -4,6 +4,8 @@ use std::ops::RangeInclusive;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use super::route::HeaderValue;
+
 /// When endpoints get no requests, beside those that cannot be connected to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthCheck {
@@ -24,8 +26,10 @@ pub struct PassiveCheck {
     pub eject_for: Duration,
     /// Of the service's endpoints, in percent.
     pub max_ejected_percent: u32,
-    /// Whether responses of 502, 503 and 504 are errors, beside resets and timeouts.
+    /// Whether HTTP statuses are errors, in addition to resets and timeouts.
     pub counts_responses: bool,
+    /// The statuses that are errors; by default 502, 503 and 504.
+    pub statuses: Option<Box<[RangeInclusive<u16>]>>,
 }
 
 /// Asks each endpoint again and again.
@@ -33,6 +37,8 @@ pub struct PassiveCheck {
 pub struct ActiveCheck {
     /// What is asked.
     pub request: CheckRequest,
+    /// Additional headers of HTTP and gRPC checks.
+    pub headers: Box<[HeaderValue]>,
     /// Another port than that of the endpoint.
     pub port: Option<u16>,
     /// From one check to the next.
@@ -73,7 +79,17 @@ impl PassiveCheck {
         eject_for: Duration::from_secs(30),
         max_ejected_percent: 50,
         counts_responses: false,
+        statuses: None,
     };
+
+    /// Returns true if a response with this HTTP status counts against its endpoint.
+    pub fn is_error(&self, status: u16) -> bool {
+        match &self.statuses {
+            _ if !self.counts_responses => false,
+            Some(statuses) => statuses.iter().any(|range| range.contains(&status)),
+            None => (502..=504).contains(&status),
+        }
+    }
 }
 
 impl HealthCheck {

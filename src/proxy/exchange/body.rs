@@ -190,6 +190,9 @@ impl Body for ResponseBody {
                 this.turn.0 += bytes;
                 this.add_bytes(bytes);
                 if let Some(trailers) = frame.trailers_mut() {
+                    if let Some(tally) = &mut this.tally {
+                        tally.note_trailers(trailers);
+                    }
                     let present = HeaderSet::of(trailers);
                     remove_hop_by_hop(trailers, present);
                     this.trailers.retain(trailers);

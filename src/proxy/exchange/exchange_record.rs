@@ -10,6 +10,8 @@ use std::time::{Instant, SystemTime};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version};
 
 use super::counters::{Counters, Labels, method_label};
+use super::outcome::{Outcome, is_unavailable, note_call};
+use super::overload::note_outcome;
 use super::trace::{self, TraceParent};
 use crate::model::{Kind, Name, Revision, client_info};
 use crate::observe::{AccessEntry, LogThrottle, Span, Trace};
@@ -44,6 +46,8 @@ pub(crate) struct ExchangeRecord {
     log: Option<Box<LogFields>>,
     /// Counts the request as long as it is in progress.
     admission: Option<Box<Admission>>,
+    /// The outcome of the last attempt; a failure if the service had no endpoint for one.
+    pub(super) outcome: Outcome,
 }
 
 /// What only the access log and traces ask for.
@@ -108,6 +112,7 @@ impl ExchangeRecord {
             trace,
             log,
             admission: None,
+            outcome: Outcome::Failure,
             connection: Rc::clone(connection),
         })
     }
@@ -180,6 +185,20 @@ impl ExchangeRecord {
     /// The service counts the request until its end.
     pub(crate) fn keep_admission(&mut self, admission: Admission) {
         self.admission = Some(Box::new(admission));
+    }
+
+    /// Counts a gRPC call by the status in the backend's trailers.
+    pub(crate) fn note_trailers(&mut self, trailers: &HeaderMap) {
+        self.end_call(is_unavailable(trailers));
+    }
+
+    fn end_call(&mut self, is_unavailable: bool) {
+        let (Outcome::Pending(endpoint), Some(service)) = (&self.outcome, &self.service) else { return };
+        note_call(&self.connection.worker().upstreams, service, endpoint, is_unavailable);
+        if let Some(admission) = &mut self.admission {
+            note_outcome(admission, service, is_unavailable);
+        }
+        self.outcome = if is_unavailable { Outcome::Failure } else { Outcome::Success };
     }
 
     /// A try at an endpoint.
@@ -338,6 +357,8 @@ fn cut(value: &str) -> String {
 
 impl Drop for ExchangeRecord {
     fn drop(&mut self) {
+        // A call that ends without trailers counts by its headers, like any other response.
+        self.end_call(false);
         let connection = Rc::clone(&self.connection);
         let worker = connection.worker();
         let duration = self.started.elapsed().as_secs_f64();

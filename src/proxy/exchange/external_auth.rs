@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::admit::Admitted;
 use super::credentials::hide;
-use super::forward::note_response;
+use super::outcome::{is_provoked, note_status};
 use super::overload;
 use crate::model::client_info::{X_FORWARDED_HOST, is_told_of_senders};
 use crate::model::spec::{ExternalAuth, Filter};
@@ -62,20 +62,23 @@ impl AuthServices<'_> {
             admission =
                 admitted.ok().and_then(Result::ok).ok_or("the authorization service is at its limits, or its breaker is open")?;
         }
-        let outcome = self.exchange(service, settings, hidden, deadline).await;
-        if let Some(admission) = &mut admission {
+        let mut is_excused = false;
+        let outcome = self.exchange(service, settings, hidden, deadline, &mut is_excused).await;
+        if let Some(admission) = admission.as_mut().filter(|_| !is_excused) {
             overload::note_outcome(admission, service, outcome.is_err());
         }
         outcome
     }
 
     /// The request has no content and changes nothing, so it is retried whatever its method.
+    /// Sets `is_excused` if the client may have caused the failure.
     async fn exchange(
         &self,
         service: &Arc<Service>,
         settings: &ExternalAuth,
         hidden: &[Hidden],
         deadline: Instant,
+        is_excused: &mut bool,
     ) -> Result<AuthAnswer, &'static str> {
         let certificate = self.matched.snapshot.client_certificate(service);
         let certificate = certificate.map_err(|_| "the client certificate of the authorization service is missing")?;
@@ -95,10 +98,13 @@ impl AuthServices<'_> {
                     return Err(TIMED_OUT);
                 }
             };
-            let request = self.request(settings, hidden).ok_or("the question for the authorization service is not valid")?;
+            let request = self.request(settings, hidden);
+            *is_excused = request.is_none();
+            let request = request.ok_or("the question for the authorization service is not valid")?;
             let error = match timeout_at(deadline, connection.send(&endpoint, Box::new(request), |_| {})).await {
                 Ok(Ok(response)) => {
-                    note_response(self.connection, service, &endpoint, response.status());
+                    note_status(upstreams, service, &endpoint, response.status());
+                    *is_excused = is_provoked(response.status());
                     return timeout_at(deadline, answer(settings, response)).await.unwrap_or(Err(TIMED_OUT));
                 }
                 Ok(Err(error)) => error,
@@ -111,6 +117,7 @@ impl AuthServices<'_> {
                 upstreams.note_error(service, &endpoint, &error.failure);
             }
             if !may_retry(error.is_reused) {
+                *is_excused = error.failure.is_of_request();
                 return Err("the authorization service closed the connection");
             }
             reuse = Reuse::No;

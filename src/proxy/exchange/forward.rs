@@ -11,6 +11,7 @@ use http::header::CONTENT_LENGTH;
 use http::{Request, Response, StatusCode};
 
 use super::exchange_record::ExchangeRecord;
+use super::outcome::{ClientInfluence, Outcome, had_enough_time, judge_response};
 use super::retry::{Decision, FailedRequest, Next, Retries};
 use crate::model::spec::{BackendRef, Filter, Rule};
 use crate::model::{Kind, Name};
@@ -79,9 +80,22 @@ pub(crate) async fn forward(
 ) -> Result<Forwarded, ProxyError> {
     let Backend { service, certificate, .. } = backend;
     let total = earlier(rule.timeouts().request, options.timeout).map(|timeout| tally.started() + timeout);
+    let is_client_first = options.timeout.is_some_and(|own| rule.timeouts().request.is_none_or(|of_rule| own < of_rule));
+    let client_deadline = total.filter(|_| is_client_first);
     let retries = Retries::new(rule.retry.as_deref(), total, backend.speaks_http2()).within(admission);
     let mut request = retries.keep(request);
-    let mut tries = Attempts { connection, rule, backend, options, total, retries, connect_timeouts: 0, is_unreachable: true };
+    let mut tries = Attempts {
+        connection,
+        rule,
+        backend,
+        options,
+        total,
+        client_deadline,
+        first_started: None,
+        retries,
+        connect_timeouts: 0,
+        is_unreachable: true,
+    };
     let mut tried: Vec<Rc<Endpoint>> = Vec::new();
     let mut may_reuse = true;
     loop {
@@ -119,17 +133,6 @@ pub(crate) async fn forward(
     }
 }
 
-/// Notes in the endpoint's health that it responded.
-pub(super) fn note_response(connection: &ClientConnection, service: &Service, endpoint: &Rc<Endpoint>, status: StatusCode) {
-    if let Some(check) = &service.spec.health_check
-        && check.passive.counts_responses
-        && matches!(status, StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
-    {
-        return connection.worker().upstreams.note_error(service, endpoint, &format!("status {}", status.as_u16()));
-    }
-    endpoint.note_answer();
-}
-
 /// What a request asks of its sending, beside what it says to the backend.
 #[derive(Debug, Default)]
 pub(crate) struct SendOptions {
@@ -149,6 +152,10 @@ struct Attempts<'a> {
     options: &'a SendOptions,
     /// The request's deadline.
     total: Option<Instant>,
+    /// The same deadline, if the client chose it.
+    client_deadline: Option<Instant>,
+    /// The start of the first attempt.
+    first_started: Option<Instant>,
     retries: Retries<'a>,
     /// Attempts that got no connection in time.
     connect_timeouts: u32,
@@ -178,21 +185,29 @@ impl Attempts<'_> {
         let progress = request.body().progress();
         let asked = Instant::now();
         let deadline = earlier(self.total, self.rule.timeouts().backend_request.map(|timeout| asked + timeout));
+        let first_started = *self.first_started.get_or_insert(asked);
+        let client = ClientInfluence { progress: progress.as_deref(), deadline: self.client_deadline, started: asked };
+        let is_client_deadline = self.client_deadline.is_some() && deadline == self.client_deadline;
         let opening = endpoint.connection(self.backend.service.spec.connect_timeout, reuse);
         let opened = within(self.connection, deadline, pin!(opening)).await;
         let upstream = match opened {
             Some(Ok(upstream)) => upstream,
             Some(Err(failure @ SendFailure::ConnectionLimit { .. })) => {
-                // It is the whole service's.
+                // The limit is the whole service's, and slow clients can exhaust it.
+                self.note_outcome(tally, Outcome::Excused);
                 let name = &self.backend.service.id.name;
                 self.connection.worker().metrics.limit_exceeded.with_label_values(&[name.as_str(), "connections"]).inc();
                 return Err(ProxyError::upstream(name, &failure));
             }
             Some(Err(failure)) => {
+                let is_excused = matches!(failure, SendFailure::TooMany { .. }) || body_fault(client.progress).is_some();
+                self.note_failed(tally, is_excused);
                 self.note_failure(&failure, progress.as_deref())?;
                 return Ok(Step::NotConnected(request, failure));
             }
             None => {
+                let is_short = is_client_deadline || !had_enough_time(first_started, tally.started());
+                self.note_failed(tally, is_short || endpoint.may_queue());
                 endpoint.give_up(self.backend.service.spec.connect_timeout);
                 return self.late(progress.as_deref(), FailedRequest::Unsent(request), true);
             }
@@ -203,14 +218,17 @@ impl Attempts<'_> {
         match sent {
             Some(Ok(response)) => {
                 tally.note_upstream(asked);
-                note_response(self.connection, &self.backend.service, endpoint, response.status());
+                let upstreams = &self.connection.worker().upstreams;
+                self.note_outcome(tally, judge_response(upstreams, &self.backend.service, endpoint, &response, client));
                 self.answered(response, deadline, remains)
             }
             Some(Err(error)) => {
                 if let SendFailure::Protocol { source, .. } = &*error.failure {
                     tally.log_bad_response(&source.detail());
                 }
-                if error.is_of_endpoint() && body_fault(progress.as_deref()).is_none() {
+                let is_excused = client.explains_failure(&error.failure);
+                self.note_failed(tally, is_excused);
+                if error.is_of_endpoint() && !is_excused {
                     self.note_error(endpoint, &error.failure);
                 }
                 let remains = match error.request {
@@ -221,14 +239,28 @@ impl Attempts<'_> {
                 self.failed(&error.failure, progress.as_deref(), remains)
             }
             None => {
-                // What was left for this try may have been too little.
-                let is_whole_time = 2 * asked.elapsed() >= tally.started().elapsed();
-                if is_whole_time && !self.is_of_client(progress.as_deref()) {
+                let started = tally.started();
+                let is_to_blame = |sent| {
+                    !is_client_deadline && client.complete_since(sent).is_some_and(|since| had_enough_time(since, started))
+                };
+                // The service had the time of all attempts, the endpoint only that of this one.
+                self.note_failed(tally, !is_to_blame(first_started));
+                if is_to_blame(asked) && !self.connection.is_stalled() {
                     self.note_error(endpoint, &"no response in time");
                 }
                 self.late(progress.as_deref(), remains, false)
             }
         }
+    }
+
+    /// Records the outcome of an attempt. The breaker counts that of the last one.
+    fn note_outcome(&mut self, tally: &mut ExchangeRecord, outcome: Outcome) {
+        self.retries.is_excused = matches!(outcome, Outcome::Excused);
+        tally.outcome = outcome;
+    }
+
+    fn note_failed(&mut self, tally: &mut ExchangeRecord, is_excused: bool) {
+        self.note_outcome(tally, if is_excused { Outcome::Excused } else { Outcome::Failure });
     }
 
     fn note_error(&self, endpoint: &Rc<Endpoint>, reason: &dyn ToString) {

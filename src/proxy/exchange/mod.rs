@@ -8,7 +8,7 @@
 //! | answer | respond to CORS preflights and redirects without a backend | `respond_directly` |
 //! | ask policies | who may ask, responses of policies | `policies` |
 //! | prepare | choose the backend, apply filters, start mirrored requests | `prepare`, `mirror` |
-//! | forward | choose an endpoint, send, retry if that is safe | `forward`, `retry`; `overload` for services with limits |
+//! | forward | choose an endpoint, send, retry if that is safe | `forward`, `retry`, `outcome`; `overload` for services with limits |
 //! | respond | apply response filters | `respond` |
 //!
 //! Bodies are streamed in both directions independently of this. The exchange ends, and is counted, logged and traced, when its
@@ -26,6 +26,7 @@ pub(super) mod forward;
 mod identity;
 pub(super) mod min_revision;
 pub(super) mod mirror;
+mod outcome;
 mod overload;
 mod policies;
 mod prepare;

@@ -7,6 +7,7 @@ use http::Request;
 
 use super::exchange_record::ExchangeRecord;
 use super::forward::{Backend, Forwarded, SendOptions, forward};
+use super::outcome::Outcome;
 use crate::model::spec::{OverloadPolicy, Rule};
 use crate::proxy::connection::ClientConnection;
 use crate::proxy::message::error::ProxyError;
@@ -28,11 +29,11 @@ pub(super) async fn forward_limited(
     let admission = admit(worker, service, policy).await.map_err(|refused| ProxyError::over_limit(&service.id.name, refused))?;
     let forwarded = forward(connection, rule, backend, request, options, admission.as_ref(), record).await;
     let Some(mut admission) = admission else { return forwarded };
-    match &forwarded {
-        Ok((response, _)) => note_outcome(&mut admission, service, response.status().is_server_error()),
-        // What a client does wrong says nothing of the service.
-        Err(error) if error.status().is_server_error() => note_outcome(&mut admission, service, true),
-        Err(_) => {}
+    match record.outcome {
+        Outcome::Success => note_outcome(&mut admission, service, false),
+        Outcome::Failure => note_outcome(&mut admission, service, true),
+        Outcome::Excused => admission.excuse(),
+        Outcome::Pending(_) => admission.note_headers(),
     }
     // It is in progress until the end of the response.
     record.keep_admission(admission);

@@ -137,12 +137,14 @@ pub(crate) struct Retries<'a> {
     may_be_told: bool,
     /// Of a service that may limit retries.
     admission: Option<&'a Admission>,
+    /// Whether the client caused the last failure. Its retry then leaves the budget to others.
+    pub(super) is_excused: bool,
 }
 
 impl<'a> Retries<'a> {
     /// None made yet. `policy` is the rule's stanza, `deadline` the request's.
     pub(crate) fn new(policy: Option<&'a Retry>, deadline: Option<Instant>, is_http2: bool) -> Retries<'a> {
-        Retries { policy, made: 0, deadline, may_be_told: is_http2, admission: None }
+        Retries { policy, made: 0, deadline, may_be_told: is_http2, admission: None, is_excused: false }
     }
 
     /// The same within the budget of the service.
@@ -248,7 +250,7 @@ impl<'a> Retries<'a> {
         if self.deadline.is_some_and(|deadline| now + wait >= deadline) {
             return Decision::OutOfTime;
         }
-        if costs && self.admission.is_some_and(|admission| !admission.may_retry()) {
+        if costs && !self.is_excused && self.admission.is_some_and(|admission| !admission.may_retry()) {
             return Decision::Stands;
         }
         self.made += 1;

@@ -112,12 +112,42 @@ fn a_grpc_server_says_whether_it_serves() {
     let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
     let address = listener.local_addr().unwrap();
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
+    let require_token = |request: tonic::Request<()>| match request.metadata().get("x-token") {
+        Some(token) if token == "t" => Ok(request),
+        _ => Err(tonic::Status::unauthenticated("no token")),
+    };
+    let health_service = tonic::service::interceptor::InterceptedService::new(health_service, require_token);
     runtime.spawn(tonic::transport::Server::builder().add_service(health_service).serve_with_incoming(incoming));
-    let active = json!({"type": "GRPC", "service": "orders", "interval": "100ms", "unhealthyAfter": 1, "healthyAfter": 1});
+    let mut active = json!({"type": "GRPC", "service": "orders", "interval": "100ms", "unhealthyAfter": 1, "healthyAfter": 1});
+    active["headers"] = json!([{"name": "x-token", "value": "t"}]);
     let mut spec = service(&[address]);
     (spec["protocol"], spec["healthCheck"]) = (json!("h2c"), json!({"active": active}));
     let gateway = Gateway::start(ListenerOptions::default(), &[(Service, "s", spec), (Route, "r", route_to("s"))]);
     wait_for("the server does not serve", || gateway.get("/").contains("no healthy endpoint"));
     set(ServingStatus::Serving);
     wait_for("the server serves", || !gateway.get("/").contains("no healthy endpoint"));
+}
+
+#[test]
+fn the_statuses_that_eject_are_configurable() {
+    for (statuses, code, expected) in
+        [(json!([429, "500-502"]), 500, 5), (json!([429]), 429, 5), (json!([500]), 503, 20), (json!([]), 503, 20)]
+    {
+        let failing = Backend::answering(&format!("HTTP/1.1 {code} X\r\nContent-Length: 0\r\n\r\n"));
+        let gateway = gateway(&[&failing, &Backend::answering(OK)], json!({"passive": {"statuses": statuses}}));
+        assert_eq!((0..40).filter(|_| status(&gateway.ask(POST)) == code).count(), expected, "{statuses}");
+    }
+}
+
+#[test]
+fn an_http_check_sends_its_headers() {
+    let backend = Backend::answering(OK);
+    let headers = [("authorization", "Bearer t"), ("user-agent", "probe"), ("host", "orders.example")];
+    let list = headers.map(|(name, value)| json!({"name": name, "value": value}));
+    let _gateway = gateway(&[&backend], json!({"active": {"headers": list}}));
+    wait_for("a check", || !backend.seen().is_empty());
+    let check = &backend.seen()[0].bytes;
+    for (name, value) in headers {
+        assert!(check.contains(&format!("{name}: {value}\r\n")) && check.matches(name).count() == 1, "{check}");
+    }
 }

@@ -20,7 +20,7 @@ use crate::model::Kind::{Route, Service};
 use crate::proxy::ListenerOptions;
 
 /// A backend that answers the request of each stream with these frames.
-fn backend(answer: impl Fn(u32) -> Vec<u8> + Send + Sync + 'static) -> SocketAddr {
+pub(super) fn backend(answer: impl Fn(u32) -> Vec<u8> + Send + Sync + 'static) -> SocketAddr {
     let backend = Backend::raw(move |stream| {
         let Some(mut wire) = begin(stream) else { return };
         while let Some(found) = wire.frame() {
@@ -46,7 +46,7 @@ pub(super) fn gateway_to(backend: serde_json::Value) -> Gateway {
 }
 
 /// HEADERS that end a stream after its body.
-fn trailers(stream: u32, fields: &[(&str, &str)]) -> Vec<u8> {
+pub(super) fn trailers(stream: u32, fields: &[(&str, &str)]) -> Vec<u8> {
     frame(HEADERS, END_HEADERS | END, stream, &block(fields))
 }
 

@@ -2,6 +2,7 @@
 //! client and gateway, `to_tls` with TLS between gateway and backends.
 
 mod authority;
+mod blame;
 mod bodies;
 mod compression;
 mod connections;

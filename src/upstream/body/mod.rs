@@ -9,6 +9,7 @@ use std::cell::Cell;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
+use std::time::Instant;
 
 use bytes::{Buf, Bytes};
 use http_body::{Body, Frame, SizeHint};
@@ -46,6 +47,7 @@ pub struct BodyProgress {
     has_moved: Cell<bool>,
     is_just_asked: Cell<bool>,
     bytes: Cell<u64>,
+    completed_at: Cell<Option<Instant>>,
 }
 
 impl BodyProgress {
@@ -55,6 +57,7 @@ impl BodyProgress {
             has_moved: Cell::new(false),
             is_just_asked: Cell::new(false),
             bytes: Cell::new(0),
+            completed_at: Cell::new(None),
         })
     }
 
@@ -84,6 +87,11 @@ impl BodyProgress {
     /// Whether something of it came since this was asked last.
     pub fn has_moved(&self) -> bool {
         self.has_moved.replace(false)
+    }
+
+    /// Returns the time at which the client's last byte was passed on, if it was.
+    pub fn completed_at(&self) -> Option<Instant> {
+        self.completed_at.get()
     }
 
     /// How far it came.
@@ -331,6 +339,7 @@ impl Stream {
 
     fn complete(&self) {
         self.progress.set(BodyState::Complete);
+        self.progress.completed_at.set(self.progress.completed_at().or_else(|| Some(Instant::now())));
         self.taps.iter().for_each(Tap::complete);
     }
 }

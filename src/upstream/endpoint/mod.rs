@@ -169,6 +169,11 @@ impl Endpoint {
         self.load.is_some()
     }
 
+    /// Returns true if a wait for a connection may be due to `maxConnections`, not to the endpoint.
+    pub fn may_queue(&self) -> bool {
+        self.is_limited() && !self.is_excluded()
+    }
+
     /// Whether somebody waits for another connection of the service to close.
     fn is_crowded(&self) -> bool {
         self.load.as_ref().is_some_and(|load| load.wants_connections())

@@ -2,7 +2,6 @@
 
 use std::error::Error;
 use std::ops::RangeInclusive;
-use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use http::header::{CONTENT_TYPE, HOST, TE, USER_AGENT};
@@ -15,7 +14,7 @@ use tokio::task::spawn_local;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::model::spec::CheckRequest;
+use crate::model::spec::{ActiveCheck, CheckRequest, HeaderValue};
 use crate::pb::health::{self, ServingStatus};
 use crate::upstream::endpoint::Endpoint;
 
@@ -25,7 +24,8 @@ const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 const PREFIX_BYTES: usize = 5;
 
 /// Checks `endpoint` once. Error: what is wrong, for people.
-pub(super) async fn check(endpoint: &Endpoint, request: &CheckRequest, time: Duration) -> Result<(), String> {
+pub(super) async fn check(endpoint: &Endpoint, policy: &ActiveCheck) -> Result<(), String> {
+    let ActiveCheck { request, headers, timeout: time, .. } = policy;
     let checking = async {
         match request {
             CheckRequest::Tcp => {
@@ -34,7 +34,7 @@ pub(super) async fn check(endpoint: &Endpoint, request: &CheckRequest, time: Dur
                 opened.map(drop).map_err(|failure| describe(&failure))
             }
             CheckRequest::Http { path, host, expected_statuses } => {
-                let response = send(endpoint, get(endpoint, path, host.as_deref())?).await?;
+                let response = send(endpoint, get(endpoint, path, host.as_deref(), headers)?).await?;
                 let status = response.0.status().as_u16();
                 match expected_statuses.iter().any(|expected| expected.contains(&status)) {
                     true => Ok(()),
@@ -42,25 +42,25 @@ pub(super) async fn check(endpoint: &Endpoint, request: &CheckRequest, time: Dur
                 }
             }
             CheckRequest::Grpc { service } => {
-                let (response, _connection) = send(endpoint, health_call(endpoint, service)?).await?;
+                let (response, _connection) = send(endpoint, health_call(endpoint, service, headers)?).await?;
                 serving(response).await
             }
         }
     };
-    timeout(time, checking).await.unwrap_or_else(|_| Err(format!("no response within {time:?}")))
+    timeout(*time, checking).await.unwrap_or_else(|_| Err(format!("no response within {time:?}")))
 }
 
-fn get(endpoint: &Endpoint, path: &str, host: Option<&str>) -> Result<Request<Full<Bytes>>, String> {
-    request(endpoint, "GET", path, host, Bytes::new())
+fn get(endpoint: &Endpoint, path: &str, host: Option<&str>, headers: &[HeaderValue]) -> Result<Request<Full<Bytes>>, String> {
+    request(endpoint, "GET", path, host, headers, Bytes::new())
 }
 
-fn health_call(endpoint: &Endpoint, service: &str) -> Result<Request<Full<Bytes>>, String> {
+fn health_call(endpoint: &Endpoint, service: &str, headers: &[HeaderValue]) -> Result<Request<Full<Bytes>>, String> {
     let message = health::request(service);
     let mut body = BytesMut::with_capacity(PREFIX_BYTES + message.len());
     body.put_u8(0);
     body.put_u32(u32::try_from(message.len()).unwrap_or(u32::MAX));
     body.put_slice(&message);
-    let mut request = request(endpoint, "POST", "/grpc.health.v1.Health/Check", None, body.freeze())?;
+    let mut request = request(endpoint, "POST", "/grpc.health.v1.Health/Check", None, headers, body.freeze())?;
     request.headers_mut().insert(CONTENT_TYPE, http::HeaderValue::from_static("application/grpc"));
     request.headers_mut().insert(TE, http::HeaderValue::from_static("trailers"));
     Ok(request)
@@ -71,10 +71,14 @@ fn request(
     method: &str,
     path: &str,
     host: Option<&str>,
+    headers: &[HeaderValue],
     body: Bytes,
 ) -> Result<Request<Full<Bytes>>, String> {
-    let host = host.unwrap_or(endpoint.address());
-    let builder = Request::builder().method(method).header(USER_AGENT, "raftgate");
+    let mut headers: HeaderMap = headers.iter().map(|header| (header.name.clone(), header.value.clone())).collect();
+    headers.entry(USER_AGENT).or_insert(http::HeaderValue::from_static("raftgate"));
+    let host_header = headers.remove(HOST);
+    let host = host.or_else(|| host_header.as_ref()?.to_str().ok()).unwrap_or(endpoint.address());
+    let builder = headers.iter().fold(Request::builder().method(method), |builder, (name, value)| builder.header(name, value));
     let built = match endpoint.speaks_http2() {
         true => {
             let scheme = if endpoint.is_secured() { "https" } else { "http" };

@@ -1,8 +1,8 @@
 //! When endpoints are checked: each at its interval, with some jitter, and no more than [`CHECKS_PER_SECOND`] in all.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::task::spawn_local;
@@ -44,10 +44,39 @@ impl Pace {
     }
 }
 
+/// Excludes the endpoints of one service that fail their first check, once another has passed.
+///
+/// Without it a restarted node would use them until `unhealthyAfter` checks have failed. If none
+/// passes, the checks themselves may be wrong, so the threshold applies.
+#[derive(Debug, Default)]
+pub(super) struct FirstResults {
+    has_passed: Cell<bool>,
+    failed: RefCell<Vec<Weak<EndpointHealth>>>,
+}
+
+impl FirstResults {
+    fn note(&self, health: &Arc<EndpointHealth>, is_pass: bool) {
+        let mut failed = self.failed.borrow_mut();
+        if is_pass {
+            self.has_passed.set(true);
+        } else {
+            if failed.len() == failed.capacity() {
+                failed.retain(|health| health.strong_count() > 0);
+            }
+            failed.push(Arc::downgrade(health));
+        }
+        if self.has_passed.get() {
+            failed.drain(..).filter_map(|health| health.upgrade()).for_each(|health| health.await_check());
+        }
+    }
+}
+
 /// The running checks of one endpoint. Dropping it ends them; what they found stays.
 #[derive(Debug)]
 pub(super) struct EndpointChecks {
     pub(super) health: Arc<EndpointHealth>,
+    /// Whether a check has ended.
+    pub(super) has_result: Rc<Cell<bool>>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -58,24 +87,37 @@ impl EndpointChecks {
         policy: Arc<ActiveCheck>,
         health: Arc<EndpointHealth>,
         pace: Rc<Pace>,
+        first: Rc<FirstResults>,
     ) -> EndpointChecks {
-        let task = spawn_local(run(endpoint, policy, Arc::clone(&health), pace));
-        EndpointChecks { health, _task: AbortOnDropHandle::new(task) }
+        let has_result = Rc::default();
+        let task = spawn_local(run(endpoint, policy, Arc::clone(&health), pace, first, Rc::clone(&has_result)));
+        EndpointChecks { health, has_result, _task: AbortOnDropHandle::new(task) }
     }
 }
 
-async fn run(endpoint: Rc<Endpoint>, policy: Arc<ActiveCheck>, health: Arc<EndpointHealth>, pace: Rc<Pace>) {
+async fn run(
+    endpoint: Rc<Endpoint>,
+    policy: Arc<ActiveCheck>,
+    health: Arc<EndpointHealth>,
+    pace: Rc<Pace>,
+    first: Rc<FirstResults>,
+    has_result: Rc<Cell<bool>>,
+) {
     loop {
         pace.turn().await;
         let begun = Instant::now();
-        let result = check(&endpoint, &policy.request, policy.timeout).await;
+        let result = check(&endpoint, &policy).await;
         let elapsed = begun.elapsed();
         if result.is_ok() && policy.port.is_none() {
             health.note_opened(Instant::now());
         }
         let is_lag = result.is_err() && elapsed > policy.timeout + LAG;
         if !is_lag {
+            let is_pass = result.is_ok();
             note(&endpoint, &policy, &health, result);
+            if !has_result.replace(true) || is_pass {
+                first.note(&health, is_pass);
+            }
         }
         // Nodes that started together do not check together for ever.
         let interval = policy.interval.mul_f64(0.9 + 0.2 * fastrand::f64());

@@ -52,14 +52,9 @@ impl Resolvers {
         if !self.present.borrow().is_outdated() {
             return;
         }
-        match Resolver::from_system() {
-            Ok(resolver) => {
-                tracing::info!("/etc/resolv.conf or /etc/hosts changed: host names of endpoints are looked up again");
-                self.present.replace(Rc::new(resolver));
-                self.replaced.send_replace(());
-            }
-            Err(error) => tracing::warn!(%error, "host names of endpoints are looked up by the files as they were"),
-        }
+        tracing::info!("/etc/resolv.conf or /etc/hosts changed: host names of endpoints are looked up again");
+        self.present.replace(Rc::new(Resolver::from_system()));
+        self.replaced.send_replace(());
     }
 }
 

@@ -6,7 +6,7 @@
 //!   for a host that is gone. If that fails too, the next such probe follows after two seconds, then four, up to [`PROBE_INTERVAL_MAX`];
 //! - *ejected*: several requests in a row failed. It ends by itself, and the first further failure ejects the endpoint again;
 //! - *unhealthy*: it fails its active checks;
-//! - *unchecked*: it came to a service that has healthy endpoints, and has not passed its first check.
+//! - *unchecked*: it has passed no check while another endpoint has, and is new or has failed one.
 //!
 //! Each request reads one atomic number. Everything else is behind a lock, which only changes take, and requests whose turn falls on an
 //! endpoint that is excluded.
@@ -173,10 +173,10 @@ impl EndpointHealth {
         })
     }
 
-    /// From now on the endpoint gets no requests before its first check, as long as there are others.
+    /// Excludes the endpoint until it passes a check, unless checks have already given a verdict.
     pub(super) fn await_check(&self) {
         let mut details = self.lock();
-        details.check.verdict = Some(Verdict::Unchecked(SystemTime::now()));
+        details.check.verdict.get_or_insert_with(|| Verdict::Unchecked(SystemTime::now()));
         self.publish(&details);
     }
 
@@ -445,6 +445,7 @@ mod tests {
         let times = (seconds(5), seconds(1));
         let check = ActiveCheck {
             request: CheckRequest::Tcp,
+            headers: Box::default(),
             port: None,
             interval: times.0,
             timeout: times.1,

@@ -23,12 +23,12 @@ use std::io;
 use std::rc::Rc;
 use std::sync::{Arc, PoisonError, Weak};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_local;
 
-use self::checks::{EndpointChecks, Pace};
+use self::checks::{EndpointChecks, FirstResults, Pace};
 use self::follow::{Resolvers, follow};
 use self::host_name::HostName;
 pub use self::registry::{EndpointRegistry, EndpointStatus};
@@ -47,6 +47,8 @@ const SYSTEM_LOOKUPS_MAX: usize = 128;
 const FILES_INTERVAL: Duration = Duration::from_secs(5);
 /// Between two looks at a table, or at names, that change all the time.
 const CHANGES_INTERVAL: Duration = Duration::from_millis(20);
+/// The longest time that readiness waits for the first round of checks.
+const FIRST_ROUND_MAX: Duration = Duration::from_secs(1);
 
 /// The running monitor. Dropping it ends its thread.
 #[derive(Debug)]
@@ -70,7 +72,10 @@ impl EndpointMonitor {
     ) -> io::Result<EndpointMonitor> {
         let new_names = registry.new_names.lock().unwrap_or_else(PoisonError::into_inner).take();
         let new_names = new_names.ok_or_else(|| io::Error::other("the registry has a monitor already"))?;
-        let resolver = Resolver::from_system().map_err(io::Error::other)?;
+        let resolver = Resolver::from_system();
+        if has_checks(live.load().monitored_services()) {
+            registry.set_first_round(Some(Instant::now() + FIRST_ROUND_MAX));
+        }
         let (stop, stopped) = oneshot::channel();
         let (started, starting) = std::sync::mpsc::channel();
         let run = move || {
@@ -138,6 +143,7 @@ struct MonitoredService {
     /// Held, so that they are looked up before the first request comes.
     names: Vec<Arc<HostName>>,
     checks: HashMap<EndpointId, EndpointChecks>,
+    first_results: Rc<FirstResults>,
 }
 
 impl Monitor {
@@ -163,9 +169,20 @@ impl Monitor {
                     self.follow_names();
                     tokio::time::sleep(CHANGES_INTERVAL).await;
                 }
+                () = tokio::time::sleep(CHANGES_INTERVAL), if self.registry.awaits_first_checks() => {
+                    // New addresses of a name start further checks.
+                    if self.has_all_results() && matches!(name_changes.has_changed(), Ok(false)) {
+                        self.registry.set_first_round(None);
+                    }
+                }
                 _ = files.tick() => self.resolvers.renew(),
             }
         }
+    }
+
+    /// Returns true if every endpoint with checks has had one.
+    fn has_all_results(&self) -> bool {
+        self.services.values().flat_map(|service| service.checks.values()).all(|checks| checks.has_result.get())
     }
 
     /// Takes over the services of the present table.
@@ -221,6 +238,7 @@ impl Monitor {
         let is_same = known
             .as_ref()
             .is_some_and(|known| is_checked_alike(&known.service, service) && known.certificate.as_ref() == certificate);
+        let first_results = known.as_ref().filter(|_| is_same).map(|known| Rc::clone(&known.first_results)).unwrap_or_default();
         let mut running = known.map(|known| known.checks).unwrap_or_default();
         let mut checks = HashMap::new();
         if let Some(policy) = &service.spec.health_check().active {
@@ -240,15 +258,28 @@ impl Monitor {
                         let protocol = service.spec.protocol;
                         let checked =
                             Endpoint::new(&checked, protocol, client.as_ref(), &self.budget, &connects, Arc::default(), None);
-                        EndpointChecks::start(checked, Arc::clone(policy), health, Rc::clone(&self.pace))
+                        EndpointChecks::start(
+                            checked,
+                            Arc::clone(policy),
+                            health,
+                            Rc::clone(&self.pace),
+                            Rc::clone(&first_results),
+                        )
                     }
                 };
                 checks.insert(endpoint.id, of_endpoint);
             }
         }
-        let monitored = MonitoredService { service: Arc::clone(service), certificate: certificate.cloned(), names, checks };
+        let monitored =
+            MonitoredService { service: Arc::clone(service), certificate: certificate.cloned(), names, checks, first_results };
         self.services.insert(name.clone(), monitored);
     }
+}
+
+fn has_checks(services: &MonitoredServices) -> bool {
+    let none = MonitoredServices::default();
+    let mut all = services.changes_since(&none).filter_map(|(_, service)| service);
+    all.any(|service| service.spec.health_check().active.is_some())
 }
 
 /// Whether checks of both are the same requests, sent in the same way.

@@ -45,6 +45,8 @@ pub struct EndpointRegistry {
     loads: Mutex<HashMap<ServiceId, Weak<ServiceLoad>>>,
     /// Held while an endpoint is ejected, so that two workers do not eject the last two of a service.
     pub(in crate::upstream) ejecting: Mutex<()>,
+    /// The deadline of the first round of checks, while that round is in progress.
+    first_round: Mutex<Option<Instant>>,
     /// For the monitor, which follows what comes.
     pub(super) new_names: Mutex<Option<mpsc::UnboundedReceiver<Weak<HostName>>>>,
 }
@@ -59,8 +61,18 @@ impl EndpointRegistry {
             excluded: Arc::default(),
             loads: Mutex::default(),
             ejecting: Mutex::default(),
+            first_round: Mutex::default(),
             new_names: Mutex::new(Some(new_names)),
         }
+    }
+
+    /// Returns true while a node that has just started waits for its first health checks.
+    pub fn awaits_first_checks(&self) -> bool {
+        self.first_round.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|deadline| Instant::now() < deadline)
+    }
+
+    pub(super) fn set_first_round(&self, deadline: Option<Instant>) {
+        *self.first_round.lock().unwrap_or_else(PoisonError::into_inner) = deadline;
     }
 
     /// The health of the endpoint `id` of a service. Not for the path of a request: it locks.

@@ -23,7 +23,14 @@ enum State {
     /// None is.
     Open(Instant),
     /// A few are.
-    HalfOpen { in_progress: u32, succeeded: u32 },
+    HalfOpen {
+        in_progress: u32,
+        /// The probes whose response has begun.
+        streaming: u32,
+        succeeded: u32,
+        /// The time at which unfinished probes give up their places.
+        renew_at: Instant,
+    },
 }
 
 impl Default for State {
@@ -65,12 +72,22 @@ impl Breaker {
         if let State::Open(until) = self.state
             && now >= until
         {
-            self.state = State::HalfOpen { in_progress: 0, succeeded: 0 };
+            self.state = State::HalfOpen { in_progress: 0, streaming: 0, succeeded: 0, renew_at: now + policy.open_for };
+        }
+        // A client decides how long its upload or stream lasts, and must not keep others out.
+        if let State::HalfOpen { in_progress, streaming, succeeded, renew_at } = self.state
+            && now >= renew_at
+        {
+            let succeeded = succeeded + streaming.min(in_progress);
+            self.state = State::HalfOpen { in_progress: 0, streaming: 0, succeeded, renew_at: now + policy.open_for };
+            if succeeded >= policy.probes {
+                *self = Breaker::default();
+            }
         }
         match &mut self.state {
             State::Closed(_) => true,
             State::Open(_) => false,
-            State::HalfOpen { in_progress, succeeded } => {
+            State::HalfOpen { in_progress, succeeded, .. } => {
                 let has_room = *in_progress + *succeeded < policy.probes;
                 *in_progress += u32::from(has_room);
                 has_room
@@ -90,13 +107,21 @@ impl Breaker {
             // It began before that.
             State::Open(_) => {}
             State::HalfOpen { .. } if is_failure => self.open(policy, now),
-            State::HalfOpen { in_progress, succeeded } => {
+            State::HalfOpen { in_progress, streaming, succeeded, .. } => {
+                *streaming = streaming.saturating_sub(1);
                 *in_progress = in_progress.saturating_sub(1);
                 *succeeded += 1;
                 if *succeeded >= policy.probes {
                     *self = Breaker::default();
                 }
             }
+        }
+    }
+
+    /// Notes that a response has begun. A probe that keeps streaming counts as a success.
+    pub(super) fn note_headers(&mut self) {
+        if let State::HalfOpen { streaming, .. } = &mut self.state {
+            *streaming = streaming.saturating_add(1);
         }
     }
 
@@ -155,6 +180,17 @@ mod tests {
         assert_eq!(send(&mut breaker, 20, false, start + seconds(21)), 20);
         assert_eq!(send(&mut breaker, 99, true, start + seconds(22)), 11, "half of 40 failed");
         assert_eq!(breaker.open_until(), Some(start + seconds(27)));
+    }
+
+    #[test]
+    fn probes_that_never_end_do_not_keep_others_out() {
+        let mut breaker = Breaker::default();
+        let start = Instant::now();
+        assert_eq!(send(&mut breaker, 99, true, start), 20);
+        let admitted = |breaker: &mut Breaker, after| (0..9).filter(|_| breaker.admits(&POLICY, start + seconds(after))).count();
+        assert_eq!([5, 9, 10].map(|after| admitted(&mut breaker, after)), [3, 0, 3], "stalled uploads are replaced");
+        (0..3).for_each(|_| breaker.note_headers());
+        assert_eq!([14, 15].map(|after| admitted(&mut breaker, after)), [0, 9], "streams close the breaker");
     }
 
     #[test]

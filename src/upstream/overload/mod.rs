@@ -110,6 +110,20 @@ impl Admission {
         breaker.open_until().filter(|_| !was_open).map(|until| until - now)
     }
 
+    /// Ends the request without an outcome, because it says nothing about the service.
+    pub fn excuse(&mut self) {
+        if std::mem::take(&mut self.owes_outcome) {
+            self.load.breaker.lock().unwrap_or_else(PoisonError::into_inner).forget();
+        }
+    }
+
+    /// Notes that a response has begun whose outcome follows at its end.
+    pub fn note_headers(&self) {
+        if self.owes_outcome {
+            self.load.breaker.lock().unwrap_or_else(PoisonError::into_inner).note_headers();
+        }
+    }
+
     /// Whether the budget allows the request to be sent again. If so, that counts.
     pub fn may_retry(&self) -> bool {
         match self.policy.limits.retry_budget_percent {
@@ -122,8 +136,6 @@ impl Admission {
 impl Drop for Admission {
     /// Without an outcome the client went away.
     fn drop(&mut self) {
-        if self.owes_outcome {
-            self.load.breaker.lock().unwrap_or_else(PoisonError::into_inner).forget();
-        }
+        self.excuse();
     }
 }

@@ -142,7 +142,12 @@ fn modifier(cursor: &Cursor<'_>, of_request: bool, report: &mut Report) -> Optio
     Some(HeaderModifier { set, add, remove })
 }
 
-fn header_value(cursor: &Cursor<'_>, host: bool, seen: &mut Vec<HeaderName>, report: &mut Report) -> Option<HeaderValue> {
+pub(super) fn header_value(
+    cursor: &Cursor<'_>,
+    host: bool,
+    seen: &mut Vec<HeaderName>,
+    report: &mut Report,
+) -> Option<HeaderValue> {
     let object = cursor.object(&["name", "value"], &[], report)?;
     let name = object.require("name", report).and_then(|field| modified_name(&field, host, seen, report));
     let field = object.require("value", report)?;

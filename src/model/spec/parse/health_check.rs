@@ -4,19 +4,23 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::header::{CONTENT_TYPE, HOST};
 use http::uri::PathAndQuery;
 
 use super::cursor::{Cursor, Object};
+use super::filters::header_value;
 use super::host;
 use super::report::Report;
 use super::route::duration;
 use crate::model::spec::duration::format_duration;
 use crate::model::spec::health_check::{ActiveCheck, CheckRequest, HealthCheck, PassiveCheck};
+use crate::model::spec::route::HeaderValue;
 use crate::model::spec::service::Protocol;
 
 const THRESHOLD_MAX: u32 = 100;
 const ERRORS_MAX: u32 = 10_000;
 const STATUSES_MAX: usize = 50;
+const HEADERS_MAX: usize = 16;
 const PATH_BYTES_MAX: usize = 4096;
 const SERVICE_BYTES_MAX: usize = 512;
 
@@ -42,17 +46,28 @@ pub(super) fn health_check(cursor: &Cursor<'_>, protocol: Option<Protocol>, repo
 }
 
 fn passive(cursor: &Cursor<'_>, report: &mut Report) -> Option<PassiveCheck> {
-    let object = cursor.object(&["consecutiveErrors", "ejectFor", "maxEjectedPercent"], &[], report)?;
+    let object = cursor.object(&["consecutiveErrors", "ejectFor", "maxEjectedPercent", "statuses"], &[], report)?;
     let default = PassiveCheck::DEFAULT;
     let consecutive_errors = integer(&object, "consecutiveErrors", default.consecutive_errors, 0..=ERRORS_MAX, report);
     let eject_for = time(&object, "ejectFor", default.eject_for, EJECTIONS, report);
     let max_ejected_percent = integer(&object, "maxEjectedPercent", default.max_ejected_percent, 0..=100, report);
+    let statuses = object.get("statuses").map_or(Some(None), |field| error_statuses(&field, report).map(Some));
     Some(PassiveCheck {
         consecutive_errors: consecutive_errors?,
         eject_for: eject_for?,
         max_ejected_percent: max_ejected_percent?,
         counts_responses: true,
+        statuses: statuses?,
     })
+}
+
+fn error_statuses(cursor: &Cursor<'_>, report: &mut Report) -> Option<Box<[RangeInclusive<u16>]>> {
+    let statuses = statuses(cursor, report)?;
+    if statuses.iter().any(|range| *range.start() < 400) {
+        cursor.fail(report, "must be from 400 to 599: other statuses are not errors");
+        return None;
+    }
+    Some(statuses.into())
 }
 
 /// Which request, by its name in documents.
@@ -70,10 +85,22 @@ const FIELDS_OF_TYPES: [(&str, CheckType); 4] =
     [("path", CheckType::Http), ("host", CheckType::Http), ("expectedStatuses", CheckType::Http), ("service", CheckType::Grpc)];
 
 fn active(cursor: &Cursor<'_>, protocol: Option<Protocol>, report: &mut Report) -> Option<ActiveCheck> {
-    let served =
-        ["type", "path", "host", "expectedStatuses", "service", "port", "interval", "timeout", "healthyAfter", "unhealthyAfter"];
+    let served = [
+        "type",
+        "path",
+        "host",
+        "expectedStatuses",
+        "service",
+        "headers",
+        "port",
+        "interval",
+        "timeout",
+        "healthyAfter",
+        "unhealthyAfter",
+    ];
     let object = cursor.object(&served, &[], report)?;
     let request = request(&object, protocol, report);
+    let headers = headers(&object, request.as_ref(), report);
     let port = match object.get("port") {
         None => Some(None),
         Some(field) => field.integer(1..=65535, report).and_then(|port| u16::try_from(port).ok()).map(Some),
@@ -84,12 +111,30 @@ fn active(cursor: &Cursor<'_>, protocol: Option<Protocol>, report: &mut Report) 
     let unhealthy_after = integer(&object, "unhealthyAfter", 3, 1..=THRESHOLD_MAX, report);
     Some(ActiveCheck {
         request: request?,
+        headers,
         port: port?,
         interval: interval?,
         timeout: timeout?,
         healthy_after: healthy_after?,
         unhealthy_after: unhealthy_after?,
     })
+}
+
+fn headers(object: &Object<'_>, request: Option<&CheckRequest>, report: &mut Report) -> Box<[HeaderValue]> {
+    let entries = object.list("headers", HEADERS_MAX, report);
+    let mut seen = Vec::new();
+    let read = |entry: &Cursor<'_>| {
+        let header = header_value(entry, true, &mut seen, report)?;
+        let problem = match request? {
+            CheckRequest::Tcp => "is for types HTTP and GRPC; this is TCP",
+            CheckRequest::Http { host: Some(_), .. } if header.name == HOST => "`host` is set too: remove one of them",
+            CheckRequest::Grpc { .. } if header.name == CONTENT_TYPE => "a GRPC check sets `content-type` itself: remove it",
+            _ => return Some(header),
+        };
+        entry.fail(report, problem);
+        None
+    };
+    entries.iter().filter_map(read).collect()
 }
 
 fn request(object: &Object<'_>, protocol: Option<Protocol>, report: &mut Report) -> Option<CheckRequest> {
@@ -125,7 +170,10 @@ fn http(object: &Object<'_>, report: &mut Report) -> Option<CheckRequest> {
     };
     let expected_statuses = match object.get("expectedStatuses") {
         None => Some(vec![200..=299]),
-        Some(field) => statuses(&field, report),
+        Some(field) => statuses(&field, report).and_then(|statuses| {
+            let checked = if statuses.is_empty() { Err("must not be empty: no endpoint would be healthy") } else { Ok(statuses) };
+            field.check(report, checked)
+        }),
     };
     Some(CheckRequest::Http { path: path?.into(), host: host?, expected_statuses: expected_statuses?.into() })
 }
@@ -140,10 +188,6 @@ fn path(text: &str) -> Result<String, &'static str> {
 /// Numbers, and ranges such as `"200-299"`.
 fn statuses(cursor: &Cursor<'_>, report: &mut Report) -> Option<Vec<RangeInclusive<u16>>> {
     let fields = cursor.list(STATUSES_MAX, report)?;
-    if fields.is_empty() {
-        cursor.fail(report, "must not be empty: no endpoint would be healthy");
-        return None;
-    }
     let read = |field: &Cursor<'_>, report: &mut Report| match field.is_string() {
         true => field.read(0..=usize::MAX, range_of_statuses, report),
         false => {

@@ -53,6 +53,11 @@ fn faults_name_field_and_fix() {
         (json!({"active": {}, "panicPercent": "50"}), "/panicPercent", "expected an integer"),
         (json!({"panicPercent": 50}), "/panicPercent", "has no effect without `active`"),
         (json!({"active": {"interval": 5}}), "/active/interval", "such as \"5s\""),
+        (json!({"passive": {"statuses": ["200-599"]}}), "/passive/statuses", "from 400 to 599"),
+        (json!({"active": {"type": "TCP", "headers": [{"name": "a", "value": "b"}]}}), "/active/headers/0", "this is TCP"),
+        (json!({"active": {"host": "a", "headers": [{"name": "Host", "value": "b"}]}}), "/active/headers/0", "remove one"),
+        (json!({"active": {"headers": [{"name": "connection", "value": "b"}]}}), "/active/headers/0/name", "gateway's own"),
+        (json!({"active": {"headers": [{"name": "a", "value": "b\nc"}]}}), "/active/headers/0/value", "control characters"),
         (json!({"slowStart": "30s"}), "/slowStart", "not supported yet"),
     ] {
         let document = json!({"endpoints": [{"address": "a:1"}], "healthCheck": health_check});
