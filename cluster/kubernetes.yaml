@@ -115,6 +115,8 @@ spec:
       volumes:
       - name: config
         projected:
+          # The files belong to root and to fsGroup, so only the node can read its key.
+          defaultMode: 0440
           sources: [{configMap: {name: raftgate}}, {secret: {name: raftgate-certs}}]
   volumeClaimTemplates:
   - metadata: {name: data}

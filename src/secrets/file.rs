@@ -22,6 +22,9 @@ const MODE: u32 = 0o600;
 /// The bits of a mode that let others than the owner read.
 const READABLE_BY_OTHERS: u32 = 0o044;
 
+/// The mode of a key that Kubernetes mounts: root owns it, and the node reads it through its group.
+const MOUNTED_MODE: u32 = 0o440;
+
 /// Why a key file cannot be used or made.
 #[derive(Debug, Error)]
 pub enum KeyFileError {
@@ -87,7 +90,7 @@ pub(super) fn read_key_bytes(path: &Path) -> Result<Zeroizing<[u8; KEY_BYTES]>, 
     let failed = |source| KeyFileError::File { path: path.to_owned(), source };
     let file = File::open(path).map_err(failed)?;
     let mode = file.metadata().map_err(failed)?.mode();
-    if mode & READABLE_BY_OTHERS != 0 {
+    if mode & READABLE_BY_OTHERS != 0 && mode & 0o777 != MOUNTED_MODE {
         let mode = format!("{:03o}", mode & 0o777);
         tracing::warn!(path = %path.display(), mode, "the key file is readable by others than its owner: chmod 600 it");
     }
