@@ -5,6 +5,7 @@ use crate::harness::Cluster;
 const SHOP: &str = "raftgate route set shop --host shop.example.com --path /cart --to 127.0.0.1:1";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash, curl and script"]
 async fn members_that_are_down_or_removed() {
     let mut cluster = Cluster::start().await;
     cluster.expect("soon raftgate cluster transfer 1", 0, &[]).await;
@@ -26,6 +27,7 @@ async fn members_that_are_down_or_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash and script"]
 async fn deleting_what_is_in_use_asks_a_person_and_warns_a_script() {
     let cluster = Cluster::start_single("").await;
     for (script, code, part) in [
@@ -41,6 +43,7 @@ async fn deleting_what_is_in_use_asks_a_person_and_warns_a_script() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash and curl"]
 async fn slips_are_named_with_what_was_meant() {
     let cluster = Cluster::start_single("").await;
     let steps: [(&str, i32, &[&str]); _] = [
@@ -82,6 +85,7 @@ async fn slips_are_named_with_what_was_meant() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash"]
 async fn a_directory_is_compared_and_applied() {
     let cluster = Cluster::start_single("").await;
     cluster.write(
@@ -107,6 +111,7 @@ async fn a_directory_is_compared_and_applied() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash"]
 async fn files_as_people_have_them() {
     let cluster = Cluster::start_single("").await;
     let list = "

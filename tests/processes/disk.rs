@@ -36,22 +36,19 @@ int fsync(int fd) { return act() ? -1 : (int)syscall(SYS_fsync, fd); }
 int fdatasync(int fd) { return act() ? -1 : (int)syscall(SYS_fdatasync, fd); }
 "#;
 
-/// Builds the library; `None`, said aloud, where there is no C compiler.
-fn shim(directory: &Path) -> Option<PathBuf> {
+/// Builds the library.
+fn shim(directory: &Path) -> PathBuf {
     let (source, library) = (directory.join("shim.c"), directory.join("shim.so"));
     fs::write(&source, SHIM).unwrap();
     let built = Command::new("cc").args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(&source).status();
-    if built.is_ok_and(|status| status.success()) {
-        return Some(library);
-    }
-    eprintln!("not run: there is no C compiler (cc) for the library that delays and fails syncs");
-    None
+    assert!(built.expect("cc is installed").success());
+    library
 }
 
 /// Three nodes behind the library.
-async fn with_shim() -> Option<(Cluster, Backend)> {
+async fn with_shim() -> (Cluster, Backend) {
     let mut cluster = Cluster::prepare();
-    let library = shim(cluster.path())?;
+    let library = shim(cluster.path());
     for node in &mut cluster.nodes {
         node.environment = vec![("LD_PRELOAD", library.clone()), ("SYNC_SHIM", node.dir.clone())];
     }
@@ -63,7 +60,7 @@ async fn with_shim() -> Option<(Cluster, Backend)> {
     cluster.put(0, "/v1/services/backend", &backend.service()).await;
     let revision = cluster.put(1, "/v1/routes/steady", &route("/steady", "backend")).await;
     cluster.wait_agreement(&[0, 1, 2], revision).await;
-    Some((cluster, backend))
+    (cluster, backend)
 }
 
 async fn terms(cluster: &Cluster) -> Vec<Option<u64>> {
@@ -76,7 +73,7 @@ async fn terms(cluster: &Cluster) -> Vec<Option<u64>> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_largest_transaction_commits_without_an_election_while_every_sync_takes_200_ms() {
-    let Some((cluster, _backend)) = with_shim().await else { return };
+    let (cluster, _backend) = with_shim().await;
     let before = terms(&cluster).await;
     for node in &cluster.nodes {
         fs::write(node.dir.join("slow"), "").unwrap();
@@ -98,7 +95,7 @@ async fn the_largest_transaction_commits_without_an_election_while_every_sync_ta
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_sync_ends_a_leaders_part_in_raft_for_good() {
-    let Some((mut cluster, _backend)) = with_shim().await else { return };
+    let (mut cluster, _backend) = with_shim().await;
     let failing = cluster.leader(0).await;
     let rest: Vec<usize> = (0..3).filter(|&index| index != failing).collect();
     let traffic: Vec<Traffic> =

@@ -21,29 +21,21 @@ pub(crate) struct DnsServer {
 }
 
 impl DnsServer {
-    /// `None` if `program` is not installed.
-    pub(crate) fn new(program: &'static str, cluster: &Cluster) -> Option<DnsServer> {
+    /// Panics if `program` is not installed, or without root.
+    pub(crate) fn new(program: &'static str, cluster: &Cluster) -> DnsServer {
         let version = Command::new(program)
             .arg(if program == "unbound" { "-V" } else { "-v" })
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .status();
-        if version.is_err() {
-            eprintln!("not run: {program} is not installed");
-            return None;
-        }
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("not run: this user may not listen on port 53");
-            return None;
-        }
+        assert!(version.is_ok(), "{program} is not installed");
+        assert!(rustix::process::geteuid().is_root(), "only root may listen on port 53");
         let (host, dir) = (cluster.nodes[0].host.clone(), cluster.path().join("dns"));
         fs::create_dir(&dir).unwrap();
         // BIND listens only at addresses that an interface has by name.
         let has_address = program != "named" || address_of_loopback("add", &host);
-        if !has_address {
-            eprintln!("not run: this user may not give the loopback interface an address");
-        }
-        has_address.then_some(DnsServer { program, host, dir, process: None, options: String::new(), statements: String::new() })
+        assert!(has_address, "cannot add {host} to the loopback interface");
+        DnsServer { program, host, dir, process: None, options: String::new(), statements: String::new() }
     }
 
     pub(crate) fn start(&mut self) {

@@ -3,6 +3,7 @@
 use crate::harness::Cluster;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash, curl, ip and unshare"]
 async fn a_node_starts_without_a_configuration_and_init_takes_it_over() {
     let cluster = Cluster::prepare_light();
     let script = "
@@ -22,6 +23,7 @@ async fn a_node_starts_without_a_configuration_and_init_takes_it_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash, ip and unshare"]
 async fn a_node_without_a_configuration_is_restored_with_the_token_of_its_registry() {
     let script = r#"
         ! raftgate secrets export key
@@ -39,6 +41,7 @@ async fn a_node_without_a_configuration_is_restored_with_the_token_of_its_regist
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash, curl, ip and unshare"]
 async fn init_leads_to_three_nodes_with_https() {
     let script = r#"
         raftgate init --nodes 3 --tls --dir "it's here"; . "it's here/client.env"
@@ -65,6 +68,7 @@ async fn init_leads_to_three_nodes_with_https() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash"]
 async fn check_judges_files_without_a_node() {
     let cluster = Cluster::prepare_light();
     cluster.write("good.yaml", "{kind: Route, name: a, spec: {rules: [{backendRefs: [{name: elsewhere}]}]}}");
@@ -82,6 +86,7 @@ async fn check_judges_files_without_a_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash"]
 async fn another_working_directory_forms_no_second_cluster() {
     let mut cluster = Cluster::start_single("").await;
     cluster.nodes[0].stop();
@@ -92,6 +97,7 @@ async fn another_working_directory_forms_no_second_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash"]
 async fn a_node_that_joins_at_an_admin_address_learns_the_right_one() {
     let cluster = Cluster::start_single("").await;
     let (member, own) = (&cluster.nodes[0].host, &cluster.nodes[1].host);
@@ -100,6 +106,7 @@ async fn a_node_that_joins_at_an_admin_address_learns_the_right_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash, curl, ip and unshare"]
 async fn the_ipv6_wildcard_leaves_ipv4_only_to_a_listener_that_has_it() {
     let script = r#"
         raftgate init

@@ -8,21 +8,44 @@
 //! exempt preflights (12).
 
 use std::fs;
+use std::io::Read as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::process::Command;
 
+use flate2::read::GzDecoder;
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::harness::{Cluster, bare, route};
+
+/// Extracts a compressed tar archive of directories and regular files with short names.
+fn extract(archive: &Path, directory: &Path) {
+    const BLOCK: usize = 512;
+    let mut bytes = Vec::new();
+    GzDecoder::new(fs::File::open(archive).unwrap()).read_to_end(&mut bytes).unwrap();
+    let text = |field: &[u8]| String::from_utf8_lossy(field).trim_matches(['\0', ' ']).to_owned();
+    let number = |field: &[u8]| u32::from_str_radix(&text(field), 8).unwrap();
+    let mut rest = &bytes[..];
+    while rest[0] != 0 {
+        let (header, content) = rest.split_at(BLOCK);
+        let path = directory.join(text(&header[..100]));
+        let size = number(&header[124..136]) as usize;
+        match header[156] {
+            b'0' => fs::write(&path, &content[..size]).unwrap(),
+            b'5' => fs::create_dir_all(&path).unwrap(),
+            kind => panic!("{}: unsupported entry type {kind}", path.display()),
+        }
+        fs::set_permissions(&path, fs::Permissions::from_mode(number(&header[100..108]))).unwrap();
+        rest = &content[size.next_multiple_of(BLOCK)..];
+    }
+}
 
 /// A cluster whose first node has the fixture's files, and what the program that made them showed.
 fn unpack(fixture: &str) -> (Cluster, Value) {
     let cluster = Cluster::prepare_light();
     let node = &cluster.nodes[0];
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(fixture);
-    let unpacked = Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(&node.dir).status();
-    assert!(unpacked.expect("tar is installed").success(), "{}", archive.display());
+    extract(&archive, &node.dir);
     let key = node.dir.join("key");
     let secrets = if key.exists() { format!("[secrets]\nkey_file = {key:?}\n") } else { String::new() };
     cluster.prepare_single("fixture", &secrets);
@@ -139,6 +162,7 @@ async fn a_data_directory_of_level_10_opens_with_its_rate_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash"]
 async fn a_data_directory_of_level_11_opens_with_the_key_of_its_dns_server() {
     let (mut cluster, expected) = unpack("level-11.tar.gz");
     check(&mut cluster, &expected).await;

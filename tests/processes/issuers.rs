@@ -143,6 +143,7 @@ async fn keys_are_fetched_with_a_private_ca_and_through_three_redirects() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl"]
 async fn tokens_of_16_kib_pass_over_both_versions_of_http() {
     let (cluster, _backend) = gateway().await;
     require(&cluster, json!({"jwt": [{"issuer": "entra", "keys": jwks()}]})).await;

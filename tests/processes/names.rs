@@ -1,6 +1,6 @@
 //! Endpoints that are given by name, with real DNS servers.
 //!
-//! The tests need root, to give a node a DNS server of its own, and say so without.
+//! The tests need root, to give a node a DNS server of its own.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,33 +17,26 @@ use crate::harness::{Backend, Cluster, Traffic, eventually, expect_body, route, 
 /// Endpoints whose names nobody answers for.
 const DEAD: usize = 12;
 
-/// Starts the first node alone, in a mount namespace whose `resolv.conf` names port 53 of the node's own address. `None`: this user may not.
-async fn start_with_dns(cluster: &mut Cluster) -> Option<()> {
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("not run: this user is not root");
-        return None;
-    }
+/// Starts the first node alone, in a mount namespace whose `resolv.conf` names port 53 of the node's own address
+/// after the lines `before`.
+async fn start_with_dns(cluster: &mut Cluster, before: &str) {
     cluster.prepare_single("names", "");
     let node = &mut cluster.nodes[0];
     let settings = node.dir.join("resolv.conf");
-    fs::write(&settings, format!("nameserver {}\n", node.host)).unwrap();
+    fs::write(&settings, format!("{before}nameserver {}\n", node.host)).unwrap();
     let program = format!("mount --bind '{}' /etc/resolv.conf && exec \"$@\"", settings.display());
     node.wrapper = ["unshare", "--mount", "sh", "-c", &program, "sh"].map(str::to_owned).to_vec();
     node.start();
     cluster.wait_ready(0).await;
-    Some(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs unshare and root"]
 async fn names_that_no_dns_server_answers_for_cost_other_services_nothing() {
     let mut cluster = Cluster::prepare_light();
     // It takes questions and never answers.
-    let Ok(server) = UdpSocket::bind((cluster.nodes[0].host.as_str(), 53)) else {
-        return eprintln!("not run: this user may not listen on port 53");
-    };
-    if start_with_dns(&mut cluster).await.is_none() {
-        return;
-    }
+    let server = UdpSocket::bind((cluster.nodes[0].host.as_str(), 53)).expect("only root may listen on port 53");
+    start_with_dns(&mut cluster, "").await;
 
     let backend = Backend::start("good").await;
     let port = backend.address.rsplit(':').next().unwrap();
@@ -68,11 +61,13 @@ async fn names_that_no_dns_server_answers_for_cost_other_services_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs dnsmasq, unshare and root"]
 async fn a_name_is_followed_under_traffic_with_dnsmasq() {
     a_name_is_followed_under_traffic("dnsmasq").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ip, named, unshare and root"]
 async fn a_name_is_followed_under_traffic_with_bind() {
     a_name_is_followed_under_traffic("named").await;
 }
@@ -97,7 +92,7 @@ fn silent_socket(address: &str) -> Vec<Socket> {
 
 async fn a_name_is_followed_under_traffic(program: &'static str) {
     let mut cluster = Cluster::prepare_light();
-    let Some(mut server) = DnsServer::new(program, &cluster) else { return };
+    let mut server = DnsServer::new(program, &cluster);
     let subnet = server.host.rsplit_once('.').unwrap().0.to_owned();
     let host = |number: u32| format!("{subnet}.{number}");
     let old = Backend::start_at(&format!("{}:0", host(10)), "old").await;
@@ -106,9 +101,9 @@ async fn a_name_is_followed_under_traffic(program: &'static str) {
     let new = Backend::start_at(&at(11), "new").await;
     server.set(&[host(10)], 1);
     server.start();
-    if start_with_dns(&mut cluster).await.is_none() {
-        return;
-    }
+    // The first server is silent, and the real one refuses the search domain.
+    let _silent_server = UdpSocket::bind((host(8), 53)).unwrap();
+    start_with_dns(&mut cluster, &format!("search refused.example\noptions ndots:5\nnameserver {}\n", host(8))).await;
     cluster.put(0, "/v1/services/app", &json!({"endpoints": [{"address": format!("app.test:{port}")}]})).await;
     let revision = cluster.put(0, "/v1/routes/app", &route("/", "app")).await;
     cluster.wait_agreement(&[0], revision).await;

@@ -97,15 +97,10 @@ fn call(namespaces: &Namespaces, authority: &Authority, number: usize, arguments
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ip and root"]
 async fn nodes_on_a_real_network_need_certificates_and_nothing_else() {
     // Before the nodes, so that it goes after them.
-    let namespaces = match Namespaces::create(4) {
-        Ok(namespaces) => namespaces,
-        Err(reason) => {
-            eprintln!("not tested: three nodes in network namespaces ({reason})");
-            return;
-        }
-    };
+    let namespaces = Namespaces::create(4).unwrap();
     let directory = TempDir::with_prefix("raftgate-").unwrap();
     let path = |name: &str| -> PathBuf { directory.path().join(name) };
     let (authority, other) = (Authority::create(path("certs")), Authority::create(path("other")));

@@ -20,6 +20,7 @@ use crate::harness::{Cluster, PATIENCE};
 const ACCESS_LOG: &str = "[access_log]\npath = \"$DIR/access.log\"\n";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash and curl"]
 async fn the_access_log_is_reopened_and_names_the_client() {
     let cluster = Cluster::start_single(&format!("trusted_proxies = [\"::ffff:127.0.0.0/104\"]\n{ACCESS_LOG}")).await;
     for signal in ["HUP", "USR1"] {
@@ -34,6 +35,7 @@ async fn the_access_log_is_reopened_and_names_the_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash, curl, ip and unshare"]
 async fn a_full_disk_has_whole_lines_and_the_rest_is_counted() {
     let script = r#"
         mkdir small; mount -t tmpfs -o size=8k none small; raftgate init
@@ -47,6 +49,7 @@ async fn a_full_disk_has_whole_lines_and_the_rest_is_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash and curl"]
 async fn a_stopping_node_serves_for_its_delay_but_not_beyond_the_drain_timeout() {
     let mut cluster = Cluster::prepare_light();
     cluster.nodes[0].environment = vec![("RAFTGATE_SHUTDOWN_DELAY", "1h".into())];
@@ -68,6 +71,7 @@ async fn a_stopping_node_serves_for_its_delay_but_not_beyond_the_drain_timeout()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash and curl"]
 async fn a_refused_response_has_its_cause_in_header_and_logs() {
     let cluster = Cluster::start_single(ACCESS_LOG).await;
     for (name, headers, cause) in [
@@ -95,6 +99,7 @@ async fn a_refused_response_has_its_cause_in_header_and_logs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash and script"]
 async fn no_color_holds_for_a_node_on_a_terminal() {
     let cluster = Cluster::prepare_light();
     let serve = "on_terminal 'raftgate serve --config node1/node.toml --stop-with-stdin </dev/null'";
@@ -126,6 +131,7 @@ fn attribute<'a>(attributes: &'a [KeyValue], key: &str) -> &'a str {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash and curl"]
 async fn spans_follow_the_conventions_and_only_accepted_ones_count() {
     let (listener, (sender, mut requests)) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), mpsc::unbounded_channel());
     let mut cluster = Cluster::prepare_light();

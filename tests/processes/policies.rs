@@ -18,6 +18,7 @@ pub(crate) fn blocks<'p>(page: &'p str, language: &str) -> Vec<&'p str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl"]
 async fn the_examples_of_the_manual_let_in_whom_they_say() {
     let page = fs::read_to_string(PAGE).unwrap() + include_str!("../../docs/rate-limits.md");
     let mut cluster = Cluster::prepare_light();

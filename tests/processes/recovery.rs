@@ -131,6 +131,7 @@ impl Drop for Mount {
 
 /// As volumes of containers are, and the directories that systemd makes for a service.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs mount and root"]
 async fn a_mount_point_and_a_directory_in_somebody_elses_are_recovered_where_they_are() {
     const NOBODY: u32 = 65_534;
     let (mut cluster, _backend) = with_backend(Load::Busy).await;
@@ -142,13 +143,7 @@ async fn a_mount_point_and_a_directory_in_somebody_elses_are_recovered_where_the
     let aside = cluster.path().join("aside");
     fs::rename(&mounted, &aside).unwrap();
     fs::create_dir(&mounted).unwrap();
-    let _mount = match Mount::at(mounted.clone()) {
-        Ok(mount) => mount,
-        Err(reason) => {
-            eprintln!("not tested: recovery of a mount point ({reason})");
-            return;
-        }
-    };
+    let _mount = Mount::at(mounted.clone()).unwrap();
     let copied = Command::new("cp").arg("-a").arg(aside.join(".")).arg(&mounted).status().unwrap();
     assert!(copied.success());
     let (code, text) = recover(&cluster.nodes[0], &["--yes"], "");

@@ -91,6 +91,7 @@ async fn registered_endpoints_are_served_everywhere_until_they_stop_renewing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash"]
 async fn a_registration_that_waits_is_served_by_all_nodes() {
     let cluster = Cluster::start().await;
     let backend = Backend::start("one").await;
@@ -118,6 +119,7 @@ async fn a_registration_that_waits_is_served_by_all_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs node and python3"]
 async fn the_examples_of_the_manual_register_and_leave() {
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/registration.md")).unwrap();
     let mut cluster = Cluster::prepare_light();
@@ -147,10 +149,7 @@ async fn the_examples_of_the_manual_register_and_leave() {
         let mut command = std::process::Command::new(interpreter);
         // The first address answers nothing: the next one is tried.
         command.arg(&file).env("GATEWAY", format!("http://127.0.0.1:1,{}", url(""))).env("TOKEN", "s").env("PORT", "0");
-        let Ok(mut process) = command.spawn() else {
-            eprintln!("not run: {interpreter} is not installed");
-            continue;
-        };
+        let mut process = command.spawn().unwrap_or_else(|error| panic!("cannot start {interpreter}: {error}"));
         eventually("the service is registered", || async { (count().await? == 1).then_some(()) }).await;
         rustix::process::kill_process(rustix::process::Pid::from_child(&process), Signal::TERM).unwrap();
         assert!(process.wait().unwrap().code() == Some(0), "{language}");

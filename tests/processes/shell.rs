@@ -21,7 +21,10 @@ async fn run(cluster: &Cluster, wrapper: &[&str], script: &str) -> (Option<i32>,
     command.env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").unwrap())).env_remove("NO_COLOR");
     command.env("RAFTGATE_SERVER", cluster.nodes[0].admin("")).env("PROXY", cluster.nodes[0].proxy("")).env("no_proxy", "*");
     let output = command.stdin(Stdio::null()).output().await.unwrap();
-    (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
+    // A script may ignore the failure of a command, but not its absence.
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(!text.contains(": command not found"), "{script}\n{text}");
+    (output.status.code(), text)
 }
 
 /// The output must have each of `parts`, and lack those that begin with `!`.
@@ -57,9 +60,8 @@ impl Cluster {
     /// The same with its own network and mounts, where the default ports are free. Each command must succeed.
     pub(crate) async fn expect_isolated(&self, script: &str, parts: &[&str]) {
         let (wrapper, begin) = (["unshare", "--map-root-user", "--net", "--mount"], "unset RAFTGATE_SERVER; ip link set lo up");
-        if run(self, &wrapper, begin).await.0 != Some(0) {
-            return eprintln!("not run: it needs `ip`, and the right to make namespaces");
-        }
+        let (code, text) = run(self, &wrapper, begin).await;
+        assert_eq!(code, Some(0), "this test needs `ip` and the right to create namespaces: {text}");
         let script = format!("{begin}; trap 'echo \"failed: $BASH_COMMAND\"; exit 1' ERR\n{script}");
         judge(&script, run(self, &wrapper, &script).await, 0, parts);
     }

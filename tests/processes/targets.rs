@@ -6,6 +6,7 @@ use http::Uri;
 use crate::harness::{Backend, Cluster, route};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash and curl"]
 async fn unescaped_characters_reach_the_backend_escaped_over_both_protocols() {
     let cluster = Cluster::start_single("").await;
     let backend = Backend::serve("127.0.0.1:0", Router::new().fallback(async |uri: Uri| format!("{uri}\n"))).await;

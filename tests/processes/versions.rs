@@ -11,14 +11,11 @@ use crate::harness::{Cluster, eventually, route};
 /// The feature level that the next version brings.
 const NEXT_LEVEL: u32 = FEATURE_LEVEL_MAX + 1;
 
-/// The program of the next version, which `.ci/run` builds beside this one; `None`, said aloud, where it is not there.
-fn next_version() -> Option<PathBuf> {
+/// Returns the program of the next version, which `.ci/run` builds next to this one.
+fn next_version() -> PathBuf {
     let next = PathBuf::from(env!("CARGO_BIN_EXE_raftgate")).with_file_name("raftgate-next");
-    if next.exists() {
-        return Some(next);
-    }
-    eprintln!("not run: {} is missing; cargo build --features next-format makes a raftgate to be copied there", next.display());
-    None
+    assert!(next.exists(), "{} is missing: build raftgate with --features next-format, and copy it there", next.display());
+    next
 }
 
 /// Stops a node and starts it again as another version.
@@ -49,8 +46,9 @@ async fn one_state(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs raftgate-next"]
 async fn two_versions_agree_until_all_know_the_next_level() {
-    let Some(next) = next_version() else { return };
+    let next = next_version();
     let mut cluster = Cluster::start().await;
     for number in 0..30 {
         cluster.put(number % 3, &format!("/v1/routes/r{number}"), &route(&format!("/r/{number}"), "none")).await;

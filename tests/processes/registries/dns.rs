@@ -8,14 +8,14 @@ use crate::dns_server::DnsServer;
 use crate::harness::{Backend, Cluster};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: .ci/long runs it"]
+#[ignore = "slow, needs named and root"]
 async fn the_records_of_bind_are_followed() {
     // A zone that cannot be loaded.
     records_are_followed("named", "app A broken\n").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: .ci/long runs it"]
+#[ignore = "slow, needs unbound and root"]
 async fn the_records_of_unbound_are_followed() {
     // A delegation to a server that it may not ask.
     records_are_followed("unbound", "app NS ns\n").await;
@@ -24,7 +24,7 @@ async fn the_records_of_unbound_are_followed() {
 /// With the `failing` records the server responds with SERVFAIL.
 async fn records_are_followed(program: &'static str, failing: &str) {
     let mut scenario = Scenario::prepare(Kind::Dns, 1).await;
-    let mut server = DnsServer::new(program, &scenario.cluster).unwrap();
+    let mut server = DnsServer::new(program, &scenario.cluster);
     let hosts: Vec<String> = (100..160).map(|number| scenario.cluster.host(number)).collect();
     let mut backends = Vec::new();
     for host in &hosts {
@@ -64,10 +64,8 @@ async fn records_are_followed(program: &'static str, failing: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash, curl and dnsmasq"]
 async fn srv_records_are_followed_past_a_target_that_fails() {
-    if !Kind::Dns.is_installed() {
-        return;
-    }
     let (cluster, backend) = (Cluster::start_single("").await, Backend::start("found\n").await);
     let (host, (_, port)) = (&cluster.nodes[1].host, backend.address.rsplit_once(':').unwrap());
     let script = format!(

@@ -37,9 +37,10 @@ fn serve(server: &mut DnsServer, port: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash, ip, named and root"]
 async fn bind_is_asked_with_a_key_and_a_client_certificate() {
     let (cluster, authority) = prepare().await;
-    let Some(mut bind) = DnsServer::new("named", &cluster) else { return };
+    let mut bind = DnsServer::new("named", &cluster);
     let (host, dir) = (&cluster.nodes[0].host, cluster.path().display());
     bind.options = format!("allow-query {{ key gate; }}; listen-on tls own {{ {host}; }};");
     bind.statements = format!(
@@ -73,9 +74,10 @@ async fn bind_is_asked_with_a_key_and_a_client_certificate() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash, unbound and root"]
 async fn unbound_is_asked_over_tls_past_a_server_that_is_down() {
     let (cluster, authority) = prepare().await;
-    let Some(mut unbound) = DnsServer::new("unbound", &cluster) else { return };
+    let mut unbound = DnsServer::new("unbound", &cluster);
     let (host, dir) = (&cluster.nodes[0].host, cluster.path().display());
     unbound.statements = format!("interface: {host}@853 tls-service-pem: {dir}/node.pem tls-service-key: {dir}/node-key.pem\n");
     serve(&mut unbound, 1);
