@@ -112,7 +112,10 @@ fn a_backends_reaction_to_a_bad_request_does_not_count() {
         assert_eq!(counts(reacting(200, Some(reaction)), "9s", expect(request, code)), [expected; 2], "{reaction} {request}");
     }
     for (reason, expected) in [(1, false), (2, true)] {
-        let resetting = backend(move |stream| frame(RST_STREAM, 0, stream, &[0, 0, 0, reason]));
+        let resetting = backend(move |stream| match stream {
+            1 => frame(RST_STREAM, 0, stream, &[0, 0, 0, reason]),
+            _ => head(stream, true, &[(":status", "200")]),
+        });
         assert_eq!(counts(h2c(&[resetting]), "9s", expect(&complete, 502)), [expected; 2], "reset with {reason}");
     }
 }
