@@ -1,7 +1,11 @@
 //! Consul: blocking queries of the health of each service.
 //!
-//! `passing` is not used: with it, a service that nobody registered could not be told from one whose checks all fail. The index that a query waits
-//! for goes back when a snapshot is restored; then the whole set is read at once.
+//! `passing` is not used, because it makes a service without instances look like one whose checks
+//! all fail.
+//!
+//! Since Consul 1.10, an agent serves blocking queries from a local view that it keeps current by
+//! streaming. That view knows nothing of leaders or ACL filtering, and is cleared when a token is
+//! revoked. A query without an index still goes to the servers, so it settles every doubt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +20,7 @@ use serde::de::IgnoredAny;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::{Access, NAMES, Retry};
+use super::{Access, Found, NAMES, Retry, without_brackets};
 use crate::model::spec::{Consul, Instance, InstanceStatus};
 use crate::upstream::{Connector, HttpClient};
 
@@ -37,6 +41,7 @@ const BURST_REFILL: Duration = Duration::from_secs(1);
 const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
+const BACKEND: HeaderName = HeaderName::from_static("x-consul-query-backend");
 const DEFAULT_POLICY: HeaderName = HeaderName::from_static("x-consul-default-acl-policy");
 const FILTERED: HeaderName = HeaderName::from_static("x-consul-results-filtered-by-acls");
 
@@ -57,42 +62,47 @@ struct Client {
     polls: Semaphore,
 }
 
-/// One answer.
-struct Answer {
+/// The result of one query.
+struct Listing {
     index: u64,
-    instances: Vec<Instance>,
-    /// Whether who may not read something is told nothing of it.
+    found: Found,
+    /// True if the agent responded from its streaming view.
+    is_streamed: bool,
+    /// True if ACLs hide everything that no policy allows.
     is_denied_by_default: bool,
 }
 
 impl Client {
     async fn follow(self: Arc<Self>, access: Access, service: String) {
         let mut client = HttpClient::new(&self.connector);
-        let (mut retry, mut pace) = (Retry::default(), Pace::new());
-        let (mut index, mut has_instances) = (0, false);
+        let mut retry = Retry::default();
+        let mut pace = Pace::new();
+        let mut index = 0;
+        // Consul marks filtered responses only if the request has a token. Without one, an empty
+        // list proves nothing until an instance has been seen.
+        let mut trusts_empty = self.consul.token.is_some();
         let mut turn = None;
         loop {
             // Kept with its connection.
             turn = turn.or_else(|| self.turns.try_acquire().ok());
             let waits = turn.is_some() || service == NAMES;
             let response = if waits {
-                self.ask(&mut client, &access, &service, index).await
+                self.next_listing(&mut client, &access, &service, index).await
             } else {
                 let _poll = self.polls.acquire().await;
-                self.ask(&mut HttpClient::new(&self.connector), &access, &service, 0).await
+                self.query(&mut HttpClient::new(&self.connector), &access, &service, 0).await
             };
             match response {
-                Ok(answer) if answer.instances.is_empty() && answer.is_denied_by_default && !has_instances => {
-                    let error = "Consul lists none, as it does for a token without service:read and node:read".to_owned();
-                    access.report(&service, Err(error)).await;
-                    index = answer.index.max(1);
+                Ok(listing) if listing.found.instances.is_empty() && listing.is_denied_by_default && !trusts_empty => {
+                    let error =
+                        "Consul lists nothing and denies access by default: set a `token` with service:read and node:read";
+                    access.report(&service, Err(error.to_owned())).await;
+                    index = listing.index.max(1);
                 }
-                Ok(answer) => {
-                    has_instances = true;
-                    // A restored snapshot: what the old index waits for may never come.
-                    let is_back = answer.index < index;
-                    index = if is_back { 0 } else { answer.index.max(1) };
-                    access.report(&service, Ok(answer.instances.into())).await;
+                Ok(listing) => {
+                    trusts_empty = true;
+                    index = listing.index.max(1);
+                    access.report(&service, Ok(listing.found)).await;
                     retry.reset();
                 }
                 Err(error) => {
@@ -109,7 +119,30 @@ impl Client {
         }
     }
 
-    async fn ask(&self, client: &mut HttpClient<'_>, access: &Access, service: &str, index: u64) -> Result<Answer, String> {
+    /// Waits for a change after `index`, and replaces a doubtful response with a direct read.
+    async fn next_listing(
+        &self,
+        client: &mut HttpClient<'_>,
+        access: &Access,
+        service: &str,
+        index: u64,
+    ) -> Result<Listing, String> {
+        let listing = self.query(client, access, service, index).await?;
+        // Caused by a restored snapshot or a revoked token. Index 0 is sent as 1.
+        let went_back = listing.index.max(1) < index;
+        let may_be_filtered = index > 0 && listing.is_streamed && listing.found.instances.is_empty();
+        if !went_back && !may_be_filtered {
+            return Ok(listing);
+        }
+        let mut direct = self.query(client, access, service, 0).await?;
+        if !went_back && direct.found.instances.is_empty() {
+            // With an index below that of the view, the next query would not block.
+            direct.index = direct.index.max(listing.index);
+        }
+        Ok(direct)
+    }
+
+    async fn query(&self, client: &mut HttpClient<'_>, access: &Access, service: &str, index: u64) -> Result<Listing, String> {
         let mut request = Request::get(self.target(service, index));
         if let Some(token) = &self.consul.token {
             let token = access.open("token", token)?;
@@ -185,35 +218,48 @@ impl Pace {
     }
 }
 
-fn check_leader(headers: &HeaderMap, is_stale_allowed: bool) -> Result<(), String> {
-    let has_leader = headers.get(KNOWN_LEADER).is_none_or(|known| known != "false");
-    if has_leader || is_stale_allowed { Ok(()) } else { Err("Consul has no leader at present".to_owned()) }
+fn is_streamed(headers: &HeaderMap) -> bool {
+    headers.get(BACKEND).is_some_and(|backend| backend == "streaming")
 }
 
-fn read(headers: &HeaderMap, body: &[u8], has_names: bool) -> Result<Answer, String> {
+fn check_leader(headers: &HeaderMap, is_stale_allowed: bool) -> Result<(), String> {
+    let has_leader = headers.get(KNOWN_LEADER).is_none_or(|known| known != "false");
+    if has_leader || is_stale_allowed || is_streamed(headers) {
+        Ok(())
+    } else {
+        Err("Consul has no leader at present".to_owned())
+    }
+}
+
+fn read(headers: &HeaderMap, body: &[u8], has_names: bool) -> Result<Listing, String> {
     let value = |name: &HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-    if value(&FILTERED) == Some("true") {
+    // A token for only some services always gets a filtered list of names.
+    if !has_names && value(&FILTERED) == Some("true") {
         return Err("the token may not read all instances: give it service:read and node:read".to_owned());
     }
-    let told = |error| format!("not a response of Consul: {error}");
-    let instances = if has_names {
-        let names: BTreeMap<String, IgnoredAny> = serde_json::from_slice(body).map_err(told)?;
-        names.into_keys().map(|name| Instance::new(name, None)).collect()
+    let malformed = |error| format!("not a response of Consul: {error}");
+    let found = if has_names {
+        let names: BTreeMap<String, IgnoredAny> = serde_json::from_slice(body).map_err(malformed)?;
+        names.into_keys().map(|name| Instance::new(name, None)).collect::<Vec<_>>().into()
     } else {
-        let entries: Vec<Entry> = serde_json::from_slice(body).map_err(told)?;
-        entries.into_iter().filter_map(Entry::instance).collect()
+        let entries: Vec<Entry> = serde_json::from_slice(body).map_err(malformed)?;
+        let total = entries.len();
+        let instances: Vec<_> = entries.into_iter().filter_map(Entry::instance).collect();
+        let skipped = total - instances.len();
+        let problem = (skipped > 0).then(|| format!("{skipped} of its {total} entries have no valid address and are skipped"));
+        Found { instances, problem }
     };
     let index = value(&INDEX).and_then(|index| index.parse().ok()).unwrap_or(0);
     let is_denied_by_default = value(&DEFAULT_POLICY) == Some("deny");
-    Ok(Answer { index, instances, is_denied_by_default })
+    Ok(Listing { index, found, is_streamed: is_streamed(headers), is_denied_by_default })
 }
 
 /// An element of `/v1/health/service/...`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Entry {
-    node: Node,
-    service: Service,
+    node: Option<Node>,
+    service: Option<Service>,
     #[serde(default)]
     checks: Option<Vec<Check>>,
 }
@@ -231,7 +277,7 @@ struct Service {
     #[serde(default)]
     address: String,
     #[serde(default)]
-    port: u32,
+    port: i64,
     #[serde(default)]
     tags: Option<BTreeSet<String>>,
     #[serde(default)]
@@ -255,19 +301,23 @@ struct Check {
 }
 
 impl Entry {
-    /// `None`: it has no port.
+    /// Returns `None` if the entry has no valid address. The port is optional in Consul.
     fn instance(self) -> Option<Instance> {
-        let port = u16::try_from(self.service.port).ok().filter(|port| *port > 0)?;
-        let host = if self.service.address.is_empty() { self.node.address } else { self.service.address };
+        let service = self.service?;
+        let port = Some(u16::try_from(service.port).ok()?).filter(|port| *port > 0);
+        let host = if service.address.is_empty() { self.node?.address } else { service.address };
+        if host.is_empty() {
+            return None;
+        }
         let checks = self.checks.unwrap_or_default();
         let has = |status: &str| checks.iter().any(|check| check.status == status);
-        let weights = self.service.weights.unwrap_or(Weights { passing: 1, warning: 1 });
+        let weights = service.weights.unwrap_or(Weights { passing: 1, warning: 1 });
         Some(Instance {
             weight: if has("warning") { weights.warning } else { weights.passing },
             status: if has("critical") { InstanceStatus::Unready } else { InstanceStatus::Ready },
-            tags: self.service.tags.unwrap_or_default(),
-            metadata: self.service.meta.unwrap_or_default(),
-            ..Instance::new(host, Some(port))
+            tags: service.tags.unwrap_or_default(),
+            metadata: service.meta.unwrap_or_default(),
+            ..Instance::new(without_brackets(&host), port)
         })
     }
 }
@@ -285,20 +335,28 @@ mod tests {
              "Checks": [{"Status": "passing"}, {"Status": "warning"}]},
             {"Node": {"Address": "10.0.0.2"}, "Service": {"Address": "web.internal", "Port": 81, "Tags": ["v1"], "Meta": {"a": "b"}},
              "Checks": [{"Status": "critical"}]},
-            {"Node": {"Address": "10.0.0.3"}, "Service": {"Port": 0}}]"#;
-        let answer = read(&headers, body.as_bytes(), false).unwrap();
-        assert_eq!(answer.index, 42);
-        let found: Vec<_> = answer.instances.iter().map(|found| (found.id(), found.weight, found.status)).collect();
+            {"Node": {"Address": "10.0.0.3"}, "Service": {"Port": 0}},
+            {"Node": {"Address": "10.0.0.4"}, "Service": null},
+            {"Node": {"Address": "10.0.0.4"}, "Service": {"Port": -1}},
+            {"Service": {"Address": "[::1]", "Port": 82, "Tags": ["staging"]}},
+            {"Service": {"Address": "::1", "Port": 82, "Tags": ["production"]}}]"#;
+        let listing = read(&headers, body.as_bytes(), false).unwrap();
+        assert_eq!(listing.index, 42);
+        let Found { instances, problem } = listing.found;
+        let found: Vec<_> = instances.iter().map(|found| format!("{} {} {:?}", found.id(), found.weight, found.status)).collect();
         let expected =
-            [("10.0.0.1:80".to_owned(), 2, InstanceStatus::Ready), ("web.internal:81".to_owned(), 1, InstanceStatus::Unready)];
+            ["10.0.0.1:80 2 Ready", "web.internal:81 1 Unready", "10.0.0.3 1 Ready", "[::1]:82 1 Ready", "[::1]:82 1 Ready"];
         assert_eq!(found, expected);
-        assert!(answer.instances[1].tags.contains("v1"));
-        let names = read(&headers, br#"{"consul":[],"web":["v1"]}"#, true).unwrap().instances;
-        assert_eq!(names.iter().map(Instance::id).collect::<Vec<_>>(), ["consul", "web"]);
+        assert_eq!(instances[3].tags, BTreeSet::from(["staging".to_owned()]));
+        assert!(problem.unwrap().starts_with("2 of its 7 entries"));
         headers.insert(FILTERED, HeaderValue::from_static("true"));
+        let names = read(&headers, br#"{"consul":[],"web":["v1"]}"#, true).unwrap().found.instances;
+        assert_eq!(names.iter().map(Instance::id).collect::<Vec<_>>(), ["consul", "web"]);
         assert!(read(&headers, b"[]", false).is_err_and(|error| error.contains("service:read")));
         headers.insert(KNOWN_LEADER, HeaderValue::from_static("false"));
         assert!(check_leader(&headers, false).is_err_and(|error| error.contains("no leader")));
         assert_eq!(check_leader(&headers, true), Ok(()));
+        headers.insert(BACKEND, HeaderValue::from_static("streaming"));
+        assert_eq!(check_leader(&headers, false), Ok(()));
     }
 }

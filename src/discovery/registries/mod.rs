@@ -78,6 +78,11 @@ impl From<Vec<Instance>> for Found {
     }
 }
 
+/// Removes the brackets with which some frameworks register an IPv6 address.
+fn without_brackets(host: &str) -> &str {
+    host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
+}
+
 /// A gRPC client that connects by itself, to the port that is `above` the configured one.
 fn grpc_client(connector: Connector, above: u16) -> Grpc<Channel> {
     // The address is not used: the connector knows where to go.

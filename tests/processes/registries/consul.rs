@@ -11,7 +11,7 @@ use super::server::{Kind, Registry};
 use crate::harness::{Backend, Cluster, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: .ci/long runs it"]
+#[ignore = "slow, needs consul"]
 async fn a_node_without_a_leader_asks_the_registry_itself() {
     let (mut scenario, first) = Scenario::start(Kind::Consul, 1, json!({"guard": {"hold": "0s"}})).await;
     let second = Backend::start("second").await;
@@ -37,12 +37,31 @@ async fn a_node_without_a_leader_asks_the_registry_itself() {
     scenario.finish().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs consul"]
+async fn instances_without_a_port_or_address_and_with_ipv6_are_read() {
+    let mut scenario = Scenario::prepare(Kind::Consul, 1).await;
+    scenario.registry.start().await;
+    let services = [
+        json!({"Service": "orders", "ID": "a"}),
+        json!({"Service": "orders", "ID": "b", "Address": "127.0.0.3"}),
+        json!({"Service": "orders", "ID": "c", "Address": "::1", "Port": 2}),
+    ];
+    for service in services {
+        let entry = json!({"Node": "n", "Address": "127.0.0.2", "Service": service});
+        scenario.registry.call(Method::PUT, "/v1/catalog/register", &entry).await.unwrap();
+    }
+    scenario.follow(json!({})).await;
+    scenario.wait_until(|weights| weights.keys().eq(["[::1]:2"])).await;
+    scenario.cluster.put(0, "/v1/services/orders", &json!({"discovery": {"source": "registry", "port": 1}})).await;
+    scenario.wait_until(|weights| weights.keys().eq(["127.0.0.2:1", "127.0.0.3:1", "[::1]:1"])).await;
+    scenario.finish().await;
+}
+
 /// An agent accepts 200 connections of one client.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs consul"]
 async fn more_services_than_consul_accepts_connections() {
-    if !Kind::Consul.is_installed() {
-        return;
-    }
     let mut cluster = Cluster::start_single("").await;
     let mut registry = Registry::new(Kind::Consul, 1, &cluster);
     registry.start().await;
@@ -64,7 +83,7 @@ async fn more_services_than_consul_accepts_connections() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: .ci/long runs it"]
+#[ignore = "slow, needs consul"]
 async fn a_restored_snapshot_is_followed() {
     let (mut scenario, first) = Scenario::start(Kind::Consul, 1, json!({})).await;
     let (second, url) = (Backend::start("second").await, scenario.registry.url(0));
@@ -80,7 +99,7 @@ async fn a_restored_snapshot_is_followed() {
 
 /// Consul, not raftgate, decides between the two addresses of an instance in another datacenter.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: .ci/long runs it"]
+#[ignore = "slow, needs consul"]
 async fn another_datacenter_is_reached_at_the_address_that_consul_gives() {
     let mut scenario = Scenario::prepare(Kind::Consul, 1).await;
     let (at_lan, at_wan) = (Backend::start("lan").await, Backend::start("wan").await);
@@ -106,7 +125,7 @@ async fn another_datacenter_is_reached_at_the_address_that_consul_gives() {
 
 /// Any change ends the waiting query of a service without instances.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: .ci/long runs it"]
+#[ignore = "slow, needs consul"]
 async fn changes_of_other_services_cause_one_query_a_second_at_most() {
     // One node, because each new leader reads everything again.
     let cluster = Cluster::start_single("").await;
@@ -132,7 +151,7 @@ async fn changes_of_other_services_cause_one_query_a_second_at_most() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: .ci/long runs it"]
+#[ignore = "slow, needs consul"]
 async fn tokens_and_tls() {
     let (mut scenario, first) = (Scenario::prepare(Kind::Consul, 1).await, Backend::start("first").await);
     let tls = scenario.certify();
