@@ -41,6 +41,13 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 /// The kind of an event that deletes a key.
 const DELETED: i32 = 1;
 
+/// The error of a login while authentication is off.
+const AUTH_DISABLED: &str = "authentication is not enabled";
+/// Errors that a new login fixes: the token expired, users or roles changed, or authentication was
+/// turned on. etcd's own client also recognizes them by their text.
+const LOGIN_ERRORS: [&str; 3] = ["invalid auth token", "revision of auth store is old", "user name is empty"];
+const WATCH_ENDED: &str = "etcd ended the watch";
+
 /// The keys under one prefix. A value is read once, when it changes.
 struct Values {
     prefix: String,
@@ -133,32 +140,66 @@ struct Session {
     etcd: Arc<Etcd>,
     server: ServerAddress,
     grpc: Grpc<Channel>,
-    /// Of the login, if there is a user.
-    token: Mutex<Option<MetadataValue<Ascii>>>,
+    login: Mutex<Login>,
+}
+
+/// The latest login of a session.
+#[derive(Clone, Default)]
+struct Login {
+    /// The number of logins so far.
+    generation: u64,
+    /// `None` without a user, or while authentication is off.
+    token: Option<MetadataValue<Ascii>>,
+}
+
+impl Login {
+    /// Builds a request that a member without a leader refuses instead of staying silent.
+    fn request<M>(self, message: M) -> Request<M> {
+        let mut request = Request::new(message);
+        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+        if let Some(token) = self.token {
+            request.metadata_mut().insert("token", token);
+        }
+        request
+    }
 }
 
 impl Session {
     fn new(etcd: Arc<Etcd>, connector: &Connector) -> Arc<Session> {
-        let (server, grpc) = (connector.server().clone(), grpc_client(connector.clone(), 0));
-        Arc::new(Session { etcd, server, grpc, token: Mutex::default() })
+        let server = connector.server().clone();
+        let grpc = grpc_client(connector.clone(), 0);
+        Arc::new(Session { etcd, server, grpc, login: Mutex::default() })
     }
 
-    /// Makes a request for who is logged in. A member that has lost the others refuses it, instead of staying silent.
-    async fn request<M>(&self, access: &Access, message: M) -> Result<Request<M>, String> {
-        let mut request = Request::new(message);
-        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-        let Some((user, password)) = &self.etcd.login else { return Ok(request) };
-        let mut token = self.token.lock().await;
-        if token.is_none() {
-            let login = AuthenticateRequest { name: user.clone(), password: access.open("password", password)? };
+    /// Returns a login newer than `generation`. Services that need one at the same time share it.
+    async fn login_after(&self, access: &Access, generation: u64) -> Result<Login, String> {
+        let Some((user, password)) = &self.etcd.login else { return Ok(Login::default()) };
+        let mut login = self.login.lock().await;
+        if login.generation == generation {
+            let request = AuthenticateRequest { name: user.clone(), password: access.open("password", password)? };
             let path = PathAndQuery::from_static("/etcdserverpb.Auth/Authenticate");
-            let answer: AuthenticateResponse = unary(self.grpc.clone(), Request::new(login), path).await.map_err(told)?;
-            *token = Some(answer.token.parse().map_err(|_| "etcd's login gave no token".to_owned())?);
+            let token = match unary::<_, AuthenticateResponse>(self.grpc.clone(), Request::new(request), path).await {
+                Ok(response) => Some(response.token.parse().map_err(|_| "etcd's login returned no valid token")?),
+                Err(status) if status.message().contains(AUTH_DISABLED) => None,
+                Err(status) => return Err(told(status)),
+            };
+            *login = Login { generation: generation + 1, token };
         }
-        if let Some(token) = token.as_ref() {
-            request.metadata_mut().insert("token", token.clone());
+        Ok(login.clone())
+    }
+
+    /// Runs `call`, and repeats it once with a new login if etcd rejects the current one.
+    async fn with_login<T, F>(&self, access: &Access, call: impl Fn(Login) -> F) -> Result<T, String>
+    where
+        F: Future<Output = Result<T, String>>,
+    {
+        let login = self.login_after(access, 0).await?;
+        let generation = login.generation;
+        match call(login).await {
+            Err(error) if self.etcd.login.is_some() && needs_login(&error) => {}
+            result => return result,
         }
-        Ok(request)
+        call(self.login_after(access, generation).await?).await
     }
 
     /// Reads and watches until it is time to read again.
@@ -168,7 +209,7 @@ impl Session {
         let revision = self.read_all(access, &mut values).await?;
         access.report(service, Ok(values.found())).await;
         // The sender keeps the watch open.
-        let (mut watch, _sender) = self.watch(access, &values.prefix, revision + 1).await?;
+        let (mut watch, _sender) = self.with_login(access, |login| self.watch(login, &values.prefix, revision + 1)).await?;
         retry.reset();
         loop {
             let look_again = read_again.min(Instant::now() + REPORT_AGAIN);
@@ -200,9 +241,7 @@ impl Session {
         let (mut revision, mut key) = (0, Bytes::from(values.prefix.clone()));
         loop {
             let request = RangeRequest { key, range_end: end_of(&values.prefix), limit: PAGE_KEYS, revision };
-            let request = self.request(access, request).await?;
-            let path = PathAndQuery::from_static("/etcdserverpb.KV/Range");
-            let page: RangeResponse = unary(self.grpc.clone(), request, path).await.map_err(told)?;
+            let page = self.with_login(access, |login| self.range(login.request(request.clone()))).await?;
             if revision == 0 {
                 revision = page.header.map_or(0, |header| header.revision);
             }
@@ -214,10 +253,14 @@ impl Session {
         }
     }
 
+    async fn range(&self, request: Request<RangeRequest>) -> Result<RangeResponse, String> {
+        unary(self.grpc.clone(), request, PathAndQuery::from_static("/etcdserverpb.KV/Range")).await.map_err(told)
+    }
+
     /// Watches from `start_revision` on, as long as the sender lives.
     async fn watch(
         &self,
-        access: &Access,
+        login: Login,
         prefix: &str,
         start_revision: i64,
     ) -> Result<(Streaming<WatchResponse>, mpsc::Sender<WatchRequest>), String> {
@@ -226,7 +269,7 @@ impl Session {
         let create = WatchCreateRequest { key, range_end: end_of(prefix), start_revision, fragment: true };
         // There is room for one.
         let _ = sender.try_send(WatchRequest { create: Some(create) });
-        let request = self.request(access, ReceiverStream::new(requests)).await?;
+        let request = login.request(ReceiverStream::new(requests));
         let mut grpc = self.grpc.clone();
         let open = async {
             grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -234,8 +277,17 @@ impl Session {
             grpc.streaming(request, path, ProstCodec::<WatchRequest, WatchResponse>::default()).await
         };
         let stream = timeout(CALL_TIMEOUT, open).await.unwrap_or_else(|_| Err(late())).map_err(told)?;
-        Ok((stream.into_inner(), sender))
+        let mut stream = stream.into_inner();
+        // The first message has no events: it confirms or refuses the watch.
+        timeout(CALL_TIMEOUT, receive(&mut stream)).await.map_err(|_| told(late()))??;
+        Ok((stream, sender))
     }
+}
+
+fn needs_login(error: &str) -> bool {
+    // etcd 3.4 refuses a watch with an invalid token as if the user had no permission.
+    let is_refused_watch = error.starts_with(WATCH_ENDED) && error.contains("permission denied");
+    is_refused_watch || LOGIN_ERRORS.iter().any(|known| error.contains(known))
 }
 
 async fn unary<M, R>(mut grpc: Grpc<Channel>, request: Request<M>, path: PathAndQuery) -> Result<R, Status>
@@ -263,13 +315,18 @@ fn end_of(prefix: &str) -> Bytes {
     end.into()
 }
 
-/// Takes the next message of a watch; whether it changed anything.
-async fn next(watch: &mut Streaming<WatchResponse>, values: &mut Values) -> Result<bool, String> {
-    let message = watch.message().await.map_err(told)?.ok_or("etcd ended the watch")?;
-    // A refusal is marked as created too.
+/// Returns the next message of a watch, or the reason why the watch ended.
+async fn receive(watch: &mut Streaming<WatchResponse>) -> Result<WatchResponse, String> {
+    let message = watch.message().await.map_err(told)?.ok_or(WATCH_ENDED)?;
     if message.canceled {
-        return Err(format!("etcd ended the watch: {}", message.cancel_reason));
+        return Err(format!("{WATCH_ENDED}: {}", message.cancel_reason));
     }
+    Ok(message)
+}
+
+/// Applies the next message of a watch, and returns true if it had events.
+async fn next(watch: &mut Streaming<WatchResponse>, values: &mut Values) -> Result<bool, String> {
+    let message = receive(watch).await?;
     let is_changed = !message.events.is_empty();
     for event in message.events {
         let Some(pair) = event.pair else { continue };

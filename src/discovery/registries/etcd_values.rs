@@ -1,10 +1,16 @@
 //! The forms in which services write their addresses into etcd.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv6Addr;
 
 use serde_json::{Map, Value};
 
+use super::without_brackets;
 use crate::model::spec::{EtcdFormat, Instance};
+
+/// The weight that the resolvers of Kitex and Hertz use if a value has no positive one.
+const CLOUDWEGO_WEIGHT: u64 = 10;
+const WEIGHT_MAX: u32 = 1_000_000;
 
 /// The instances of one key, whose part after the service's name is `key`. `None`: no address is found.
 pub(super) fn read(format: EtcdFormat, key: &str, value: &[u8]) -> Option<Vec<Instance>> {
@@ -13,7 +19,8 @@ pub(super) fn read(format: EtcdFormat, key: &str, value: &[u8]) -> Option<Vec<In
         // `{version}/{host:port,host:port}`; the value holds metadata.
         let addresses = key.rsplit('/').next()?;
         let metadata = serde_json::from_str(text).ok().map(|value: Value| texts(&value)).unwrap_or_default();
-        return addresses.split(',').map(|address| Some(Instance { metadata: metadata.clone(), ..at(address)? })).collect();
+        let instances = addresses.split(',').filter_map(at).map(|instance| Instance { metadata: metadata.clone(), ..instance });
+        return non_empty(instances.collect());
     }
     match serde_json::from_str(text) {
         Ok(Value::Object(fields)) => of_object(&fields),
@@ -28,6 +35,12 @@ fn of_object(fields: &Map<String, Value>) -> Option<Vec<Instance>> {
         found.map(|(_, value)| value)
     };
     let metadata = || field(&["metadata"]).map(texts).unwrap_or_default();
+    // go-micro: a list of nodes. Its `endpoints` describe methods, not addresses.
+    if let Some(Value::Array(nodes)) = field(&["nodes"]) {
+        let instances = nodes.iter().filter_map(|node| of_object(node.as_object()?)).flatten();
+        let inherit = |node: Instance| Instance { metadata: metadata().into_iter().chain(node.metadata).collect(), ..node };
+        return non_empty(instances.map(inherit).collect());
+    }
     // Kratos: a URL for each protocol.
     if let Some(Value::Array(endpoints)) = field(&["endpoints"]) {
         let instances = endpoints.iter().filter_map(|url| {
@@ -36,18 +49,17 @@ fn of_object(fields: &Map<String, Value>) -> Option<Vec<Instance>> {
             let scheme = if scheme.starts_with("grpc") { "grpc" } else { "http" };
             Some(Instance { metadata: metadata(), scheme: Some(scheme.to_owned()), ..at(address)? })
         });
-        return Some(instances.collect()).filter(|instances: &Vec<_>| !instances.is_empty());
+        if let Some(instances) = non_empty(instances.collect()) {
+            return Some(instances);
+        }
     }
-    // go-micro: a list of nodes.
-    if let Some(Value::Array(nodes)) = field(&["nodes"]) {
-        let instances = nodes.iter().filter_map(|node| of_object(node.as_object()?)).flatten();
-        return Some(instances.collect()).filter(|instances: &Vec<_>| !instances.is_empty());
-    }
-    // etcd's own naming, Kitex, Hertz, and what people write by hand.
+    // etcd's gRPC naming, Kitex, Hertz, and custom values.
     let text = field(&["addr", "address", "host", "ip"])?.as_str()?;
     let port = field(&["port"]).and_then(|port| port.as_u64().or_else(|| port.as_str()?.parse().ok()));
-    let instance = match port {
-        Some(port) => Instance::new(text, Some(u16::try_from(port).ok()?)),
+    let instance = match port.filter(|port| *port > 0) {
+        // The text is either a host or a complete address.
+        Some(port) if authority(text).parse::<Ipv6Addr>().is_ok() => at(&format!("{}:{port}", authority(text)))?,
+        Some(port) => at(&format!("{}:{port}", authority(text))).or_else(|| at(text))?,
         None => at(text)?,
     };
     let (tags, labels) = match field(&["tags"]) {
@@ -55,9 +67,19 @@ fn of_object(fields: &Map<String, Value>) -> Option<Vec<Instance>> {
         Some(labels) => (BTreeSet::new(), texts(labels)),
         None => Default::default(),
     };
-    let weight = field(&["weight"]).and_then(Value::as_u64).map_or(1, |weight| u32::try_from(weight).unwrap_or(u32::MAX));
+    let weight = field(&["weight"]).and_then(Value::as_u64);
+    // Kitex and Hertz write 0 if no weight is set. In other values, 0 stops requests.
+    let weight = match field(&["network"]) {
+        Some(_) => weight.filter(|weight| *weight > 0).unwrap_or(CLOUDWEGO_WEIGHT),
+        None => weight.unwrap_or(1),
+    };
+    let weight = u32::try_from(weight).unwrap_or(u32::MAX).min(WEIGHT_MAX);
     let metadata = labels.into_iter().chain(metadata()).collect();
-    Some(vec![Instance { weight: weight.min(1_000_000), tags, metadata, ..instance }])
+    Some(vec![Instance { weight, tags, metadata, ..instance }])
+}
+
+fn non_empty(instances: Vec<Instance>) -> Option<Vec<Instance>> {
+    (!instances.is_empty()).then_some(instances)
 }
 
 /// The fields of an object, numbers and booleans as text.
@@ -70,13 +92,18 @@ fn texts(value: &Value) -> BTreeMap<String, String> {
     value.as_object().into_iter().flatten().filter_map(|(name, value)| Some((name.clone(), text(value)?))).collect()
 }
 
-/// An instance at `host:port`, with or without a scheme.
-fn at(address: &str) -> Option<Instance> {
+/// Removes the scheme and trailing slashes from an address.
+fn authority(address: &str) -> &str {
     let address = address.trim();
-    let address = address.split_once("://").map_or(address, |(_, rest)| rest);
-    let (host, port) = address.rsplit_once(':')?;
-    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    let is_host = !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:".contains(&byte));
+    address.split_once("://").map_or(address, |(_, rest)| rest).trim_end_matches('/')
+}
+
+/// Parses `host:port`, with an optional scheme and trailing slash.
+fn at(address: &str) -> Option<Instance> {
+    let (host, port) = authority(address).rsplit_once(':')?;
+    let host = without_brackets(host);
+    let is_name = !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+    let is_host = is_name || host.parse::<Ipv6Addr>().is_ok();
     let port = port.parse().ok().filter(|port| *port > 0)?;
     is_host.then(|| Instance::new(host, Some(port)))
 }
@@ -105,6 +132,16 @@ mod tests {
             ),
             (r#"{"ip":"10.0.0.7","port":"80"}"#, vec!["10.0.0.7:80"]),
             (r#"{"host":"a","port":80}"#, vec!["a:80"]),
+            ("http://a:80/", vec!["a:80"]),
+            (r#"{"Addr":"a:80/"}"#, vec!["a:80"]),
+            (r#"{"host":"http://a/","port":80}"#, vec!["a:80"]),
+            (r#"{"address":"a:80","port":80}"#, vec!["a:80"]),
+            (r#"{"address":"a:80","port":0}"#, vec!["a:80"]),
+            (r#"{"ip":"::1","port":80}"#, vec!["[::1]:80"]),
+            (r#"{"ip":"[::1]","port":80}"#, vec!["[::1]:80"]),
+            (r#"{"address":"a:80","endpoints":["/orders"]}"#, vec!["a:80"]),
+            (r#"{"metadata":null,"endpoints":[],"nodes":[{"id":"x","address":"a:1"}]}"#, vec!["a:1"]),
+            (r#"{"endpoints":[{"name":"Orders.List","request":null}],"nodes":[{"address":"a","port":1}]}"#, vec!["a:1"]),
         ];
         for (value, expected) in table {
             let found = read(EtcdFormat::Auto, "x", value.as_bytes()).unwrap();
@@ -114,9 +151,31 @@ mod tests {
         assert!(found.len() == 2 && found[1].metadata["insecure"] == "true");
         let kitex = read(EtcdFormat::Auto, "x", br#"{"address":"a:1","weight":10,"tags":{"v":"1"}}"#).unwrap();
         assert!(kitex[0].weight == 10 && kitex[0].metadata["v"] == "1");
-        for value in ["", "x", "a:0", "a:99999", "{}", "[]", r#"{"endpoints":[]}"#, r#"{"addr":5}"#, "a b:80"] {
+        for value in
+            ["", "x", "a:0", "a:99999", "{}", "[]", r#"{"endpoints":[]}"#, r#"{"addr":5}"#, "a b:80", "::1", "http://a:80/api"]
+        {
             assert_eq!(read(EtcdFormat::Auto, "x", value.as_bytes()), None, "{value}");
         }
+    }
+
+    #[test]
+    fn weight_zero_is_the_default_only_for_kitex_and_hertz() {
+        for (value, expected) in [
+            (r#"{"network":"tcp","address":"a:1","weight":0,"tags":null}"#, 10),
+            (r#"{"network":"tcp","address":"a:1","weight":-1,"tags":null}"#, 10),
+            (r#"{"network":"tcp","address":"a:1","weight":3,"tags":null}"#, 3),
+            (r#"{"address":"a:1","weight":0}"#, 0),
+            (r#"{"address":"a:1"}"#, 1),
+        ] {
+            assert_eq!(read(EtcdFormat::Auto, "x", value.as_bytes()).unwrap()[0].weight, expected, "{value}");
+        }
+    }
+
+    #[test]
+    fn go_micro_nodes_inherit_the_metadata_of_their_service() {
+        let value = br#"{"metadata":{"a":"1","b":"1"},"nodes":[{"address":"a:1","metadata":{"b":"2"}}]}"#;
+        let metadata = &read(EtcdFormat::Auto, "x", value).unwrap()[0].metadata;
+        assert_eq!([&metadata["a"], &metadata["b"]], ["1", "2"]);
     }
 
     proptest! {

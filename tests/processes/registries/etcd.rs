@@ -10,6 +10,7 @@ use reqwest::Method;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use super::errors::error_count;
 use super::scenario::{Scenario, pause};
 use super::server::Kind;
 use crate::harness::Backend;
@@ -30,7 +31,33 @@ async fn put_many(scenario: &Scenario, numbers: Range<usize>, port: u16, lease: 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: .ci/long runs it"]
+#[ignore = "needs etcd"]
+async fn logins_follow_changes_of_authentication_silently() {
+    let mut scenario = Scenario::prepare(Kind::Etcd, 1).await;
+    scenario.registry.start().await;
+    scenario.registry.set("orders", "127.0.0.1:1", Some(1)).await;
+    scenario.follow(json!({"username": "root", "password": "secret"})).await;
+    scenario.wait_until(|weights| weights.len() == 1).await;
+    let changes = [
+        "etcdctl user add root:secret && etcdctl auth enable",
+        // Setting a password invalidates the user's tokens.
+        "echo secret | etcdctl --user root:secret user passwd root --interactive=false",
+        "etcdctl --user root:secret auth disable",
+    ];
+    for (number, change) in changes.into_iter().enumerate() {
+        run(&scenario, &format!("etcdctl --user root:secret put services/s{number}/1 127.0.0.1:1 && {change}")).await;
+        // A new service starts with the login from before the change.
+        scenario.cluster.put(0, &format!("/v1/services/s{number}"), &json!({"discovery": {"source": "registry"}})).await;
+        run(&scenario, &format!("listed() {{ raftgate endpoint list s{number} | grep 127.0.0.1:1; }}; soon listed")).await;
+        assert_eq!(error_count(&scenario).await, 0, "{change}");
+    }
+    scenario.registry.set("orders", "127.0.0.1:2", Some(1)).await;
+    scenario.wait_until(|weights| weights.len() == 2).await;
+    scenario.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn the_formats_of_frameworks_are_read() {
     let mut scenario = Scenario::prepare(Kind::Etcd, 1).await;
     scenario.registry.start().await;
@@ -38,8 +65,14 @@ async fn the_formats_of_frameworks_are_read() {
         ("", "Auto", "a", r#"{"Op":0,"Addr":"ADDRESS","Metadata":null}"#),
         ("zero/", "Auto", "7587", "ADDRESS"),
         ("/microservices/", "Auto", "a", r#"{"id":"a","name":"orders","endpoints":["http://ADDRESS","grpc://127.0.0.1:1"]}"#),
-        ("kitex/registry-etcd/", "Auto", "ADDRESS", r#"{"network":"tcp","address":"ADDRESS","weight":10,"tags":{}}"#),
-        ("/micro/registry/", "Auto", "a", r#"{"name":"orders","nodes":[{"id":"a","address":"ADDRESS"}]}"#),
+        ("kitex/registry-etcd/", "Auto", "ADDRESS", r#"{"network":"tcp","address":"ADDRESS","weight":0,"tags":null}"#),
+        ("slash/", "Auto", "a", "http://ADDRESS/"),
+        (
+            "/micro/registry/",
+            "Auto",
+            "a",
+            r#"{"name":"orders","endpoints":[{"name":"Orders.List"}],"nodes":[{"id":"a","address":"ADDRESS"}]}"#,
+        ),
         ("/service/default/default/", "GoFrame", "latest/ADDRESS", r#"{"insecure":true}"#),
     ];
     for (prefix, format, key, value) in formats {
@@ -47,14 +80,14 @@ async fn the_formats_of_frameworks_are_read() {
         let script = format!("etcdctl put {prefix}orders/{key} '{value}' && etcdctl put {prefix}orders/broken x");
         run(&scenario, &script.replace("ADDRESS", &backend.address)).await;
         scenario.follow(json!({"prefix": prefix, "format": format, "guard": {"hold": "0s"}})).await;
-        scenario.wait_for([&backend]).await;
+        scenario.wait_until(|weights| weights.len() == 1 && weights.get(&backend.address) > Some(&0)).await;
         scenario.wait_for_report("\"broken\"").await;
     }
     scenario.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: .ci/long runs it"]
+#[ignore = "slow, needs etcd"]
 async fn compaction_and_a_restored_backup_are_followed() {
     let (mut scenario, first) = Scenario::start(Kind::Etcd, 1, json!({"guard": {"hold": "0s"}})).await;
     let second = Backend::start("second").await;
@@ -85,7 +118,7 @@ async fn compaction_and_a_restored_backup_are_followed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: .ci/long runs it"]
+#[ignore = "slow, needs etcd"]
 async fn logins_that_expire_and_tls() {
     let (mut scenario, first) = (Scenario::prepare(Kind::Etcd, 1).await, Backend::start("first").await);
     let (tls, secure) = (scenario.certify(), format!("https://{}:2381", scenario.registry.hosts[0]));
@@ -103,15 +136,17 @@ async fn logins_that_expire_and_tls() {
     scenario.follow(login("secret")).await;
     scenario.wait_for([&first]).await;
     scenario.start_traffic().await;
+    let errors = error_count(&scenario).await;
     pause(5).await;
     // A further service begins with the token that has expired.
     scenario.cluster.put(0, "/v1/services/probe", &json!({"discovery": {"source": "registry"}})).await;
     run(&scenario, "listed() { raftgate endpoint list probe | grep 127.0.0.1:1; }; soon listed").await;
+    assert_eq!(error_count(&scenario).await, errors);
     scenario.finish().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: .ci/long runs it"]
+#[ignore = "slow, needs etcd"]
 async fn five_thousand_keys_end_with_one_lease() {
     let mut scenario = Scenario::prepare(Kind::Etcd, 1).await;
     scenario.registry.start().await;
@@ -128,7 +163,7 @@ async fn five_thousand_keys_end_with_one_lease() {
 
 /// One minute of a rolling restart that takes ten.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: .ci/long runs it"]
+#[ignore = "slow, needs etcd"]
 async fn a_restart_of_ten_thousand_instances_keeps_the_log_small() {
     let mut scenario = Scenario::prepare(Kind::Etcd, 1).await;
     scenario.registry.start().await;

@@ -60,10 +60,8 @@ async fn a_wrong_address_is_named_with_the_service_and_leaves_no_metrics() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn what_a_registry_lists_in_vain_is_named() {
-    if !Kind::Etcd.is_installed() {
-        return;
-    }
     let cluster = Cluster::start_single("").await;
     let mut registry = Registry::new(Kind::Etcd, 1, &cluster);
     registry.start().await;

@@ -5,6 +5,7 @@
 mod consul;
 mod dns;
 mod dns_secured;
+mod errors;
 mod etcd;
 mod every_kind;
 mod imitations;
