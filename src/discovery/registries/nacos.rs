@@ -22,7 +22,7 @@ use tonic::client::Grpc;
 use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
-use super::{Access, Found, NAMES, Retry, grpc_client, grpc_error};
+use super::{Access, Found, NAMES, Retry, grpc_client, grpc_error, without_brackets};
 use crate::model::spec::{Instance, InstanceStatus, Nacos};
 use crate::pb::nacos::Payload;
 use crate::upstream::{Connector, HttpClient};
@@ -44,19 +44,23 @@ const SETUP_RETRY: Duration = Duration::from_millis(50);
 const WEIGHT_FACTOR: f64 = 100.0;
 /// What the server answers until then.
 const UNREGISTERED: i64 = 301;
+const BAD_REQUEST: i64 = 400;
 const FORBIDDEN: i64 = 403;
+/// The minimum time between logins that refusals cause.
+const RELOGIN_INTERVAL: Duration = Duration::from_secs(60);
 /// The paths of the login: of version 3, and of earlier ones.
 const LOGIN_PATHS: [&str; 2] = ["/nacos/v3/auth/user/login", "/nacos/v1/auth/login"];
 
 pub(super) async fn follow(nacos: Nacos, mut access: Access) {
     let connector = access.connector(&nacos.servers);
     let mut retry = Retry::default();
-    let mut known = BTreeMap::new();
     loop {
-        let server = connector.server().clone();
-        let Err(error) = follow_once(&nacos, &connector, &mut access, &mut known, &mut retry).await else { return };
-        connector.avoid(&server);
-        let error = grpc_error(&server, error, "name the HTTP port of Nacos, usually 8848; gRPC is at that port + 1000");
+        // Both login paths and gRPC use one server, although the first path may fail.
+        let pinned = connector.pinned();
+        let server = pinned.server();
+        let Err(error) = follow_once(&nacos, &pinned, &mut access, &mut retry).await else { return };
+        connector.avoid(server);
+        let error = grpc_error(server, error, "name the HTTP port of Nacos, usually 8848; gRPC is at that port + 1000");
         let wanted = access.services.borrow().clone();
         for service in wanted {
             access.report(&service, Err(error.clone())).await;
@@ -68,10 +72,28 @@ pub(super) async fn follow(nacos: Nacos, mut access: Access) {
 /// A connection that the server knows.
 struct Session<'a> {
     nacos: &'a Nacos,
+    connector: &'a Connector,
     grpc: Grpc<Channel>,
     token: Option<Token>,
-    /// The last sets, for servers that stop telling who is healthy.
-    known: &'a mut BTreeMap<String, Vec<Instance>>,
+    /// The earliest time at which a refusal causes another login.
+    relogin_at: Instant,
+    /// The services whose subscription was accepted.
+    subscribed: BTreeSet<String>,
+    /// The services whose subscription was refused. They are retried with each health check.
+    refused: BTreeSet<String>,
+}
+
+/// An error response to one request. The connection remains usable.
+struct Refusal {
+    code: Option<i64>,
+    message: String,
+}
+
+impl Refusal {
+    /// Returns true if another server might accept the request.
+    fn is_server_fault(&self) -> bool {
+        !matches!(self.code, Some(BAD_REQUEST | FORBIDDEN))
+    }
 }
 
 struct Token {
@@ -80,20 +102,21 @@ struct Token {
 }
 
 /// Runs until the connection fails, or nobody wants anything any more.
-async fn follow_once(
-    nacos: &Nacos,
-    connector: &Connector,
-    access: &mut Access,
-    known: &mut BTreeMap<String, Vec<Instance>>,
-    retry: &mut Retry,
-) -> Result<(), String> {
+async fn follow_once(nacos: &Nacos, connector: &Connector, access: &mut Access, retry: &mut Retry) -> Result<(), String> {
     let token = log_in(nacos, connector, access).await?;
     let grpc = grpc_client(connector.clone(), GRPC_PORT_OFFSET);
-    let mut session = Session { nacos, grpc: grpc.clone(), token, known };
+    let mut session = Session {
+        nacos,
+        connector,
+        grpc: grpc.clone(),
+        token,
+        relogin_at: Instant::now(),
+        subscribed: BTreeSet::new(),
+        refused: BTreeSet::new(),
+    };
     session.call("ServerCheckRequest", json!({})).await?;
     let (mut replies, mut pushes, _stream) = open_stream(nacos, grpc).await?;
-    let mut subscribed = BTreeSet::new();
-    let mut health = tokio::time::interval(HEALTH_INTERVAL);
+    let mut health = tokio::time::interval_at(Instant::now() + HEALTH_INTERVAL, HEALTH_INTERVAL);
     health.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut subscribe_again, mut list_again) = (Instant::now() + SUBSCRIBE_INTERVAL, Instant::now());
     loop {
@@ -101,26 +124,20 @@ async fn follow_once(
         let mut wake = subscribe_again;
         if wanted.remove(NAMES) {
             if list_again <= Instant::now() {
-                access.report(NAMES, Ok(session.names().await?.into())).await;
+                let names = match session.names(access).await? {
+                    Err(refusal) if refusal.is_server_fault() && wanted.is_empty() => return Err(refusal.message),
+                    names => names.map(Found::from).map_err(|refusal| refusal.message),
+                };
+                access.report(NAMES, names).await;
                 list_again = Instant::now() + LIST_INTERVAL;
             }
             wake = wake.min(list_again);
         }
-        if subscribe_again <= Instant::now() {
-            subscribed.clear();
+        let renews = subscribe_again <= Instant::now();
+        if renews {
             subscribe_again = Instant::now() + SUBSCRIBE_INTERVAL;
         }
-        for service in subscribed.difference(&wanted).cloned().collect::<Vec<_>>() {
-            session.subscribe(&service, false).await?;
-            session.known.remove(&service);
-            subscribed.remove(&service);
-        }
-        for service in wanted {
-            if subscribed.insert(service.clone()) {
-                let answer = session.subscribe(&service, true).await?;
-                session.report(access, &service, &answer["serviceInfo"]).await;
-            }
-        }
+        session.update_subscriptions(access, &wanted, renews).await?;
         retry.reset();
         tokio::select! {
             push = pushes.recv() => {
@@ -132,6 +149,7 @@ async fn follow_once(
             },
             _ = health.tick() => {
                 session.call("HealthCheckRequest", json!({"module": "internal"})).await?;
+                session.refused.clear();
                 if session.token.as_ref().is_some_and(|token| token.renew_at <= Instant::now()) {
                     session.token = log_in(nacos, connector, access).await?;
                 }
@@ -187,49 +205,99 @@ impl Session<'_> {
         answer.into_inner().json().ok_or_else(|| format!("Nacos responded to {name} with no JSON"))
     }
 
-    /// Subscribes to a service, or ends that.
-    async fn subscribe(&mut self, service: &str, subscribes: bool) -> Result<Value, String> {
+    /// Makes the subscriptions match `wanted`, and repeats the existing ones if `renews` is true.
+    async fn update_subscriptions(&mut self, access: &Access, wanted: &BTreeSet<String>, renews: bool) -> Result<(), String> {
+        self.refused.retain(|service| wanted.contains(service));
+        for service in &self.subscribed - wanted {
+            self.subscribed.remove(&service);
+            // One subscription serves both spellings of a name, with and without its group.
+            if !wanted.iter().any(|other| self.name(other) == self.name(&service)) {
+                // A refusal is harmless, because pushes for unwanted services are ignored.
+                let _ = self.subscribe(access, &service, false).await?;
+            }
+        }
+        let mut server_fault = None;
+        for service in wanted {
+            if self.refused.contains(service) || (self.subscribed.contains(service) && !renews) {
+                continue;
+            }
+            match self.subscribe(access, service, true).await? {
+                Ok(response) => {
+                    self.subscribed.insert(service.clone());
+                    access.report(service, read(&response["serviceInfo"])).await;
+                }
+                Err(refusal) => {
+                    self.subscribed.remove(service);
+                    self.refused.insert(service.clone());
+                    if refusal.is_server_fault() {
+                        server_fault = Some(refusal.message.clone());
+                    }
+                    access.report(service, Err(refusal.message)).await;
+                }
+            }
+        }
+        // A server that fails for every service is replaced by the next one.
+        server_fault.filter(|_| self.subscribed.is_empty()).map_or(Ok(()), Err)
+    }
+
+    /// Starts or ends the subscription to a service.
+    async fn subscribe(&mut self, access: &Access, service: &str, subscribes: bool) -> Result<Result<Value, Refusal>, String> {
         let (group, name) = self.name(service);
         let request = json!({
             "namespace": self.nacos.namespace, "serviceName": name, "groupName": group, "subscribe": subscribes, "clusters": "",
             "module": "naming",
         });
-        self.call_registered("SubscribeServiceRequest", request).await
+        self.request(access, "SubscribeServiceRequest", request).await
     }
 
-    /// A call that must succeed. A connection that is new may not be known everywhere in the server.
-    async fn call_registered(&mut self, name: &str, request: Value) -> Result<Value, String> {
+    /// Sends a request that the server may refuse. The outer error means that the connection failed.
+    async fn request(&mut self, access: &Access, name: &str, request: Value) -> Result<Result<Value, Refusal>, String> {
         let deadline = Instant::now() + SETUP_TIMEOUT;
         loop {
-            let answer = self.call(name, request.clone()).await?;
-            if answer["resultCode"] == 200 {
-                return Ok(answer);
+            let response = self.call(name, request.clone()).await?;
+            if response["resultCode"] == 200 {
+                return Ok(Ok(response));
             }
-            if answer["errorCode"] != UNREGISTERED || Instant::now() >= deadline {
-                let message = answer["message"].as_str().unwrap_or("no reason given");
-                let advice = if answer["errorCode"] == FORBIDDEN { "; check `username` and `password`" } else { "" };
-                return Err(format!("Nacos refuses the request: {message}{advice}"));
+            let code = response["errorCode"].as_i64();
+            let reason = response["message"].as_str().unwrap_or("no reason given");
+            let message = format!("Nacos refuses the request: {reason}");
+            match code {
+                // The server registers a new connection asynchronously.
+                Some(UNREGISTERED) if Instant::now() < deadline => tokio::time::sleep(SETUP_RETRY).await,
+                Some(UNREGISTERED) => return Err(message),
+                // An invalid token has the same code as a missing permission.
+                Some(FORBIDDEN) if self.token.is_some() && self.relogin_at <= Instant::now() => {
+                    self.token = log_in(self.nacos, self.connector, access).await?;
+                    self.relogin_at = Instant::now() + RELOGIN_INTERVAL;
+                }
+                Some(FORBIDDEN) => {
+                    let message = format!("{message}; check `username` and `password`, and the user's permissions");
+                    return Ok(Err(Refusal { code, message }));
+                }
+                _ => return Ok(Err(Refusal { code, message })),
             }
-            tokio::time::sleep(SETUP_RETRY).await;
         }
     }
 
-    /// The names of all services of the group.
-    async fn names(&mut self) -> Result<Vec<Instance>, String> {
+    /// Returns the names of all services of the group.
+    async fn names(&mut self, access: &Access) -> Result<Result<Vec<Instance>, Refusal>, String> {
         let mut names = Vec::new();
         for page in 1.. {
             let request = json!({
                 "namespace": self.nacos.namespace, "groupName": self.nacos.group, "pageNo": page, "pageSize": PAGE_NAMES,
                 "selector": "", "module": "naming",
             });
-            let answer = self.call_registered("ServiceListRequest", request).await?;
+            let answer = match self.request(access, "ServiceListRequest", request).await? {
+                Ok(response) => response,
+                Err(refusal) => return Ok(Err(refusal)),
+            };
             let found = answer["serviceNames"].as_array().ok_or("Nacos gives no list of services")?;
             names.extend(found.iter().filter_map(Value::as_str).map(|name| Instance::new(name, None)));
             if found.len() < PAGE_NAMES {
                 break;
             }
         }
-        Ok(names)
+        Ok(Ok(names))
     }
 
     /// `group@@service` names another group.
@@ -260,31 +328,21 @@ impl Session<'_> {
             // It may be wanted with and without its group.
             for service in &wanted {
                 if self.name(service) == (group.as_str(), told_name.as_str()) {
-                    self.report(access, service, info).await;
+                    access.report(service, read(info)).await;
                 }
             }
         }
         Ok(())
     }
-
-    async fn report(&mut self, access: &Access, service: &str, info: &Value) {
-        let before = self.known.get(service).map_or(&[][..], Vec::as_slice);
-        let answer = read(info, before).map(|instances| {
-            self.known.insert(service.to_owned(), instances.clone());
-            Found::from(instances)
-        });
-        access.report(service, answer).await;
-    }
 }
 
-/// A service as the server tells of it.
+/// A service as Nacos lists it.
+///
+/// While its protect threshold applies, Nacos marks every instance as healthy. All of them are then
+/// used, because nothing shows which ones have recovered.
 #[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
 struct ServiceInfo {
-    hosts: Option<Vec<Host>>,
-    /// So few are healthy that all are said to be.
-    #[serde(default)]
-    reach_protection_threshold: bool,
+    hosts: Option<Vec<Value>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -298,7 +356,7 @@ struct Host {
     #[serde(default = "yes")]
     enabled: bool,
     #[serde(default)]
-    metadata: Option<BTreeMap<String, String>>,
+    metadata: Option<BTreeMap<String, Option<String>>>,
 }
 
 fn one() -> f64 {
@@ -309,25 +367,39 @@ fn yes() -> bool {
     true
 }
 
-fn read(info: &Value, before: &[Instance]) -> Result<Vec<Instance>, String> {
-    let info = ServiceInfo::deserialize(info)
-        .map_err(|error| format!("Nacos tells of the service in a way that is not known: {error}"))?;
-    let hosts = info.hosts.ok_or("Nacos tells nothing of the service's instances")?;
-    let instance = |host: Host| {
-        let mut instance = Instance::new(host.ip, Some(host.port));
-        let was =
-            before.iter().find(|known| known.host == instance.host && known.port == instance.port).map(|known| known.status);
-        instance.status = match host.healthy {
-            _ if host.weight <= 0.0 => InstanceStatus::Draining,
-            _ if info.reach_protection_threshold => was.unwrap_or_default(),
+impl Host {
+    fn instance(self) -> Instance {
+        let status = match self.healthy {
+            _ if self.weight <= 0.0 => InstanceStatus::Draining,
             true => InstanceStatus::Ready,
             false => InstanceStatus::Unready,
         };
-        instance.weight = ((host.weight * WEIGHT_FACTOR) as u32).clamp(1, 1_000_000);
-        instance.metadata = host.metadata.unwrap_or_default();
-        instance
-    };
-    Ok(hosts.into_iter().filter(|host| host.enabled).map(instance).collect())
+        let metadata = self.metadata.into_iter().flatten().filter_map(|(key, value)| Some((key, value?)));
+        Instance {
+            status,
+            weight: ((self.weight * WEIGHT_FACTOR).round() as u32).clamp(1, 1_000_000),
+            metadata: metadata.collect(),
+            ..Instance::new(without_brackets(&self.ip), Some(self.port).filter(|port| *port > 0))
+        }
+    }
+}
+
+fn read(info: &Value) -> Result<Found, String> {
+    let info =
+        ServiceInfo::deserialize(info).map_err(|error| format!("Nacos describes the service in an unknown format: {error}"))?;
+    let mut found = Found::default();
+    for host in info.hosts.ok_or("the response of Nacos has no list of instances")? {
+        match Host::deserialize(host) {
+            Ok(host) if host.enabled => found.instances.push(host.instance()),
+            Ok(_) => {}
+            Err(error) => found.problem = Some(format!("a malformed instance is skipped: {error}")),
+        }
+    }
+    // A format that is not understood at all must not look like an empty service.
+    match found.problem {
+        Some(problem) if found.instances.is_empty() => Err(problem),
+        _ => Ok(found),
+    }
 }
 
 /// Logs in, if there is a user.
@@ -371,14 +443,22 @@ mod tests {
             {"ip": "10.0.0.2", "port": 80, "weight": 0.5, "healthy": false, "enabled": true},
             {"ip": "10.0.0.3", "port": 80, "weight": 0.0},
             {"ip": "10.0.0.4", "port": 80, "enabled": false}]});
-        let found = read(&info, &[]).unwrap();
+        let found = read(&info).unwrap().instances;
         let found: Vec<_> = found.iter().map(|found| (found.weight, found.status)).collect();
         assert_eq!(found, [(100, InstanceStatus::Ready), (50, InstanceStatus::Unready), (1, InstanceStatus::Draining)]);
-        assert!(read(&json!({"name": "s"}), &[]).is_err() && read(&Value::Null, &[]).is_err());
-        // All are said to be healthy: what was known of them counts.
-        let info = json!({"reachProtectionThreshold": true, "hosts": [{"ip": "a", "port": 1}, {"ip": "b", "port": 1}]});
-        let before = [Instance { status: InstanceStatus::Unready, ..Instance::new("a", Some(1)) }];
-        let found: Vec<_> = read(&info, &before).unwrap().iter().map(|found| (found.weight, found.status)).collect();
-        assert_eq!(found, [(100, InstanceStatus::Unready), (100, InstanceStatus::Ready)]);
+        assert!(read(&json!({"name": "s"})).is_err() && read(&Value::Null).is_err());
+    }
+
+    #[test]
+    fn one_odd_instance_does_not_affect_the_others() {
+        let info = json!({"hosts": [
+            {"ip": "[::1]", "port": 80, "weight": 0.29, "metadata": {"a": null}},
+            {"ip": "a", "port": 0},
+            {"ip": "b", "port": -1}]});
+        let found = read(&info).unwrap();
+        let instances: Vec<_> = found.instances.iter().map(|found| format!("{} {}", found.id(), found.weight)).collect();
+        assert_eq!(instances, ["[::1]:80 29", "a 100"]);
+        assert!(found.problem.unwrap().contains("malformed"));
+        assert!(read(&json!({"hosts": [{"port": 80}]})).is_err());
     }
 }

@@ -47,6 +47,14 @@ impl Connector {
         &self.servers.addresses[self.present.load(Ordering::Relaxed) % self.servers.addresses.len()]
     }
 
+    /// Returns a connector that stays with the current server, for exchanges of several steps.
+    /// Its failures do not affect `self`.
+    pub(crate) fn pinned(&self) -> Connector {
+        let mut servers = RegistryServers::clone(&self.servers);
+        servers.addresses = vec![self.server().clone()];
+        Connector::new(servers, self.id.clone(), Arc::clone(&self.live))
+    }
+
     /// The present server gave an error: the next connection goes to another one.
     pub fn avoid(&self, server: &ServerAddress) {
         let present = self.present.load(Ordering::Relaxed);

@@ -58,7 +58,7 @@ fn start_tls_proxy(scenario: &Scenario) -> Process {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: .ci/long runs it"]
+#[ignore = "slow, needs rnacos"]
 async fn services_that_register_through_the_sdk_are_followed() {
     let mut scenario = Scenario::prepare(Kind::Nacos, 1).await;
     scenario.registry.environment.push(("RNACOS_ENABLE_OPEN_API_AUTH", "true"));
