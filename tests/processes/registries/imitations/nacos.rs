@@ -127,7 +127,11 @@ async fn add_service(scenario: &Scenario, name: &str) {
 }
 
 async fn wait_for_count(scenario: &Scenario, field: &str, count: u64) {
-    eventually(&format!("{field} is {count}"), || async { (scenario.status().await?[field] == count).then_some(()) }).await;
+    eventually(&format!("{field} is {count}"), || async {
+        let status = scenario.cluster.get(0, "/v1/registries").await?;
+        (status["registries"][0][field] == count).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
