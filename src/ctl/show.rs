@@ -150,6 +150,7 @@ fn endpoint_row(endpoint: &Value) -> Vec<String> {
     let source = match endpoint["origin"].as_str() {
         Some("Registered") => format!("registered as {}", joined(&ids)),
         None | Some("Spec") => "spec".to_owned(),
+        Some(registry) if endpoint["reserve"] == true => format!("registry {registry} (held) as a reserve"),
         Some(registry) if endpoint["held"] == true => format!("registry {registry} (held)"),
         Some(registry) => format!("registry {registry}"),
     };

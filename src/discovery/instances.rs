@@ -1,8 +1,10 @@
-//! The instances of one service: what the registry lists, without what it is not trusted with.
+//! The instances of one service: the registry's list, corrected for two kinds of failure.
 //!
-//! A registry that lost its data lists nothing, while the services run on. So if too many instances disappear at once, they are held for a while.
-//! And an instance that comes and goes all the time is left out until it is calm.
+//! A registry that lost its data lists too few instances, although they still run. So if many
+//! disappear at once and nothing replaces them, the guard holds them for a while, as a reserve.
+//! An instance that appears and disappears repeatedly is marked as flapping until it is stable.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,110 +12,185 @@ use tokio::time::Instant;
 
 use crate::model::spec::{DropGuard, Instance, InstanceStatus};
 
-/// Instances that disappear within this time count as at once.
+/// The time within which departures add up, and within which an arrival replaces one.
 const DROP_WINDOW: Duration = Duration::from_secs(60);
-/// How often an instance may come, go or change its status within [`FLAP_WINDOW`], before it is left out for as long.
+/// The time before an empty list within which departures count as part of the same loss.
+///
+/// Earlier ones were probably stopped on purpose, so they stay in the reserve.
+const SAME_LOSS: Duration = Duration::from_secs(5);
+/// The number of changes within [`FLAP_WINDOW`] above which an instance is flapping.
 const CHANGES_MAX: usize = 6;
 const FLAP_WINDOW: Duration = Duration::from_secs(60);
 
-/// Those that a message names.
+/// The maximum number of instances that a message names.
 const NAMED_MAX: usize = 3;
 
-/// By id.
+/// Instances by ID.
 pub(super) type InstanceSet = BTreeMap<String, Instance>;
 
 /// The instances of one service in one registry.
 #[derive(Debug)]
 pub(super) struct Instances {
     guard: DropGuard,
-    /// Whether every one that disappears is held.
+    /// Whether every departure is held, even a single or replaced one.
     holds_all: bool,
-    /// As the registry listed them last.
+    /// The registry's latest list.
     listed: InstanceSet,
-    /// Those that it does not list any more and that are still used, and until when.
-    held: BTreeMap<String, (Instance, Instant)>,
-    /// When others disappeared that were ready.
-    dropped: VecDeque<(Instant, String)>,
+    /// The instances that recently became ready and have not replaced another one yet.
+    arrivals: HashMap<String, Instant>,
+    /// The ready instances that recently disappeared and have not been replaced.
+    departures: BTreeMap<String, Departure>,
     changes: HashMap<String, VecDeque<Instant>>,
-    /// Those that changed too often, and until when they are left out.
+    /// The flapping instances, with the time at which each counts as stable again.
     flapping: BTreeMap<String, Instant>,
+}
+
+#[derive(Debug)]
+struct Departure {
+    instance: Instance,
+    /// The instance's own arrival, if it was recent. Only later arrivals can replace it.
+    arrived_at: Option<Instant>,
+    left_at: Instant,
+    /// The end of the hold, if the guard holds it.
+    held_until: Option<Instant>,
+}
+
+/// The number of instances in each state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct Counts {
+    pub(super) ready: usize,
+    /// Instances that are draining or not ready.
+    pub(super) others: usize,
+    pub(super) held: usize,
+    pub(super) flapping: usize,
 }
 
 fn unix_now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs())
 }
 
-/// How many there are.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Counts {
-    pub(super) ready: usize,
-    /// Draining or not ready.
-    pub(super) others: usize,
-    pub(super) held: usize,
-    pub(super) flapping: usize,
+fn is_ready(instance: &Instance) -> bool {
+    instance.status == InstanceStatus::Ready
 }
 
 impl Instances {
-    /// `present` are those of before, as the last leader left them. Those that it held end when it would have let them go.
+    /// Continues from the instances that the previous leader wrote, without extending its holds.
     pub(super) fn new(guard: DropGuard, present: InstanceSet) -> Instances {
         let (held, listed): (InstanceSet, InstanceSet) =
             present.into_iter().partition(|(_, instance)| instance.held_until.is_some());
-        let (now, unix) = (Instant::now(), unix_now());
-        let until = |instance: &Instance| {
-            let left = Duration::from_secs(instance.held_until.unwrap_or(0).saturating_sub(unix));
-            now + left.min(guard.hold)
+        let now = Instant::now();
+        let departure = |instance: Instance| {
+            let remaining = Duration::from_secs(instance.held_until.unwrap_or(0).saturating_sub(unix_now()));
+            Departure { instance, arrived_at: None, left_at: now, held_until: Some(now + remaining.min(guard.hold)) }
         };
         Instances {
             guard,
             holds_all: false,
             listed,
-            held: held.into_iter().map(|(id, instance)| (id, (instance.clone(), until(&instance)))).collect(),
-            dropped: VecDeque::new(),
+            arrivals: HashMap::new(),
+            departures: held.into_iter().map(|(id, instance)| (id, departure(instance))).collect(),
             changes: HashMap::new(),
             flapping: BTreeMap::new(),
         }
     }
 
-    /// For the names of services, each of which is kept for `hold` after it was listed last.
+    /// Tracks the names of services, each of which is kept for `hold` after it was last listed.
     pub(super) fn of_names(hold: Duration, present: InstanceSet) -> Instances {
         Instances { holds_all: true, ..Instances::new(DropGuard { hold, max_drop_percent: 0 }, present) }
     }
 
-    /// Takes the complete set that the registry lists now.
+    /// Accepts the complete set that the registry lists now.
     pub(super) fn list(&mut self, found: InstanceSet, now: Instant) {
         self.expire(now);
-        let is_ready = |instance: &Instance| instance.status == InstanceStatus::Ready;
-        self.held.retain(|id, _| !found.contains_key(id));
-        self.dropped.retain(|(_, id)| !found.contains_key(id));
-        let (kept, gone): (InstanceSet, InstanceSet) =
-            std::mem::take(&mut self.listed).into_iter().partition(|(id, _)| found.contains_key(id));
-        let ready_gone = gone.values().filter(|instance| is_ready(instance)).count();
-        let dropped = ready_gone + self.held.len() + self.dropped.len();
-        let before = dropped + kept.values().filter(|instance| is_ready(instance)).count();
-        let percent = self.guard.max_drop_percent as usize;
-        let is_too_many = dropped > 1 && percent < 100 && dropped * 100 >= before * percent;
-        let is_held = ready_gone > 0 && !self.guard.hold.is_zero() && (self.holds_all || found.is_empty() || is_too_many);
-        for (id, mut instance) in gone {
-            self.note_change(&id, now);
-            if is_ready(&instance) {
-                match is_held {
-                    true => {
-                        instance.held_until = Some(unix_now() + self.guard.hold.as_secs());
-                        self.held.insert(id, (instance, now + self.guard.hold));
-                    }
-                    false => self.dropped.push_back((now, id)),
-                }
-            }
-        }
+        let mut before = std::mem::take(&mut self.listed);
         for (id, instance) in &found {
-            // The first sight of an instance is no change of it.
-            if kept.get(id).is_some_and(|before| before.status != instance.status)
-                || self.changes.contains_key(id) && !kept.contains_key(id)
-            {
-                self.note_change(id, now);
-            }
+            self.note_listed(id, before.remove(id).as_ref(), instance, now);
         }
         self.listed = found;
+        let gone: Vec<String> = before.keys().cloned().collect();
+        for (id, instance) in before {
+            self.note_change(&id, now);
+            let arrived_at = self.arrivals.remove(&id);
+            if is_ready(&instance) {
+                self.departures.insert(id, Departure { instance, arrived_at, left_at: now, held_until: None });
+            }
+        }
+        let ready = self.listed.values().filter(|instance| is_ready(instance)).count();
+        if !self.holds_all {
+            self.return_to_reserve(ready);
+            self.forget_replaced();
+        }
+        if self.is_loss(ready) {
+            self.hold(&gone, now);
+        }
+        if self.listed.is_empty() && !gone.is_empty() && !self.holds_all {
+            self.use_reserve(now);
+        }
+    }
+
+    fn note_listed(&mut self, id: &str, before: Option<&Instance>, instance: &Instance, now: Instant) {
+        let has_returned = self.departures.remove(id).is_some();
+        let has_changed_recently = self.changes.contains_key(id);
+        if is_ready(instance) && !before.is_some_and(is_ready) && !has_returned && !has_changed_recently {
+            self.arrivals.insert(id.to_owned(), now);
+        }
+        // The first sight of an instance is not a change.
+        if before.map_or(has_changed_recently, |before| before.status != instance.status) {
+            self.note_change(id, now);
+        }
+    }
+
+    /// Pairs departures with later arrivals, and forgets both: that was a deploy, not a loss.
+    fn forget_replaced(&mut self) {
+        let mut arrivals: Vec<(Instant, String)> = self.arrivals.iter().map(|(id, at)| (*at, id.clone())).collect();
+        arrivals.sort();
+        let replaceable = self.departures.iter().filter(|(_, departure)| departure.instance.held_among.is_none());
+        let mut departures: Vec<_> = replaceable.map(|(id, departure)| (departure.arrived_at, id.clone())).collect();
+        // The newest instances have the fewest possible replacements, so they choose first.
+        departures.sort_by_key(|(arrived_at, _)| Reverse(*arrived_at));
+        for (arrived_at, id) in departures {
+            if let Some((_, replacement)) = arrivals.pop_if(|(at, _)| Some(*at) > arrived_at) {
+                self.arrivals.remove(&replacement);
+                self.departures.remove(&id);
+            }
+        }
+    }
+
+    fn is_loss(&self, ready: usize) -> bool {
+        let lost = self.departures.len();
+        let percent = self.guard.max_drop_percent as usize;
+        let is_too_many = lost > 1 && percent < 100 && lost * 100 >= (lost + ready) * percent;
+        !self.guard.hold.is_zero() && (self.holds_all || self.listed.is_empty() || is_too_many)
+    }
+
+    fn hold(&mut self, ids: &[String], now: Instant) {
+        for id in ids {
+            if let Some(departure) = self.departures.get_mut(id) {
+                departure.held_until = Some(now + self.guard.hold);
+                departure.instance.held_until = Some(unix_now() + self.guard.hold.as_secs());
+            }
+        }
+    }
+
+    /// Keeps the held instances in normal use after an empty list.
+    ///
+    /// Otherwise the first instance that registers again would get all requests.
+    fn use_reserve(&mut self, now: Instant) {
+        let is_lost_now = |departure: &&mut Departure| {
+            departure.held_until.is_some() && (departure.instance.held_among.is_some() || now - departure.left_at <= SAME_LOSS)
+        };
+        let lost: Vec<&mut Departure> = self.departures.values_mut().filter(is_lost_now).collect();
+        let count = u32::try_from(lost.len()).unwrap_or(u32::MAX);
+        for departure in lost {
+            departure.instance.held_among = Some(count);
+        }
+    }
+
+    /// Ends that normal use once at least half as many instances are ready again.
+    fn return_to_reserve(&mut self, ready: usize) {
+        for departure in self.departures.values_mut() {
+            departure.instance.held_among.take_if(|count| 2 * ready >= *count as usize);
+        }
     }
 
     fn note_change(&mut self, id: &str, now: Instant) {
@@ -125,8 +202,8 @@ impl Instances {
     }
 
     fn expire(&mut self, now: Instant) {
-        self.held.retain(|_, (_, until)| *until > now);
-        self.dropped.retain(|(at, _)| now.duration_since(*at) < DROP_WINDOW);
+        self.arrivals.retain(|_, at| now - *at < DROP_WINDOW);
+        self.departures.retain(|_, departure| departure.held_until.unwrap_or(departure.left_at + DROP_WINDOW) > now);
         self.flapping.retain(|_, until| *until > now);
         self.changes.retain(|_, changes| {
             while changes.front().is_some_and(|at| now.duration_since(*at) >= FLAP_WINDOW) {
@@ -136,58 +213,61 @@ impl Instances {
         });
     }
 
-    /// Those that are used from now on, until [`next_change`](Instances::next_change).
+    fn held(&self) -> impl Iterator<Item = (&String, &Departure)> {
+        self.departures.iter().filter(|(_, departure)| departure.held_until.is_some())
+    }
+
+    /// Returns the instances to replicate, which are valid until [`Instances::next_change`].
     pub(super) fn used(&mut self, now: Instant) -> InstanceSet {
         self.expire(now);
         let mut used = self.listed.clone();
-        used.extend(self.held.iter().map(|(id, (instance, _))| (id.clone(), instance.clone())));
-        let is_ready =
-            |(id, instance): &(&String, &Instance)| instance.status == InstanceStatus::Ready && !self.flapping.contains_key(*id);
-        // If all of them flap, leaving them out helps nobody.
-        if used.iter().any(|entry| is_ready(&entry)) {
-            for id in self.flapping.keys() {
-                if let Some(instance) = used.get_mut(id) {
-                    instance.status = InstanceStatus::Unready;
-                }
-            }
+        for (id, instance) in &mut used {
+            instance.is_flapping |= self.flapping.contains_key(id);
         }
+        used.extend(self.held().map(|(id, departure)| (id.clone(), departure.instance.clone())));
         used
     }
 
-    /// Whether the guard holds an instance.
+    /// Returns the registry's latest list.
+    pub(super) fn listed(&self) -> impl Iterator<Item = &Instance> {
+        self.listed.values()
+    }
+
+    /// Returns true if the guard holds an instance.
     pub(super) fn holds_any(&self) -> bool {
-        !self.held.is_empty()
+        self.held().next().is_some()
     }
 
-    /// When others are used without a word of the registry.
+    /// Returns the time at which the next hold or flapping mark ends.
     pub(super) fn next_change(&self) -> Option<Instant> {
-        self.held.values().map(|(_, until)| *until).chain(self.flapping.values().copied()).min()
+        self.departures.values().filter_map(|departure| departure.held_until).chain(self.flapping.values().copied()).min()
     }
 
-    /// Why some are not used as the registry lists them, or are used although it does not.
+    /// Explains why the instances in use differ from the registry's list, if they do.
     pub(super) fn problem(&self) -> Option<String> {
-        let named = |ids: Vec<&String>| {
+        let named = |ids: &[&String]| {
             let more = if ids.len() > NAMED_MAX { ", ..." } else { "" };
             format!("{}{more}", ids.iter().take(NAMED_MAX).map(|id| id.as_str()).collect::<Vec<_>>().join(", "))
         };
-        let flapping: Vec<&String> = self.flapping.keys().filter(|id| self.listed.contains_key(*id)).collect();
-        if !self.held.is_empty() {
-            let held = named(self.held.keys().collect());
-            return Some(format!("{} of its endpoints disappeared at once and are still used (guard): {held}", self.held.len()));
+        let held: Vec<&String> = self.held().map(|(id, _)| id).collect();
+        if !held.is_empty() {
+            return Some(format!("{} of its endpoints disappeared at once and are held (guard): {}", held.len(), named(&held)));
         }
-        (!flapping.is_empty())
-            .then(|| format!("endpoints that change more than {CHANGES_MAX} times a minute get no requests: {}", named(flapping)))
+        let flapping: Vec<&String> = self.flapping.keys().filter(|id| self.listed.contains_key(*id)).collect();
+        (!flapping.is_empty()).then(|| {
+            format!("endpoints that change more than {CHANGES_MAX} times a minute get no requests: {}", named(&flapping))
+        })
     }
 
-    /// Whether the registry lists none.
+    /// Returns true if the registry lists no instance.
     pub(super) fn is_empty(&self) -> bool {
         self.listed.is_empty()
     }
 
     pub(super) fn counts(&self) -> Counts {
-        let ready = self.listed.values().filter(|instance| instance.status == InstanceStatus::Ready).count();
+        let ready = self.listed.values().filter(|instance| is_ready(instance)).count();
         let flapping = self.flapping.keys().filter(|id| self.listed.contains_key(*id)).count();
-        Counts { ready, others: self.listed.len() - ready, held: self.held.len(), flapping }
+        Counts { ready, others: self.listed.len() - ready, held: self.held().count(), flapping }
     }
 }
 
@@ -259,26 +339,50 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_that_comes_and_goes_is_left_out_unless_it_is_the_last() {
+    fn replaced_instances_are_not_held() {
+        let start = Instant::now();
+        let rolling: &[&[u16]] = &[&[1, 2, 3, 4], &[2, 3, 4], &[2, 3, 4, 5], &[3, 4, 5], &[3, 4, 5, 6], &[4, 5, 6]];
+        let old_first: &[&[u16]] = &[&[2, 3], &[2, 3, 4], &[3, 4], &[3, 4, 5], &[4, 5], &[4, 5, 6]];
+        let blue_green: &[&[u16]] = &[&[1, 2, 3, 4, 5, 6], &[4, 5, 6]];
+        for lists in [rolling, old_first, blue_green, &[&[4, 5, 6]]] {
+            let mut instances = Instances::new(DropGuard::DEFAULT, set(1..=3));
+            for (list, second) in lists.iter().zip(0..) {
+                let now = start + Duration::from_secs(second);
+                instances.list(set(list.iter().copied()), now);
+                assert_eq!(ports(&mut instances, now), *list);
+            }
+        }
+    }
+
+    #[test]
+    fn held_instances_are_a_reserve_except_after_an_empty_list() {
+        let start = Instant::now();
+        let mut instances = Instances::new(DropGuard::DEFAULT, set(1..=8));
+        let mut list = |ports: &[u16], second| {
+            let now = start + Duration::from_secs(second);
+            instances.list(set(ports.iter().copied()), now);
+            let used = instances.used(now).into_values();
+            let (reserve, normal): (Vec<_>, Vec<_>) = used.partition(Instance::is_reserve);
+            [normal, reserve].map(|group| group.iter().filter_map(|instance| instance.port).collect::<Vec<_>>())
+        };
+        assert_eq!(list(&[1, 2, 3, 4], 0), [[1, 2, 3, 4], [5, 6, 7, 8]]);
+        assert_eq!(list(&[], 10), [[1, 2, 3, 4], [5, 6, 7, 8]]);
+        assert_eq!(list(&[1], 11), [[1, 2, 3, 4], [5, 6, 7, 8]]);
+        assert_eq!(list(&[1, 2], 12), [vec![1, 2], vec![3, 4, 5, 6, 7, 8]]);
+        assert_eq!(list(&[1, 2], 72), [vec![1, 2], vec![]]);
+    }
+
+    #[test]
+    fn an_instance_that_comes_and_goes_is_marked_until_it_is_stable() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut instances = Instances::new(DropGuard::DEFAULT, set(1..=2));
-        let ready = |instances: &mut Instances, now| {
-            let used = instances.used(now);
-            used.values()
-                .filter(|instance| instance.status == InstanceStatus::Ready)
-                .filter_map(|instance| instance.port)
-                .collect::<Vec<_>>()
-        };
         for second in 0..8 {
             instances.list(set(if second % 2 == 0 { 1..=1 } else { 1..=2 }), at(second));
         }
-        assert_eq!((ready(&mut instances, at(8)), instances.counts().flapping), (vec![1], 1));
-        instances.list(set([2]), at(9));
-        instances.list(set([2]), at(10));
-        assert_eq!(ready(&mut instances, at(10)), [2], "the last one is used all the same");
-        instances.list(set(1..=2), at(11));
-        assert_eq!(ready(&mut instances, at(12)), [1]);
-        assert_eq!(ready(&mut instances, at(80)), [1, 2]);
+        assert_eq!(instances.counts().flapping, 1);
+        let mut marks = |now| instances.used(now).values().map(|instance| instance.is_flapping).collect::<Vec<_>>();
+        assert_eq!(marks(at(8)), [false, true]);
+        assert_eq!(marks(at(80)), [false, false]);
     }
 }

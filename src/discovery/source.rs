@@ -1,5 +1,6 @@
 //! One registry and the services that are taken from it: compares what it lists with State, and writes the differences.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -12,7 +13,8 @@ use super::Options;
 use super::instances::{Counts, InstanceSet, Instances};
 use super::registries::{self, Access, NAMES, Report};
 use super::target::Target;
-use crate::model::spec::{DiscoverySpec, Instance};
+use crate::model::limits::DEPLOY_OPTIONS_LEVEL;
+use crate::model::spec::{DiscoverySpec, Instance, RouteTemplate};
 use crate::model::{EndpointChange, EndpointSource, Name, Revision, State};
 use crate::observe::Metrics;
 use crate::raft::RegistryStatus;
@@ -144,13 +146,16 @@ impl Source {
         let Some(known) = self.known.get_mut(&report.service) else { return };
         match report.answer {
             Ok(found) => {
-                known.instances.list(one_for_each_address(found.instances), Instant::now());
+                known.instances.list(by_id(found.instances), Instant::now());
                 (known.is_listed, known.error, known.is_changed) = (true, None, true);
                 known.problem = found.problem;
                 let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
                 let labels = [self.name.as_str()];
                 self.options.metrics.discovery_last_success.with_label_values(&labels).set(i64::try_from(now).unwrap_or(0));
                 self.status.lock().unwrap_or_else(PoisonError::into_inner).answered_at = Some(now);
+                if let Some(names) = self.known.get_mut(NAMES) {
+                    names.is_changed |= self.spec.routes.as_ref().is_some_and(RouteTemplate::is_opt_in);
+                }
             }
             Err(error) => {
                 self.options.metrics.discovery_errors.with_label_values(&[self.name.as_str()]).inc();
@@ -172,8 +177,20 @@ impl Source {
         {
             let source = self.source(&service);
             let Some(known) = self.known.get_mut(&service) else { continue };
-            let used = if known.is_listed { known.instances.used(now) } else { continue };
-            let change = difference(source, used, &state, WRITE_BYTES_MAX.saturating_sub(bytes));
+            // This also runs before the registry has responded, so that holds end in any case.
+            let mut used = known.instances.used(now);
+            let is_reported = service != NAMES && (known.is_listed || state.endpoints().count_of(&source) > 0);
+            if service == NAMES {
+                self.mark_opted_in(&mut used, &state);
+            } else if state.feature_level() < DEPLOY_OPTIONS_LEVEL {
+                remove_backups(&mut used);
+            }
+            let is_empty_list = is_reported && used.is_empty();
+            let mut change = difference(source, used, &state, WRITE_BYTES_MAX.saturating_sub(bytes));
+            if is_empty_list {
+                mark_empty_list(&mut change, &state);
+            }
+            let Some(known) = self.known.get_mut(&service) else { continue };
             bytes += change.put.iter().map(|(id, document)| id.len() + document.len()).sum::<usize>();
             known.is_changed = !change.put.is_empty() || !change.remove.is_empty();
             if known.is_changed {
@@ -185,6 +202,26 @@ impl Source {
         }
         if !changes.is_empty() {
             self.target.write(changes).await;
+        }
+    }
+
+    /// Copies the tags and metadata that `routes` requires to the names of services that have them.
+    ///
+    /// A service without known instances keeps its previous mark, so that its route lasts as long as
+    /// its name.
+    fn mark_opted_in(&self, names: &mut InstanceSet, state: &State) {
+        let Some(routes) = self.spec.routes.as_ref().filter(|routes| routes.is_opt_in()) else { return };
+        let opts_in = |instance: &Instance| instance.has_all(&routes.tags, &routes.metadata);
+        for (name, entry) in names {
+            let is_opted_in = match self.known.get(name).filter(|known| !known.instances.is_empty()) {
+                Some(known) => known.instances.listed().any(opts_in),
+                None => {
+                    let stored = state.endpoints().get(&(self.source(NAMES), name.clone()));
+                    stored.and_then(|document| Instance::read(document)).is_some_and(|stored| opts_in(&stored))
+                }
+            };
+            entry.tags = routes.tags.iter().filter(|_| is_opted_in).cloned().collect();
+            entry.metadata = if is_opted_in { routes.metadata.clone() } else { BTreeMap::new() };
         }
     }
 
@@ -253,20 +290,33 @@ pub(super) fn remove_metrics(metrics: &Metrics, name: &str) {
     let _ = metrics.discovery_errors.remove_label_values(&[name]);
 }
 
-/// One address is one instance: if several have it, the best status and weight count, and the tags and metadata of all.
-fn one_for_each_address(found: Vec<Instance>) -> InstanceSet {
+/// Gives each instance its address as its ID, and merges those that no service could tell apart.
+///
+/// Entries at one address with different tags or metadata stay separate, as `address#2` and so on,
+/// because a service must select among them before they are merged.
+fn by_id(mut found: Vec<Instance>) -> InstanceSet {
+    let compare = |one: &Instance, other: &Instance| {
+        let [one, other] = [one, other].map(|it| (&it.host, it.port, &it.scheme, &it.tags, &it.metadata));
+        one.cmp(&other)
+    };
+    let rank = |instance: &Instance| (instance.status, instance.priority, Reverse(instance.weight));
+    found.sort_by(|one, other| compare(one, other).then(rank(one).cmp(&rank(other))));
+    found.dedup_by(|later, first| compare(later, first).is_eq());
     let mut instances = InstanceSet::new();
-    for instance in found {
-        let id = instance.id();
-        let Some(present) = instances.get_mut(&id) else {
-            instances.insert(id, instance);
-            continue;
-        };
-        (present.status, present.weight) = (present.status.min(instance.status), present.weight.max(instance.weight));
-        present.tags.extend(instance.tags);
-        present.metadata.extend(instance.metadata);
+    for at_address in found.chunk_by(|one, other| one.host == other.host && one.port == other.port) {
+        for (instance, number) in at_address.iter().zip(1..) {
+            let id = if number == 1 { instance.id() } else { format!("{}#{number}", instance.id()) };
+            instances.insert(id, instance.clone());
+        }
     }
     instances
+}
+
+/// Removes all but the lowest priority, because older members would use backups like other instances.
+fn remove_backups(instances: &mut InstanceSet) {
+    let listed = instances.values().filter(|instance| instance.held_until.is_none());
+    let lowest = listed.map(|instance| instance.priority).min().unwrap_or(0);
+    instances.retain(|_, instance| instance.held_until.is_some() || instance.priority == lowest);
 }
 
 /// What makes the endpoints of `source` at `state` those that are `used`, up to `bytes_max`.
@@ -291,6 +341,15 @@ fn difference(source: EndpointSource, used: InstanceSet, state: &State, bytes_ma
     EndpointChange { base: Some(state.endpoints().source_version(&source)), put, remove, source }
 }
 
+/// Makes `change` leave the entry that stands for an empty list.
+fn mark_empty_list(change: &mut EndpointChange, state: &State) {
+    change.remove.retain(|id| id != Instance::EMPTY_LIST_ID);
+    let key = (change.source.clone(), Instance::EMPTY_LIST_ID.to_owned());
+    if state.endpoints().get(&key).is_none() {
+        change.put.push((key.1, Bytes::from_static(b"{}")));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -301,9 +360,17 @@ mod tests {
     }
 
     #[test]
+    fn entries_at_one_address_keep_their_own_tags() {
+        let tagged = |tag: &str, weight| Instance { tags: [tag.to_owned()].into(), weight, ..Instance::new("a", Some(1)) };
+        let instances = by_id(vec![tagged("staging", 1), tagged("production", 2), tagged("production", 3)]);
+        let expected = [("a:1".to_owned(), tagged("production", 3)), ("a:1#2".to_owned(), tagged("staging", 1))];
+        assert_eq!(instances, expected.into());
+    }
+
+    #[test]
     fn a_replaced_set_is_skipped_unless_it_can_end_a_hold() {
         let reports = [&[1][..], &[2]].map(|ports| Report { service: "s".to_owned(), answer: Ok(listed(ports).into()) });
-        let mut instances = Instances::new(DropGuard::DEFAULT, one_for_each_address(listed(&[1])));
+        let mut instances = Instances::new(DropGuard::DEFAULT, by_id(listed(&[1])));
         assert!(!matters(&reports[0], &instances, &reports[1..]));
         assert!(matters(&reports[1], &instances, &[]));
         // A registry that restarts lists nothing at first.

@@ -25,7 +25,7 @@ use hickory_resolver::system_conf::read_system_conf;
 use itertools::Itertools as _;
 use thiserror::Error;
 
-pub(crate) use self::records::{RecordResolver, RecordSource, Records, ServiceRecord};
+pub(crate) use self::records::{RecordResolver, RecordSource, Records};
 use self::servers::{QueryError, Transport, query_in_turn};
 
 /// What the resolver is made of.

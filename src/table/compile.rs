@@ -90,7 +90,16 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
         Kind::Service => match parse_service(&document) {
             Ok(parsed) => {
                 let id = ServiceId { name: resource.key.name.clone(), created_revision: resource.created_revision };
-                (Compiled::Service(Arc::new(Service { id, spec: parsed.spec, all_endpoints: None, held: Box::default() })), None)
+                (
+                    Compiled::Service(Arc::new(Service {
+                        id,
+                        spec: parsed.spec,
+                        all_endpoints: None,
+                        held: Box::default(),
+                        awaits_registry: false,
+                    })),
+                    None,
+                )
             }
             Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
         },

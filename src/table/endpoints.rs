@@ -2,6 +2,7 @@
 //!
 //! Of an address that several sources have, the service's spec decides, then its registrations, then the registry.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
@@ -32,24 +33,30 @@ pub fn instances_of(service: &Service, state: &State) -> Option<EndpointSource> 
 pub(super) fn with_endpoints(service: &Arc<Service>, state: &State) -> Arc<Service> {
     let registered = registered(service, state);
     let discovered = discovered(service, state);
-    if registered.is_empty() && discovered.is_empty() {
-        return match service.all_endpoints {
-            None => Arc::clone(service),
-            Some(_) => Arc::new(Service { all_endpoints: None, held: Box::default(), ..Service::clone(service) }),
-        };
-    }
-    let mut endpoints = service.spec.endpoints.clone();
-    let mut present: HashSet<String> = endpoints.iter().map(|endpoint| endpoint.address.clone()).collect();
-    let new = registered.into_iter().filter(|(address, _)| present.insert(address.clone()));
-    endpoints.extend(new.map(|(address, weight)| Endpoint { address, weight }));
-    let mut held = Vec::new();
-    for (address, Discovered { weight, is_listed }) in discovered.into_iter().filter(|(address, _)| !present.contains(address)) {
-        if !is_listed {
-            held.push(address.clone());
+    let mut served = Service { all_endpoints: None, held: Box::default(), awaits_registry: false, ..Service::clone(service) };
+    if !registered.is_empty() || !discovered.is_empty() {
+        let mut endpoints = service.spec.endpoints.clone();
+        let mut present: HashSet<String> = endpoints.iter().map(|endpoint| endpoint.address.clone()).collect();
+        let new = registered.into_iter().filter(|(address, _)| present.insert(address.clone()));
+        endpoints.extend(new.map(|(address, weight)| Endpoint { address, weight, priority: 0 }));
+        let mut held = Vec::new();
+        for (address, instance) in discovered.into_iter().filter(|(address, _)| !present.contains(address)) {
+            if instance.is_held {
+                held.push(address.clone());
+            }
+            endpoints.push(Endpoint { address, weight: instance.weight, priority: instance.priority });
         }
-        endpoints.push(Endpoint { address, weight });
+        served.all_endpoints = Some(endpoints.into());
+        served.held = held.into();
     }
-    Arc::new(Service { all_endpoints: Some(endpoints.into()), held: held.into(), ..Service::clone(service) })
+    served.awaits_registry = served.endpoints().iter().all(|endpoint| endpoint.weight == 0)
+        && instances_of(service, state).is_some_and(|source| state.endpoints().count_of(&source) == 0);
+    Arc::new(served)
+}
+
+/// Returns true if `source` has an entry other than the one that stands for an empty list.
+pub fn has_instances(source: &EndpointSource, state: &State) -> bool {
+    state.endpoints().of(source).any(|(id, _)| id != Instance::EMPTY_LIST_ID)
 }
 
 /// Weights by address. One that registered several times drains only if all of them say so, and has the greatest weight of the others.
@@ -68,28 +75,41 @@ fn registered(service: &Service, state: &State) -> BTreeMap<String, u32> {
     weights
 }
 
-/// The instances at one address.
-#[derive(Default)]
+/// The endpoint that an instance provides.
 struct Discovered {
     weight: u32,
-    /// False if the guard holds all of them.
-    is_listed: bool,
+    priority: u32,
+    is_held: bool,
 }
 
-/// The instances that the service selects, by address.
+/// Returns the instances that the service selects, by address.
+///
+/// Of several at one address, a listed one wins over a held one, and then the one with most requests.
 fn discovered(service: &Service, state: &State) -> BTreeMap<String, Discovered> {
-    let mut weights = BTreeMap::new();
-    let Some((wanted, source)) = service.spec.discovery.as_ref().zip(instances_of(service, state)) else { return weights };
+    let Some((wanted, source)) = service.spec.discovery.as_ref().zip(instances_of(service, state)) else {
+        return BTreeMap::new();
+    };
     let is_grpc = service.spec.protocol.carries_grpc();
     let instances = state.endpoints().of(&source).filter_map(|(_, document)| Instance::read(document));
-    for instance in instances.filter(|instance| instance.is_selected(wanted, is_grpc)) {
-        let Some(address) = instance.address(wanted.port) else { continue };
-        let weight = if instance.status == InstanceStatus::Ready { instance.weight } else { 0 };
-        let present: &mut Discovered = weights.entry(address).or_default();
-        present.weight = weight.max(present.weight);
-        present.is_listed |= instance.held_until.is_none();
-    }
-    weights
+    let selected = instances.filter(|instance| instance.is_selected(wanted, is_grpc));
+    let selected: Vec<(String, Instance)> =
+        selected.filter_map(|instance| Some((instance.address(wanted.port)?, instance))).collect();
+    let is_ready = |instance: &Instance| instance.status == InstanceStatus::Ready && instance.weight > 0;
+    // A flapping instance is better than none, or than one that is no longer listed.
+    let has_stable = selected.iter().any(|(_, one)| is_ready(one) && !one.is_flapping && one.held_until.is_none());
+    let endpoints = selected.into_iter().map(|(address, instance)| {
+        let gets_requests = is_ready(&instance) && !(instance.is_flapping && has_stable);
+        let endpoint = Discovered {
+            weight: if gets_requests { instance.weight } else { 0 },
+            priority: if instance.is_reserve() { Endpoint::RESERVE } else { instance.priority },
+            is_held: instance.held_until.is_some(),
+        };
+        (address, endpoint)
+    });
+    let mut endpoints: Vec<(String, Discovered)> = endpoints.collect();
+    // The last one of each address remains in the map.
+    endpoints.sort_by_key(|(_, one)| (!one.is_held, one.weight > 0, Reverse(one.priority), one.weight));
+    endpoints.into_iter().collect()
 }
 
 /// Why a service that names a registry has no endpoint from there, if it has none.
@@ -120,6 +140,10 @@ pub fn missing_instances(service: &Service, state: &State) -> Option<String> {
 pub(super) struct DiscoveringServices(OrdMap<(Name, String), OrdSet<Name>>);
 
 impl DiscoveringServices {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     fn key(service: &Service) -> Option<(Name, String)> {
         let wanted = service.spec.discovery.as_ref()?;
         Some((wanted.source.clone(), wanted.service_name(&service.id.name).to_owned()))
@@ -178,7 +202,10 @@ impl Snapshot {
         };
         match old {
             Some(old) => new.endpoints().changes_since(old.endpoints()).for_each(|(key, _)| add(key)),
-            None => new.endpoints().iter().for_each(|(key, _)| add(key)),
+            None => {
+                new.endpoints().iter().for_each(|(key, _)| add(key));
+                names.extend(self.discovering.0.values().flatten().cloned());
+            }
         }
         for name in names {
             let Some(present) = self.service(&name) else { continue };
@@ -187,5 +214,53 @@ impl Snapshot {
                 self.set_service(&name, served);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::model::{Command, CommandBody, EndpointChange, EndpointChanges, Revision, Timestamp};
+    use crate::table::tests::documents::{apply, put};
+
+    /// Returns a service that selects the tag `a` from these stored documents.
+    fn served(documents: &[Value]) -> Arc<Service> {
+        let mut state = State::default();
+        let discovery = put(Kind::Discovery, "c", &json!({"type": "DNS"}));
+        apply(&mut state, vec![discovery, put(Kind::Service, "s", &json!({"discovery": {"source": "c", "tags": ["a"]}}))]);
+        let source =
+            EndpointSource::Discovery { discovery: Name::new("c").unwrap(), created_revision: Revision(1), service: "s".into() };
+        let put = documents.iter().enumerate().map(|(id, document)| (id.to_string(), document.to_string().into())).collect();
+        let changes = vec![EndpointChange { source, base: None, put, remove: Vec::new() }];
+        let body = CommandBody::ChangeEndpoints(EndpointChanges { term: None, changes });
+        state.apply(&Command { proposed_at: Timestamp(1), actor: "test".to_owned(), body });
+        Arc::clone(Snapshot::build(&state).service(&Name::new("s").unwrap()).unwrap())
+    }
+
+    #[test]
+    fn a_flapping_instance_stays_if_the_service_has_no_other_listed_one() {
+        let flapping = json!({"host": "h", "port": 1, "tags": ["a"], "flapping": true});
+        for (other, weight) in [
+            (json!({"host": "h", "port": 2, "tags": ["a"]}), 0),
+            (json!({"host": "h", "port": 2, "tags": ["b"]}), 1),
+            (json!({"host": "h", "port": 2, "tags": ["a"], "heldUntil": 1}), 1),
+            (json!({"host": "h", "port": 2, "tags": ["a"], "status": "Unready"}), 1),
+        ] {
+            assert_eq!(served(&[flapping.clone(), other.clone()]).endpoints()[0].weight, weight, "{other}");
+        }
+    }
+
+    #[test]
+    fn entries_at_one_address_are_selected_before_they_are_merged() {
+        let unready = json!({"host": "h", "port": 1, "tags": ["a"], "status": "Unready"});
+        assert_eq!(served(&[unready, json!({"host": "h", "port": 1, "tags": ["b"]})]).endpoints()[0].weight, 0);
+    }
+
+    #[test]
+    fn an_empty_list_ends_the_wait_for_the_registry() {
+        assert!(served(&[]).awaits_registry);
+        assert!(!served(&[json!({})]).awaits_registry);
     }
 }

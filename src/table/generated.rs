@@ -11,7 +11,8 @@ use imbl::OrdMap;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use crate::model::spec::{BackendRef, MostlyOne, RouteSpec, RouteTemplate, canonical, parse_discovery};
+use super::compile::reason;
+use crate::model::spec::{BackendRef, Instance, MostlyOne, RouteSpec, RouteTemplate, canonical, parse_discovery, parse_route};
 use crate::model::{EndpointSource, Kind, Name, Resource, ResourceKey, Revision, State, Timestamp};
 
 /// The revision that made them, as far as their age is asked for.
@@ -22,6 +23,9 @@ const UNRESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove
 
 /// By key.
 pub(super) type Generated = OrdMap<ResourceKey, Arc<Resource>>;
+
+/// The names of routes that could not be generated, with the reason.
+pub(super) type Rejected = OrdMap<Name, String>;
 
 /// Sends the requests of a route that was made here to the service that was made with it.
 pub(super) fn set_backends(route: &Resource, spec: &mut RouteSpec) {
@@ -42,18 +46,27 @@ pub(super) fn may_differ(old: &State, new: &State, has_changed_discovery: bool) 
     has_changed_discovery || (old.endpoints().version() != new.endpoints().version() && versions(old) != versions(new))
 }
 
-/// All of them at `state`.
-pub(super) fn generated(state: &State) -> Generated {
+/// Returns all generated routes and services of `state`, and the routes that were rejected.
+pub(super) fn generated(state: &State) -> (Generated, Rejected) {
     let mut resources = Generated::new();
+    let mut rejected = Rejected::new();
     for discovery in state.resources_after(Kind::Discovery, None) {
         let spec = serde_json::from_slice(&discovery.spec).ok().and_then(|document| parse_discovery(&document).ok());
         let Some(template) = spec.and_then(|parsed| parsed.spec.routes) else { continue };
         let source = names_of(discovery);
-        for (service, _) in state.endpoints().of(&source).filter(|(service, _)| template.includes(service)) {
+        let opts_in = |document: &Bytes| {
+            !template.is_opt_in() || Instance::read(document).is_some_and(|name| name.has_all(&template.tags, &template.metadata))
+        };
+        for (service, _) in
+            state.endpoints().of(&source).filter(|(service, document)| template.includes(service) && opts_in(document))
+        {
             let name = Name::generated(&discovery.key.name, service);
-            for (kind, spec) in
-                [(Kind::Service, service_spec(discovery, &template, service)), (Kind::Route, route_spec(&template, service))]
-            {
+            let route = route_spec(&template, service);
+            if let Err(reason) = check_route(&template, service, &route) {
+                rejected.insert(name, reason);
+                continue;
+            }
+            for (kind, spec) in [(Kind::Service, service_spec(discovery, &template, service)), (Kind::Route, route)] {
                 let key = ResourceKey::new(kind, name.clone());
                 let spec = canonical(&spec).unwrap_or_else(|_| Bytes::from_static(b"{}"));
                 let resource =
@@ -62,7 +75,20 @@ pub(super) fn generated(state: &State) -> Generated {
             }
         }
     }
-    resources
+    (resources, rejected)
+}
+
+/// Checks that a name gives a valid route that claims only its own host and path.
+///
+/// A route that does not compile would respond with 500 to all paths of its hosts.
+fn check_route(template: &RouteTemplate, service: &str, route: &Value) -> Result<(), String> {
+    if template.path.contains("{service}") && (service.contains(['/', '\\']) || matches!(service, "." | "..")) {
+        return Err("the name is not a single path element; rename the service or add it to `exclude`".to_owned());
+    }
+    if service.contains('*') && template.hostnames.iter().any(|hostname| hostname.contains("{service}")) {
+        return Err("the name would make a wildcard host; rename the service or add it to `exclude`".to_owned());
+    }
+    parse_route(route).map(|_| ()).map_err(|errors| reason(&errors))
 }
 
 fn names_of(discovery: &Resource) -> EndpointSource {
@@ -72,6 +98,10 @@ fn names_of(discovery: &Resource) -> EndpointSource {
 fn service_spec(discovery: &Resource, template: &RouteTemplate, service: &str) -> Value {
     let mut spec = template.service.clone();
     spec["discovery"] = json!({"source": discovery.key.name, "service": service});
+    if template.is_opt_in() {
+        spec["discovery"]["tags"] = json!(template.tags);
+        spec["discovery"]["metadata"] = json!(template.metadata);
+    }
     spec
 }
 
@@ -108,6 +138,26 @@ mod tests {
         let change = EndpointChange { source: EndpointSource::names(discovery, Revision(1)), base: None, put, remove };
         let body = CommandBody::ChangeEndpoints(EndpointChanges { term: None, changes: vec![change] });
         state.apply(&Command { proposed_at: Timestamp(1), actor: "test".to_owned(), body });
+    }
+
+    #[test]
+    fn an_unusable_name_is_reported_and_affects_nothing_else() {
+        for (routes, names) in [
+            (json!({}), &["dev/planner", "a\\b", "..", ".", "a\0"][..]),
+            (json!({"hostnames": ["{service}.com"], "path": "/"}), &["*", "a b", "a/b"]),
+        ] {
+            let mut state = State::default();
+            apply(
+                &mut state,
+                vec![put(Kind::Discovery, "c", &json!({"type": "Consul", "addresses": ["http://a"], "routes": routes}))],
+            );
+            list(&mut state, names, &[]);
+            let table = Arc::new(Snapshot::build(&state));
+            assert!(table.find(&view("/other")).is_none(), "{names:?}");
+            let discovery = Name::new("c").unwrap();
+            assert_eq!(table.generated_routes(&discovery).filter(|(_, reason)| reason.is_some()).count(), names.len());
+            assert_eq!(table.check(&state, None, 100), Ok(None));
+        }
     }
 
     #[test]

@@ -69,7 +69,7 @@ pub use self::index::rule::{CompiledRule, Service, ServiceId, UsualCounter};
 pub use bypass::Bypass;
 pub use certificate::{Certificate, CertificateError, Chain};
 pub use consumers::{Consumer, Consumers, Credential, credentials};
-pub use endpoints::{instances_of, missing_instances, registrations_of};
+pub use endpoints::{has_instances, instances_of, missing_instances, registrations_of};
 pub use explain::{CANDIDATES_MAX, CLOSEST_MAX, CandidateReport, Explanation, PassedOver};
 pub use live::{Live, PUBLICATIONS_MAX, Publication};
 pub use monitored::MonitoredServices;

@@ -14,7 +14,7 @@ use super::compile::{Compilation, Compiled, PARALLEL_MIN, compile, compile_all, 
 use super::conflicts::{RouteConflicts, Verdict};
 use super::consumers::Consumers;
 use super::endpoints::DiscoveringServices;
-use super::generated::{Generated, generated, may_differ};
+use super::generated::{Generated, Rejected, generated, may_differ};
 use super::guards::Guards;
 use super::index::Index;
 use super::index::conditions::{Failure, RequestView, first_failure};
@@ -57,6 +57,8 @@ pub struct Snapshot {
     discoveries: OrdSet<Name>,
     /// Routes and services that follow from registries.
     generated: Generated,
+    /// The routes that could not be generated, with the reason.
+    not_generated: Rejected,
     pub(super) certificates: Certificates,
     pub(super) policies: Policies,
     consumers: Consumers,
@@ -105,6 +107,7 @@ impl Snapshot {
             discovering: DiscoveringServices::default(),
             discoveries: OrdSet::new(),
             generated: Generated::new(),
+            not_generated: Rejected::new(),
             certificates: Certificates::default(),
             policies: Policies::default(),
             consumers: Consumers::default(),
@@ -155,7 +158,7 @@ impl Snapshot {
             false => Vec::new(),
         };
         // Without any, there is nothing to be given to a service that changed.
-        if new.endpoints().version() > 0 {
+        if new.endpoints().version() > 0 || !snapshot.discovering.is_empty() {
             let changed = changes.iter().filter_map(|(before, after)| after.or(*before)).chain(&generated);
             snapshot.follow_endpoints(Some(old), new, changed.map(AsRef::as_ref));
         }
@@ -164,8 +167,9 @@ impl Snapshot {
 
     /// Makes the routes and services of registries those of `state`; gives those that are new or another one.
     fn follow_generated(&mut self, state: &State) -> Vec<Arc<Resource>> {
-        let old = std::mem::replace(&mut self.generated, generated(state));
-        let new = self.generated.clone();
+        let (new, rejected) = generated(state);
+        let old = std::mem::replace(&mut self.generated, new.clone());
+        self.not_generated = rejected;
         let mut changed = Vec::new();
         for item in old.diff(&new) {
             match item {
@@ -185,9 +189,11 @@ impl Snapshot {
 
     /// The routes that were made for the registry of this name, and why one does not serve.
     pub fn generated_routes<'a>(&'a self, discovery: &'a Name) -> impl Iterator<Item = (&'a Name, Option<&'a str>)> {
-        let is_of = |name: &Name| name.as_str().split_once(':').is_some_and(|(owner, _)| owner == discovery.as_str());
+        let is_of = move |name: &Name| name.as_str().split_once(':').is_some_and(|(owner, _)| owner == discovery.as_str());
         let routes = self.generated.keys().filter(move |key| key.kind == Kind::Route && is_of(&key.name));
-        routes.map(|key| (&key.name, self.reason_not_compiled(key)))
+        let rejected = self.not_generated.iter().filter(move |(name, _)| is_of(name));
+        let rejected = rejected.map(|(name, reason)| (name, Some(reason.as_str())));
+        routes.map(|key| (&key.name, self.reason_not_compiled(key))).chain(rejected)
     }
 
     /// The rule that answers `request`. One synchronous call: what it gives comes from this snapshot alone.

@@ -44,6 +44,7 @@ pub(super) struct ResolvedEndpoint {
     pub(super) id: EndpointId,
     pub(super) target: Target,
     pub(super) weight: u32,
+    pub(super) priority: u32,
 }
 
 /// Host and port of an address that is not an IP address.
@@ -77,13 +78,12 @@ pub(super) fn resolve(endpoints: &[spec::Endpoint], names: &HostNames) -> (Vec<R
             // The spec's parser lets no such address pass.
             (Err(_), None) => Vec::new(),
         };
-        groups.push((endpoint.weight, targets));
+        groups.push((endpoint, targets));
     }
-    let counts: Vec<_> = groups.iter().map(|(weight, targets)| (*weight, targets.len())).collect();
-    let resolved = groups
-        .into_iter()
-        .zip(shared_weights(&counts))
-        .flat_map(|((_, targets), weight)| targets.into_iter().map(move |(id, target)| ResolvedEndpoint { id, target, weight }));
+    let counts: Vec<_> = groups.iter().map(|(endpoint, targets)| (endpoint.weight, targets.len())).collect();
+    let resolved = groups.into_iter().zip(shared_weights(&counts)).flat_map(|((endpoint, targets), weight)| {
+        targets.into_iter().map(move |(id, target)| ResolvedEndpoint { id, target, weight, priority: endpoint.priority })
+    });
     (resolved.collect(), used)
 }
 

@@ -6,6 +6,8 @@ use std::rc::Rc;
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
+use itertools::{Itertools as _, izip};
+
 use super::addresses::{EndpointId, ResolvedEndpoint, resolve};
 use super::balance::{Points, RoundRobin, choose};
 use super::endpoint::idle::IdleBudget;
@@ -15,7 +17,7 @@ use super::monitor::host_name::HostName;
 use super::monitor::registry::EndpointRegistry;
 use super::overload::ServiceLoad;
 use super::tls::TlsClients;
-use crate::model::Name;
+use crate::model::{Name, spec};
 use crate::observe::CounterVec;
 use crate::table::{Certificate, Service, Snapshot};
 
@@ -43,8 +45,10 @@ struct Runtime {
     certificate: Option<Arc<Certificate>>,
     endpoints: Vec<Rc<Endpoint>>,
     weights: Vec<u32>,
+    priorities: Vec<u32>,
     /// Where some endpoints come from.
     names: Vec<Arc<HostName>>,
+    /// The order among the endpoints of the lowest priority.
     robin: RoundRobin,
     points: Points,
 }
@@ -209,9 +213,21 @@ impl Runtime {
         };
         let endpoints = resolved.iter().map(|new| known.get(&new.id).map_or_else(|| make(new), |known| Rc::clone(known)));
         let (endpoints, weights) = (endpoints.collect(), resolved.iter().map(|endpoint| endpoint.weight).collect::<Vec<_>>());
-        let robin = RoundRobin::new(weights.clone(), fastrand::u64(..));
+        let priorities = resolved.iter().map(|endpoint| endpoint.priority).collect();
+        let lowest = resolved.iter().filter(|endpoint| endpoint.weight > 0).map(|endpoint| endpoint.priority).min();
+        let preferred = resolved.iter().map(|endpoint| if Some(endpoint.priority) == lowest { endpoint.weight } else { 0 });
+        let robin = RoundRobin::new(preferred.collect(), fastrand::u64(..));
         let points = Points::new(fastrand::u64(..));
-        Runtime { service: Arc::clone(service), certificate: certificate.cloned(), endpoints, weights, names, robin, points }
+        Runtime {
+            service: Arc::clone(service),
+            certificate: certificate.cloned(),
+            endpoints,
+            weights,
+            priorities,
+            names,
+            robin,
+            points,
+        }
     }
 
     /// Takes over another version of the service, or of its certificate. What belongs to an endpoint stays with its address; a service that was made anew
@@ -244,21 +260,46 @@ impl Runtime {
         old.iter().filter(|endpoint| !kept.contains(&Rc::as_ptr(endpoint))).for_each(|endpoint| endpoint.retire());
     }
 
-    /// Those that may get requests, with their weights.
-    fn weighted(&self) -> impl Iterator<Item = (u32, &Rc<Endpoint>)> {
-        self.weights.iter().copied().zip(&self.endpoints).filter(|(weight, _)| *weight > 0)
+    /// Returns the weight, priority and handle of each endpoint that has a weight.
+    fn ranked(&self) -> impl Iterator<Item = (u32, u32, &Rc<Endpoint>)> {
+        let all = izip!(self.weights.iter().copied(), self.priorities.iter().copied(), &self.endpoints);
+        all.filter(|(weight, ..)| *weight > 0)
     }
 
-    /// Whether so few endpoints pass their checks that the others get requests too.
+    /// Returns the endpoints that are not held in reserve.
+    fn listed(&self) -> impl Iterator<Item = &Rc<Endpoint>> {
+        self.ranked().filter(|(_, priority, _)| *priority != spec::Endpoint::RESERVE).map(|(.., endpoint)| endpoint)
+    }
+
+    /// Returns the ranked endpoints, without the reserve if any listed endpoint is usable.
+    ///
+    /// This applies to retries too, because another service may have taken over a held address.
+    fn eligible(&self) -> impl Iterator<Item = (u32, u32, &Rc<Endpoint>)> {
+        let needs_reserve = self.listed().all(|endpoint| endpoint.is_excluded());
+        self.ranked().filter(move |(_, priority, _)| needs_reserve || *priority != spec::Endpoint::RESERVE)
+    }
+
+    /// Returns the eligible endpoints with their weights.
+    fn weighted(&self) -> impl Iterator<Item = (u32, &Rc<Endpoint>)> {
+        self.eligible().map(|(weight, _, endpoint)| (weight, endpoint))
+    }
+
+    /// Returns true if so few endpoints pass their checks that the others get requests too.
     fn is_panic(&self) -> bool {
         let percent = self.service.spec.health_check().panic_percent as usize;
         if percent == 0 {
             return false;
         }
-        let (all, healthy) = self.weighted().fold((0, 0), |(all, healthy), (_, endpoint)| {
-            (all + 1, healthy + usize::from(endpoint.exclusion() != Some(Exclusion::Unhealthy)))
-        });
-        healthy * 100 < all * percent
+        let healthy = self.weighted().filter(|(_, endpoint)| endpoint.exclusion() != Some(Exclusion::Unhealthy));
+        healthy.count() * 100 < self.weighted().count() * percent
+    }
+
+    /// Tries to connect to an unreachable endpoint, if the time for that has come.
+    fn probe(&self, endpoint: &Rc<Endpoint>) {
+        // An unlisted and unreachable instance is gone, until the registry lists it again.
+        if endpoint.exclusion() != Some(Exclusion::Unreachable) || !self.service.is_held(&endpoint.id().address) {
+            endpoint.probe_if_due(self.service.spec.connect_timeout);
+        }
     }
 
     /// An endpoint for who cannot just take `next`, whose turn it is: it is excluded.
@@ -267,14 +308,16 @@ impl Runtime {
         let is_panic = self.is_panic();
         // To skip turns keeps the shares of the others.
         for _ in 0..TURNS_SKIPPED_MAX {
-            // Unlisted and unreachable means gone, until the registry lists it again.
-            if next.exclusion() != Some(Exclusion::Unreachable) || !self.service.is_held(&next.id().address) {
-                next.probe_if_due(self.service.spec.connect_timeout);
-            }
+            self.probe(&next);
             if gets_requests(&next, is_panic) {
                 return Some(next);
             }
             next = Rc::clone(&self.endpoints[self.robin.pick()?]);
+        }
+        // Backups have no turns, so they are probed here.
+        let lowest = self.ranked().map(|(_, priority, _)| priority).min();
+        for (.., backup) in self.eligible().filter(|(_, priority, _)| Some(*priority) != lowest) {
+            self.probe(backup);
         }
         self.select_by_weight(&[])
     }
@@ -288,8 +331,9 @@ impl Runtime {
             let index = choose(endpoints.iter().map(|(weight, _)| *weight), point)?;
             Some(Rc::clone(endpoints[index].1))
         };
-        let usable = self.weighted().filter(|(_, endpoint)| gets_requests(endpoint, is_panic) && is_new(endpoint));
-        if let Some(chosen) = by_weight(usable.collect()) {
+        let usable = self.eligible().filter(|(.., endpoint)| gets_requests(endpoint, is_panic) && is_new(endpoint));
+        let preferred = usable.min_set_by_key(|(_, priority, _)| *priority);
+        if let Some(chosen) = by_weight(preferred.into_iter().map(|(weight, _, endpoint)| (weight, endpoint)).collect()) {
             return Some(chosen);
         }
         // But for those that fail their checks, the last endpoint of a service is never left out. The weakest reason counts least, and of several

@@ -12,9 +12,9 @@ use super::reads::only_local;
 use crate::admin::Shared;
 use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::render::{json_at, system_time};
-use crate::model::spec::{Instance, InstanceStatus};
+use crate::model::spec::{Endpoint, Instance, InstanceStatus};
 use crate::model::{Name, State as Resources};
-use crate::table::{Service, instances_of, missing_instances, registrations_of};
+use crate::table::{Service, has_instances, instances_of, missing_instances, registrations_of};
 use crate::upstream::{EndpointStatus, Exclusion};
 
 /// `GET /v1/services/{service}/endpoints`
@@ -31,17 +31,21 @@ pub(crate) async fn list(
     let state = shared.admin.live.with_local_endpoints(shared.admin.cluster.state());
     let ids = registration_ids(&state, found);
     let instances = instance_statuses(&state, found);
+    let priorities: BTreeMap<&str, u32> = found.endpoints().iter().map(|one| (one.address.as_str(), one.priority)).collect();
     let with_source = |status: &EndpointStatus| {
         let mut value = endpoint(status);
         let ids = ids.get(&*status.id.address);
         value["ids"] = json!(ids);
         value["held"] = json!(found.is_held(&status.id.address));
+        let priority = priorities.get(&*status.id.address).copied().unwrap_or_default();
+        value["reserve"] = json!(priority == Endpoint::RESERVE);
+        value["priority"] = json!((priority != Endpoint::RESERVE).then_some(priority));
         if let Some((discovery, instance)) = instances.get(&*status.id.address)
             && status.is_registered
             && ids.is_none()
         {
             value["origin"] = json!(discovery);
-            value["status"] = json!(instance.as_str());
+            value["status"] = json!(if status.weight > 0 { InstanceStatus::Ready } else { *instance }.as_str());
         }
         value
     };
@@ -58,7 +62,7 @@ pub(crate) async fn list(
 /// Why a service has no endpoint from its registry. If State has no instance, the node that reads the registry knows the cause.
 fn discovery_problem(shared: &Shared, service: &Service, state: &Resources) -> Option<String> {
     let (missing, wanted) = missing_instances(service, state).zip(service.spec.discovery.as_ref())?;
-    if instances_of(service, state).is_none_or(|source| state.endpoints().count_of(&source) > 0) {
+    if instances_of(service, state).is_none_or(|source| has_instances(&source, state)) {
         return Some(missing);
     }
     let (_, registries) = shared.admin.cluster.registries().unzip();
@@ -93,7 +97,9 @@ fn instance_statuses(state: &Resources, service: &Service) -> BTreeMap<String, (
         return BTreeMap::new();
     };
     let instances = state.endpoints().of(&source).filter_map(|(_, document)| Instance::read(document));
-    let instances = instances.filter_map(|instance| Some((instance.address(wanted.port)?, instance.status)));
+    let selected = instances.filter(|instance| instance.is_selected(wanted, service.spec.protocol.carries_grpc()));
+    let status = |instance: &Instance| if instance.is_flapping { InstanceStatus::Unready } else { instance.status };
+    let instances = selected.filter_map(|instance| Some((instance.address(wanted.port)?, status(&instance))));
     instances.map(|(address, status)| (address, (wanted.source.clone(), status))).collect()
 }
 

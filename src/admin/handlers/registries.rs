@@ -14,7 +14,7 @@ use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::render::{json_at, system_time};
 use crate::model::{EndpointSource, Kind, Name, ResourceKey, State as Resources};
 use crate::raft::RegistryStatus;
-use crate::table::{Snapshot, instances_of, missing_instances};
+use crate::table::{Snapshot, has_instances, instances_of, missing_instances};
 
 /// Routes that cannot serve, and services without endpoints, that are named.
 const FAULTY_MAX: usize = 5;
@@ -47,7 +47,7 @@ pub(crate) async fn list(State(shared): State<Arc<Shared>>, request: Request) ->
 
 /// What the registry lists and the configuration cannot use: instances of services without an endpoint, and names of which none gets a route.
 fn unused_instances(name: &Name, table: &Snapshot, state: &Resources) -> Vec<String> {
-    let is_listed = |source: Option<EndpointSource>| source.is_some_and(|source| state.endpoints().count_of(&source) > 0);
+    let is_listed = |source: Option<EndpointSource>| source.is_some_and(|source| has_instances(&source, state));
     let services =
         table.services_of(name).filter(|service| service.endpoints().is_empty() && is_listed(instances_of(service, state)));
     let problems =

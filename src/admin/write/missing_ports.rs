@@ -15,7 +15,7 @@ const SERVICES_MAX: usize = 10_000;
 pub(super) struct MissingPorts {
     /// The warning for each, by its registry.
     services: Vec<(Name, String)>,
-    /// Whether a registry is DNS.
+    /// Whether a registry looks up addresses in DNS.
     registries: BTreeMap<Name, bool>,
 }
 
@@ -32,7 +32,7 @@ impl MissingPorts {
     }
 
     pub(super) fn add_registry(&mut self, name: &Name, registry: &Registry) {
-        self.registries.insert(name.clone(), matches!(registry, Registry::Dns(_)));
+        self.registries.insert(name.clone(), looks_up_addresses(registry));
     }
 
     pub(super) fn append(&mut self, other: MissingPorts) {
@@ -56,5 +56,9 @@ impl MissingPorts {
 
 fn is_dns(spec: &[u8]) -> bool {
     let parsed = serde_json::from_slice(spec).ok().and_then(|document| parse_discovery(&document).ok());
-    parsed.is_some_and(|parsed| matches!(parsed.spec.registry, Registry::Dns(_)))
+    parsed.is_some_and(|parsed| looks_up_addresses(&parsed.spec.registry))
+}
+
+fn looks_up_addresses(registry: &Registry) -> bool {
+    matches!(registry, Registry::Dns(dns) if !dns.is_always_srv)
 }

@@ -8,6 +8,7 @@ mod consumers;
 pub(super) mod content;
 mod discoveries;
 pub(super) mod findings;
+mod first_reports;
 mod hostnames;
 mod limit_captures;
 mod missing_ports;
@@ -149,13 +150,12 @@ pub(crate) fn done_of(outcome: Outcome, shape: Shape) -> Result<WriteResult, Pro
 pub(crate) async fn await_live(shared: &Shared, call: &Call, wishes: &WriteOptions, done: WriteResult) -> WriteResult {
     let (revision, deadline) = (done.revision, call.deadline);
     let has_table = || shared.admin.live.load().published_at().is_some();
-    let served = if wishes.wait_live {
-        Served::By(shared.admin.cluster.wait_live(revision, deadline).await)
-    } else if has_table() && wait_published(shared, revision, deadline).await.is_ok() {
-        Served::Here
-    } else {
-        Served::NotHere
-    };
+    if wishes.wait_live {
+        let (members, warnings) = first_reports::await_with_instances(shared, revision, deadline).await;
+        return done.with_served(Served::By(members)).with_warnings(warnings);
+    }
+    let served =
+        if has_table() && wait_published(shared, revision, deadline).await.is_ok() { Served::Here } else { Served::NotHere };
     done.with_served(served)
 }
 

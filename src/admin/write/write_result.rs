@@ -29,6 +29,8 @@ pub(crate) struct WriteResult {
     /// Resources of a configuration that were as it wants them, and have no results.
     unchanged: Option<usize>,
     served: Served,
+    /// Warnings that arose after the commit.
+    warnings: Vec<String>,
 }
 
 /// What became of one resource.
@@ -77,6 +79,7 @@ impl WriteResult {
             uploaded: None,
             unchanged: None,
             served: Served::default(),
+            warnings: Vec::new(),
         }
     }
 
@@ -119,6 +122,11 @@ impl WriteResult {
         WriteResult { served, ..self }
     }
 
+    /// Adds warnings that arose after the commit.
+    pub(crate) fn with_warnings(self, warnings: Vec<String>) -> WriteResult {
+        WriteResult { warnings, ..self }
+    }
+
     /// The status of a write of one resource.
     fn status(&self) -> StatusCode {
         let created = self.difference.is_none() && matches!(self.results.as_slice(), [only] if only.item.created);
@@ -131,7 +139,7 @@ impl WriteResult {
             "revision": self.revision,
             "changed": self.changed,
             "results": self.results.iter().map(Written::value).collect::<Vec<_>>(),
-            "warnings": warnings,
+            "warnings": warnings.iter().chain(&self.warnings).collect::<Vec<_>>(),
         });
         if let Some(difference) = &self.difference {
             body["dryRun"] = json!(true);

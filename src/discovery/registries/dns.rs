@@ -1,6 +1,7 @@
 //! DNS: looks a name up again whenever its records expire.
 //!
-//! A name that begins with `_` has SRV records, any other one A and AAAA records, which know no port.
+//! Names that start with `_`, or all names with `records: SRV`, are looked up as SRV records. Other
+//! names are looked up as A and AAAA records, which have no port.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,7 +12,7 @@ use tokio::time::Instant;
 
 use super::dns_secured::SecuredResolver;
 use super::{Access, Found, Retry};
-use crate::dns::{LookupError, RecordResolver, RecordSource, Records, ServiceRecord};
+use crate::dns::{LookupError, RecordResolver, RecordSource, Records};
 use crate::model::spec::{Dns, Instance};
 
 const TTL_MIN: Duration = Duration::from_secs(1);
@@ -27,12 +28,13 @@ pub(super) async fn follow(dns: Dns, access: Access) {
 
 async fn follow_name(dns: Arc<Dns>, secured: Option<Arc<SecuredResolver>>, access: Access, service: String) {
     let (mut retry, mut seen) = (Retry::default(), Seen::default());
+    let is_srv = dns.is_always_srv || Dns::is_srv_name(&service);
     loop {
         let found = match &secured {
-            Some(resolver) => seen.look_up(&**resolver, &service).await,
+            Some(resolver) => seen.look_up(&**resolver, &service, is_srv).await,
             // Created each time: the system may have other servers now.
             None => match RecordResolver::new(&dns.servers) {
-                Ok(resolver) => seen.look_up(&resolver, &service).await,
+                Ok(resolver) => seen.look_up(&resolver, &service, is_srv).await,
                 Err(error) => Err(error.to_string()),
             },
         };
@@ -61,14 +63,14 @@ struct Seen {
 }
 
 impl Seen {
-    async fn look_up(&mut self, resolver: &impl RecordSource, name: &str) -> Result<(Found, Duration), String> {
-        if !Dns::is_srv_name(name) {
+    async fn look_up(&mut self, resolver: &impl RecordSource, name: &str, is_srv: bool) -> Result<(Found, Duration), String> {
+        if !is_srv {
             let (addresses, ttl) = self.addresses(resolver, name).await.map_err(|error| error.to_string())?;
             return Ok((addresses.into_iter().map(|ip| Instance::new(ip.to_string(), None)).collect::<Vec<_>>().into(), ttl));
         }
         let Records { found, mut ttl } = resolver.services(name).await.map_err(|error| error.to_string())?;
         let (mut instances, mut problem, mut without_address) = (Vec::new(), None, None);
-        for record in preferred(found) {
+        for record in found {
             let (addresses, ttl_of_target) = self.addresses(resolver, &record.target).await.unwrap_or_else(|error| {
                 // It keeps its last addresses, and does not hold up the other targets.
                 problem = Some(format!("target {}: {error}", record.target));
@@ -78,8 +80,12 @@ impl Seen {
             if addresses.is_empty() {
                 without_address = Some(format!("target {} has no address", record.target));
             }
-            let instance =
-                |ip: IpAddr| Instance { weight: record.weight.into(), ..Instance::new(ip.to_string(), Some(record.port)) };
+            let instance = |ip: IpAddr| Instance {
+                // A weight of zero means few requests, not none (RFC 2782).
+                weight: record.weight.max(1).into(),
+                priority: record.priority.into(),
+                ..Instance::new(ip.to_string(), Some(record.port))
+            };
             instances.extend(addresses.into_iter().map(instance));
         }
         if instances.is_empty()
@@ -127,14 +133,6 @@ impl Seen {
     }
 }
 
-/// The records of the lowest priority. A weight of zero means little, not nothing.
-fn preferred(mut records: Vec<ServiceRecord>) -> Vec<ServiceRecord> {
-    let lowest = records.iter().map(|record| record.priority).min();
-    records.retain(|record| Some(record.priority) == lowest);
-    records.iter_mut().for_each(|record| record.weight = record.weight.max(1));
-    records
-}
-
 #[cfg(test)]
 mod tests {
     use hickory_proto::rr::{Name, RData, RecordType};
@@ -159,14 +157,6 @@ mod tests {
         let (mut seen, address) = (Seen::default(), IpAddr::from([10, 0, 0, 1]));
         assert_eq!(seen.addresses(&Server(Some(address)), "a.test").await, Ok((vec![address], Duration::from_secs(10))));
         assert_eq!(seen.addresses(&Server(None), "a.test").await, Ok((vec![address], TTL_MIN)));
-    }
-
-    #[test]
-    fn the_lowest_priority_counts_and_a_weight_of_zero_is_little() {
-        let record = |priority, weight, port| ServiceRecord { priority, weight, port, target: "a.".into() };
-        let found = preferred(vec![record(2, 9, 1), record(1, 0, 2), record(1, 0, 3)]);
-        assert_eq!(found, [record(1, 1, 2), record(1, 1, 3)]);
-        assert_eq!(preferred(vec![record(1, 0, 1), record(1, 5, 2)]), [record(1, 1, 1), record(1, 5, 2)]);
     }
 
     #[test]

@@ -31,6 +31,10 @@ pub struct RouteTemplate {
     pub include: Vec<String>,
     /// Names that get none all the same.
     pub exclude: Vec<String>,
+    /// Tags that an instance must have for its service to get a route.
+    pub tags: Vec<String>,
+    /// Metadata that it must have.
+    pub metadata: BTreeMap<String, String>,
     /// Hosts; none: all.
     pub hostnames: Vec<String>,
     /// What paths begin with.
@@ -44,6 +48,11 @@ pub struct RouteTemplate {
 }
 
 impl RouteTemplate {
+    /// Returns true if services get a route only if their instances ask for it.
+    pub fn is_opt_in(&self) -> bool {
+        !self.tags.is_empty() || !self.metadata.is_empty()
+    }
+
     /// Whether the service of this name gets a route.
     pub fn includes(&self, service: &str) -> bool {
         let is_any = |patterns: &[String]| patterns.iter().any(|pattern| is_like(pattern, service));
@@ -165,6 +174,8 @@ pub struct Dns {
     pub tls: Option<Arc<ServiceTls>>,
     /// Signs queries and verifies responses.
     pub key: Option<DnsKey>,
+    /// Whether all names are looked up as SRV records, and not only those that start with `_`.
+    pub is_always_srv: bool,
 }
 
 /// A TSIG key (RFC 8945).

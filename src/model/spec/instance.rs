@@ -37,6 +37,16 @@ pub struct Instance {
     /// Unix time until which it is used although the registry does not list it any more.
     #[serde(default, skip_serializing_if = "Option::is_none", rename = "heldUntil")]
     pub held_until: Option<u64>,
+    /// The number of instances that were held when the list became empty. While it is set, a held
+    /// instance stays in normal use.
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "heldAmong")]
+    pub held_among: Option<u32>,
+    /// Whether it changes so often that it only gets requests if no other instance is ready.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not", rename = "flapping")]
+    pub is_flapping: bool,
+    /// The priority of an SRV record. The lowest is used first.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub priority: u32,
 }
 
 /// What a registry says of an instance.
@@ -74,7 +84,17 @@ fn is_one(weight: &u32) -> bool {
     *weight == 1
 }
 
+fn is_zero(priority: &u32) -> bool {
+    *priority == 0
+}
+
 impl Instance {
+    /// The ID of the entry that is stored instead of instances if the registry lists none.
+    ///
+    /// It tells an empty list from a missing response. Its document `{}` is not an instance, so
+    /// readers of all versions skip it.
+    pub const EMPTY_LIST_ID: &str = "";
+
     /// A ready instance without anything special.
     pub fn new(host: impl Into<String>, port: Option<u16>) -> Instance {
         Instance {
@@ -86,7 +106,21 @@ impl Instance {
             metadata: BTreeMap::new(),
             scheme: None,
             held_until: None,
+            held_among: None,
+            is_flapping: false,
+            priority: 0,
         }
+    }
+
+    /// Returns true if it is held, and gets requests only while no listed instance is usable.
+    pub fn is_reserve(&self) -> bool {
+        self.held_until.is_some() && self.held_among.is_none()
+    }
+
+    /// Returns true if it has all of these tags and metadata.
+    pub fn has_all(&self, tags: &[String], metadata: &BTreeMap<String, String>) -> bool {
+        tags.iter().all(|tag| self.tags.contains(tag))
+            && metadata.iter().all(|(key, value)| self.metadata.get(key) == Some(value))
     }
 
     /// `host:port` for a service that may override the port; `None` if nobody names one.
@@ -103,9 +137,7 @@ impl Instance {
     /// Whether a service with these settings takes it; `is_grpc`: it speaks gRPC.
     pub fn is_selected(&self, discovery: &ServiceDiscovery, is_grpc: bool) -> bool {
         let has_scheme = self.scheme.as_deref().is_none_or(|scheme| (scheme == "grpc") == is_grpc);
-        has_scheme
-            && discovery.tags.iter().all(|tag| self.tags.contains(tag))
-            && discovery.metadata.iter().all(|(key, value)| self.metadata.get(key) == Some(value))
+        has_scheme && self.has_all(&discovery.tags, &discovery.metadata)
     }
 
     /// Its canonical document, and whether metadata or tags were left out because it is too long.

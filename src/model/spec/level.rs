@@ -5,10 +5,13 @@ use std::borrow::Cow;
 use memchr::memmem;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde_json::Value;
 
 use super::service::Protocol;
 use crate::model::Kind;
-use crate::model::limits::{DISCOVERY_LEVEL, LOGIN_OPTIONS_LEVEL, POLICY_LEVEL, RATE_LIMIT_LEVEL, SECURED_DNS_LEVEL};
+use crate::model::limits::{
+    DEPLOY_OPTIONS_LEVEL, DISCOVERY_LEVEL, LOGIN_OPTIONS_LEVEL, POLICY_LEVEL, RATE_LIMIT_LEVEL, SECURED_DNS_LEVEL,
+};
 
 /// The level of services over TLS.
 const TLS_LEVEL: u32 = 2;
@@ -33,7 +36,9 @@ struct Outline<'a> {
     #[serde(default)]
     tls: Option<IgnoredAny>,
     #[serde(default, rename = "healthCheck")]
-    health_check: Option<IgnoredAny>,
+    health_check: Option<Value>,
+    #[serde(default)]
+    endpoints: Option<Vec<EndpointOutline>>,
     #[serde(default)]
     discovery: Option<IgnoredAny>,
     #[serde(default)]
@@ -42,6 +47,12 @@ struct Outline<'a> {
     breaker: Option<IgnoredAny>,
     #[serde(default)]
     policies: Option<IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+struct EndpointOutline {
+    #[serde(default)]
+    priority: Option<IgnoredAny>,
 }
 
 /// Those parts of a policy that came after its first version.
@@ -78,6 +89,10 @@ struct DiscoveryOutline<'a> {
     tls: Option<IgnoredAny>,
     #[serde(default, rename = "keyName")]
     key_name: Option<IgnoredAny>,
+    #[serde(default)]
+    records: Option<IgnoredAny>,
+    #[serde(default)]
+    routes: Value,
 }
 
 /// Those parts of a route that came after the first version.
@@ -129,7 +144,10 @@ fn level_of_service(document: &[u8]) -> u32 {
     let Ok(outline) = serde_json::from_slice::<Outline<'_>>(document) else { return 0 };
     let is_over_tls =
         [Protocol::Https, Protocol::H2].iter().any(|over_tls| outline.protocol.as_deref() == Some(over_tls.as_str()));
+    let has_check_options = |check: &Value| !check["active"]["headers"].is_null() || !check["passive"]["statuses"].is_null();
+    let has_priorities = outline.endpoints.iter().flatten().any(|endpoint| endpoint.priority.is_some());
     match outline {
+        _ if has_priorities || outline.health_check.as_ref().is_some_and(has_check_options) => DEPLOY_OPTIONS_LEVEL,
         Outline { policies: Some(_), .. } => POLICY_LEVEL,
         Outline { discovery: Some(_), .. } => DISCOVERY_LEVEL,
         Outline { limits: Some(_), .. } | Outline { breaker: Some(_), .. } => OVERLOAD_LEVEL,
@@ -154,7 +172,13 @@ fn level_of_policy(document: &[u8]) -> u32 {
 
 fn level_of_discovery(document: &[u8]) -> u32 {
     let Ok(outline) = serde_json::from_slice::<DiscoveryOutline<'_>>(document) else { return 0 };
-    if outline.registry_type == "DNS" && (outline.tls.is_some() || outline.key_name.is_some()) { SECURED_DNS_LEVEL } else { 0 }
+    if outline.records.is_some() || !outline.routes["tags"].is_null() || !outline.routes["metadata"].is_null() {
+        return DEPLOY_OPTIONS_LEVEL;
+    }
+    if outline.registry_type == "DNS" && (outline.tls.is_some() || outline.key_name.is_some()) {
+        return SECURED_DNS_LEVEL;
+    }
+    level_of_service(outline.routes["service"].to_string().as_bytes())
 }
 
 fn level_of_route(document: &[u8]) -> u32 {
@@ -196,6 +220,12 @@ mod tests {
             (Kind::Discovery, r#"{"type":"DNS"}"#, 8),
             (Kind::Discovery, r#"{"type":"DNS","tls":{}}"#, 11),
             (Kind::Discovery, r#"{"type":"DNS","keyName":"a"}"#, 11),
+            (Kind::Discovery, r#"{"type":"DNS","records":"SRV"}"#, 13),
+            (Kind::Discovery, r#"{"type":"Consul","routes":{"tags":["a"]}}"#, 13),
+            (Kind::Discovery, r#"{"type":"Consul","routes":{"service":{"policies":["a"]}}}"#, 9),
+            (Kind::Service, r#"{"endpoints":[{"address":"a:1","priority":1}],"policies":["a"]}"#, 13),
+            (Kind::Service, r#"{"healthCheck":{"active":{"headers":{}}}}"#, 13),
+            (Kind::Service, r#"{"healthCheck":{"passive":{"statuses":[]}}}"#, 13),
             (Kind::Policy, "{}", 9),
             (Kind::Policy, r#"{"addresses":{},"rateLimit":{}}"#, 10),
             (Kind::Policy, r#"{"authentication":{"apiKey":{"queryParam":"k"},"jwt":[{"issuer":"a"}]}}"#, 9),

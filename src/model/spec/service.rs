@@ -37,6 +37,13 @@ pub struct Endpoint {
     pub address: String,
     /// 0 to 1,000,000, default 1; 0 gets nothing.
     pub weight: u32,
+    /// 0 to 65,535, default 0. The lowest priority with a usable endpoint gets all requests.
+    pub priority: u32,
+}
+
+impl Endpoint {
+    /// The priority of instances that the guard holds in reserve.
+    pub const RESERVE: u32 = u32::MAX;
 }
 
 /// What endpoints speak.

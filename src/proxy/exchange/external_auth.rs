@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::admit::Admitted;
 use super::credentials::hide;
+use super::first_report::await_first_report;
 use super::outcome::{is_provoked, note_status};
 use super::overload;
 use crate::model::client_info::{X_FORWARDED_HOST, is_told_of_senders};
@@ -56,6 +57,10 @@ impl AuthServices<'_> {
     async fn within_limits(&self, settings: &ExternalAuth, hidden: &[Hidden]) -> Result<AuthAnswer, &'static str> {
         let deadline = Instant::now() + settings.timeout;
         let service = self.matched.snapshot.service(&settings.service).ok_or("the authorization service does not exist")?;
+        let service = &match service.awaits_registry {
+            true => await_first_report(self.connection.worker(), service, Some(settings.timeout)).await,
+            false => Arc::clone(service),
+        };
         let mut admission = None;
         if let Some(policy) = &service.spec.overload {
             let admitted = timeout_at(deadline, overload::admit(self.connection.worker(), service, policy)).await;

@@ -48,16 +48,28 @@ impl RevisionWaiters {
         if self.published.borrow().revision >= least {
             return Ok(());
         }
+        match self.wait_until(wait.min(WAIT_MAX), || self.published.borrow().revision >= least).await {
+            true => Ok(()),
+            false => Err(ProxyError::revision_not_live(least)),
+        }
+    }
+
+    /// Checks `condition` after each new table, and returns true once it holds.
+    ///
+    /// Returns false after `timeout`, or immediately if too many requests are waiting.
+    pub(crate) async fn wait_until(&self, timeout: Duration, condition: impl Fn() -> bool) -> bool {
         if self.parked.get() >= PARKED_MAX {
-            return Err(ProxyError::revision_not_live(least));
+            return false;
         }
         let _place = WaiterGuard::take(&self.parked);
         let mut published = self.published.clone();
-        let reached = published.wait_for(|published| published.revision >= least);
-        match tokio::time::timeout(wait.min(WAIT_MAX), reached).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) | Err(_) => Err(ProxyError::revision_not_live(least)),
-        }
+        let reached = async {
+            while !condition() {
+                published.changed().await.ok()?;
+            }
+            Some(())
+        };
+        matches!(tokio::time::timeout(timeout, reached).await, Ok(Some(())))
     }
 }
 

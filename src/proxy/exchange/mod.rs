@@ -22,6 +22,7 @@ mod credentials;
 pub(super) mod exchange_record;
 mod external_auth;
 mod find_rule;
+mod first_report;
 pub(super) mod forward;
 mod identity;
 pub(super) mod min_revision;
@@ -45,6 +46,7 @@ use self::admit::{admit, set_client_headers};
 use self::body::ResponseBody;
 use self::exchange_record::ExchangeRecord;
 use self::find_rule::{find_rule, redirected, respond_directly};
+use self::first_report::await_first_report;
 use self::forward::{choose_backend, forward};
 use self::overload::forward_limited;
 use self::policies::{Enforced, ResponseHeaders, enforce, note_response_headers};
@@ -181,10 +183,14 @@ async fn run<'c>(
     } else {
         None
     };
-    let backend = backend?;
+    let mut backend = backend?;
     if let Some(redirect) = filter::redirect(backend.filters) {
         // In the place of this backend: nothing is sent, to mirrors either.
         return redirected(connection, &head, &admitted, &matched, redirect, backend.filters);
+    }
+    if backend.service.awaits_registry {
+        let timeout = matched.rule.rule.timeouts().request;
+        backend.service = Box::pin(await_first_report(connection.worker(), &backend.service, timeout)).await;
     }
     let prepared = prepare(connection, (head, body), present, upgrade, &admitted, &matched, &backend, caller, record)?;
     let (options, takes_trailers) = (prepared.options, prepared.takes_trailers);

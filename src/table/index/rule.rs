@@ -160,6 +160,8 @@ pub struct Service {
     pub all_endpoints: Option<Arc<[Endpoint]>>,
     /// The addresses among them that their registry no longer lists and that the guard holds, sorted.
     pub held: Box<[String]>,
+    /// Whether it has no endpoints because its registry has not reported any list for it yet.
+    pub awaits_registry: bool,
 }
 
 impl Service {

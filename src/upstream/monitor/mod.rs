@@ -252,6 +252,7 @@ impl Monitor {
                         let health = self.registry.health(service, &endpoint.id);
                         let checked = ResolvedEndpoint {
                             id: endpoint.id.clone(),
+                            priority: 0,
                             target: at_port(endpoint.target, policy.port),
                             weight: endpoint.weight,
                         };

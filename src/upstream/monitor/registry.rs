@@ -199,6 +199,7 @@ mod tests {
             spec: parse_service(&spec).unwrap().spec,
             all_endpoints: None,
             held: Box::default(),
+            awaits_registry: false,
         };
         let [first, second, third] = ["a:1", "a:2", "a:3"].map(|address| EndpointId { address: address.into(), ip: None });
         let (one, other) = (registry.health(&service(1), &first), registry.health(&service(1), &first));

@@ -24,7 +24,7 @@ static LOADS: AtomicUsize = AtomicUsize::new(0);
 
 fn service(name: &str, created: u64, spec: Value) -> Service {
     let id = ServiceId { name: Name::new(name).unwrap(), created_revision: Revision(created) };
-    Service { id, spec: parse_service(&spec).unwrap().spec, all_endpoints: None, held: Box::default() }
+    Service { id, spec: parse_service(&spec).unwrap().spec, all_endpoints: None, held: Box::default(), awaits_registry: false }
 }
 
 fn client(clients: &TlsClients, service: &Service) -> Arc<TlsClient> {

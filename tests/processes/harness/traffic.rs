@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use raftgate::tls::ClientFiles;
-use reqwest::{Client, StatusCode};
+use reqwest::{Method, RequestBuilder, StatusCode};
 use tokio::task::JoinHandle;
 
 use super::eventually;
@@ -33,6 +33,16 @@ impl Traffic {
         pause: Duration,
         judge: impl Fn(StatusCode, Option<u64>, &str) -> Result<(), String> + Send + 'static,
     ) -> Traffic {
+        Traffic::start_with(Method::GET, url, pause, judge)
+    }
+
+    /// Starts requests with another method than GET.
+    pub(crate) fn start_with(
+        method: Method,
+        url: String,
+        pause: Duration,
+        judge: impl Fn(StatusCode, Option<u64>, &str) -> Result<(), String> + Send + 'static,
+    ) -> Traffic {
         let stop = Arc::new(AtomicBool::new(false));
         let good = Arc::new(AtomicU64::new(0));
         let (stopped, counted) = (Arc::clone(&stop), Arc::clone(&good));
@@ -40,7 +50,10 @@ impl Traffic {
             let client = builder(&ClientFiles::default()).timeout(Duration::from_secs(10)).build().unwrap();
             let mut failures = Vec::new();
             while !stopped.load(Ordering::Relaxed) {
-                match one_request(&client, &url).await.and_then(|(status, revision, body)| judge(status, revision, &body)) {
+                match one_request(client.request(method.clone(), &url))
+                    .await
+                    .and_then(|(status, revision, body)| judge(status, revision, &body))
+                {
                     Ok(()) => _ = counted.fetch_add(1, Ordering::Relaxed),
                     Err(failure) => failures.push(failure),
                 }
@@ -69,8 +82,8 @@ pub(crate) async fn wait_for_answers(traffic: &[Traffic], answers: u64) {
     .await;
 }
 
-async fn one_request(client: &Client, url: &str) -> Result<(StatusCode, Option<u64>, String), String> {
-    let answer = client.get(url).send().await.map_err(|error| format!("{error:?}"))?;
+async fn one_request(request: RequestBuilder) -> Result<(StatusCode, Option<u64>, String), String> {
+    let answer = request.send().await.map_err(|error| format!("{error:?}"))?;
     let status = answer.status();
     let revision = answer.headers().get("raftgate-revision").and_then(|value| value.to_str().ok()?.parse().ok());
     let body = answer.text().await.map_err(|error| format!("body: {error:?}"))?;

@@ -10,14 +10,14 @@ use serde_json::json;
 
 use super::scenario::{Scenario, pause};
 use super::server::Kind;
-use crate::harness::{Backend, eventually};
+use crate::harness::Backend;
 
 /// A slow test of the function for each kind.
 macro_rules! for_kinds {
     ($test:ident: $($name:ident $kind:ident),+) => {
         mod $test {
             $(#[tokio::test(flavor = "multi_thread")]
-            #[ignore = "slow: .ci/long runs it"]
+            #[ignore = "slow, needs the registry"]
             async fn $name() {
                 super::$test(super::Kind::$kind).await;
             })+
@@ -32,24 +32,24 @@ for_kinds!(any_member_of_the_registry_may_fail: consul Consul, etcd Etcd);
 for_kinds!(half_of_the_instances_vanish_at_once: consul Consul, nacos Nacos);
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs consul"]
 async fn instances_in_consul_are_followed() {
     instances_are_followed(Kind::Consul).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
 async fn instances_in_etcd_are_followed() {
     instances_are_followed(Kind::Etcd).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs rnacos"]
 async fn instances_in_nacos_are_followed() {
     instances_are_followed(Kind::Nacos).await;
 }
 
 async fn instances_are_followed(kind: Kind) {
-    if !kind.is_installed() {
-        return;
-    }
     let fields = json!({"guard": {"hold": "5m"}, "routes": {"include": ["ord*"], "path": "/auto/{service}"}});
     let (mut scenario, first) = Scenario::start(kind, 1, fields).await;
     scenario.wait_for_report("1 routes: registry:orders").await;
@@ -292,17 +292,15 @@ async fn half_of_the_instances_vanish_at_once(kind: Kind) {
         }
         scenario.wait_for_report("10 of its endpoints disappeared").await;
         let (client, url) = (&scenario.cluster.client, scenario.cluster.nodes[0].proxy("/"));
-        let is_used = || async { (client.get(&url).send().await.ok()?.text().await.ok()? == "vanished").then_some(()) };
-        eventually("they still get requests", is_used).await;
+        for _ in 0..40 {
+            assert_ne!(client.get(&url).send().await.unwrap().text().await.unwrap(), "vanished", "they are only a reserve");
+        }
         if !is_alive {
-            // Between requests: one that is in progress would be lost with its backend.
-            scenario.stop_traffic().await;
             alive.clear();
-            scenario.start_traffic().await;
         }
         scenario.wait_for(&staying).await;
     }
     let failed = scenario.metric("raftgate_upstream_connects_total{result=\"failed\"").await;
-    assert_eq!(failed, 10.0, "one failed connection for each dead instance");
+    assert_eq!(failed, 0.0, "no connection to a dead instance");
     scenario.finish().await;
 }

@@ -3,6 +3,7 @@
 //! The slow tests print how long changes took (`--nocapture`). `PROGRAM` names another build for the nodes.
 
 mod consul;
+mod deploys;
 mod dns;
 mod dns_secured;
 mod errors;
@@ -11,5 +12,6 @@ mod every_kind;
 mod imitations;
 mod mistakes;
 mod nacos;
+mod priorities;
 mod scenario;
 mod server;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::{Duration, Instant};
 
-use http::StatusCode;
+use http::{Method, StatusCode};
 use raftgate::model::limits::FEATURE_LEVEL_MAX;
 use serde_json::{Value, json};
 
@@ -27,6 +27,8 @@ pub(super) struct Scenario {
     pub(super) cluster: Cluster,
     /// The nodes that are expected to know of changes.
     pub(super) nodes: Vec<usize>,
+    /// The method of the requests.
+    pub(super) method: Method,
     traffic: BTreeMap<usize, Traffic>,
 }
 
@@ -44,7 +46,13 @@ impl Scenario {
         eventually("the highest feature level", has_level).await;
         cluster.put(0, "/v1/services/orders", &json!({"discovery": {"source": "registry", "service": kind.orders()}})).await;
         cluster.put(0, "/v1/routes/orders", &route("/", "orders")).await;
-        Scenario { registry: Registry::new(kind, members, &cluster), cluster, nodes: vec![0, 1, 2], traffic: BTreeMap::new() }
+        Scenario {
+            registry: Registry::new(kind, members, &cluster),
+            cluster,
+            nodes: vec![0, 1, 2],
+            method: Method::GET,
+            traffic: BTreeMap::new(),
+        }
     }
 
     /// Starts everything, with one instance that responds with `first`.
@@ -77,8 +85,20 @@ impl Scenario {
     pub(super) async fn start_traffic(&mut self) {
         let judge = |status, _, body: &str| if status == StatusCode::OK { Ok(()) } else { Err(format!("{status} {body}")) };
         for &node in &self.nodes {
-            let start = || Traffic::start_paced(self.cluster.nodes[node].proxy("/"), Duration::from_millis(25), judge);
+            let start = || {
+                Traffic::start_with(self.method.clone(), self.cluster.nodes[node].proxy("/"), Duration::from_millis(25), judge)
+            };
             wait_for_answers(std::slice::from_ref(self.traffic.entry(node).or_insert_with(start)), 5).await;
+        }
+    }
+
+    /// Sends further requests through each node, all of which must succeed.
+    pub(super) async fn send(&self, count: usize) {
+        for &node in &self.nodes {
+            for _ in 0..count {
+                let request = self.cluster.client.request(self.method.clone(), self.cluster.nodes[node].proxy("/"));
+                assert_eq!(request.send().await.unwrap().status(), StatusCode::OK, "node {node}");
+            }
         }
     }
 
@@ -159,7 +179,7 @@ impl Scenario {
         }
         let time = start.elapsed();
         if held_count > 0 {
-            self.wait_for_report(&format!("{held_count} of its endpoints disappeared at once and are still used (guard)")).await;
+            self.wait_for_report(&format!("{held_count} of its endpoints disappeared at once and are held (guard)")).await;
         }
         (time, held_count)
     }

@@ -46,7 +46,7 @@ enum Type {
 const TYPES: [(&str, Type); 4] = [("Consul", Type::Consul), ("Etcd", Type::Etcd), ("Nacos", Type::Nacos), ("DNS", Type::Dns)];
 
 /// The fields that not every type has.
-const FIELDS_OF_TYPES: [(&str, &[Type]); 17] = [
+const FIELDS_OF_TYPES: [(&str, &[Type]); 18] = [
     ("routes", &[Type::Consul, Type::Etcd, Type::Nacos]),
     ("addresses", &[Type::Consul, Type::Etcd, Type::Nacos]),
     ("token", &[Type::Consul]),
@@ -61,6 +61,7 @@ const FIELDS_OF_TYPES: [(&str, &[Type]); 17] = [
     ("format", &[Type::Etcd]),
     ("servers", &[Type::Dns]),
     ("keep", &[Type::Dns]),
+    ("records", &[Type::Dns]),
     ("keyName", &[Type::Dns]),
     ("keySecret", &[Type::Dns]),
     ("keyAlgorithm", &[Type::Dns]),
@@ -99,6 +100,10 @@ pub(super) fn discovery(cursor: &Cursor<'_>, report: &mut Report) -> Option<Disc
     {
         // Consul lists its own servers as a service.
         routes.exclude.push("consul".to_owned());
+    }
+    if let Some(routes) = routes.as_mut().filter(|routes| registry_type == Type::Consul && routes.is_opt_in()) {
+        // A sidecar inherits the tags and metadata of its service.
+        routes.exclude.push("*-sidecar-proxy".to_owned());
     }
     Some(DiscoverySpec { registry: registry?, guard: guard?, routes })
 }
@@ -144,6 +149,8 @@ fn dns(object: &Object<'_>, report: &mut Report) -> Option<Dns> {
     let servers: Vec<SocketAddr> = fields.iter().filter_map(|field| field.read(1..=URL_BYTES_MAX, read, report)).collect();
     let keep = time(object, "keep", Duration::ZERO, DURATIONS, report);
     let tls = optional(object, "tls", |field| tls::tls(field, report).map(Arc::new));
+    let is_always_srv =
+        object.get("records").map_or(Some(false), |field| field.choice(&[("Auto", false), ("SRV", true)], &[], report));
     let has_key = ["keyName", "keySecret", "keyAlgorithm"].into_iter().any(|name| object.get(name).is_some());
     let key = if has_key { Some(dns_key(object, report)?) } else { None };
     if fields.is_empty()
@@ -152,7 +159,7 @@ fn dns(object: &Object<'_>, report: &mut Report) -> Option<Dns> {
         field.fail(report, "needs `servers`: name the DNS servers that it is for");
         return None;
     }
-    Some(Dns { servers, keep: keep?, tls: tls?, key })
+    Some(Dns { servers, keep: keep?, tls: tls?, key, is_always_srv: is_always_srv? })
 }
 
 fn dns_key(object: &Object<'_>, report: &mut Report) -> Option<DnsKey> {
@@ -189,12 +196,14 @@ fn drop_guard(cursor: &Cursor<'_>, report: &mut Report) -> Option<DropGuard> {
 }
 
 fn route_template(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteTemplate> {
-    let fields = ["include", "exclude", "hostnames", "path", "keepPrefix", "forgetAfter", "service"];
+    let fields = ["include", "exclude", "tags", "metadata", "hostnames", "path", "keepPrefix", "forgetAfter", "service"];
     let object = cursor.object(&fields, &[], report)?;
-    let [include, exclude, hostnames] = ["include", "exclude", "hostnames"].map(|name| {
+    let [include, exclude, tags, hostnames] = ["include", "exclude", "tags", "hostnames"].map(|name| {
         let fields = object.list(name, SELECTORS_MAX, report);
         fields.iter().filter_map(|field| text(field, report)).collect::<Vec<_>>()
     });
+    let metadata =
+        object.get("metadata").map_or(Some(BTreeMap::new()), |field| field.texts(SELECTORS_MAX, TEXT_BYTES_MAX, report));
     let path = object.get("path").map_or(Some("/{service}".to_owned()), |field| text(&field, report))?;
     let keep_prefix = object.get("keepPrefix").map_or(Some(false), |field| field.boolean(report));
     let forget_after = time(&object, "forgetAfter", Duration::from_secs(3600), DURATIONS, report);
@@ -228,6 +237,8 @@ fn route_template(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteTempl
     Some(RouteTemplate {
         include: if object.get("include").is_some() { include } else { vec!["*".to_owned()] },
         exclude,
+        tags,
+        metadata: metadata?,
         hostnames,
         path,
         keep_prefix: keep_prefix?,

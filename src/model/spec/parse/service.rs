@@ -13,6 +13,8 @@ use crate::model::spec::service::{Endpoint, Protocol, ServiceSpec};
 use crate::model::spec::tls::ServiceTls;
 
 const ENDPOINTS_MAX: usize = 10_000;
+/// The same as in SRV records.
+const PRIORITY_MAX: u32 = 65_535;
 
 /// Bytes of an address at most: a host name, a colon and a port.
 pub(super) const ADDRESS_BYTES_MAX: usize = 259;
@@ -95,8 +97,9 @@ fn endpoints(service: &Object<'_>, report: &mut Report) -> Vec<Endpoint> {
     let mut seen: BTreeMap<String, Pointer> = BTreeMap::new();
     let mut endpoints = Vec::new();
     for cursor in service.list("endpoints", ENDPOINTS_MAX, report) {
-        let Some(object) = cursor.object(&["address", "weight"], &["zone"], report) else { continue };
+        let Some(object) = cursor.object(&["address", "weight", "priority"], &["zone"], report) else { continue };
         let weight = object.get("weight").map_or(Some(1), |field| field.integer(0..=WEIGHT_MAX, report));
+        let priority = object.get("priority").map_or(Some(0), |field| field.integer(0..=PRIORITY_MAX, report));
         let Some(field) = object.require("address", report) else { continue };
         let Some(address) = field.read(1..=ADDRESS_BYTES_MAX, host::address, report) else { continue };
         if let Some(other) = seen.get(&address) {
@@ -104,7 +107,7 @@ fn endpoints(service: &Object<'_>, report: &mut Report) -> Vec<Endpoint> {
             continue;
         }
         seen.insert(address.clone(), field.path());
-        endpoints.extend(weight.map(|weight| Endpoint { address, weight }));
+        endpoints.extend(weight.zip(priority).map(|(weight, priority)| Endpoint { address, weight, priority }));
     }
     endpoints
 }

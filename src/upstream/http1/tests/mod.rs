@@ -31,7 +31,7 @@ pub(super) fn endpoint_of(budget: IdleBudget, address: &str) -> Rc<Endpoint> {
     let id = EndpointId { address: address.into(), ip: None };
     let target = Target::Address(address.parse().unwrap());
     Endpoint::new(
-        &ResolvedEndpoint { id, target, weight: 1 },
+        &ResolvedEndpoint { id, target, weight: 1, priority: 0 },
         Protocol::Http1,
         None,
         &Rc::new(budget),

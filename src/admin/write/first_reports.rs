@@ -1,0 +1,67 @@
+//! Extends `wait=live` to the first response of a registry about a service that a write changed.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+
+use crate::admin::Shared;
+use crate::model::{Kind, Name, ResourceKey, Revision};
+use crate::raft::MemberLive;
+
+/// The longest wait for registries.
+const WAIT_MAX: Duration = Duration::from_secs(3);
+/// The maximum number of warnings.
+const WARNINGS_MAX: usize = 20;
+
+/// Waits until all members serve `revision` and the first instances of its services.
+///
+/// Returns the state of each member, and a warning for each service whose registry is silent.
+pub(super) async fn await_with_instances(
+    shared: &Shared,
+    revision: Revision,
+    deadline: Instant,
+) -> (Vec<MemberLive>, Vec<String>) {
+    let cluster = &shared.admin.cluster;
+    let mut members = cluster.wait_live(revision, deadline).await;
+    let changed = changed_services(shared, revision);
+    if changed.is_empty() {
+        return (members, Vec::new());
+    }
+    let live = &shared.admin.live;
+    let unreported = || {
+        let table = live.load();
+        changed.iter().filter(move |(service, _)| table.service(service).is_some_and(|service| service.awaits_registry))
+    };
+    let mut published = live.published();
+    // Half of the remaining time is left for the members.
+    let now = Instant::now();
+    let limit = now + WAIT_MAX.min(deadline.saturating_duration_since(now) / 2);
+    let _ = timeout_at(limit, published.wait_for(|_| unreported().next().is_none())).await;
+    let warnings = unreported().take(WARNINGS_MAX).map(|(service, source)| {
+        format!("Service/{service} has no endpoints yet, because its registry has not responded: see `raftgate get discovery {source}`")
+    });
+    let warnings = warnings.collect();
+    let version = live.load().identity().endpoints_version;
+    for with_endpoints in cluster.wait_endpoints_live(version, deadline).await.into_iter().filter(|member| !member.live) {
+        if let Some(member) = members.iter_mut().find(|member| member.id == with_endpoints.id && member.live) {
+            *member = with_endpoints;
+        }
+    }
+    (members, warnings)
+}
+
+/// Returns the services that follow a registry, with its name, if `revision` changed either.
+fn changed_services(shared: &Shared, revision: Revision) -> Vec<(Name, Name)> {
+    let state = shared.admin.cluster.state();
+    let table = shared.admin.live.load();
+    let mut changed = Vec::new();
+    for discovery in state.resources_after(Kind::Discovery, None) {
+        for service in table.services_of(&discovery.key.name) {
+            let stored = state.get(&ResourceKey::new(Kind::Service, service.id.name.clone()));
+            if discovery.revision == revision || stored.is_some_and(|stored| stored.revision == revision) {
+                changed.push((service.id.name.clone(), discovery.key.name.clone()));
+            }
+        }
+    }
+    changed
+}
