@@ -93,6 +93,7 @@ fn verdict(answer: &Value) -> String {
     let answered = format!("{} {}", styled(GOOD, "handled by"), candidate(outcome));
     match outcome.get("unservable").and_then(Value::as_str) {
         Some(reason) => format!("{answered}\n  {}: the proxy responds with {failed}: {reason}", styled(BAD, "unservable")),
+        None if answer["preflight"] == true => format!("{answered}\n  a CORS preflight: the proxy responds with 204"),
         None => answered,
     }
 }

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use regex::{Regex, RegexSet};
 
 /// The error for a secret that is a placeholder.
-pub const PLACEHOLDER_ERROR: &str = "is a placeholder, and raftgate does not expand variables or templates: replace it \
+pub const PLACEHOLDER_ERROR: &str = "the value is a placeholder, and raftgate does not expand variables or templates: replace it \
                                      with the secret, for example with `envsubst`";
 
 /// The replacement for a secret in a message.
@@ -18,7 +18,7 @@ const PLACEHOLDERS: [&str; 11] = [
     r"\$\([A-Z_][A-Z0-9_]{2,}\)",
     r"\{\{-? *[.$]?[A-Za-z_][A-Za-z0-9_.-]{2,}( [^}]*)?\}\}",
     // The others must be the whole text.
-    r"^([$#%]\{.*\}|\$?\{\{.*\}\}|\$\(.*\)|\(\(.*\)\)|<%.*%>|\{%.*%\})$",
+    r"^([$#%]\{.*\}[#%]?|\$?\{\{.*\}\}|\$\(.*\)|\(\(.*\)\)|<%.*%>|\{%.*%\})$",
     // `$ecret1` is a plausible password, unlike `$SECRET` and `$api_key`.
     r"^\$([A-Z_][A-Z0-9_]*|[a-z]+(_[a-z0-9]+)+|env:[A-Za-z0-9_]+)$",
     r"^\$[A-Za-z]*([Kk]ey|[Tt]oken|[Ss]ecret|[Pp]assword)$",
@@ -57,7 +57,7 @@ mod tests {
     #[test]
     fn placeholders_are_told_from_secrets() {
         let placeholders = "${X};${PARTNER_API_KEY_SECRET};${TOKEN:-none};sk-${KEY};$X;$API_KEY;$api_key;$token;$env:KEY;{{ x }};\
-                            {{.Values.key}};${{ secrets.KEY }};%X%;$(X);$(cat key.txt);<your-key>;<API KEY>;<%= key %>;#{key};\
+                            {{.Values.key}};${{ secrets.KEY }};%X%;$(X);$(cat key.txt);<your-key>;<API KEY>;<%= key %>;#{key};#{KEY}#;\
                             __TOKEN__;((key));your-api-key-here;REPLACE_ME; ${X}\n";
         for text in placeholders.split(';') {
             assert!(is_placeholder(text), "{text}");

@@ -10,6 +10,8 @@ use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use http::Method;
+
 use super::index::conditions::RequestView;
 use super::index::key::{HostPattern, depth, suffixes};
 use super::index::rule::{Candidate, CompiledRule};
@@ -17,7 +19,7 @@ use super::index::shard::fits;
 use super::request::Matched;
 use crate::model::Name;
 use crate::model::folding::{Folding, READINGS_MAX, Reading, lower_case, readings, toggle_last_slash};
-use crate::model::spec::{PathMatch, PathMatchType};
+use crate::model::spec::{Filter, PathMatch, PathMatchType};
 
 /// The reason why a request's path is ambiguous.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,16 +35,22 @@ pub enum Bypass {
         /// The policy with the guard, or `None` if this node cannot read the route.
         policy: Option<Name>,
     },
+    /// The rule rewrites the path, and a hidden `..` could lead out of the rewritten prefix.
+    LeavesRewrite,
     /// The path has more readings than are looked up.
     TooManyReadings,
 }
 
 impl fmt::Display for Bypass {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Bypass::Guarded { path, route, rule, policy } = self else {
-            return write!(f, "backends may read the path in more than {READINGS_MAX} ways");
+        let (path, route, rule, policy) = match self {
+            Bypass::Guarded { path, route, rule, policy } => (path, route, rule, policy),
+            Bypass::LeavesRewrite => {
+                return write!(f, "backends may read `..` in the path, which would leave the rewritten path");
+            }
+            Bypass::TooManyReadings => return write!(f, "backends may read the path in more than {READINGS_MAX} ways"),
         };
-        write!(f, "backends may read the path as {path}, which rule {rule} of route {route} ")?;
+        write!(f, "backends may read the request as {path}, which rule {rule} of route {route} ")?;
         match policy {
             Some(policy) => write!(f, "guards with policy {policy}"),
             None => write!(f, "matches; this node cannot read that route"),
@@ -63,12 +71,36 @@ impl Matched {
             return None;
         }
         let Some(readings) = readings(request.path) else { return Some(Bypass::TooManyReadings) };
+        let climbs = |reading: &Reading<'_>| reading.path.split('/').any(|element| element == "..");
+        if readings.len() > 1 && self.rewrites_path() && readings.iter().any(climbs) {
+            return Some(Bypass::LeavesRewrite);
+        }
+        if request.method == Method::HEAD
+            && self.route_match().method.is_none()
+            && let Some(bypass) = self.bypass_as_get(request)
+        {
+            return Some(bypass);
+        }
         let last_slash_matters = self.snapshot.index.has_more_than_prefixes(request.host);
         readings.iter().find_map(|reading| {
             let search = Search { matched: self, request, own_path: self.own_path(reading) };
             let toggled = last_slash_matters.then(|| toggle_last_slash(&reading.path)).flatten();
             search.in_any_case(&reading.path).or_else(|| search.in_any_case(&toggled?))
         })
+    }
+
+    /// Checks a HEAD request as GET, because backends serve both with one handler.
+    fn bypass_as_get(&self, head: &RequestView<'_>) -> Option<Bypass> {
+        let request = &RequestView { method: &Method::GET, ..*head };
+        let search = Search { matched: self, request, own_path: None };
+        let direct = search.bypassed(self.snapshot.winner(request)?, &format!("GET {}", request.path));
+        direct.or_else(|| self.bypass(request))
+    }
+
+    fn rewrites_path(&self) -> bool {
+        let rule = &self.rule.rule;
+        let mut filters = rule.filters.iter().chain(rule.backend_refs.iter().flat_map(|backend| &backend.filters));
+        filters.any(|filter| matches!(filter, Filter::UrlRewrite(rewrite) if rewrite.path.is_some()))
     }
 
     /// Returns the rule's own path, folded like `reading`, if it still matches that reading.

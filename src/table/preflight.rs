@@ -10,6 +10,7 @@ use http::{HeaderMap, HeaderName, Method};
 
 use super::index::conditions::{Failure, RequestView, header_holds, queries_hold};
 use super::index::rule::{Candidate, CompiledRule};
+use super::request::Matched;
 use super::snapshot::Snapshot;
 use crate::model::spec::{Filter, PolicySpec};
 
@@ -30,7 +31,7 @@ impl Snapshot {
         }
         let announced = RequestView { method: &method, ..*request };
         let found = self.index.walk(request.host, request.path, &mut |candidate| {
-            let expects_preflights = || self.expects_preflights(&candidate.rule, request.listener);
+            let expects_preflights = || self.has_cors_or(&candidate.rule, request.listener, exempts_preflights);
             match self.failure(candidate, &announced) {
                 None => ControlFlow::Break(expects_preflights().then_some(candidate)),
                 Some(Failure::Header(_)) if could_match(candidate, request) && expects_preflights() => {
@@ -42,17 +43,30 @@ impl Snapshot {
         found.break_value().flatten()
     }
 
-    fn expects_preflights(&self, rule: &CompiledRule, listener: &str) -> bool {
+    /// Returns true if the rule has CORS settings, or a policy that satisfies `alternative`.
+    fn has_cors_or(&self, rule: &CompiledRule, listener: &str, alternative: fn(&PolicySpec) -> bool) -> bool {
         if rule.rule.filters.iter().any(|filter| matches!(filter, Filter::Cors(_))) {
             return true;
         }
         let chains = self.policy_chains(rule, listener);
-        chains.iter().all(|chain| chain.iter().filter_map(|attached| attached.spec()).any(handles_preflights))
+        chains
+            .iter()
+            .all(|chain| chain.iter().filter_map(|attached| attached.spec()).any(|spec| spec.cors.is_some() || alternative(spec)))
     }
 }
 
-fn handles_preflights(spec: &PolicySpec) -> bool {
-    spec.cors.is_some() || spec.authentication.as_ref().is_some_and(|methods| methods.exempt_preflights)
+impl Matched {
+    /// Returns true if `request` is a preflight to which the gateway itself responds.
+    pub fn responds_to_preflight(&self, request: &RequestView<'_>) -> bool {
+        let is_preflight = request.method == Method::OPTIONS
+            && request.headers.contains_key(ORIGIN)
+            && request.headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD);
+        is_preflight && self.snapshot.has_cors_or(&self.rule, request.listener, |_| false)
+    }
+}
+
+fn exempts_preflights(spec: &PolicySpec) -> bool {
+    spec.authentication.as_ref().is_some_and(|methods| methods.exempt_preflights)
 }
 
 /// Returns true if the query matches and the real request could have the required headers.

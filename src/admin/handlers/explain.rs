@@ -59,7 +59,9 @@ pub(crate) async fn post(
     answer["grpc"] = json!(refusal.is_none() && is_grpc(view.method, view.headers));
     let matched = explanation.outcome.and_then(|_| snapshot.find(&view));
     let bypass = matched.as_ref().and_then(|matched| matched.bypass(&view));
-    let matched = matched.filter(|_| bypass.is_none());
+    let is_preflight = matched.as_ref().is_some_and(|matched| matched.responds_to_preflight(&view));
+    answer["preflight"] = json!(is_preflight);
+    let matched = matched.filter(|_| bypass.is_none() && !is_preflight);
     answer["backends"] = matched.as_ref().map_or_else(|| json!([]), |matched| backends(&shared, &snapshot, matched));
     answer["mirrors"] = matched.as_ref().map_or_else(|| json!([]), |matched| mirrors(&shared, &snapshot, matched));
     answer["policies"] = match matched.as_ref().filter(|_| refusal.is_none()) {

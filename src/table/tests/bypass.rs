@@ -124,6 +124,31 @@ fn guards_count_wherever_they_are_attached_and_follow_changes() {
     assert!(change(vec![put(Kind::Policy, "login", &everywhere)]));
 }
 
+#[test]
+fn neither_a_rewrite_nor_head_leads_past_a_guard() {
+    let mut rewriting = rule("/a/b");
+    let path = json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": "/public"});
+    rewriting["filters"] = json!([{"type": "URLRewrite", "urlRewrite": {"path": path}}]);
+    let mut only_get = rule("+/admin");
+    only_get["matches"][0]["method"] = json!("GET");
+    let mut state = State::default();
+    let rules = json!({"rules": [rewriting, only_get, rule("/")]});
+    apply(&mut state, vec![put(Kind::Policy, "login", &login()), put(Kind::Route, "r", &rules)]);
+    let table = Arc::new(Snapshot::build(&state));
+    let headers = HeaderMap::new();
+    for (method, path, expected) in [
+        (Method::GET, "/a/b/..;/admin", true),
+        (Method::GET, "/a/b/c;v=1", false),
+        (Method::HEAD, "/admin", true),
+        (Method::HEAD, "/ADMIN", true),
+        (Method::HEAD, "/other", false),
+        (Method::POST, "/admin", false),
+    ] {
+        let request = RequestView { listener: "l", host: "a", path, query: None, method: &method, headers: &headers };
+        assert_eq!(table.find(&request).unwrap().bypass(&request).is_some(), expected, "{method} {path}");
+    }
+}
+
 /// Reads a path like a backend with the habits whose bits are set, independently of `folding`.
 fn as_backend_reads(path: &str, habits: u8) -> String {
     let has = |bit: u8| habits & (1 << bit) != 0;

@@ -10,13 +10,24 @@ pub(super) fn path_warning(match_type: PathMatchType, path: &str) -> Option<Stri
     if !path.contains(['*', ':', '{', '<', '[', '|', '\\', '^', '$', '+']) {
         return None;
     }
+    // In nginx and Traefik this matches a prefix, but here an expression matches the whole path.
+    if let Some(prefix) = path.strip_prefix('^').filter(|rest| path_warning(PathMatchType::Exact, rest).is_none())
+        && match_type == PathMatchType::RegularExpression
+    {
+        let instead = written("PathPrefix", prefix);
+        return Some(format!(
+            "{path:?} matches only {prefix:?}, because an expression must match the whole path; write {instead}"
+        ));
+    }
     let has_parameter = |prefix: &str| path.split('/').any(|part| part.starts_with(prefix) && parameter(part).is_some());
     let is_suspect = match match_type {
         PathMatchType::Exact | PathMatchType::PathPrefix => is_regex(path) || path.contains(['*', '{', '[']) || has_parameter(""),
         PathMatchType::PathTemplate => {
             path.split('/').any(|part| !part.starts_with('{') && path_warning(PathMatchType::Exact, part).is_some())
         }
-        PathMatchType::RegularExpression => !is_regex(path) && (path.ends_with("/*") || has_parameter(":")),
+        PathMatchType::RegularExpression => {
+            !is_regex(path) && (path.ends_with("/*") || path.ends_with("/**") || has_parameter(":"))
+        }
     };
     is_suspect.then(|| {
         let instead = replacement(match_type, path);
@@ -119,6 +130,8 @@ mod tests {
             (PathPrefix, "/*.{js,css}", "RegularExpression", r"/.*\.(js|css)"),
             (PathTemplate, "/{team}/:id/*", "PathTemplate", "/{team}/{id}/{*rest}"),
             (RegularExpression, "/admin/*", "PathPrefix", "/admin"),
+            (RegularExpression, "/admin/**", "PathPrefix", "/admin"),
+            (RegularExpression, "^/admin", "PathPrefix", "/admin"),
         ] {
             let warning = path_warning(match_type, path).unwrap_or_default();
             assert!(warning.contains(&written(expected_type, expected)), "{path}: {warning}");
