@@ -24,8 +24,7 @@ use tempfile::TempDir;
 pub(crate) use self::backend::Backend;
 pub(crate) use self::node::{Node, bare};
 pub(crate) use self::traffic::{Traffic, expect_body, wait_for_answers};
-pub(crate) use self::turn::Load;
-use self::turn::Turn;
+pub(crate) use self::turn::{Load, Turn};
 use crate::certificates::builder;
 
 /// How long a condition may take to come true before a test gives up on it.

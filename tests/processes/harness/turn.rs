@@ -26,10 +26,10 @@ thread_local! {
 }
 
 /// A test's turn to have clusters. All of its clusters share it.
-pub(super) struct Turn(Load);
+pub(crate) struct Turn(Load);
 
 impl Turn {
-    pub(super) fn take(load: Load) -> Arc<Turn> {
+    pub(crate) fn take(load: Load) -> Arc<Turn> {
         if let Some(turn) = OWN_TURN.with_borrow(Weak::upgrade) {
             return turn;
         }

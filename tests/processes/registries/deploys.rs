@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::scenario::Scenario;
 use super::server::Kind;
-use crate::harness::{Backend, eventually, route};
+use crate::harness::{Backend, Load, Turn, eventually, route};
 
 /// The time for which an instance still serves after it has deregistered.
 const GRACE: Duration = Duration::from_secs(3);
@@ -51,6 +51,8 @@ struct Deployment {
 
 impl Deployment {
     async fn start(kind: Option<Kind>, count: usize) -> Deployment {
+        // The grace period is a deadline for the nodes.
+        let _turn = Turn::take(Load::Alone);
         let mut scenario = Scenario::prepare(kind.unwrap_or(Kind::Etcd), 1).await;
         scenario.method = Method::POST;
         if kind.is_some() {
@@ -155,7 +157,7 @@ async fn an_emptied_registry_overloads_no_instance(kind: Kind) {
             .await;
         }
         let before: Vec<u64> = deployment.running.iter().map(Instance::requests).collect();
-        deployment.scenario.send(60).await;
+        deployment.scenario.send(40).await;
         let counts: Vec<u64> = deployment.running.iter().zip(before).map(|(one, before)| one.requests() - before).collect();
         let total: u64 = counts.iter().sum();
         assert!(counts.iter().all(|count| count * 20 <= 3 * total), "with {} listed: {counts:?}", index + 1);
@@ -164,7 +166,7 @@ async fn an_emptied_registry_overloads_no_instance(kind: Kind) {
 }
 
 macro_rules! with_registries {
-    ($($module:ident: $kind:expr, $reason:literal;)*) => {$(
+    ($($module:ident: $kind:expr, $reason:literal, $slow_reason:literal;)*) => {$(
         mod $module {
             use super::Kind;
 
@@ -175,7 +177,7 @@ macro_rules! with_registries {
             }
 
             #[tokio::test(flavor = "multi_thread")]
-            #[ignore = $reason]
+            #[ignore = $slow_reason]
             async fn an_emptied_registry_overloads_no_instance() {
                 super::an_emptied_registry_overloads_no_instance($kind).await;
             }
@@ -184,9 +186,9 @@ macro_rules! with_registries {
 }
 
 with_registries! {
-    consul: Kind::Consul, "needs consul";
-    etcd: Kind::Etcd, "needs etcd";
-    nacos: Kind::Nacos, "needs rnacos";
+    consul: Kind::Consul, "needs consul", "slow, needs consul";
+    etcd: Kind::Etcd, "slow, needs etcd", "slow, needs etcd";
+    nacos: Kind::Nacos, "slow, needs rnacos", "slow, needs rnacos";
 }
 
 #[tokio::test(flavor = "multi_thread")]

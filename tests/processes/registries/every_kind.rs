@@ -44,7 +44,7 @@ async fn instances_in_etcd_are_followed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs rnacos"]
+#[ignore = "slow, needs rnacos"]
 async fn instances_in_nacos_are_followed() {
     instances_are_followed(Kind::Nacos).await;
 }

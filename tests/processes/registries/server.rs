@@ -33,11 +33,6 @@ impl Kind {
         }
     }
 
-    pub(super) fn is_installed(self) -> bool {
-        let program = self.facts().1;
-        Command::new(program).arg("--version").output().inspect_err(|_| eprintln!("not run: {program} is not installed")).is_ok()
-    }
-
     /// What the service `orders` is called there.
     pub(super) fn orders(self) -> &'static str {
         if self == Kind::Dns { "_orders._tcp.test" } else { "orders" }
