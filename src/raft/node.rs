@@ -235,12 +235,11 @@ impl Node {
             Some(id) if id == shared.node_id() => shared.leader_rounds.join().await?,
             Some(_) => shared.follower_rounds.join().await?,
         };
-        let mut applied = shared.applied.clone();
-        let applied = applied.wait_for(|applied| applied.log_id.is_some_and(|id| id.index >= read.index)).await;
+        let state = reads::wait_applied(shared.applied.clone(), read).await;
         if shared.divergence.aside().is_some() {
             return Err("this node has isolated itself because its data differs from the majority".to_owned());
         }
-        applied.map(|applied| applied.state.clone()).map_err(|_| "this node is stopping".to_owned())
+        state.ok_or_else(|| "this node is stopping".to_owned())
     }
 
     /// This node's State as it stands; it may be behind.

@@ -6,10 +6,11 @@
 
 use std::future::Future;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::store::LogId;
+use crate::model::State;
+use crate::store::{AppliedState, LogId};
 
 /// Readers that may wait for the next round.
 const WAITING_MAX: usize = 8192;
@@ -58,15 +59,38 @@ where
     stopping.run_until_cancelled(rounds).await;
 }
 
+/// Waits until this node may serve a read at `read`. Returns `None` if the node stops first.
+///
+/// `read` can be the uncommitted first entry of a leader, which a later leader may replace. An idle
+/// cluster may then never reach its index. Log ids are ordered by leader first, so any applied entry
+/// of a later leader ends the wait. That is safe because it follows all earlier committed entries.
+pub(crate) async fn wait_applied(mut applied: watch::Receiver<AppliedState>, read: LogId) -> Option<State> {
+    let applied = applied.wait_for(|applied| applied.log_id >= Some(read)).await.ok()?;
+    Some(applied.state.clone())
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
 
+    use futures_util::FutureExt as _;
     use tokio::sync::Semaphore;
 
     use super::*;
     use crate::store::LeaderId;
+
+    #[tokio::test]
+    async fn a_read_does_not_wait_for_an_entry_that_a_later_leader_replaced() {
+        let log_id = |term, index| LogId::new(LeaderId { term, node_id: 1 }, index);
+        for (term, index, is_ready) in [(3, 7, true), (2, 10, true), (2, 11, true), (2, 9, false), (1, 10, false)] {
+            let applied = watch::Sender::new(AppliedState { log_id: Some(log_id(1, 5)), ..AppliedState::default() });
+            let mut read = Box::pin(wait_applied(applied.subscribe(), log_id(2, 10)));
+            assert!(read.as_mut().now_or_never().is_none());
+            applied.send_modify(|applied| applied.log_id = Some(log_id(term, index)));
+            assert_eq!(read.now_or_never().flatten().is_some(), is_ready, "applied term {term}, index {index}");
+        }
+    }
 
     #[tokio::test]
     async fn readers_share_rounds_and_never_one_that_has_begun() {
