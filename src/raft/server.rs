@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::Stream;
 use openraft::async_runtime::WatchReceiver;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::time::Instant;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
@@ -29,7 +30,7 @@ use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::pb::peer as pb;
 use crate::pb::peer::peer_server::{Peer, PeerServer};
 use crate::pb::peer::snapshot_request::Part;
-use crate::store::{Snapshot, SnapshotFile};
+use crate::store::{Snapshot, SnapshotFile, Vote};
 
 /// Calls of one connection that are under way at once.
 const STREAMS_MAX: u32 = 8192;
@@ -98,6 +99,25 @@ fn core_failed(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }
 
+/// Installs a snapshot, waits until the entries that it covers are durable, and returns this node's vote.
+///
+/// Before 0.10.2, openraft immediately acknowledges a snapshot of entries that it knows to be
+/// committed, even if they are not synced yet. The leader would count them as stored here. The
+/// response to an empty append waits for the sync.
+async fn install_durably(raft: &Raft, vote: Vote, snapshot: Snapshot) -> Result<Vote, Status> {
+    let prev_log_id = snapshot.meta.last_log_id;
+    let installed = raft.install_full_snapshot(vote, snapshot).await.map_err(core_failed)?;
+    if installed.vote != vote {
+        return Ok(installed.vote);
+    }
+    let request = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: prev_log_id };
+    match raft.append_entries(request).await.map_err(core_failed)? {
+        AppendEntriesResponse::Success => Ok(vote),
+        AppendEntriesResponse::HigherVote(higher) => Ok(higher),
+        other => Err(core_failed(format!("the log does not match the installed snapshot: {other}"))),
+    }
+}
+
 impl PeerService {
     /// The Raft core, for a message of a peer that may speak to it.
     fn admit(&self, header: Option<&pb::Header>, sender: Proved) -> Result<Raft, Status> {
@@ -158,8 +178,8 @@ impl Peer for PeerService {
         if *snapshot.meta() != meta {
             return Err(Status::invalid_argument("the snapshot covers something else than its sender says"));
         }
-        let installed = raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await.map_err(core_failed)?;
-        Ok(Response::new(pb::SnapshotResponse { vote: Some(wire::vote(&installed.vote)) }))
+        let vote = install_durably(&raft, vote, Snapshot { meta, snapshot }).await?;
+        Ok(Response::new(pb::SnapshotResponse { vote: Some(wire::vote(&vote)) }))
     }
 
     async fn transfer_leader(

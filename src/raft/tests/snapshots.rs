@@ -1,5 +1,6 @@
 //! Snapshots that arrive whole, broken off, damaged or unwanted.
 
+use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -142,5 +143,36 @@ async fn a_snapshot_whose_sender_dies_gives_way_to_the_next_one() {
     }
     receiving.send(receiving.head.clone(), &receiving.bytes).await.unwrap();
     receiving.check().await;
+    receiving.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_of_committed_entries_is_acknowledged_only_once_they_are_durable() {
+    let receiving = Receiving::start().await;
+    let running = &receiving.cluster.running[&1];
+    eventually("the last entry of the bootstrap", || running.node.applied().borrow().state.feature_level() == FEATURE_LEVEL_MAX)
+        .await;
+    // The test acts as the leader from here on.
+    let core = running.node.core();
+    core.runtime_config().elect(false);
+    let last = wire::read_log_id(receiving.head.last_log_id.as_ref().unwrap()).unwrap();
+    let vote = store::Vote { leader_id: last.leader_id, committed: true };
+    let previous = running.node.applied().borrow().log_id.unwrap();
+    let append = |entries, leader_commit| AppendEntriesRequest { vote, prev_log_id: Some(previous), entries, leader_commit };
+    assert!(core.append_entries(append(Vec::new(), None)).await.unwrap().is_success());
+
+    running.log.hold_syncs(true);
+    let entry = |index| store::Entry { log_id: store::LogId::new(last.leader_id, index), payload: store::Payload::Blank };
+    let request = append((previous.index + 1..=last.index).map(entry).collect(), Some(last));
+    let appended = tokio::spawn(async move { core.append_entries(request).await });
+    eventually("the entries are applied", || running.node.status().applied_index == last.index).await;
+    let head = pb::SnapshotHead { vote: Some(wire::vote(&vote)), ..receiving.head.clone() };
+    let mut sent = Box::pin(receiving.send(head, &receiving.bytes));
+    let early = tokio::time::timeout(Duration::from_secs(2), &mut sent).await;
+    running.log.hold_syncs(false);
+    assert!(early.is_err(), "acknowledged before the sync: {early:?}");
+
+    assert_eq!(sent.await.unwrap().vote, Some(wire::vote(&vote)));
+    assert!(appended.await.unwrap().unwrap().is_success());
     receiving.cluster.stop().await;
 }

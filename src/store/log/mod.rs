@@ -49,6 +49,8 @@ pub(crate) struct LogShared {
     blocking: Blocking,
     metrics: Metrics,
     ended: watch::Sender<bool>,
+    #[cfg(test)]
+    syncs_held: watch::Sender<bool>,
     /// Where a known bug publishes too early.
     #[cfg(feature = "known-bugs")]
     early: std::sync::OnceLock<watch::Sender<crate::model::State>>,
@@ -65,6 +67,8 @@ impl LogShared {
             blocking,
             metrics,
             ended: watch::Sender::new(false),
+            #[cfg(test)]
+            syncs_held: watch::Sender::new(false),
             #[cfg(feature = "known-bugs")]
             early: std::sync::OnceLock::new(),
         }
@@ -175,6 +179,12 @@ impl LogCloser {
     #[cfg(test)]
     pub(crate) fn break_disk(&self) {
         self.shared.database().unwrap().broken.store(true, std::sync::atomic::Ordering::Relaxed);
+    }
+
+    /// Delays every sync of the log while `is_held` is true.
+    #[cfg(test)]
+    pub(crate) fn hold_syncs(&self, is_held: bool) {
+        self.shared.syncs_held.send_replace(is_held);
     }
 
     /// Takes no more work, writes what waits, syncs log and mark, closes the database and gives the data directory free. Call it once

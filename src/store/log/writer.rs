@@ -214,6 +214,8 @@ impl Writer {
         let started = Instant::now();
         self.database.apply(std::mem::take(&mut self.batch))?;
         crash_point("append-applied");
+        #[cfg(test)]
+        self.shared.syncs_held.subscribe().wait_for(|is_held| !is_held).await.map_err(io::Error::other)?;
         self.database.sync().await?;
         crash_point("append-synced");
         self.shared.metrics.log_sync_duration.observe(started.elapsed().as_secs_f64());
