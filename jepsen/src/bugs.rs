@@ -51,7 +51,7 @@ struct Case {
     delay_ms: u32,
 }
 
-const CASES: [Case; 13] = [
+const CASES: [Case; 14] = [
     case("flush-without-sync", "I1", "set", "power-cut-all", &["I1", "nodes"], 0),
     case("vote-not-synced", "vote never lower", "register", "power-cut-majority", &["I1", "I4", "nodes"], 0),
     case("stale-read", "I2", "register", "partition-leader-minority", &["I2"], 0),
@@ -61,6 +61,7 @@ const CASES: [Case; 13] = [
     case("id-reuse", "I1", "set", "wiped-disk", &["I1", "final"], 0),
     case("stale-table", "I5", "txn", "kill-leader", &["I5"], 0),
     case("leader-restore", "I1, I4", "register", "restart-leader", &["I1", "I2", "I4"], 150),
+    case("watch-skips-backlog", "I10", "watch", "kill-leader", &["I10"], 0),
     case("counts-not-sent", "I11", "limits", "leader-transfer", &["I11"], 0),
     case("counts-added-twice", "I11", "limits", "leader-transfer", &["I11"], 0),
     case("silence-unnoticed", "I11", "limits", "partition-leader-minority", &["I11"], 0),

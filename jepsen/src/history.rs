@@ -56,6 +56,8 @@ pub(crate) enum Op {
     ReadAll { seen: Option<ReadAll> },
     /// The revision and digest that a node has, from its `/v1/table`: what it serves now.
     Poll { seen: Option<Polled> },
+    /// One watch stream of the revisions after `after`. If `until` is set, it must deliver that one.
+    Watch { after: u64, until: Option<u64>, seen: Option<Watched> },
     /// A request through a proxy.
     Request { key: Key, answer: Option<Answered> },
     /// A change of the cluster's membership, in words, and who is no member after it.
@@ -120,6 +122,34 @@ pub(crate) struct Polled {
     pub(crate) digest: String,
     /// Which life of the node answered: counted up at each start.
     pub(crate) life: u32,
+}
+
+/// The result of a watch stream.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Watched {
+    /// The revisions, in the order of their arrival.
+    pub(crate) deliveries: Vec<Delivery>,
+    pub(crate) end: WatchEnd,
+}
+
+/// A revision that a watch delivered.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Delivery {
+    pub(crate) revision: u64,
+    pub(crate) digest: String,
+    /// The changes to the workload's routes.
+    pub(crate) writes: Vec<(Key, Value)>,
+}
+
+/// The reason why a watch stream ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WatchEnd {
+    /// Either side closed the connection, or it broke.
+    Closed,
+    /// The node's history no longer has the next revision.
+    Gone,
+    /// The node sent a message that could not be decoded.
+    Malformed,
 }
 
 /// How a proxy answered.

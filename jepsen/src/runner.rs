@@ -333,6 +333,9 @@ async fn conclude(scene: &TestContext, phases: &mut Phases, played: &mut Played)
         if scene.workload == Workload::Endpoints {
             wrong.extend(workload::endpoints::conclude(scene).await);
         }
+        if scene.workload == Workload::Watch {
+            wrong.extend(workload::watches::conclude(scene).await?);
+        }
         if scene.workload == Workload::Limits {
             played.limits = Some(workload::limits::conclude(scene).await?);
         }

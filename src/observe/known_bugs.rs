@@ -32,6 +32,8 @@ pub enum KnownBug {
     SilenceUnnoticed,
     /// A member that restarted does not get the levels of the buckets (I11).
     RestartForgets,
+    /// A resumed watch skips the revisions that were published while the client was disconnected (I10).
+    WatchSkipsBacklog,
 }
 
 impl KnownBug {
@@ -52,6 +54,7 @@ impl KnownBug {
             KnownBug::CountsAddedTwice => "counts-added-twice",
             KnownBug::SilenceUnnoticed => "silence-unnoticed",
             KnownBug::RestartForgets => "restart-forgets",
+            KnownBug::WatchSkipsBacklog => "watch-skips-backlog",
         }
     }
 

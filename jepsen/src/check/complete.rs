@@ -45,7 +45,6 @@ pub(crate) fn check(history: &[Event]) -> Finding {
 pub(crate) fn own_verdicts(test: &Test, history: &[Event]) -> Vec<Verdict> {
     let Some(Op::End { verdicts, .. }) = history.last().map(|last| &last.op) else { return Vec::new() };
     let mut own = verdicts.clone();
-    // Some programs cannot change their membership: then that is not tested, with the reason.
     let membership = (test.workload == Workload::Membership).then_some(report::MEMBERSHIP);
     let limits = (test.workload == Workload::Limits).then_some(report::LIMITS);
     for name in REQUIRED.into_iter().chain(membership).chain(limits) {
@@ -133,7 +132,7 @@ mod tests {
         for (test, names) in [(register(), REQUIRED.to_vec()), (membership, [&REQUIRED[..], &[report::MEMBERSHIP]].concat())] {
             for name in names {
                 for told in [None, Some(Outcome::NotTested)] {
-                    // That the membership could not be changed is a verdict of the run's.
+                    // An untested membership is a failure, which is checked below.
                     if name == report::MEMBERSHIP && told.is_some() {
                         continue;
                     }
@@ -151,6 +150,15 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn the_workload_membership_fails_without_a_change_of_members() {
+        let untested = Verdict { name: report::MEMBERSHIP.to_owned(), outcome: Outcome::NotTested, detail: String::new() };
+        let mut story = sound();
+        story.over_with(vec![untested], Vec::new());
+        let results = crate::check::judge(&Test { workload: Workload::Membership, ..register() }, &story.events);
+        assert_eq!(verdict(&results, report::MEMBERSHIP).0, Outcome::Fail);
     }
 
     type Chosen = fn(&Op) -> bool;

@@ -145,6 +145,7 @@ pub(crate) fn asked(op: &Op) -> Op {
         Op::Write { made, .. } => *made = None,
         Op::ReadAll { seen } => *seen = None,
         Op::Poll { seen } => *seen = None,
+        Op::Watch { seen, .. } => *seen = None,
         Op::Request { answer, .. } => *answer = None,
         Op::Membership { .. } | Op::Fault { .. } | Op::End { .. } => {}
     }

@@ -29,6 +29,7 @@ mod set;
 mod simulation;
 mod table;
 mod timeline;
+mod watch;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,7 +39,8 @@ use fault::Faults;
 use timeline::Timeline;
 
 use crate::history::Event;
-use crate::test::{Outcome, Results, Test, Verdict};
+use crate::report;
+use crate::test::{Outcome, Results, Test, Verdict, Workload};
 
 /// How many violations a verdict tells of; the rest are counted.
 const SHOWN_MAX: usize = 5;
@@ -111,7 +113,7 @@ pub(crate) fn judge(test: &Test, history: &[Event]) -> Results {
         node::digests(&operations),
         table::check(&operations, &effects, &timeline),
         retry::check(&effects),
-        node::watch(test),
+        watch::check(&operations, &effects, &faults),
         recovery.finding,
         recovery.rolling,
         coverage::faults(test, &faults),
@@ -122,10 +124,11 @@ pub(crate) fn judge(test: &Test, history: &[Event]) -> Results {
     findings.extend(replayed);
     findings.extend(availability.findings);
     let mut verdicts = verdicts(findings);
+    verdicts.extend(complete::own_verdicts(test, history));
     if complete::check(history).outcome == Outcome::Pass {
+        require_own_invariant(&mut verdicts, test.workload);
         must_be_judged(&mut verdicts, faults.windows.iter().any(|window| window.effect.is_some()));
     }
-    verdicts.extend(complete::own_verdicts(test, history));
     Results { verdicts, numbers }
 }
 
@@ -137,6 +140,25 @@ pub(crate) fn judge_again(test: &Test, history: &[Event]) -> Results {
         results.verdicts.iter_mut().filter(wanting).for_each(|verdict| verdict.outcome = Outcome::Unknown);
     }
     results
+}
+
+/// Fails the verdict that the workload exists for, if the history did not test it.
+fn require_own_invariant(verdicts: &mut [Verdict], workload: Workload) {
+    let own = match workload {
+        Workload::Register => "I2",
+        Workload::Txn => "I5",
+        Workload::Set => "I1",
+        Workload::Watch => "I10",
+        Workload::Traffic => "I7",
+        Workload::Membership => report::MEMBERSHIP,
+        // This verdict includes the endpoints, and fails if no list of them was checked.
+        Workload::Endpoints => report::FINAL,
+        Workload::Limits => report::LIMITS,
+    };
+    for verdict in verdicts.iter_mut().filter(|verdict| verdict.name == own && verdict.outcome == Outcome::NotTested) {
+        verdict.outcome = Outcome::Fail;
+        verdict.detail.push_str("; this workload must test it");
+    }
 }
 
 /// Of a whole history it is unknown what every test judges and this one has nothing to say about. One that was cut short is no pass anyway.

@@ -6,7 +6,6 @@ use super::Finding;
 use super::fault::{Class, Faults};
 use super::operation::Operation;
 use crate::history::{Event, Op};
-use crate::test::{Outcome, Test, Workload};
 
 /// What may be missing after a restart without a quorum: the commits of this long before the end, in nanoseconds.
 const UNSAVED_NANOS: u64 = 200_000_000;
@@ -142,15 +141,6 @@ fn across_lives(answers: &[Served<'_>], faults: &Faults<'_>, violations: &mut Ve
             ));
         }
     }
-}
-
-/// What polls can say of watches (I10): no more than that revisions come in order, which [`served`] checks.
-pub(crate) fn watch(test: &Test) -> Finding {
-    let detail = match test.workload {
-        Workload::Watch => "no watch in this history: its polls say only that revisions came in order, which is I3",
-        _ => "no watch in this history",
-    };
-    Finding::new("I10", Outcome::NotTested, detail)
 }
 
 #[cfg(test)]

@@ -135,6 +135,9 @@ fn same_question(begun: &Op, ended: &Op) -> bool {
             writes == ended && preconditions == preconditions_ended
         }
         (Op::Request { key, .. }, Op::Request { key: ended, .. }) => key == ended,
+        (Op::Watch { after, until, .. }, Op::Watch { after: ended, until: until_ended, .. }) => {
+            after == ended && until == until_ended
+        }
         (Op::ReadAll { .. }, Op::ReadAll { .. })
         | (Op::Poll { .. }, Op::Poll { .. })
         | (Op::Membership { .. }, Op::Membership { .. })
@@ -149,6 +152,7 @@ fn is_answered(op: &Op) -> bool {
         Op::Write { made, .. } => made.is_some(),
         Op::ReadAll { seen } => seen.is_some(),
         Op::Poll { seen } => seen.is_some(),
+        Op::Watch { seen, .. } => seen.is_some(),
         Op::Request { answer, .. } => answer.is_some(),
         Op::Membership { .. } | Op::Fault { .. } | Op::End { .. } => true,
     }

@@ -4,6 +4,7 @@
 //! where no connection came to be; whatever else is not a success is `info`, and the client goes on under the number of a new process.
 
 mod answer;
+mod watch;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +19,7 @@ use crate::record::Recorder;
 use crate::routes;
 
 pub(crate) use answer::{Answer, Failure, judge_write};
+pub(crate) use watch::{Format, WatchRequest};
 
 /// The deadline that a client gives the gateway, and the one that it keeps itself.
 const GATEWAY_TIMEOUT: &str = "2s";

@@ -91,6 +91,7 @@ fn by_kind<'a, 'b>(operations: &'b [Operation<'a>]) -> BTreeMap<&'static str, Ve
             Op::Write { .. } => "write",
             Op::ReadAll { .. } => "read of all",
             Op::Poll { .. } => "poll",
+            Op::Watch { .. } => "watch",
             Op::Request { .. } => "proxied request",
             Op::Membership { .. } => "membership",
             Op::Fault { .. } | Op::End { .. } => continue,

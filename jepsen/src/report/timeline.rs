@@ -165,6 +165,11 @@ fn text_of(operation: &Operation<'_>) -> String {
             let seen = seen.as_ref().map(|seen| format!(": {} routes at revision {}", seen.items.len(), seen.revision));
             format!("read all{}", seen.unwrap_or_default())
         }
+        Op::Watch { after, seen, .. } => {
+            let last = seen.as_ref().and_then(|watched| watched.deliveries.last());
+            let until = last.map(|last| format!(" until {}", last.revision)).unwrap_or_default();
+            format!("watch after {after}{until}")
+        }
         Op::Poll { seen } => {
             let seen =
                 seen.as_ref().map(|seen| format!(": revision {} digest {} life {}", seen.revision, seen.digest, seen.life));

@@ -12,6 +12,7 @@ mod register;
 mod set;
 mod traffic;
 mod txn;
+pub(crate) mod watches;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -32,7 +33,7 @@ pub(crate) use drive::{initial_writes, looks_at_each_node, proves_each_key};
 
 /// How often each node is asked what it serves.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The same where the workload is about just that.
+/// The interval in the workload `watch`, which compares delivered digests with polled ones.
 const WATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// Routes of every workload but `set`.
 const KEYS: u32 = 12;
@@ -112,14 +113,19 @@ pub(crate) fn start(scene: &TestContext) -> anyhow::Result<JoinSet<()>> {
     for index in 0..scene.nodes * CLIENTS_A_NODE {
         let (scene, client, choice) = (scene.clone(), scene.client()?, Choice::new(scene.seed, index));
         match scene.workload {
-            Workload::Register | Workload::Membership | Workload::Endpoints => {
+            Workload::Register | Workload::Watch | Workload::Membership | Workload::Endpoints => {
                 clients.spawn(register::run(scene, client, choice))
             }
             Workload::Txn => clients.spawn(txn::run(scene, client, choice)),
             Workload::Set => clients.spawn(set::run(scene, client, choice)),
-            Workload::Watch => clients.spawn(register::run(scene, client, choice)),
             Workload::Traffic | Workload::Limits => clients.spawn(traffic::write(scene, client, choice)),
         };
+    }
+    if scene.workload == Workload::Watch {
+        for index in 0..scene.nodes * CLIENTS_A_NODE {
+            let choice = Choice::new(scene.seed, watches::FIRST_WATCHER + index);
+            clients.spawn(watches::run(scene.clone(), scene.client()?, choice));
+        }
     }
     if scene.workload == Workload::Membership && scene.spares > 0 {
         clients.spawn(membership::run(scene.clone()));

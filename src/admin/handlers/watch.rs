@@ -22,6 +22,7 @@ use crate::admin::protocol::headers::number;
 use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::query::Parameters;
 use crate::model::{Kind, Published, Revision, State};
+use crate::observe::KnownBug;
 
 /// Clients that watch one node.
 pub(crate) const WATCHES_MAX: usize = 1024;
@@ -40,6 +41,8 @@ pub(crate) async fn get(Shares(shared): Shares<Arc<Shared>>, request: Request) -
     let kind = parameters.get("kind").map(kind).transpose()?;
     let published = shared.admin.live.published();
     let seen = seen(&parameters, request.headers())?.unwrap_or_else(|| published.borrow().revision);
+    let skips_backlog = KnownBug::WatchSkipsBacklog.is_on() && seen > Revision::ZERO;
+    let seen = if skips_backlog { seen.max(published.borrow().revision) } else { seen };
     let state = shared.admin.cluster.state();
     if is_gone(&state, seen) {
         return Err(no_longer_kept(&state).at(state.revision()));

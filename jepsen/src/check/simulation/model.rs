@@ -203,7 +203,9 @@ impl Model<'_> {
                 let answer = Answered { status, revision, value, backend, proxy_status: None, life: node.life };
                 (Kind::Ok, Op::Request { key: *key, answer: Some(answer) })
             }
-            Op::Membership { .. } | Op::Fault { .. } | Op::End { .. } => unreachable!("no client of the model asks for it"),
+            Op::Watch { .. } | Op::Membership { .. } | Op::Fault { .. } | Op::End { .. } => {
+                unreachable!("no client of the model asks for it")
+            }
         }
     }
 

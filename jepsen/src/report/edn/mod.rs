@@ -33,7 +33,9 @@ mod tests {
 
     use super::*;
     use crate::edn;
-    use crate::history::{Answered, Event, Kind, Op, Polled, Process, Read, ReadAll, Seal, Stall, Written};
+    use crate::history::{
+        Answered, Delivery, Event, Kind, Op, Polled, Process, Read, ReadAll, Seal, Stall, WatchEnd, Watched, Written,
+    };
     use crate::test::{Outcome, Verdict};
 
     fn item() -> impl Strategy<Value = Option<(u64, u64)>> {
@@ -45,6 +47,18 @@ mod tests {
         asked.prop_map(|(pairs, revision)| {
             let (keys, items): (Vec<_>, Vec<_>) = pairs.into_iter().unzip();
             Op::Read { keys, seen: revision.map(|revision| Read { revision, items }) }
+        })
+    }
+
+    fn watch() -> impl Strategy<Value = Op> {
+        let writes = proptest::collection::vec(any::<(u32, u64)>(), 0..3);
+        let delivery = (any::<u64>(), ".*", writes).prop_map(|(revision, digest, writes)| Delivery { revision, digest, writes });
+        let end = prop_oneof![Just(WatchEnd::Closed), Just(WatchEnd::Gone), Just(WatchEnd::Malformed)];
+        let watched = (proptest::collection::vec(delivery, 0..3), end).prop_map(|(deliveries, end)| Watched { deliveries, end });
+        (any::<(u64, Option<u64>)>(), proptest::option::of(watched)).prop_map(|((after, until), seen)| Op::Watch {
+            after,
+            until,
+            seen,
         })
     }
 
@@ -93,7 +107,7 @@ mod tests {
             .prop_map(|stalls| stalls.into_iter().map(|(begin, length)| Stall { begin, length }).collect());
         let seal = any::<Option<(u64, u32)>>().prop_map(|seal| seal.map(|(events, crc32c)| Seal { events, crc32c }));
         let end = (verdicts, stalls, seal).prop_map(|(verdicts, stalls, seal)| Op::End { verdicts, stalls, seal });
-        prop_oneof![read(), write, all, poll, request, membership, fault, end]
+        prop_oneof![read(), write, all, poll, watch(), request, membership, fault, end]
     }
 
     prop_compose! {

@@ -1,7 +1,9 @@
 //! From EDN back to events and tests. All of it comes from a file that anybody may have edited: what is wrong is an error.
 
 use crate::edn::Edn;
-use crate::history::{Answered, Event, Key, Kind, Op, Polled, Process, Read, ReadAll, Seal, Stall, Value, Written};
+use crate::history::{
+    Answered, Delivery, Event, Key, Kind, Op, Polled, Process, Read, ReadAll, Seal, Stall, Value, WatchEnd, Watched, Written,
+};
 use crate::test::{Outcome, Test, Verdict, Workload};
 
 use super::write::workload_name;
@@ -62,6 +64,10 @@ fn op(line: &Edn) -> Result<Op, Error> {
             });
             Ok(Op::Poll { seen: seen.transpose()? })
         }
+        "watch" => {
+            let seen = line.get("value").map(|deliveries| watched(line, deliveries)).transpose()?;
+            Ok(Op::Watch { after: number(line, "after")?, until: optional(line, "until")?, seen })
+        }
         "request" => {
             let (key, value) = key_and_value(line)?;
             let Some(status) = optional(line, "status")? else { return Ok(Op::Request { key, answer: None }) };
@@ -83,6 +89,28 @@ fn op(line: &Edn) -> Result<Op, Error> {
         "end" => end(line),
         _ => Err(Error::Wrong("f", "not known")),
     }
+}
+
+fn watched(line: &Edn, deliveries: &Edn) -> Result<Watched, Error> {
+    let end = match keyword(line, "end")? {
+        "closed" => WatchEnd::Closed,
+        "gone" => WatchEnd::Gone,
+        "malformed" => WatchEnd::Malformed,
+        _ => return Err(Error::Wrong("end", "valid values are :closed, :gone and :malformed")),
+    };
+    let deliveries = vector("value", deliveries)?.iter().map(delivery).collect::<Result<_, _>>()?;
+    Ok(Watched { deliveries, end })
+}
+
+fn delivery(item: &Edn) -> Result<Delivery, Error> {
+    let [revision, Edn::Text(digest), writes] = vector("value", item)? else {
+        return Err(Error::Wrong("value", "a delivery is not [revision digest writes]"));
+    };
+    let writes = vector("value", writes)?.iter().map(|write| match vector("value", write)? {
+        [key, value] => Ok((to_int("value", key)?, to_int("value", value)?)),
+        _ => Err(Error::Wrong("value", "a write is not [key value]")),
+    });
+    Ok(Delivery { revision: to_int("value", revision)?, digest: digest.clone(), writes: writes.collect::<Result<_, _>>()? })
 }
 
 fn transaction(line: &Edn) -> Result<Op, Error> {

@@ -1,7 +1,7 @@
 //! From events, tests and results to EDN.
 
 use crate::edn::Edn;
-use crate::history::{Event, Kind, Op, Process, Stall};
+use crate::history::{Delivery, Event, Kind, Op, Process, Stall, WatchEnd};
 use crate::test::{Outcome, Results, Test, Verdict, Workload};
 
 /// One line of `history.edn`.
@@ -95,6 +95,20 @@ fn of_op(op: &Op, line: &mut Line) -> (&'static str, Edn) {
             });
             ("poll", seen.into())
         }
+        Op::Watch { after, until, seen } => {
+            line.put("after", *after);
+            if let Some(until) = until {
+                line.put("until", *until);
+            }
+            let Some(watched) = seen else { return ("watch", Edn::Nil) };
+            let end = match watched.end {
+                WatchEnd::Closed => "closed",
+                WatchEnd::Gone => "gone",
+                WatchEnd::Malformed => "malformed",
+            };
+            line.put("end", Edn::keyword(end));
+            ("watch", Edn::vector(watched.deliveries.iter().map(of_delivery)))
+        }
         Op::Request { key, answer } => {
             if let Some(answer) = answer {
                 line.put("status", answer.status);
@@ -129,6 +143,11 @@ fn of_op(op: &Op, line: &mut Line) -> (&'static str, Edn) {
             ("end", Edn::Map(value.0))
         }
     }
+}
+
+fn of_delivery(delivery: &Delivery) -> Edn {
+    let writes = Edn::vector(delivery.writes.iter().map(|(key, value)| pair(*key, *value)));
+    Edn::Vector(vec![delivery.revision.into(), delivery.digest.as_str().into(), writes])
 }
 
 fn pair(key: u32, number: u64) -> Edn {
