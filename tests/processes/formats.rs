@@ -5,7 +5,7 @@
 //! resources are of every kind and field that there was. `tests/fixtures/level-N.tar.gz` has the same of a later feature level, with what that
 //! level brought: registered endpoints and a key of the cluster's own (7), registries and their instances (8), policies and
 //! consumers (9), rate limits (10), DNS with TLS and a key (11), TLS and query parameters for tokens and
-//! exempt preflights (12).
+//! exempt preflights (12), priorities and options of health checks and registries (13).
 
 use std::fs;
 use std::io::Read as _;
@@ -182,4 +182,13 @@ async fn a_data_directory_of_level_12_opens_with_its_login_options() {
     // The service has no endpoints, so a request that passes gets 503.
     let preflight = cluster.client.request(Method::OPTIONS, &url).header("origin", "https://a.test");
     assert_eq!(preflight.header("access-control-request-method", "PUT").send().await.unwrap().status(), 503);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_data_directory_of_level_13_opens_with_its_priorities() {
+    let (mut cluster, expected) = unpack("level-13.tar.gz");
+    check(&mut cluster, &expected).await;
+    assert_eq!(cluster.get(0, "/v1/cluster").await.unwrap()["stateDigest"], expected["state"]);
+    assert_eq!(cluster.get(0, "/v1/table").await.unwrap()["notCompiled"], json!([]));
+    assert_eq!(cluster.get(0, "/v1/services/s/endpoints").await.unwrap()["endpoints"][0]["priority"], 7);
 }
