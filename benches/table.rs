@@ -18,7 +18,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{HeaderMap, Method};
-use raftgate::model::{Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction};
+use raftgate::model::{
+    Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
+};
 use raftgate::table::{Live, RequestView, Snapshot};
 
 /// That of the product.
@@ -55,8 +57,12 @@ enum Shape {
 /// Those of any size.
 const SHAPES: [Shape; 4] = [Shape::Exact, Shape::Prefix, Shape::Template, Shape::Hosts];
 /// Those that are worst at one size.
-const WORST: [(Shape, usize); 4] =
-    [(Shape::Chain, CHAIN_DEPTH), (Shape::Headers, 1_000), (Shape::Wildcards, 10_000), (Shape::Expressions, 10_000)];
+const WORST: [(Shape, usize); 4] = [
+    (Shape::Chain, CHAIN_DEPTH),
+    (Shape::Headers, 1_000),
+    (Shape::Wildcards, 10_000),
+    (Shape::Expressions, 10_000),
+];
 
 /// What a request says to reach a route.
 struct Target {
@@ -117,19 +123,34 @@ impl Shape {
         if let Shape::Headers = self {
             headers.insert("x-variant", format!("v-{index}").parse().unwrap());
         }
-        Target { host, path, headers }
+        Target {
+            host,
+            path,
+            headers,
+        }
     }
 }
 
 fn main() {
-    let given: Vec<usize> = std::env::args().skip(1).filter_map(|argument| argument.parse().ok()).collect();
-    let sizes = if given.is_empty() { vec![1_000, 100_000] } else { given };
+    let given: Vec<usize> = std::env::args()
+        .skip(1)
+        .filter_map(|argument| argument.parse().ok())
+        .collect();
+    let sizes = if given.is_empty() {
+        vec![1_000, 100_000]
+    } else {
+        given
+    };
     println!(
         "{:>9}  {:<9} {:>21} {:>17} {:>15} {:>10} {:>11}",
         "routes", "shape", "look-up ns", "change us", "10,000 ms", "build ms", "bytes/route"
     );
     let of_size = |size: usize| SHAPES.map(|shape| (shape, size));
-    sizes.into_iter().flat_map(of_size).chain(WORST).for_each(|(shape, size)| measure(size, shape));
+    sizes
+        .into_iter()
+        .flat_map(of_size)
+        .chain(WORST)
+        .for_each(|(shape, size)| measure(size, shape));
 }
 
 fn measure(size: usize, shape: Shape) {
@@ -138,7 +159,10 @@ fn measure(size: usize, shape: Shape) {
     let snapshot = Arc::new(Snapshot::build(&state));
     let build = start.elapsed();
     let bytes = bytes_of_a_table(&state) / size;
-    assert_eq!((snapshot.counts().routes, snapshot.counts().not_compiled), (size, 0));
+    assert_eq!(
+        (snapshot.counts().routes, snapshot.counts().not_compiled),
+        (size, 0)
+    );
     let live = Live::new();
     live.store(snapshot);
     let look_ups = look_ups(&live, size, shape);
@@ -153,7 +177,10 @@ fn measure(size: usize, shape: Shape) {
         percentile(&look_ups, 99) * 1e9,
         percentile(&changes, 50) * 1e6,
         percentile(&changes, 99) * 1e6,
-        large.map_or_else(|| "-".to_owned(), |times| format!("{:.0}", percentile(&times, 50) * 1e3)),
+        large.map_or_else(
+            || "-".to_owned(),
+            |times| format!("{:.0}", percentile(&times, 50) * 1e3)
+        ),
         build.as_millis(),
     );
 }
@@ -166,11 +193,29 @@ fn changes_of_many(live: &Live, state: &mut State, size: usize, shape: Shape) ->
 fn look_ups(live: &Live, size: usize, shape: Shape) -> Vec<f64> {
     let mut rng = fastrand::Rng::with_seed(1);
     let batch = |rng: &mut fastrand::Rng| {
-        let targets: Vec<Target> = (0..BATCH).map(|_| shape.target(rng.usize(..size))).collect();
+        let targets: Vec<Target> = (0..BATCH)
+            .map(|_| shape.target(rng.usize(..size)))
+            .collect();
         let start = Instant::now();
-        for Target { host, path, headers } in &targets {
-            let request = RequestView { listener: "default", host, path, query: None, method: &Method::GET, headers };
-            black_box(live.load().answer(&request).expect("every path has a route"));
+        for Target {
+            host,
+            path,
+            headers,
+        } in &targets
+        {
+            let request = RequestView {
+                listener: "default",
+                host,
+                path,
+                query: None,
+                method: &Method::GET,
+                headers,
+            };
+            black_box(
+                live.load()
+                    .answer(&request)
+                    .expect("every path has a route"),
+            );
         }
         start.elapsed().as_secs_f64() / BATCH as f64
     };
@@ -178,12 +223,25 @@ fn look_ups(live: &Live, size: usize, shape: Shape) -> Vec<f64> {
 }
 
 /// Seconds from a transaction of `operations` to the published snapshot, `count` times.
-fn changes(live: &Live, state: &mut State, size: usize, shape: Shape, operations: usize, count: usize) -> Vec<f64> {
+fn changes(
+    live: &Live,
+    state: &mut State,
+    size: usize,
+    shape: Shape,
+    operations: usize,
+    count: usize,
+) -> Vec<f64> {
     let mut rng = fastrand::Rng::with_seed(2);
     let mut change = |number: usize| {
         let before = state.clone();
         let first = rng.usize(..size);
-        let puts = (first..first + operations).map(|index| put(index % size, shape, &format!("backend-{operations}-{number}")));
+        let puts = (first..first + operations).map(|index| {
+            put(
+                index % size,
+                shape,
+                &format!("backend-{operations}-{number}"),
+            )
+        });
         let puts = puts.collect();
         let retired = live.load();
         let start = Instant::now();
@@ -199,7 +257,9 @@ fn changes(live: &Live, state: &mut State, size: usize, shape: Shape, operations
 fn filled(size: usize, shape: Shape) -> State {
     let mut state = State::default();
     for first in (0..size).step_by(OPERATIONS) {
-        let operations = (first..size.min(first + OPERATIONS)).map(|index| put(index, shape, "backend")).collect();
+        let operations = (first..size.min(first + OPERATIONS))
+            .map(|index| put(index, shape, "backend"))
+            .collect();
         apply(&mut state, operations);
     }
     state
@@ -207,12 +267,22 @@ fn filled(size: usize, shape: Shape) -> State {
 
 fn put(index: usize, shape: Shape, backend: &str) -> Operation {
     let name = Name::new(&format!("route-{index}")).expect("a good name");
-    Operation::Put { key: ResourceKey::new(Kind::Route, name), spec: shape.document(index, backend) }
+    Operation::Put {
+        key: ResourceKey::new(Kind::Route, name),
+        spec: shape.document(index, backend),
+    }
 }
 
 fn apply(state: &mut State, operations: Vec<Operation>) {
-    let body = CommandBody::Transaction(Transaction { operations, ..Transaction::default() });
-    black_box(state.apply(&Command { proposed_at: Timestamp(1), actor: "bench".to_owned(), body }));
+    let body = CommandBody::Transaction(Transaction {
+        operations,
+        ..Transaction::default()
+    });
+    black_box(state.apply(&Command {
+        proposed_at: Timestamp(1),
+        actor: "bench".to_owned(),
+        body,
+    }));
 }
 
 fn sorted(mut times: Vec<f64>) -> Vec<f64> {
@@ -237,6 +307,10 @@ fn bytes_of_a_table(state: &State) -> usize {
 
 fn resident_bytes() -> usize {
     let pages = std::fs::read_to_string("/proc/self/statm").ok();
-    let pages = pages.and_then(|text| text.split_whitespace().nth(1).and_then(|pages| pages.parse::<usize>().ok()));
+    let pages = pages.and_then(|text| {
+        text.split_whitespace()
+            .nth(1)
+            .and_then(|pages| pages.parse::<usize>().ok())
+    });
     pages.unwrap_or(0) * 4096
 }

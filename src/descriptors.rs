@@ -26,9 +26,18 @@ static END: AtomicI32 = AtomicI32::new(RawFd::MAX);
 /// The system does not let the process have what it says that it may have.
 pub fn raise_limit() -> io::Result<usize> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let wanted = maximum.unwrap_or(FILES_MAX).min(FILES_MAX).max(current.unwrap_or(FILES_MAX));
+    let wanted = maximum
+        .unwrap_or(FILES_MAX)
+        .min(FILES_MAX)
+        .max(current.unwrap_or(FILES_MAX));
     if current.is_some_and(|current| current < wanted) {
-        setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum })?;
+        setrlimit(
+            Resource::Nofile,
+            Rlimit {
+                current: Some(wanted),
+                maximum,
+            },
+        )?;
     }
     let end = usize::try_from(wanted).unwrap_or(usize::MAX) - kept();
     let end = RawFd::try_from(end).unwrap_or(RawFd::MAX);
@@ -40,7 +49,9 @@ pub fn raise_limit() -> io::Result<usize> {
 pub fn kept() -> usize {
     getrlimit(Resource::Nofile)
         .current
-        .map_or(KEPT_MAX, |limit| usize::try_from(limit / 4).map_or(KEPT_MAX, |kept| kept.min(KEPT_MAX)))
+        .map_or(KEPT_MAX, |limit| {
+            usize::try_from(limit / 4).map_or(KEPT_MAX, |kept| kept.min(KEPT_MAX))
+        })
 }
 
 /// Whether a connection to a backend must do without this socket, for what is left is kept for others.

@@ -11,7 +11,8 @@ use serde_json::Value;
 use crate::ctl::Arguments;
 use crate::model::Kind;
 use crate::model::spec::{
-    parse_certificate, parse_consumer, parse_discovery, parse_grpc_route, parse_policy, parse_route, parse_service,
+    parse_certificate, parse_consumer, parse_discovery, parse_grpc_route, parse_policy,
+    parse_route, parse_service,
 };
 
 fn root() -> &'static Path {
@@ -25,15 +26,23 @@ fn read(path: &str) -> String {
 /// All pages of the repository.
 fn pages() -> Vec<PathBuf> {
     let folders = ["", "docs", "benches", "jepsen"].map(|folder| root().join(folder));
-    let files = folders.iter().flat_map(|folder| fs::read_dir(folder).unwrap()).map(|entry| entry.unwrap().path());
-    let pages: Vec<PathBuf> = files.filter(|path| path.extension().is_some_and(|extension| extension == "md")).collect();
+    let files = folders
+        .iter()
+        .flat_map(|folder| fs::read_dir(folder).unwrap())
+        .map(|entry| entry.unwrap().path());
+    let pages: Vec<PathBuf> = files
+        .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
+        .collect();
     assert!(pages.len() > 15, "{pages:?}");
     pages
 }
 
 /// The string literals of the lists that begin with `begin` in a source text.
 fn names_after<'t>(text: &'t str, begin: &str) -> impl Iterator<Item = &'t str> {
-    let lists = text.split(begin).skip(1).filter_map(|rest| rest.split_once(']'));
+    let lists = text
+        .split(begin)
+        .skip(1)
+        .filter_map(|rest| rest.split_once(']'));
     lists.flat_map(|(list, _)| list.split('"').skip(1).step_by(2))
 }
 
@@ -45,7 +54,11 @@ fn blocks(page: &str, language: &str) -> Vec<(usize, String)> {
         match (&mut open, fence) {
             (None, Some(found)) => open = Some((number, found == language, String::new())),
             (Some(_), Some(_)) => {
-                blocks.extend(open.take().filter(|(_, is_meant, _)| *is_meant).map(|(number, _, text)| (number, text)));
+                blocks.extend(
+                    open.take()
+                        .filter(|(_, is_meant, _)| *is_meant)
+                        .map(|(number, _, text)| (number, text)),
+                );
             }
             (Some((_, _, text)), None) => text.extend([line, "\n"]),
             (None, None) => {}
@@ -56,26 +69,51 @@ fn blocks(page: &str, language: &str) -> Vec<(usize, String)> {
 
 /// The anchor that a heading gets.
 fn anchor(heading: &str) -> String {
-    let kept = heading.trim().chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
-    kept.map(|c| if c == ' ' { '-' } else { c.to_ascii_lowercase() }).collect()
+    let kept = heading
+        .trim()
+        .chars()
+        .filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
+    kept.map(|c| {
+        if c == ' ' {
+            '-'
+        } else {
+            c.to_ascii_lowercase()
+        }
+    })
+    .collect()
 }
 
 #[test]
 fn links_lead_somewhere() {
     for page in pages() {
         let text = fs::read_to_string(&page).unwrap();
-        for link in text.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(link, _)| link) {
+        for link in text
+            .split("](")
+            .skip(1)
+            .filter_map(|rest| rest.split_once(')'))
+            .map(|(link, _)| link)
+        {
             if link.contains("://") {
                 continue;
             }
             let (path, heading) = link.split_once('#').unwrap_or((link, ""));
-            let target = if path.is_empty() { page.clone() } else { page.parent().unwrap().join(path) };
+            let target = if path.is_empty() {
+                page.clone()
+            } else {
+                page.parent().unwrap().join(path)
+            };
             assert!(target.exists(), "{}: {link}", page.display());
             let has_heading = || {
                 let text = fs::read_to_string(&target).unwrap();
-                text.lines().filter(|line| line.starts_with('#')).any(|line| anchor(line.trim_start_matches('#')) == heading)
+                text.lines()
+                    .filter(|line| line.starts_with('#'))
+                    .any(|line| anchor(line.trim_start_matches('#')) == heading)
             };
-            assert!(heading.is_empty() || has_heading(), "{}: {link}", page.display());
+            assert!(
+                heading.is_empty() || has_heading(),
+                "{}: {link}",
+                page.display()
+            );
         }
     }
 }
@@ -86,25 +124,50 @@ fn every_configuration_key_has_its_line() {
     let mut keys = BTreeSet::new();
     for file in ["src/config/file.rs", "src/config/listener_tls.rs"] {
         let source = syn::parse_file(&read(file)).unwrap();
-        let fields =
-            source.items.iter().filter_map(|item| if let syn::Item::Struct(item) = item { Some(&item.fields) } else { None });
-        keys.extend(fields.flatten().filter_map(|field| field.ident.as_ref()).map(ToString::to_string));
+        let fields = source.items.iter().filter_map(|item| {
+            if let syn::Item::Struct(item) = item {
+                Some(&item.fields)
+            } else {
+                None
+            }
+        });
+        keys.extend(
+            fields
+                .flatten()
+                .filter_map(|field| field.ident.as_ref())
+                .map(ToString::to_string),
+        );
     }
     assert!(keys.len() > 50, "{keys:?}");
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let words: BTreeSet<&str> = page.split(|c| !is_word(c)).collect();
-    let missing: Vec<_> = keys.iter().filter(|key| !words.contains(key.as_str())).collect();
-    assert!(missing.is_empty(), "not in docs/configuration.md: {missing:?}");
-    let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`')).map(|(name, _)| name);
+    let missing: Vec<_> = keys
+        .iter()
+        .filter(|key| !words.contains(key.as_str()))
+        .collect();
+    assert!(
+        missing.is_empty(),
+        "not in docs/configuration.md: {missing:?}"
+    );
+    let rows = page
+        .lines()
+        .filter_map(|line| line.strip_prefix("| `")?.split_once('`'))
+        .map(|(name, _)| name);
     for name in rows {
         let last = name.split(['.', '[']).next_back().unwrap_or(name);
-        assert!(keys.contains(last), "docs/configuration.md has the key {name}, and the code has not");
+        assert!(
+            keys.contains(last),
+            "docs/configuration.md has the key {name}, and the code has not"
+        );
     }
 }
 
 #[test]
 fn every_metric_has_its_line() {
-    let (page, source) = (read("docs/observability.md"), read("src/observe/metrics.rs"));
+    let (page, source) = (
+        read("docs/observability.md"),
+        read("src/observe/metrics.rs"),
+    );
     let mut help = String::new();
     let mut count = 0;
     for line in source.lines().map(str::trim) {
@@ -112,9 +175,14 @@ fn every_metric_has_its_line() {
             help = format!("{help} {more}");
             continue;
         }
-        if let Some((name, _)) = line.split_once("= \"raftgate_").and_then(|(_, rest)| rest.split_once('"')) {
+        if let Some((name, _)) = line
+            .split_once("= \"raftgate_")
+            .and_then(|(_, rest)| rest.split_once('"'))
+        {
             count += 1;
-            let row = page.lines().find(|row| row.starts_with(&format!("| `raftgate_{name}` |")));
+            let row = page
+                .lines()
+                .find(|row| row.starts_with(&format!("| `raftgate_{name}` |")));
             let text = help.trim();
             assert!(
                 row.is_some_and(|row| row.ends_with(&format!("| {text} |"))),
@@ -129,13 +197,30 @@ fn every_metric_has_its_line() {
 #[test]
 fn every_command_and_option_is_explained() {
     fn visit(command: &clap::Command, path: &str, page: &str) {
-        for argument in command.get_arguments().filter(|argument| !argument.is_hide_set()) {
-            let Some(name) = argument.get_long().filter(|name| !matches!(*name, "help" | "version")) else { continue };
-            assert!(page.contains(&format!("--{name}")), "docs/cli.md: {path} --{name}");
+        for argument in command
+            .get_arguments()
+            .filter(|argument| !argument.is_hide_set())
+        {
+            let Some(name) = argument
+                .get_long()
+                .filter(|name| !matches!(*name, "help" | "version"))
+            else {
+                continue;
+            };
+            assert!(
+                page.contains(&format!("--{name}")),
+                "docs/cli.md: {path} --{name}"
+            );
         }
-        for command in command.get_subcommands().filter(|command| command.get_name() != "help") {
+        for command in command
+            .get_subcommands()
+            .filter(|command| command.get_name() != "help")
+        {
             let name = command.get_name();
-            assert!(page.contains(&format!("`{name}")) || page.contains(&format!("{path}{name}")), "docs/cli.md: {path}{name}");
+            assert!(
+                page.contains(&format!("`{name}")) || page.contains(&format!("{path}{name}")),
+                "docs/cli.md: {path}{name}"
+            );
             visit(command, &format!("{path}{name} "), page);
         }
     }
@@ -146,22 +231,44 @@ fn every_command_and_option_is_explained() {
 fn every_call_of_the_admin_api_has_its_line() {
     let (page, source) = (read("docs/admin-api.md"), read("src/admin/mod.rs"));
     let served = source.split_once("let not_served").unwrap().0;
-    let paths: Vec<&str> = served.split("\"/").skip(1).filter_map(|rest| rest.split_once('"')).map(|(path, _)| path).collect();
+    let paths: Vec<&str> = served
+        .split("\"/")
+        .skip(1)
+        .filter_map(|rest| rest.split_once('"'))
+        .map(|(path, _)| path)
+        .collect();
     assert!(paths.len() > 15, "{paths:?}");
     for path in paths.into_iter().filter(|path| *path != "v1/note") {
         let shown = path.replace("{plural}", "{kind}").replace("{asked}", "{n}");
-        assert!(page.contains(&format!(" /{shown}`")), "docs/admin-api.md: /{path}");
+        assert!(
+            page.contains(&format!(" /{shown}`")),
+            "docs/admin-api.md: /{path}"
+        );
     }
-    for header in names_after(&read("src/admin/protocol/headers.rs"), "from_static(").filter(|name| name.contains('-')) {
-        assert!(page.to_ascii_lowercase().contains(header), "docs/admin-api.md: {header}");
+    for header in names_after(&read("src/admin/protocol/headers.rs"), "from_static(")
+        .filter(|name| name.contains('-'))
+    {
+        assert!(
+            page.to_ascii_lowercase().contains(header),
+            "docs/admin-api.md: {header}"
+        );
     }
 }
 
 #[test]
 fn every_field_of_a_resource_is_explained() {
-    let pages = ["routes", "services", "registration", "registries", "policies", "external-auth", "rate-limits", "tls"]
-        .map(|page| read(&format!("docs/{page}.md")))
-        .concat();
+    let pages = [
+        "routes",
+        "services",
+        "registration",
+        "registries",
+        "policies",
+        "external-auth",
+        "rate-limits",
+        "tls",
+    ]
+    .map(|page| read(&format!("docs/{page}.md")))
+    .concat();
     let is_word = |c: char| c.is_ascii_alphanumeric();
     let words: BTreeSet<&str> = pages.split(|c| !is_word(c)).collect();
     let mut count = 0;
@@ -174,9 +281,14 @@ fn every_field_of_a_resource_is_explained() {
         let text = text.split("#[cfg(test)]").next().unwrap();
         for begin in ["object(&[", "let served = [", "let fields = ["] {
             // Those of the stored form of a secret are for nodes alone.
-            for name in names_after(text, begin).filter(|name| !matches!(*name, "sealed" | "keyId")) {
+            for name in names_after(text, begin).filter(|name| !matches!(*name, "sealed" | "keyId"))
+            {
                 count += 1;
-                assert!(words.contains(name), "{name:?} ({}) is in no page", path.display());
+                assert!(
+                    words.contains(name),
+                    "{name:?} ({}) is in no page",
+                    path.display()
+                );
             }
         }
     }
@@ -190,13 +302,17 @@ fn examples_parse() {
         let text = fs::read_to_string(&page).unwrap();
         for (line, block) in blocks(&text, "toml") {
             configurations += 1;
-            block.parse::<toml::Table>().unwrap_or_else(|error| panic!("{}:{line}: {error}", page.display()));
+            block
+                .parse::<toml::Table>()
+                .unwrap_or_else(|error| panic!("{}:{line}: {error}", page.display()));
         }
         for (line, block) in blocks(&text, "yaml") {
             for document in block.split("\n---\n") {
-                let value: Value =
-                    serde_norway::from_str(document).unwrap_or_else(|error| panic!("{}:{line}: {error}", page.display()));
-                let Some(kind) = value.get("kind").and_then(Value::as_str) else { continue };
+                let value: Value = serde_norway::from_str(document)
+                    .unwrap_or_else(|error| panic!("{}:{line}: {error}", page.display()));
+                let Some(kind) = value.get("kind").and_then(Value::as_str) else {
+                    continue;
+                };
                 resources += 1;
                 let faults = match kind.parse::<Kind>().unwrap() {
                     Kind::Route => parse_route(&value["spec"]).err(),
@@ -206,12 +322,17 @@ fn examples_parse() {
                     Kind::Policy => parse_policy(&value["spec"]).err(),
                     Kind::Consumer => parse_consumer(&value["spec"]).err(),
                     // The page leaves the certificate's text out.
-                    Kind::Certificate => parse_certificate(&value["spec"]).err().filter(|_| !document.contains("...")),
+                    Kind::Certificate => parse_certificate(&value["spec"])
+                        .err()
+                        .filter(|_| !document.contains("...")),
                     other => panic!("{}:{line}: {other:?}", page.display()),
                 };
                 assert!(faults.is_none(), "{}:{line}: {faults:?}", page.display());
             }
         }
     }
-    assert!(resources >= 6 && configurations >= 3, "{resources} resources, {configurations} configurations");
+    assert!(
+        resources >= 6 && configurations >= 3,
+        "{resources} resources, {configurations} configurations"
+    );
 }

@@ -70,10 +70,14 @@ impl Issuers {
         loop {
             let table = self.live.load();
             if revision.replace(table.revision) != Some(table.revision) {
-                let wanted: BTreeSet<KeySource> =
-                    table.token_issuers().filter(|source| source.url().is_some()).cloned().collect();
+                let wanted: BTreeSet<KeySource> = table
+                    .token_issuers()
+                    .filter(|source| source.url().is_some())
+                    .cloned()
+                    .collect();
                 due.retain(|source, _| wanted.contains(source));
-                self.keys.retain(|source| wanted.contains(source) || source.url().is_none());
+                self.keys
+                    .retain(|source| wanted.contains(source) || source.url().is_none());
                 for source in wanted {
                     due.entry(source.clone()).or_insert_with(|| {
                         self.recall(&source, &stored);
@@ -108,7 +112,9 @@ impl Issuers {
 
     /// Takes the keys that were fetched before this node started.
     fn recall(&self, source: &KeySource, stored: &File) {
-        let Some(known) = stored.get(&stored_name(source)) else { return };
+        let Some(known) = stored.get(&stored_name(source)) else {
+            return;
+        };
         let fetched_at = UNIX_EPOCH + Duration::from_secs(known.fetched_at);
         if let Ok(set) = KeySet::parse(known.jwks.to_string().as_bytes(), fetched_at) {
             self.keys.set(source.clone(), set);
@@ -119,11 +125,17 @@ impl Issuers {
     fn take(&self, source: &KeySource, fetched: Result<Value, String>, stored: &mut File) -> bool {
         let url = source.url().unwrap_or_default();
         let now = SystemTime::now();
-        let parsed = fetched.and_then(|jwks| Ok((KeySet::parse(jwks.to_string().as_bytes(), now)?, jwks)));
+        let parsed =
+            fetched.and_then(|jwks| Ok((KeySet::parse(jwks.to_string().as_bytes(), now)?, jwks)));
         match parsed {
             Ok((set, jwks)) => {
-                let fetched_at = now.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-                let gauge = self.metrics.issuer_keys_last_success.with_label_values(&[url.as_str()]);
+                let fetched_at = now
+                    .duration_since(UNIX_EPOCH)
+                    .map_or(0, |since| since.as_secs());
+                let gauge = self
+                    .metrics
+                    .issuer_keys_last_success
+                    .with_label_values(&[url.as_str()]);
                 gauge.set(i64::try_from(fetched_at).unwrap_or(i64::MAX));
                 stored.insert(stored_name(source), Stored { fetched_at, jwks });
                 self.keys.set(source.clone(), set);
@@ -140,7 +152,9 @@ impl Issuers {
 /// Returns the name of a source in the file. Keys are not reused with other TLS settings.
 fn stored_name(source: &KeySource) -> String {
     let url = source.url().unwrap_or_default();
-    source.tls().map_or_else(|| url.clone(), |tls| format!("{url} {}", tls.digest))
+    source
+        .tls()
+        .map_or_else(|| url.clone(), |tls| format!("{url} {}", tls.digest))
 }
 
 /// What was kept. Without a file, or with one that cannot be read, the issuers are asked.
@@ -169,14 +183,26 @@ async fn fetch_keys(source: &KeySource, live: &Arc<Live>) -> Result<Value, Strin
         KeySource::WithTls(location, tls) => (&**location, Arc::clone(&tls.settings)),
         _ => (source, Arc::default()),
     };
-    let client = Client { live, tls, first: parse_url(&url)? };
+    let client = Client {
+        live,
+        tls,
+        first: parse_url(&url)?,
+    };
     let document = client.get(&url).await?;
-    let KeySource::Issuer(issuer) = location else { return Ok(document) };
+    let KeySource::Issuer(issuer) = location else {
+        return Ok(document);
+    };
     // Else one issuer could answer for another (OpenID Connect Discovery 4.3).
     if document.get("issuer").and_then(Value::as_str) != Some(issuer) {
-        return Err(format!("{url} is about the issuer {}, not {issuer}", document.get("issuer").unwrap_or(&Value::Null)));
+        return Err(format!(
+            "{url} is about the issuer {}, not {issuer}",
+            document.get("issuer").unwrap_or(&Value::Null)
+        ));
     }
-    let keys = document.get("jwks_uri").and_then(Value::as_str).ok_or_else(|| format!("{url} has no jwks_uri"))?;
+    let keys = document
+        .get("jwks_uri")
+        .and_then(Value::as_str)
+        .ok_or_else(|| format!("{url} has no jwks_uri"))?;
     client.get(keys).await
 }
 
@@ -195,42 +221,88 @@ impl Client<'_> {
         for _ in 0..=REDIRECTS_MAX {
             let response = self.send(&uri).await?;
             if !response.status().is_redirection() {
-                return serde_json::from_slice(response.body()).map_err(|error| format!("{url} has no JSON: {error}"));
+                return serde_json::from_slice(response.body())
+                    .map_err(|error| format!("{url} has no JSON: {error}"));
             }
             // The location is not logged, because its query may contain a signature.
-            let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
+            let location = response
+                .headers()
+                .get(LOCATION)
+                .and_then(|value| value.to_str().ok());
             let next = location.and_then(|location| resolve(&uri, location));
-            uri = next.ok_or_else(|| format!("{url} responded with {} and no valid Location", response.status()))?;
+            uri = next.ok_or_else(|| {
+                format!(
+                    "{url} responded with {} and no valid Location",
+                    response.status()
+                )
+            })?;
             if uri.scheme_str() != Some("https") {
-                return Err(format!("{url} redirects to a URL that is not https: set `jwksUrl` to the keys' own URL"));
+                return Err(format!(
+                    "{url} redirects to a URL that is not https: set `jwksUrl` to the keys' own URL"
+                ));
             }
         }
-        Err(format!("{url} redirects more than {REDIRECTS_MAX} times: set `jwksUrl` to the keys' own URL"))
+        Err(format!(
+            "{url} redirects more than {REDIRECTS_MAX} times: set `jwksUrl` to the keys' own URL"
+        ))
     }
 
     async fn send(&self, uri: &Uri) -> Result<Response<Bytes>, String> {
         let is_tls = uri.scheme_str() == Some("https");
         let host = uri.host().unwrap_or_default();
         let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-        let address = ServerAddress { is_tls, host: host.trim_matches(['[', ']']).to_owned(), port };
-        let is_loopback = host == "localhost" || address.host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+        let address = ServerAddress {
+            is_tls,
+            host: host.trim_matches(['[', ']']).to_owned(),
+            port,
+        };
+        let is_loopback = host == "localhost"
+            || address
+                .host
+                .parse()
+                .is_ok_and(|address: IpAddr| address.is_loopback());
         if !is_tls && !is_loopback {
-            return Err(format!("{address} is not https, so its keys could be forged"));
+            return Err(format!(
+                "{address} is not https, so its keys could be forged"
+            ));
         }
         let mut request = Request::get(uri.path_and_query().map_or("/", |target| target.as_str()));
         // An issuer may build its name from `Host`, so a port is sent exactly if the URL has one.
         if uri.port().is_some() {
             request = request.header(HOST, address.authority());
         }
-        let request = request.header(ACCEPT, "application/json").body(Full::<Bytes>::default());
+        let request = request
+            .header(ACCEPT, "application/json")
+            .body(Full::<Bytes>::default());
         let request = request.map_err(|error| format!("{address}: {error}"))?;
-        let is_first_host = self.first.host().is_some_and(|first| first.eq_ignore_ascii_case(host));
+        let is_first_host = self
+            .first
+            .host()
+            .is_some_and(|first| first.eq_ignore_ascii_case(host));
         let hostname = self.tls.hostname.clone().filter(|_| is_first_host);
-        let servers = RegistryServers { addresses: vec![address], tls: Arc::new(ServiceTls { hostname, ..(*self.tls).clone() }) };
+        let servers = RegistryServers {
+            addresses: vec![address],
+            tls: Arc::new(ServiceTls {
+                hostname,
+                ..(*self.tls).clone()
+            }),
+        };
         let name = Name::new("issuer").map_err(|error| error.to_string())?;
-        let connector = Connector::new(servers, ServiceId { name, created_revision: Revision::ZERO }, Arc::clone(self.live));
-        let mut client = HttpClient::new(&connector).reading(RESPONSE_BYTES_MAX).returning_redirects();
-        client.send(request, TIMEOUT).await.map_err(|error| error.message)
+        let connector = Connector::new(
+            servers,
+            ServiceId {
+                name,
+                created_revision: Revision::ZERO,
+            },
+            Arc::clone(self.live),
+        );
+        let mut client = HttpClient::new(&connector)
+            .reading(RESPONSE_BYTES_MAX)
+            .returning_redirects();
+        client
+            .send(request, TIMEOUT)
+            .await
+            .map_err(|error| error.message)
     }
 }
 
@@ -242,13 +314,19 @@ fn parse_url(url: &str) -> Result<Uri, String> {
 fn resolve(base: &Uri, location: &str) -> Option<Uri> {
     let scheme = base.scheme_str()?;
     let authority = base.authority()?;
-    let has_scheme = location.split(['/', '?', '#']).next().is_some_and(|first| first.contains(':'));
+    let has_scheme = location
+        .split(['/', '?', '#'])
+        .next()
+        .is_some_and(|first| first.contains(':'));
     let url = match location.as_bytes() {
         _ if has_scheme => location.to_owned(),
         [b'/', b'/', ..] => format!("{scheme}:{location}"),
         [b'/', ..] => format!("{scheme}://{authority}{location}"),
         [b'?', ..] => format!("{scheme}://{authority}{}{location}", base.path()),
-        _ => format!("{scheme}://{authority}{}/{location}", base.path().rsplit_once('/')?.0),
+        _ => format!(
+            "{scheme}://{authority}{}/{location}",
+            base.path().rsplit_once('/')?.0
+        ),
     };
     url.parse().ok()
 }
@@ -263,7 +341,10 @@ mod tests {
         for (location, expected) in [
             ("http://b.test/k", "http://b.test/k"),
             ("//b.test:8443/k", "https://b.test:8443/k"),
-            ("/k?next=https://c.test", "https://a.test/k?next=https://c.test"),
+            (
+                "/k?next=https://c.test",
+                "https://a.test/k?next=https://c.test",
+            ),
             ("certs", "https://a.test/realm/certs"),
             ("?v=2", "https://a.test/realm/keys?v=2"),
         ] {

@@ -35,7 +35,12 @@ const LAYERS: [(&str, u8); 22] = [
 ];
 
 /// Arrows that point down and are forbidden all the same.
-const NEVER: [(&str, &str); 4] = [("proxy", "raft"), ("proxy", "store"), ("raft", "table"), ("ctl", "admin")];
+const NEVER: [(&str, &str); 4] = [
+    ("proxy", "raft"),
+    ("proxy", "store"),
+    ("raft", "table"),
+    ("ctl", "admin"),
+];
 
 /// Outside crates that only their owners know.
 const OWNED: [(&str, &[&str]); 24] = [
@@ -66,12 +71,18 @@ const OWNED: [(&str, &[&str]); 24] = [
 ];
 
 fn layer(module: &str) -> Option<u8> {
-    LAYERS.iter().find(|(name, _)| *name == module).map(|(_, layer)| *layer)
+    LAYERS
+        .iter()
+        .find(|(name, _)| *name == module)
+        .map(|(_, layer)| *layer)
 }
 
 fn is_allowed(from: &str, to: &str) -> bool {
-    let Some((above, below)) = layer(from).zip(layer(to)) else { return false };
-    from == to || ((above > below || to == "model") && from != "model" && !NEVER.contains(&(from, to)))
+    let Some((above, below)) = layer(from).zip(layer(to)) else {
+        return false;
+    };
+    from == to
+        || ((above > below || to == "model") && from != "model" && !NEVER.contains(&(from, to)))
 }
 
 /// Collects first segments: of `crate::x` and of `super::...` that leaves the top module as `x`, of all other paths as they stand.
@@ -84,13 +95,20 @@ struct Imports {
 
 impl Imports {
     fn of(text: &str, depth: usize) -> Imports {
-        let mut imports = Imports { depth, inside: Vec::new(), outside: Vec::new() };
+        let mut imports = Imports {
+            depth,
+            inside: Vec::new(),
+            outside: Vec::new(),
+        };
         imports.visit_file(&syn::parse_file(text).unwrap());
         imports
     }
 
     fn path(&mut self, segments: &[String]) {
-        let supers = segments.iter().take_while(|segment| *segment == "super").count();
+        let supers = segments
+            .iter()
+            .take_while(|segment| *segment == "super")
+            .count();
         let leaves = supers > 0 && supers >= self.depth;
         match segments {
             [first, second, ..] if first == "crate" => self.inside.push(second.clone()),
@@ -101,7 +119,13 @@ impl Imports {
     }
 
     fn tree(&mut self, before: &[String], tree: &UseTree) {
-        let with = |name: &syn::Ident| before.iter().cloned().chain([name.to_string()]).collect::<Vec<_>>();
+        let with = |name: &syn::Ident| {
+            before
+                .iter()
+                .cloned()
+                .chain([name.to_string()])
+                .collect::<Vec<_>>()
+        };
         match tree {
             UseTree::Path(path) => self.tree(&with(&path.ident), &path.tree),
             UseTree::Name(name) => self.path(&with(&name.ident)),
@@ -116,7 +140,10 @@ fn is_test(attributes: &[Attribute]) -> bool {
     attributes.iter().any(|attribute| {
         attribute.path().is_ident("test")
             || attribute.path().is_ident("cfg")
-                && attribute.meta.require_list().is_ok_and(|list| list.tokens.to_string() == "test")
+                && attribute
+                    .meta
+                    .require_list()
+                    .is_ok_and(|list| list.tokens.to_string() == "test")
     })
 }
 
@@ -136,7 +163,11 @@ impl<'ast> Visit<'ast> for Imports {
     }
 
     fn visit_path(&mut self, path: &'ast syn::Path) {
-        let segments: Vec<String> = path.segments.iter().map(|segment| segment.ident.to_string()).collect();
+        let segments: Vec<String> = path
+            .segments
+            .iter()
+            .map(|segment| segment.ident.to_string())
+            .collect();
         self.path(&segments);
         visit::visit_path(self, path);
     }
@@ -146,7 +177,11 @@ impl<'ast> Visit<'ast> for Imports {
         let text = call.tokens.to_string().replace(' ', "");
         for (start, _) in text.match_indices("crate::") {
             let rest = &text[start + "crate::".len()..];
-            self.inside.push(rest.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect());
+            self.inside.push(
+                rest.chars()
+                    .take_while(|c| c.is_alphanumeric() || *c == '_')
+                    .collect(),
+            );
         }
         visit::visit_macro(self, call);
     }
@@ -155,7 +190,10 @@ impl<'ast> Visit<'ast> for Imports {
 /// Every source file but tests, with the top module that it belongs to and its depth.
 fn sources(dir: &Path, found: &mut Vec<(PathBuf, String, usize)>) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+    for path in fs::read_dir(dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+    {
         let stem = path.file_stem().unwrap().to_string_lossy().into_owned();
         if stem == "tests" {
             continue;
@@ -164,7 +202,10 @@ fn sources(dir: &Path, found: &mut Vec<(PathBuf, String, usize)>) {
             sources(&path, found);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let inner = path.strip_prefix(&root).unwrap();
-            let names: Vec<_> = inner.iter().map(|name| name.to_string_lossy().into_owned()).collect();
+            let names: Vec<_> = inner
+                .iter()
+                .map(|name| name.to_string_lossy().into_owned())
+                .collect();
             // Files of the root are the crate itself and the program.
             if names.len() > 1 {
                 let depth = names.len() - usize::from(stem == "mod");
@@ -186,9 +227,15 @@ fn imports_point_down() {
         arrows += imports.inside.len();
         let up = imports.inside.iter().filter(|to| !is_allowed(&module, to));
         faults.extend(up.map(|to| format!("{}: {module} must not import {to}", file.display())));
-        let owned = |name: &&String| OWNED.iter().any(|(owned, owners)| owned == name && !owners.contains(&module.as_str()));
+        let owned = |name: &&String| {
+            OWNED
+                .iter()
+                .any(|(owned, owners)| owned == name && !owners.contains(&module.as_str()))
+        };
         let foreign = imports.outside.iter().filter(owned);
-        faults.extend(foreign.map(|name| format!("{}: only its owners may know {name}", file.display())));
+        faults.extend(
+            foreign.map(|name| format!("{}: only its owners may know {name}", file.display())),
+        );
     }
     faults.sort();
     faults.dedup();
@@ -204,7 +251,10 @@ fn every_form_of_import_is_seen() {
     let imports = Imports::of(text, 2);
     let mut inside = imports.inside.clone();
     inside.sort();
-    assert_eq!(inside, ["admin", "proxy", "raft", "server", "store", "table"]);
+    assert_eq!(
+        inside,
+        ["admin", "proxy", "raft", "server", "store", "table"]
+    );
     assert!(imports.outside.contains(&"sled".to_owned()));
     for (from, to, expected) in [
         ("proxy", "table", true),

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use raftgate::config::{NodeConfig, Overrides};
-use raftgate::ctl::{self, Arguments, CheckArguments, Command, RecoverArguments, RestoreArguments, ServeArguments};
+use raftgate::ctl::{
+    self, Arguments, CheckArguments, Command, RecoverArguments, RestoreArguments, ServeArguments,
+};
 use raftgate::server::Recovery;
 use raftgate::{admin, observe, server};
 
@@ -19,9 +21,14 @@ const STOP_PATIENCE: Duration = Duration::from_secs(5);
 
 fn main() -> ExitCode {
     ctl::complete();
-    let Arguments { command, connection } = Arguments::of_process();
+    let Arguments {
+        command,
+        connection,
+    } = Arguments::of_process();
     let outcome = match command {
-        Command::Serve(arguments) => Ok(serve(&arguments).unwrap_or_else(ctl::fail_within_patience)),
+        Command::Serve(arguments) => {
+            Ok(serve(&arguments).unwrap_or_else(ctl::fail_within_patience))
+        }
         Command::Init(arguments) => ctl::init(&arguments).map(|()| ExitCode::SUCCESS),
         Command::Check(arguments) => check(&arguments),
         Command::Demo(arguments) => on_runtime(ctl::run_demo(arguments)),
@@ -42,14 +49,19 @@ fn serve(arguments: &ServeArguments) -> anyhow::Result<ExitCode> {
     server::disable_huge_pages();
     let (path, overrides) = (arguments.node.config.clone(), arguments.overrides());
     let is_standalone = NodeConfig::is_absent(path.as_deref(), &overrides);
-    let reread = Arc::new(move || NodeConfig::load_or_standalone(path.as_deref(), overrides.clone()));
+    let reread =
+        Arc::new(move || NodeConfig::load_or_standalone(path.as_deref(), overrides.clone()));
     let config = reread()?;
     if let Some(file) = &arguments.node.config {
         server::check_data_dir(&config, file)?;
     }
     observe::logging::init_in_background(&config.log)?;
     observe::arm_crash_points();
-    let announce = if is_standalone { ctl::announce_standalone } else { |_: &NodeConfig| {} };
+    let announce = if is_standalone {
+        ctl::announce_standalone
+    } else {
+        |_: &NodeConfig| {}
+    };
     let stop_with_stdin = arguments.stop_with_stdin;
     let runtime = server::runtime()?;
     let outcome = runtime.block_on(async {
@@ -76,8 +88,12 @@ fn serve(arguments: &ServeArguments) -> anyhow::Result<ExitCode> {
 }
 
 fn check(arguments: &CheckArguments) -> anyhow::Result<ExitCode> {
-    let (configurations, resources): (Vec<_>, Vec<_>) =
-        arguments.files.iter().chain(&arguments.flagged).cloned().partition(|file| NodeConfig::is_in(file));
+    let (configurations, resources): (Vec<_>, Vec<_>) = arguments
+        .files
+        .iter()
+        .chain(&arguments.flagged)
+        .cloned()
+        .partition(|file| NodeConfig::is_in(file));
     for file in configurations {
         check_configuration(&file).with_context(|| file.display().to_string())?;
         ctl::say(&format!("{}: a valid configuration", file.display()));
@@ -90,7 +106,11 @@ fn check(arguments: &CheckArguments) -> anyhow::Result<ExitCode> {
 
 fn check_configuration(file: &Path) -> anyhow::Result<()> {
     let config = NodeConfig::load(Some(file), Overrides::default())?;
-    config.admin.placeholder_errors().next().map_or(Ok(()), Err)?;
+    config
+        .admin
+        .placeholder_errors()
+        .next()
+        .map_or(Ok(()), Err)?;
     observe::logging::check(&config.log)?;
     server::check_data_dir(&config, file)?;
     Ok(on_runtime(server::check_files(&config))??)
@@ -101,11 +121,18 @@ fn recover(arguments: &RecoverArguments) -> anyhow::Result<ExitCode> {
     observe::logging::init(&config.log)?;
     let recovery = server::recover(&config, |report| ctl::confirm(report, arguments.yes))?;
     ctl::say(&recovery.to_string());
-    Ok(if matches!(recovery, Recovery::Declined) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    Ok(if matches!(recovery, Recovery::Declined) {
+        ExitCode::FAILURE
+    } else {
+        ExitCode::SUCCESS
+    })
 }
 
 fn restore(arguments: &RestoreArguments) -> anyhow::Result<ExitCode> {
-    let config = NodeConfig::load_or_standalone(arguments.node.config.as_deref(), arguments.node.overrides())?;
+    let config = NodeConfig::load_or_standalone(
+        arguments.node.config.as_deref(),
+        arguments.node.overrides(),
+    )?;
     observe::logging::init(&config.log)?;
     ctl::say(&server::restore(&config, &arguments.file, &arguments.key_file)?.to_string());
     Ok(ExitCode::SUCCESS)
@@ -113,6 +140,8 @@ fn restore(arguments: &RestoreArguments) -> anyhow::Result<ExitCode> {
 
 /// One thread is enough for a client.
 fn on_runtime<T>(command: impl Future<Output = T>) -> anyhow::Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     Ok(runtime.block_on(command))
 }

@@ -30,12 +30,24 @@ pub(super) struct Rhythm {
 impl Rhythm {
     /// Over a few connections that stay open.
     pub(super) fn kept(address: SocketAddr, length: Duration) -> Rhythm {
-        Rhythm { address, length, connections: 4, rate: 100, is_kept: true }
+        Rhythm {
+            address,
+            length,
+            connections: 4,
+            rate: 100,
+            is_kept: true,
+        }
     }
 
     /// Over a new connection each time.
     pub(super) fn new(address: SocketAddr, length: Duration) -> Rhythm {
-        Rhythm { address, length, connections: 4, rate: 20, is_kept: false }
+        Rhythm {
+            address,
+            length,
+            connections: 4,
+            rate: 20,
+            is_kept: false,
+        }
     }
 }
 
@@ -54,7 +66,9 @@ impl Report {
     /// A quantile of the answers that were good, in microseconds.
     pub(super) fn micros(&self, share: f64) -> u128 {
         let place = (self.times.len() as f64 * share) as usize;
-        self.times.get(place.min(self.times.len().saturating_sub(1))).map_or(0, Duration::as_micros)
+        self.times
+            .get(place.min(self.times.len().saturating_sub(1)))
+            .map_or(0, Duration::as_micros)
     }
 }
 
@@ -112,7 +126,10 @@ async fn once(address: SocketAddr, kept: Option<Sender>) -> Option<Sender> {
         }
     };
     sender.ready().await.ok()?;
-    let request = Request::get("/").header("host", "bench.example.com").body(Empty::new()).ok()?;
+    let request = Request::get("/")
+        .header("host", "bench.example.com")
+        .body(Empty::new())
+        .ok()?;
     let answer = sender.send_request(request).await.ok()?;
     let is_good = answer.status().is_success();
     answer.into_body().collect().await.ok()?;

@@ -14,7 +14,10 @@ const AT_ONCE: usize = 100;
 
 /// Opens `count` connections to each target in turn.
 pub(super) async fn measure(targets: &[Arc<Target>], count: usize) {
-    println!("{:<9} {:>11} {:>12} {:>12} {:>18}", "target", "connections", "MiB before", "MiB then", "KiB a connection");
+    println!(
+        "{:<9} {:>11} {:>12} {:>12} {:>18}",
+        "target", "connections", "MiB before", "MiB then", "KiB a connection"
+    );
     for target in targets {
         // What the first requests bring along is nobody's in particular.
         drop(open(target, AT_ONCE).await);
@@ -38,12 +41,20 @@ pub(super) async fn measure(targets: &[Arc<Target>], count: usize) {
 async fn open(target: &Target, count: usize) -> Vec<TcpStream> {
     let mut tasks = JoinSet::new();
     for share in 0..AT_ONCE {
-        let (address, mine) = (target.address, count / AT_ONCE + usize::from(share < count % AT_ONCE));
+        let (address, mine) = (
+            target.address,
+            count / AT_ONCE + usize::from(share < count % AT_ONCE),
+        );
         tasks.spawn(async move {
             let mut held = Vec::new();
             for _ in 0..mine {
-                let mut stream = TcpStream::connect(address).await.expect("a connection; see ulimit -n");
-                stream.write_all(b"GET / HTTP/1.1\r\nHost: bench.example.com\r\n\r\n").await.unwrap();
+                let mut stream = TcpStream::connect(address)
+                    .await
+                    .expect("a connection; see ulimit -n");
+                stream
+                    .write_all(b"GET / HTTP/1.1\r\nHost: bench.example.com\r\n\r\n")
+                    .await
+                    .unwrap();
                 let mut answer = [0; 4096];
                 let mut length = 0;
                 // The body is 1 KiB of the same letter.

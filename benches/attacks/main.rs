@@ -47,7 +47,15 @@ struct Attack {
 fn print_head() {
     println!(
         "{:<18} {:<9} {:>9} {:>9} {:>9} {:>9} {:>13} {:>22} {:>8}",
-        "attack", "target", "kept p50", "p99 us", "new p50", "p99 us", "failed", "MiB before, most, then", "opened"
+        "attack",
+        "target",
+        "kept p50",
+        "p99 us",
+        "new p50",
+        "p99 us",
+        "failed",
+        "MiB before, most, then",
+        "opened"
     );
 }
 
@@ -60,7 +68,11 @@ fn print_row(name: &str, target: &Target, [kept, new]: [Report; 2], memory: [u64
         kept.micros(0.99),
         new.micros(0.5),
         new.micros(0.99),
-        format!("{} of {}", kept.failed + new.failed, kept.asked() + new.asked()),
+        format!(
+            "{} of {}",
+            kept.failed + new.failed,
+            kept.asked() + new.asked()
+        ),
         format!("{before:.1} {most:.1} {then:.1}"),
         if target.is_alive() { "" } else { "  DEAD" }
     );
@@ -78,42 +90,81 @@ async fn watch_memory(target: Arc<Target>, stop: Arc<AtomicBool>) -> u64 {
 
 async fn attack(name: &str, target: &Arc<Target>, length: Duration) {
     let stop = Arc::new(AtomicBool::new(false));
-    let attack = Attack { address: target.address, length, stop: Arc::clone(&stop), connections: Arc::default() };
+    let attack = Attack {
+        address: target.address,
+        length,
+        stop: Arc::clone(&stop),
+        connections: Arc::default(),
+    };
     let before = target.memory();
     let memory = tokio::spawn(watch_memory(Arc::clone(target), Arc::clone(&stop)));
-    let attacking = match (SLOW.iter().find(|slow| slow.name == name), FLOODS.iter().find(|flood| flood.name == name)) {
+    let attacking = match (
+        SLOW.iter().find(|slow| slow.name == name),
+        FLOODS.iter().find(|flood| flood.name == name),
+    ) {
         (Some(slow), _) => Some(slow.start(&attack)),
         (_, Some(flood)) => Some(flood.start(&attack)),
         (None, None) => None,
     };
-    let reports = client::ask([Rhythm::kept(target.address, length), Rhythm::new(target.address, length)]).await;
+    let reports = client::ask([
+        Rhythm::kept(target.address, length),
+        Rhythm::new(target.address, length),
+    ])
+    .await;
     stop.store(true, Ordering::Relaxed);
     if let Some(attacking) = attacking {
-        tokio::task::spawn_blocking(move || attacking.join().unwrap()).await.unwrap();
+        tokio::task::spawn_blocking(move || attacking.join().unwrap())
+            .await
+            .unwrap();
     }
     let most = memory.await.unwrap();
     tokio::time::sleep(RECOVERY).await;
-    print_row(name, target, reports, [before, most, target.memory()], attack.connections.load(Ordering::Relaxed));
+    print_row(
+        name,
+        target,
+        reports,
+        [before, most, target.memory()],
+        attack.connections.load(Ordering::Relaxed),
+    );
 }
 
 #[tokio::main]
 async fn main() {
     targets::pin(std::process::id(), 1);
-    let arguments: Vec<String> = std::env::args().skip(1).filter(|argument| !argument.starts_with('-')).collect();
+    let arguments: Vec<String> = std::env::args()
+        .skip(1)
+        .filter(|argument| !argument.starts_with('-'))
+        .collect();
     let (backend, targets) = targets::start().await;
     if arguments.first().is_some_and(|argument| argument == "idle") {
-        let count = arguments.get(1).and_then(|count| count.parse().ok()).unwrap_or(10_000);
+        let count = arguments
+            .get(1)
+            .and_then(|count| count.parse().ok())
+            .unwrap_or(10_000);
         idle::measure(&targets, count).await;
         return drop(backend);
     }
-    let seconds = std::env::var("SECONDS_PER_ATTACK").ok().and_then(|text| text.parse().ok()).unwrap_or(60);
-    let known = ["none"].into_iter().chain(SLOW.iter().map(|slow| slow.name)).chain(FLOODS.iter().map(|flood| flood.name));
+    let seconds = std::env::var("SECONDS_PER_ATTACK")
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(60);
+    let known = ["none"]
+        .into_iter()
+        .chain(SLOW.iter().map(|slow| slow.name))
+        .chain(FLOODS.iter().map(|flood| flood.name));
     let known: Vec<&str> = known.collect();
-    if let Some(unknown) = arguments.iter().find(|name| !known.contains(&name.as_str())) {
-        println!("no attack is named {unknown}; there are {}", known.join(", "));
+    if let Some(unknown) = arguments
+        .iter()
+        .find(|name| !known.contains(&name.as_str()))
+    {
+        println!(
+            "no attack is named {unknown}; there are {}",
+            known.join(", ")
+        );
         return;
     }
-    let is_chosen = |name: &str| arguments.is_empty() || arguments.iter().any(|given| given == name);
+    let is_chosen =
+        |name: &str| arguments.is_empty() || arguments.iter().any(|given| given == name);
     if SLOW.iter().any(|slow| is_chosen(slow.name)) && !slow::is_installed() {
         println!("slowhttptest is not installed (Debian package slowhttptest)");
         return;

@@ -60,7 +60,15 @@ pub(crate) struct Plan {
 pub(crate) async fn measure(sizes: &[usize], plan: Plan) {
     println!(
         "{:>9} {:<14} {:>9} {:>7} {:>9} {:>9} {:>9} {:>11} {:>7}",
-        "routes", "round", "requests", "failed", "p50 us", "p99 us", "p99.9 us", "changes/s", "core %"
+        "routes",
+        "round",
+        "requests",
+        "failed",
+        "p50 us",
+        "p99 us",
+        "p99.9 us",
+        "changes/s",
+        "core %"
     );
     for &size in sizes {
         measure_size(size, plan).await;
@@ -68,7 +76,12 @@ pub(crate) async fn measure(sizes: &[usize], plan: Plan) {
 }
 
 async fn measure_size(size: usize, plan: Plan) {
-    let Plan { rounds, length, changing, changes_a_second } = plan;
+    let Plan {
+        rounds,
+        length,
+        changing,
+        changes_a_second,
+    } = plan;
     let backend = backend().await;
     let raftgate = Arc::new(Raftgate::start(&[]).await);
     fill(&raftgate, size, backend).await;
@@ -123,7 +136,10 @@ pub(super) async fn backend() -> SocketAddr {
                 let answer = Response::new(Full::new(body.clone()));
                 async move { Ok::<_, Infallible>(answer) }
             });
-            tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), serve));
+            tokio::spawn(
+                hyper::server::conn::http1::Builder::new()
+                    .serve_connection(TokioIo::new(stream), serve),
+            );
         }
     });
     address
@@ -139,23 +155,42 @@ async fn fill(raftgate: &Raftgate, size: usize, backend: SocketAddr) {
 }
 
 /// Sends the whole configuration in one call, and waits until it is live everywhere. `weights` are that of the first route and of the others.
-pub(super) async fn put_configuration(raftgate: &Raftgate, size: usize, weights: [u64; 2], backend: SocketAddr) -> Value {
+pub(super) async fn put_configuration(
+    raftgate: &Raftgate,
+    size: usize,
+    weights: [u64; 2],
+    backend: SocketAddr,
+) -> Value {
     let service = json!({"kind": "Service", "name": "backend", "spec": {"endpoints": [{"address": backend.to_string()}]}});
-    let item =
-        move |index| json!({"kind": "Route", "name": format!("r{index}"), "spec": route(index, weights[usize::from(index > 0)])});
+    let item = move |index| json!({"kind": "Route", "name": format!("r{index}"), "spec": route(index, weights[usize::from(index > 0)])});
     let chunk = move |first: usize| {
-        let items: Vec<String> = (first..size.min(first + LOAD_ITEMS)).map(|index| format!(",\n{}", item(index))).collect();
+        let items: Vec<String> = (first..size.min(first + LOAD_ITEMS))
+            .map(|index| format!(",\n{}", item(index)))
+            .collect();
         items.concat()
     };
     let head = format!("{{\"items\":[{service}");
-    let chunks = std::iter::once(head).chain((0..size).step_by(LOAD_ITEMS).map(chunk)).chain(["]}".to_owned()]);
-    let body = reqwest::Body::wrap_stream(futures_util::stream::iter(chunks.map(Ok::<_, Infallible>)));
-    let request =
-        raftgate.client.put(raftgate.admin(MEASURED, "/v1/config?wait=live")).header("content-type", "application/json");
-    let answer = request.header("raftgate-timeout", "30s").body(body).send().await.unwrap();
+    let chunks = std::iter::once(head)
+        .chain((0..size).step_by(LOAD_ITEMS).map(chunk))
+        .chain(["]}".to_owned()]);
+    let body =
+        reqwest::Body::wrap_stream(futures_util::stream::iter(chunks.map(Ok::<_, Infallible>)));
+    let request = raftgate
+        .client
+        .put(raftgate.admin(MEASURED, "/v1/config?wait=live"))
+        .header("content-type", "application/json");
+    let answer = request
+        .header("raftgate-timeout", "30s")
+        .body(body)
+        .send()
+        .await
+        .unwrap();
     let status = answer.status();
     let body: Value = answer.json().await.unwrap();
-    assert!(status.is_success() && body["live"] == true, "{status} {body}");
+    assert!(
+        status.is_success() && body["live"] == true,
+        "{status} {body}"
+    );
     body
 }
 
@@ -164,7 +199,12 @@ pub(super) fn pin(process: u32, core: usize) {
     let mut cores = CpuSet::new();
     cores.set(core);
     for entry in fs::read_dir(format!("/proc/{process}/task")).unwrap() {
-        let thread = entry.unwrap().file_name().to_string_lossy().parse().unwrap();
+        let thread = entry
+            .unwrap()
+            .file_name()
+            .to_string_lossy()
+            .parse()
+            .unwrap();
         // A thread may have ended meanwhile.
         let _ = sched_setaffinity(Pid::from_raw(thread), &cores);
     }
@@ -178,17 +218,37 @@ pub(super) fn memory(raftgate: &Raftgate) -> u64 {
     line.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
-async fn round(raftgate: &Arc<Raftgate>, size: usize, length: Duration, changes_a_second: u64) -> Round {
+async fn round(
+    raftgate: &Arc<Raftgate>,
+    size: usize,
+    length: Duration,
+    changes_a_second: u64,
+) -> Round {
     let stop = Arc::new(AtomicBool::new(false));
-    let changing =
-        (changes_a_second > 0).then(|| tokio::spawn(change(Arc::clone(raftgate), size, changes_a_second, Arc::clone(&stop))));
+    let changing = (changes_a_second > 0).then(|| {
+        tokio::spawn(change(
+            Arc::clone(raftgate),
+            size,
+            changes_a_second,
+            Arc::clone(&stop),
+        ))
+    });
     let failed = Arc::new(AtomicU64::new(0));
     let cpu_before = cpu_time_of(raftgate.processes.id(MEASURED));
     let mut clients = JoinSet::new();
     for client in 0..CONNECTIONS {
         let period = Duration::from_secs(1) * CONNECTIONS as u32 / REQUESTS_A_SECOND as u32;
         let first = Instant::now() + period * client as u32 / CONNECTIONS as u32;
-        clients.spawn(requests(raftgate.proxy(MEASURED), size, Pace { first, period, length }, Arc::clone(&failed)));
+        clients.spawn(requests(
+            raftgate.proxy(MEASURED),
+            size,
+            Pace {
+                first,
+                period,
+                length,
+            },
+            Arc::clone(&failed),
+        ));
     }
     let mut times: Vec<Duration> = clients.join_all().await.into_iter().flatten().collect();
     let cpu = cpu_time_of(raftgate.processes.id(MEASURED)) - cpu_before;
@@ -198,7 +258,12 @@ async fn round(raftgate: &Arc<Raftgate>, size: usize, length: Duration, changes_
         Some(task) => task.await.unwrap(),
         None => 0,
     };
-    Round { times, failed: failed.load(Ordering::Relaxed), changes, cpu }
+    Round {
+        times,
+        failed: failed.load(Ordering::Relaxed),
+        changes,
+        cpu,
+    }
 }
 
 /// When one connection asks.
@@ -210,8 +275,17 @@ pub(super) struct Pace {
 }
 
 /// One connection's requests, and how long after they were due each was answered.
-pub(super) async fn requests(address: String, size: usize, pace: Pace, failed: Arc<AtomicU64>) -> Vec<Duration> {
-    let Pace { first, period, length } = pace;
+pub(super) async fn requests(
+    address: String,
+    size: usize,
+    pace: Pace,
+    failed: Arc<AtomicU64>,
+) -> Vec<Duration> {
+    let Pace {
+        first,
+        period,
+        length,
+    } = pace;
     let stream = TcpStream::connect(address).await.unwrap();
     stream.set_nodelay(true).unwrap();
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.unwrap();
@@ -221,9 +295,14 @@ pub(super) async fn requests(address: String, size: usize, pace: Pace, failed: A
     while due < first + length {
         sleep_until(due).await;
         let path = format!("/svc-{}/v1/items", fastrand::usize(..size));
-        let request = Request::get(path).header("host", HOST).body(Empty::<Bytes>::new()).unwrap();
+        let request = Request::get(path)
+            .header("host", HOST)
+            .body(Empty::<Bytes>::new())
+            .unwrap();
         let is_good = match sender.send_request(request).await {
-            Ok(answer) => answer.status().is_success() && answer.into_body().collect().await.is_ok(),
+            Ok(answer) => {
+                answer.status().is_success() && answer.into_body().collect().await.is_ok()
+            }
             Err(_) => false,
         };
         times.push(due.elapsed());
@@ -231,13 +310,22 @@ pub(super) async fn requests(address: String, size: usize, pace: Pace, failed: A
         if !is_good && sender.is_closed() {
             return times;
         }
-        due = if period.is_zero() { Instant::now() } else { due + period };
+        due = if period.is_zero() {
+            Instant::now()
+        } else {
+            due + period
+        };
     }
     times
 }
 
 /// Changes routes until told to stop; answers how many were acknowledged.
-pub(super) async fn change(raftgate: Arc<Raftgate>, size: usize, changes_a_second: u64, stop: Arc<AtomicBool>) -> u64 {
+pub(super) async fn change(
+    raftgate: Arc<Raftgate>,
+    size: usize,
+    changes_a_second: u64,
+    stop: Arc<AtomicBool>,
+) -> u64 {
     let room = Arc::new(Semaphore::new(CHANGES_MAX));
     let mut tasks = JoinSet::new();
     let mut ticks = interval(Duration::from_secs(1) / changes_a_second as u32);
@@ -251,7 +339,14 @@ pub(super) async fn change(raftgate: Arc<Raftgate>, size: usize, changes_a_secon
         let index = fastrand::usize(..size);
         tasks.spawn(async move {
             let document = route(index, fastrand::u64(1..1_000_000)).to_string();
-            target.call(number % 3, Method::PUT, &format!("/v1/routes/r{index}"), document).await;
+            target
+                .call(
+                    number % 3,
+                    Method::PUT,
+                    &format!("/v1/routes/r{index}"),
+                    document,
+                )
+                .await;
             drop(permit);
         });
         while tasks.try_join_next().is_some() {}
@@ -262,11 +357,16 @@ pub(super) async fn change(raftgate: Arc<Raftgate>, size: usize, changes_a_secon
 
 fn print(size: usize, what: &str, rounds: Vec<Round>, length: Duration) {
     let seconds = length.as_secs_f64() * rounds.len() as f64;
-    let (failed, changes) =
-        rounds.iter().fold((0, 0), |(failed, changes), round| (failed + round.failed, changes + round.changes));
+    let (failed, changes) = rounds.iter().fold((0, 0), |(failed, changes), round| {
+        (failed + round.failed, changes + round.changes)
+    });
     let of = |share: f64| {
-        let mut values: Vec<f64> =
-            rounds.iter().map(|round| round.times[(round.times.len() as f64 * share) as usize].as_secs_f64() * 1e6).collect();
+        let mut values: Vec<f64> = rounds
+            .iter()
+            .map(|round| {
+                round.times[(round.times.len() as f64 * share) as usize].as_secs_f64() * 1e6
+            })
+            .collect();
         values.sort_by(f64::total_cmp);
         values[values.len() / 2]
     };

@@ -43,11 +43,23 @@ enum Fault {
 pub(crate) async fn serve(address: &str) {
     let fails = Arc::new(AtomicBool::new(false));
     let switch = Arc::clone(&fails);
-    let answer =
-        move || async move { if fails.load(Ordering::Relaxed) { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::OK } };
+    let answer = move || async move {
+        if fails.load(Ordering::Relaxed) {
+            StatusCode::INTERNAL_SERVER_ERROR
+        } else {
+            StatusCode::OK
+        }
+    };
     let fail = move || async move { switch.store(true, Ordering::Relaxed) };
     let listener = tokio::net::TcpListener::bind(address).await.unwrap();
-    axum::serve(listener, Router::new().route("/fail", post(fail)).fallback(get(answer))).await.unwrap();
+    axum::serve(
+        listener,
+        Router::new()
+            .route("/fail", post(fail))
+            .fallback(get(answer)),
+    )
+    .await
+    .unwrap();
 }
 
 pub(crate) async fn measure() {
@@ -55,12 +67,27 @@ pub(crate) async fn measure() {
         let program = std::env::current_exe().unwrap();
         let inner = "ip link set lo up && exec \"$@\"";
         let mut command = Command::new("unshare");
-        command.args(["--net", "sh", "-c", inner, "sh"]).arg(program).args(["--", "endpoints"]).env(INSIDE, "1");
-        assert!(command.status().unwrap().success(), "it needs root, and `unshare`, `ip` and `nft`");
+        command
+            .args(["--net", "sh", "-c", inner, "sh"])
+            .arg(program)
+            .args(["--", "endpoints"])
+            .env(INSIDE, "1");
+        assert!(
+            command.status().unwrap().success(),
+            "it needs root, and `unshare`, `ip` and `nft`"
+        );
         return;
     }
-    println!("{:<12} {:<9} {:>9} {:>7} {:>13} {:>9}", "endpoint", "proxy", "requests", "failed", "over 100 ms", "slowest");
-    for fault in [Fault::Killed, Fault::Frozen, Fault::Answers500, Fault::CutOff] {
+    println!(
+        "{:<12} {:<9} {:>9} {:>7} {:>13} {:>9}",
+        "endpoint", "proxy", "requests", "failed", "over 100 ms", "slowest"
+    );
+    for fault in [
+        Fault::Killed,
+        Fault::Frozen,
+        Fault::Answers500,
+        Fault::CutOff,
+    ] {
         for is_haproxy in [false, true] {
             measure_fault(fault, is_haproxy).await;
         }
@@ -69,15 +96,30 @@ pub(crate) async fn measure() {
 
 async fn measure_fault(fault: Fault, is_haproxy: bool) {
     let mut backends: Vec<Child> = BACKENDS.iter().map(|address| backend(address)).collect();
-    let client = client_config(&ClientFiles::default()).map(|tls| Client::builder().tls_backend_preconfigured(tls)).unwrap();
+    let client = client_config(&ClientFiles::default())
+        .map(|tls| Client::builder().tls_backend_preconfigured(tls))
+        .unwrap();
     let client = client.timeout(Duration::from_secs(20)).build().unwrap();
-    let (urls, _proxies) = if is_haproxy { haproxies() } else { nodes().await };
+    let (urls, _proxies) = if is_haproxy {
+        haproxies()
+    } else {
+        nodes().await
+    };
     for url in &urls {
-        while !client.get(url).send().await.is_ok_and(|answer| answer.status().is_success()) {
+        while !client
+            .get(url)
+            .send()
+            .await
+            .is_ok_and(|answer| answer.status().is_success())
+        {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
-    let (failed, slow, slowest) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+    let (failed, slow, slowest) = (
+        Arc::new(AtomicU64::new(0)),
+        Arc::new(AtomicU64::new(0)),
+        Arc::new(AtomicU64::new(0)),
+    );
     let mut requests = JoinSet::new();
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / (RATE as u32 * 3));
     let (begun, mut is_broken, mut count) = (Instant::now(), false, 0);
@@ -88,11 +130,16 @@ async fn measure_fault(fault: Fault, is_haproxy: bool) {
             fail(fault, &mut backends[0], &client).await;
         }
         let (client, url) = (client.clone(), urls[count % urls.len()].clone());
-        let (failed, slow, slowest) = (Arc::clone(&failed), Arc::clone(&slow), Arc::clone(&slowest));
+        let (failed, slow, slowest) =
+            (Arc::clone(&failed), Arc::clone(&slow), Arc::clone(&slowest));
         count += 1;
         requests.spawn(async move {
             let begun = Instant::now();
-            let is_good = client.get(url).send().await.is_ok_and(|answer| answer.status().is_success());
+            let is_good = client
+                .get(url)
+                .send()
+                .await
+                .is_ok_and(|answer| answer.status().is_success());
             let time = begun.elapsed();
             failed.fetch_add(u64::from(!is_good), Ordering::Relaxed);
             slow.fetch_add(u64::from(time > SLOW), Ordering::Relaxed);
@@ -119,14 +166,23 @@ async fn measure_fault(fault: Fault, is_haproxy: bool) {
 }
 
 fn backend(address: &str) -> Child {
-    Command::new(std::env::current_exe().unwrap()).args(["--", "backend", address]).spawn().unwrap()
+    Command::new(std::env::current_exe().unwrap())
+        .args(["--", "backend", address])
+        .spawn()
+        .unwrap()
 }
 
 async fn fail(fault: Fault, backend: &mut Child, client: &Client) {
     match fault {
         Fault::Killed => backend.kill().unwrap(),
         Fault::Frozen => kill_process(Pid::from_child(backend), Signal::STOP).unwrap(),
-        Fault::Answers500 => drop(client.post(format!("http://{}/fail", BACKENDS[0])).send().await.unwrap()),
+        Fault::Answers500 => drop(
+            client
+                .post(format!("http://{}/fail", BACKENDS[0]))
+                .send()
+                .await
+                .unwrap(),
+        ),
         Fault::CutOff => {
             let address = BACKENDS[0].split(':').next().unwrap();
             nft("add table ip cut");
@@ -138,7 +194,10 @@ async fn fail(fault: Fault, backend: &mut Child, client: &Client) {
 }
 
 fn nft(rule: &str) {
-    assert!(Command::new("nft").arg(rule).status().unwrap().success(), "nft {rule}");
+    assert!(
+        Command::new("nft").arg(rule).status().unwrap().success(),
+        "nft {rule}"
+    );
 }
 
 /// What ends with the measurement.
@@ -161,19 +220,39 @@ impl Drop for Proxies {
 
 async fn nodes() -> (Vec<String>, Proxies) {
     let raftgate = Raftgate::start(&[]).await;
-    let endpoints: Vec<_> = BACKENDS.iter().map(|address| json!({"address": address})).collect();
+    let endpoints: Vec<_> = BACKENDS
+        .iter()
+        .map(|address| json!({"address": address}))
+        .collect();
     let service = json!({"endpoints": endpoints, "healthCheck": {"active": {"interval": "2s"}}});
-    raftgate.call(0, Method::PUT, "/v1/services/s", service.to_string()).await;
+    raftgate
+        .call(0, Method::PUT, "/v1/services/s", service.to_string())
+        .await;
     let retry = json!({"codes": [500, 502, 503, 504], "attempts": 2, "backoff": "0s"});
     let rule = json!({"backendRefs": [{"name": "s"}], "timeouts": {"backendRequest": "1s"}, "retry": retry});
-    raftgate.call(0, Method::PUT, "/v1/routes/r?wait=live", json!({"rules": [rule]}).to_string()).await;
-    ((0..3).map(|index| format!("http://{}/", raftgate.proxy(index))).collect(), Proxies::Nodes(Box::new(raftgate)))
+    raftgate
+        .call(
+            0,
+            Method::PUT,
+            "/v1/routes/r?wait=live",
+            json!({"rules": [rule]}).to_string(),
+        )
+        .await;
+    (
+        (0..3)
+            .map(|index| format!("http://{}/", raftgate.proxy(index)))
+            .collect(),
+        Proxies::Nodes(Box::new(raftgate)),
+    )
 }
 
 fn haproxies() -> (Vec<String>, Proxies) {
     let directory = directory("haproxy");
-    let servers: String =
-        BACKENDS.iter().enumerate().map(|(number, address)| format!("  server s{number} {address} check\n")).collect();
+    let servers: String = BACKENDS
+        .iter()
+        .enumerate()
+        .map(|(number, address)| format!("  server s{number} {address} check\n"))
+        .collect();
     let start = |number: usize| {
         let file = directory.join(format!("{number}.cfg"));
         let text = format!(
@@ -182,8 +261,20 @@ fn haproxies() -> (Vec<String>, Proxies) {
              backend b\n  option httpchk GET /\n{servers}"
         );
         fs::write(&file, text).unwrap();
-        Command::new("haproxy").arg("-db").arg("-f").arg(file).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
+        Command::new("haproxy")
+            .arg("-db")
+            .arg("-f")
+            .arg(file)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap()
     };
     let children = (1..=3).map(start).collect();
-    ((1..=3).map(|number| format!("http://127.211.0.{number}:8080/")).collect(), Proxies::Haproxies(children, directory))
+    (
+        (1..=3)
+            .map(|number| format!("http://127.211.0.{number}:8080/"))
+            .collect(),
+        Proxies::Haproxies(children, directory),
+    )
 }

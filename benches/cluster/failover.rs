@@ -38,7 +38,14 @@ trait Target: Send + Sync + 'static {
 impl Target for Raftgate {
     async fn leader(&self) -> Option<usize> {
         for index in 0..3 {
-            let Ok(answer) = self.client.get(self.admin(index, "/v1/cluster")).send().await else { continue };
+            let Ok(answer) = self
+                .client
+                .get(self.admin(index, "/v1/cluster"))
+                .send()
+                .await
+            else {
+                continue;
+            };
             let status: Value = answer.json().await.ok()?;
             if let Some(leader) = status["leader"].as_u64() {
                 return Some(leader as usize - 1);
@@ -49,7 +56,12 @@ impl Target for Raftgate {
 
     async fn write(&self, node: usize, key: u64) -> bool {
         let url = self.admin(node, &format!("/v1/routes/k{}", key % 1000));
-        let answer = self.client.put(url).json(&document(&format!("/{key}"))).send().await;
+        let answer = self
+            .client
+            .put(url)
+            .json(&document(&format!("/{key}")))
+            .send()
+            .await;
         answer.is_ok_and(|answer| answer.status().is_success())
     }
 
@@ -70,7 +82,9 @@ impl Target for Etcd {
     async fn write(&self, node: usize, key: u64) -> bool {
         let key = format!("k{}", key % 1000);
         let put = self.put(node, &key);
-        tokio::time::timeout(Duration::from_secs(5), put).await.is_ok_and(|result| result.is_ok())
+        tokio::time::timeout(Duration::from_secs(5), put)
+            .await
+            .is_ok_and(|result| result.is_ok())
     }
 
     fn kill(&self, node: usize) {
@@ -117,10 +131,22 @@ impl Writes {
 
 /// The longest time without an acknowledgement from `moment` on.
 fn gap(times: &[Instant], moment: Instant) -> Duration {
-    let before = times.iter().rev().find(|time| **time <= moment).copied().into_iter().map(|time| time.max(moment));
-    let after: Vec<Instant> = before.chain(times.iter().copied().filter(|time| *time > moment)).collect();
+    let before = times
+        .iter()
+        .rev()
+        .find(|time| **time <= moment)
+        .copied()
+        .into_iter()
+        .map(|time| time.max(moment));
+    let after: Vec<Instant> = before
+        .chain(times.iter().copied().filter(|time| *time > moment))
+        .collect();
     assert!(after.len() > 10, "no write was acknowledged after it");
-    after.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap()
+    after
+        .windows(2)
+        .map(|pair| pair[1] - pair[0])
+        .max()
+        .unwrap()
 }
 
 async fn leader<T: Target>(target: &T) -> usize {
@@ -168,9 +194,19 @@ async fn transfer(target: Arc<Raftgate>, trials: u64) {
         tokio::time::sleep(BEFORE).await;
         let started = Instant::now();
         let body = json!({"id": (leader + 1) % 3 + 1});
-        let answer = target.client.post(target.admin(leader, "/v1/cluster/leader")).json(&body).send().await.unwrap();
+        let answer = target
+            .client
+            .post(target.admin(leader, "/v1/cluster/leader"))
+            .json(&body)
+            .send()
+            .await
+            .unwrap();
         calls.push(started.elapsed());
-        assert!(answer.status().is_success(), "{}", answer.text().await.unwrap());
+        assert!(
+            answer.status().is_success(),
+            "{}",
+            answer.text().await.unwrap()
+        );
         tokio::time::sleep(BEFORE).await;
         gaps.push(gap(&writes.finish().await, started));
     }
@@ -187,11 +223,16 @@ pub(crate) async fn measure(trials: u64) {
     kill_leaders("raftgate, 20 and 60-100 ms, write gap", tighter, trials).await;
     for (what, arguments) in [
         ("etcd, default timing", &[][..]),
-        ("etcd, 50 and 300 ms", &["--heartbeat-interval", "50", "--election-timeout", "300"][..]),
+        (
+            "etcd, 50 and 300 ms",
+            &["--heartbeat-interval", "50", "--election-timeout", "300"][..],
+        ),
     ] {
         match Etcd::start(arguments).await {
             Some(etcd) => kill_leaders(&format!("{what}, write gap"), Arc::new(etcd), trials).await,
-            None => println!("etcd is not installed (Debian package etcd-server): only raftgate is measured"),
+            None => println!(
+                "etcd is not installed (Debian package etcd-server): only raftgate is measured"
+            ),
         }
     }
 }

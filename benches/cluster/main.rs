@@ -88,26 +88,48 @@ where
     let rate = times.len() as f64 / started.elapsed().as_secs_f64();
     let cpu = (processes.cpu_time() - cpu_before) / times.len() as u32;
     times.sort();
-    Round { cpu, rate, p50: times[times.len() / 2], p99: times[times.len() * 99 / 100] }
+    Round {
+        cpu,
+        rate,
+        p50: times[times.len() / 2],
+        p99: times[times.len() * 99 / 100],
+    }
 }
 
 fn print_rounds(what: &str, mut rounds: Vec<Round>) -> f64 {
     rounds.sort_by(|a, b| a.rate.total_cmp(&b.rate));
     let median = &rounds[rounds.len() / 2];
     let (low, high) = (rounds[0].rate, rounds[rounds.len() - 1].rate);
-    let Round { rate, p50, p99, cpu } = median;
-    println!("{what:<39} {rate:>6.0}/s ({low:.0}-{high:.0})   p50 {p50:>8.2?}   p99 {p99:>8.2?}   CPU {:>4} us", cpu.as_micros());
+    let Round {
+        rate,
+        p50,
+        p99,
+        cpu,
+    } = median;
+    println!(
+        "{what:<39} {rate:>6.0}/s ({low:.0}-{high:.0})   p50 {p50:>8.2?}   p99 {p99:>8.2?}   CPU {:>4} us",
+        cpu.as_micros()
+    );
     median.rate
 }
 
 fn print_times(what: &str, mut times: Vec<Duration>) {
     times.sort();
     let at = |share: usize| times[(times.len() - 1) * share / 100];
-    println!("{what:<39} p50 {:>9.2?}   p99 {:>9.2?}   max {:>9.2?}   ({} writes)", at(50), at(99), at(100), times.len());
+    println!(
+        "{what:<39} p50 {:>9.2?}   p99 {:>9.2?}   max {:>9.2?}   ({} writes)",
+        at(50),
+        at(99),
+        at(100),
+        times.len()
+    );
 }
 
 fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
+    std::env::var(name)
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(default)
 }
 
 static KEYS: AtomicU64 = AtomicU64::new(0);
@@ -116,7 +138,12 @@ fn next_key() -> String {
     format!("k{}", KEYS.fetch_add(1, Ordering::Relaxed) % 20_000)
 }
 
-async fn measure_writes(raftgate: &Arc<Raftgate>, etcd: Option<&Arc<Etcd>>, rounds: u64, length: Duration) {
+async fn measure_writes(
+    raftgate: &Arc<Raftgate>,
+    etcd: Option<&Arc<Etcd>>,
+    rounds: u64,
+    length: Duration,
+) {
     for clients in CLIENTS {
         let (mut ours, mut theirs) = (Vec::new(), Vec::new());
         for _ in 0..rounds {
@@ -142,14 +169,21 @@ async fn measure_writes(raftgate: &Arc<Raftgate>, etcd: Option<&Arc<Etcd>>, roun
     }
 }
 
-async fn measure_reads(raftgate: &Arc<Raftgate>, etcd: Option<&Arc<Etcd>>, rounds: u64, length: Duration) {
+async fn measure_reads(
+    raftgate: &Arc<Raftgate>,
+    etcd: Option<&Arc<Etcd>>,
+    rounds: u64,
+    length: Duration,
+) {
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for _ in 0..rounds {
         let target = Arc::clone(raftgate);
         let read = move |client: usize, _| {
             let target = Arc::clone(&target);
             async move {
-                target.call(client % 3, Method::GET, "/v1/routes/k1", String::new()).await;
+                target
+                    .call(client % 3, Method::GET, "/v1/routes/k1", String::new())
+                    .await;
             }
         };
         ours.push(load(&raftgate.processes, 64, length, read).await);
@@ -168,7 +202,11 @@ fn report(what: &str, ours: Vec<Round>, theirs: Vec<Round>) {
     let our_rate = print_rounds(&format!("raftgate {what}"), ours);
     if !theirs.is_empty() {
         let their_rate = print_rounds(&format!("etcd     {what}"), theirs);
-        println!("{:<39} {:>8.2}", "         ratio to etcd", our_rate / their_rate);
+        println!(
+            "{:<39} {:>8.2}",
+            "         ratio to etcd",
+            our_rate / their_rate
+        );
     }
 }
 
@@ -176,12 +214,17 @@ fn report(what: &str, ours: Vec<Round>, theirs: Vec<Round>) {
 async fn measure_live(raftgate: &Arc<Raftgate>) {
     let mut idle = Vec::new();
     for number in 0..300 {
-        let revision = raftgate.put(number % 3, "live", &format!("/live/{}", fastrand::u64(..))).await;
+        let revision = raftgate
+            .put(number % 3, "live", &format!("/live/{}", fastrand::u64(..)))
+            .await;
         let answered = monotonic_nanos();
         idle.push((raftgate.live_at(revision).await, answered));
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    print_times("answered to live, idle", idle.into_iter().map(difference).collect());
+    print_times(
+        "answered to live, idle",
+        idle.into_iter().map(difference).collect(),
+    );
 
     let mut tasks = JoinSet::new();
     let mut ticks = tokio::time::interval(Duration::from_millis(2));
@@ -189,17 +232,30 @@ async fn measure_live(raftgate: &Arc<Raftgate>) {
         ticks.tick().await;
         let target = Arc::clone(raftgate);
         tasks.spawn(async move {
-            let revision =
-                target.put(number % 3, &format!("live{}", number % 100), &format!("/live/{}", fastrand::u64(..))).await;
+            let revision = target
+                .put(
+                    number % 3,
+                    &format!("live{}", number % 100),
+                    &format!("/live/{}", fastrand::u64(..)),
+                )
+                .await;
             (revision, monotonic_nanos())
         });
         // The stamps are kept for the last few thousand publications; only a sample is asked for, after the load.
     }
     let mut busy = Vec::new();
-    for (revision, answered) in tasks.join_all().await.into_iter().filter(|_| fastrand::u8(..) < 64) {
+    for (revision, answered) in tasks
+        .join_all()
+        .await
+        .into_iter()
+        .filter(|_| fastrand::u8(..) < 64)
+    {
         busy.push((raftgate.live_at(revision).await, answered));
     }
-    print_times("answered to live, 500 changes/s", busy.into_iter().map(difference).collect());
+    print_times(
+        "answered to live, 500 changes/s",
+        busy.into_iter().map(difference).collect(),
+    );
 }
 
 fn difference((live, answered): (u128, u128)) -> Duration {
@@ -210,7 +266,10 @@ fn difference((live, answered): (u128, u128)) -> Duration {
 async fn main() {
     // What clients speak TLS with; none is asked to.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let (rounds, length) = (setting("ROUNDS", 3), Duration::from_secs(setting("SECONDS_PER_ROUND", 5)));
+    let (rounds, length) = (
+        setting("ROUNDS", 3),
+        Duration::from_secs(setting("SECONDS_PER_ROUND", 5)),
+    );
     if std::env::args().any(|argument| argument == "failover") {
         return failover::measure(setting("TRIALS", 20)).await;
     }
@@ -220,15 +279,33 @@ async fn main() {
     if std::env::args().any(|argument| argument == "registry") {
         return registry::measure(setting("CHANGES", 60)).await;
     }
-    if let Some(address) = std::env::args().skip_while(|argument| argument != "backend").nth(1) {
+    if let Some(address) = std::env::args()
+        .skip_while(|argument| argument != "backend")
+        .nth(1)
+    {
         return endpoints::serve(&address).await;
     }
-    let given: Vec<usize> = std::env::args().filter_map(|argument| argument.parse().ok()).collect();
-    let sizes = if given.is_empty() { vec![10_000] } else { given.clone() };
+    let given: Vec<usize> = std::env::args()
+        .filter_map(|argument| argument.parse().ok())
+        .collect();
+    let sizes = if given.is_empty() {
+        vec![10_000]
+    } else {
+        given.clone()
+    };
     if std::env::args().any(|argument| argument == "changes") {
         let changing = Duration::from_secs(setting("SECONDS_OF_CHANGES", 600));
         let changes_a_second = setting("CHANGES_A_SECOND", 500);
-        return changes::measure(&sizes, changes::Plan { rounds, length, changing, changes_a_second }).await;
+        return changes::measure(
+            &sizes,
+            changes::Plan {
+                rounds,
+                length,
+                changing,
+                changes_a_second,
+            },
+        )
+        .await;
     }
     if std::env::args().any(|argument| argument == "soak") {
         let minutes = given.first().map_or(10, |minutes| *minutes as u64);
@@ -243,7 +320,9 @@ async fn main() {
         println!("etcd is not installed (Debian package etcd-server): only raftgate is measured");
     }
     for key in 0..100 {
-        raftgate.put(0, &format!("k{key}"), &format!("/warm/{key}")).await;
+        raftgate
+            .put(0, &format!("k{key}"), &format!("/warm/{key}"))
+            .await;
     }
     measure_writes(&raftgate, etcd.as_ref(), rounds, length).await;
     measure_reads(&raftgate, etcd.as_ref(), rounds, length).await;

@@ -32,8 +32,15 @@ pub(crate) struct Processes {
 
 impl Processes {
     fn start(mut commands: Vec<Command>, directory: PathBuf) -> Processes {
-        let children = commands.iter_mut().map(|command| command.spawn().unwrap()).collect();
-        Processes { commands: Mutex::new(commands), children: Mutex::new(children), directory }
+        let children = commands
+            .iter_mut()
+            .map(|command| command.spawn().unwrap())
+            .collect();
+        Processes {
+            commands: Mutex::new(commands),
+            children: Mutex::new(children),
+            directory,
+        }
     }
 
     /// kill -9.
@@ -45,7 +52,8 @@ impl Processes {
 
     /// Starts one that was killed.
     pub(crate) fn restart(&self, index: usize) {
-        self.children.lock().unwrap()[index] = self.commands.lock().unwrap()[index].spawn().unwrap();
+        self.children.lock().unwrap()[index] =
+            self.commands.lock().unwrap()[index].spawn().unwrap();
     }
 
     /// The process's id.
@@ -55,7 +63,12 @@ impl Processes {
 
     /// CPU time that the processes have used.
     pub(crate) fn cpu_time(&self) -> Duration {
-        self.children.lock().unwrap().iter().map(|child| cpu_time_of(child.id())).sum()
+        self.children
+            .lock()
+            .unwrap()
+            .iter()
+            .map(|child| cpu_time_of(child.id()))
+            .sum()
     }
 
     /// CPU time that one process has used.
@@ -69,7 +82,11 @@ pub(crate) fn cpu_time_of(process: u32) -> Duration {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
     // After the name, which stands in brackets: user and system time are the 12th and 13th field, in hundredths of a second.
     let fields = stat.rsplit_once(')').unwrap().1.split_whitespace();
-    let ticks: u64 = fields.skip(11).take(2).map(|field| field.parse::<u64>().unwrap()).sum();
+    let ticks: u64 = fields
+        .skip(11)
+        .take(2)
+        .map(|field| field.parse::<u64>().unwrap())
+        .sum();
     Duration::from_millis(10) * ticks as u32
 }
 
@@ -84,7 +101,8 @@ impl Drop for Processes {
 }
 
 pub(crate) fn directory(name: &str) -> PathBuf {
-    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("bench-{name}-{}", std::process::id()));
+    let directory =
+        Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("bench-{name}-{}", std::process::id()));
     fs::create_dir_all(&directory).unwrap();
     directory
 }
@@ -102,9 +120,15 @@ fn command(directory: &Path, index: usize, host: &str, node: &str, cluster: &str
          [admin]\naddress = \"{host}:9081\"\n[[listener]]\naddress = \"{host}:8081\"\n"
     );
     fs::write(&config, text).unwrap();
-    let mut command = Command::new(std::env::var_os("PROGRAM").unwrap_or(env!("CARGO_BIN_EXE_raftgate").into()));
-    command.args(["serve", "--config"]).arg(&config).stdin(Stdio::null());
-    command.stdout(Stdio::null()).stderr(log_file(directory, &format!("node{index}")));
+    let mut command =
+        Command::new(std::env::var_os("PROGRAM").unwrap_or(env!("CARGO_BIN_EXE_raftgate").into()));
+    command
+        .args(["serve", "--config"])
+        .arg(&config)
+        .stdin(Stdio::null());
+    command
+        .stdout(Stdio::null())
+        .stderr(log_file(directory, &format!("node{index}")));
     command
 }
 
@@ -124,11 +148,21 @@ impl Raftgate {
         let directory = directory("raftgate");
         let subnet = format!("127.200.{}", std::process::id() % 256);
         let hosts: Vec<String> = (1..=3).map(|n| format!("{subnet}.{n}")).collect();
-        let members: Vec<String> = hosts.iter().enumerate().map(|(i, host)| format!("{} = \"{host}:7081\"", i + 1)).collect();
+        let members: Vec<String> = hosts
+            .iter()
+            .enumerate()
+            .map(|(i, host)| format!("{} = \"{host}:7081\"", i + 1))
+            .collect();
         let mut commands = Vec::new();
         for (index, host) in hosts.iter().enumerate() {
             let cluster = format!("initial_members = {{ {} }}", members.join(", "));
-            let mut command = command(&directory, index, host, &format!("node_id = {}", index + 1), &cluster);
+            let mut command = command(
+                &directory,
+                index,
+                host,
+                &format!("node_id = {}", index + 1),
+                &cluster,
+            );
             command.envs(settings.iter().copied());
             commands.push(command);
         }
@@ -136,7 +170,12 @@ impl Raftgate {
             subnet,
             hosts,
             client: client_config(&ClientFiles::default())
-                .map(|tls| Client::builder().tls_backend_preconfigured(tls).build().unwrap())
+                .map(|tls| {
+                    Client::builder()
+                        .tls_backend_preconfigured(tls)
+                        .build()
+                        .unwrap()
+                })
                 .unwrap(),
             connections: Vec::new(),
             processes: Processes::start(commands, directory),
@@ -155,16 +194,24 @@ impl Raftgate {
         let host = format!("{}.{}", self.subnet, index + 1);
         let cluster = format!("join = \"{}:7081\"", self.hosts[0]);
         let mut command = command(&self.processes.directory, index, &host, "", &cluster);
-        self.processes.children.get_mut().unwrap().push(command.spawn().unwrap());
+        self.processes
+            .children
+            .get_mut()
+            .unwrap()
+            .push(command.spawn().unwrap());
         self.processes.commands.get_mut().unwrap().push(command);
         self.hosts.push(host);
         index
     }
 
     async fn connect(&self, index: usize) -> SendRequest<Full<Bytes>> {
-        let stream = TcpStream::connect(format!("{}:9081", self.hosts[index])).await.unwrap();
+        let stream = TcpStream::connect(format!("{}:9081", self.hosts[index]))
+            .await
+            .unwrap();
         stream.set_nodelay(true).unwrap();
-        let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+        let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
+            .await
+            .unwrap();
         tokio::spawn(connection);
         sender
     }
@@ -181,10 +228,24 @@ impl Raftgate {
     }
 
     /// One call; its answer must be good.
-    pub(crate) async fn call(&self, index: usize, method: Method, path: &str, body: String) -> Bytes {
-        let request = Request::builder().method(method).uri(self.admin(index, path)).header("content-type", "application/json");
+    pub(crate) async fn call(
+        &self,
+        index: usize,
+        method: Method,
+        path: &str,
+        body: String,
+    ) -> Bytes {
+        let request = Request::builder()
+            .method(method)
+            .uri(self.admin(index, path))
+            .header("content-type", "application/json");
         let request = request.body(Full::from(body)).unwrap();
-        let answer = self.connection(index).await.send_request(request).await.unwrap();
+        let answer = self
+            .connection(index)
+            .await
+            .send_request(request)
+            .await
+            .unwrap();
         let status = answer.status();
         let body = answer.into_body().collect().await.unwrap().to_bytes();
         assert!(status.is_success(), "{status} {body:?}");
@@ -194,8 +255,18 @@ impl Raftgate {
     pub(crate) async fn wait_ready(&self, index: usize) {
         let url = self.admin(index, "/readyz/control");
         let deadline = Instant::now() + Duration::from_secs(30);
-        while !self.client.get(&url).send().await.is_ok_and(|answer| answer.status().is_success()) {
-            assert!(Instant::now() < deadline, "node {index} is not ready, see {:?}", self.processes.directory);
+        while !self
+            .client
+            .get(&url)
+            .send()
+            .await
+            .is_ok_and(|answer| answer.status().is_success())
+        {
+            assert!(
+                Instant::now() < deadline,
+                "node {index} is not ready, see {:?}",
+                self.processes.directory
+            );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -211,7 +282,13 @@ impl Raftgate {
 
     /// Writes a route; the answer as it came.
     pub(crate) async fn write(&self, index: usize, name: &str, path: &str) -> Bytes {
-        self.call(index, Method::PUT, &format!("/v1/routes/{name}"), document(path).to_string()).await
+        self.call(
+            index,
+            Method::PUT,
+            &format!("/v1/routes/{name}"),
+            document(path).to_string(),
+        )
+        .await
     }
 
     pub(crate) async fn put(&self, index: usize, name: &str, path: &str) -> u64 {
@@ -223,11 +300,22 @@ impl Raftgate {
     pub(crate) async fn live_at(&self, revision: u64) -> u128 {
         let mut latest = 0;
         for index in 0..3 {
-            let url = self.admin(index, &format!("/v1/table/publications?fromRevision={revision}"));
-            let answer = self.client.get(url).header("raftgate-min-revision", revision.to_string()).send().await.unwrap();
+            let url = self.admin(
+                index,
+                &format!("/v1/table/publications?fromRevision={revision}"),
+            );
+            let answer = self
+                .client
+                .get(url)
+                .header("raftgate-min-revision", revision.to_string())
+                .send()
+                .await
+                .unwrap();
             let body: Value = answer.json().await.unwrap();
             let stamp = body["publications"][0]["monotonicNanos"].as_u64();
-            latest = latest.max(u128::from(stamp.unwrap_or_else(|| panic!("no stamp of {revision}: {body}"))));
+            latest = latest.max(u128::from(
+                stamp.unwrap_or_else(|| panic!("no stamp of {revision}: {body}")),
+            ));
         }
         latest
     }
@@ -276,25 +364,58 @@ impl Etcd {
         Command::new("etcd").arg("--version").output().ok()?;
         let directory = directory("etcd");
         let subnet = format!("127.201.{}", std::process::id() % 256);
-        let cluster: Vec<String> = (1..=3).map(|n| format!("m{n}=http://{subnet}.{n}:2380")).collect();
+        let cluster: Vec<String> = (1..=3)
+            .map(|n| format!("m{n}=http://{subnet}.{n}:2380"))
+            .collect();
         let mut commands = Vec::new();
         for n in 1..=3 {
-            let (client, peer) = (format!("http://{subnet}.{n}:2379"), format!("http://{subnet}.{n}:2380"));
+            let (client, peer) = (
+                format!("http://{subnet}.{n}:2379"),
+                format!("http://{subnet}.{n}:2380"),
+            );
             let mut command = Command::new("etcd");
-            command.arg("--name").arg(format!("m{n}")).arg("--data-dir").arg(directory.join(format!("m{n}")));
-            command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-            command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-            command.args(["--initial-cluster", &cluster.join(","), "--log-level", "error"]);
+            command
+                .arg("--name")
+                .arg(format!("m{n}"))
+                .arg("--data-dir")
+                .arg(directory.join(format!("m{n}")));
+            command.args([
+                "--listen-client-urls",
+                &client,
+                "--advertise-client-urls",
+                &client,
+            ]);
+            command.args([
+                "--listen-peer-urls",
+                &peer,
+                "--initial-advertise-peer-urls",
+                &peer,
+            ]);
+            command.args([
+                "--initial-cluster",
+                &cluster.join(","),
+                "--log-level",
+                "error",
+            ]);
             command.args(arguments).stdin(Stdio::null());
-            command.stdout(Stdio::null()).stderr(log_file(&directory, &format!("m{n}")));
+            command
+                .stdout(Stdio::null())
+                .stderr(log_file(&directory, &format!("m{n}")));
             commands.push(command);
         }
         let processes = Processes::start(commands, directory);
         let mut channels = Vec::new();
         for n in 1..=3 {
-            channels.push(Channel::from_shared(format!("http://{subnet}.{n}:2379")).unwrap().connect_lazy());
+            channels.push(
+                Channel::from_shared(format!("http://{subnet}.{n}:2379"))
+                    .unwrap()
+                    .connect_lazy(),
+            );
         }
-        let etcd = Etcd { channels, processes };
+        let etcd = Etcd {
+            channels,
+            processes,
+        };
         let deadline = Instant::now() + Duration::from_secs(30);
         while etcd.put(0, "ready").await.is_err() {
             assert!(Instant::now() < deadline, "etcd does not come up");
@@ -305,20 +426,42 @@ impl Etcd {
 
     pub(crate) async fn put(&self, member: usize, key: &str) -> Result<(), tonic::Status> {
         let value = document(&format!("/{key}")).to_string().into_bytes();
-        self.unary(member, "/etcdserverpb.KV/Put", EtcdPut { key: key.as_bytes().to_vec(), value }).await
+        self.unary(
+            member,
+            "/etcdserverpb.KV/Put",
+            EtcdPut {
+                key: key.as_bytes().to_vec(),
+                value,
+            },
+        )
+        .await
     }
 
     pub(crate) async fn read(&self, member: usize, key: &str) -> Result<(), tonic::Status> {
-        self.unary(member, "/etcdserverpb.KV/Range", EtcdRange { key: key.as_bytes().to_vec() }).await
+        self.unary(
+            member,
+            "/etcdserverpb.KV/Range",
+            EtcdRange {
+                key: key.as_bytes().to_vec(),
+            },
+        )
+        .await
     }
 
     /// The index of the member that leads.
     pub(crate) async fn leader(&self) -> Option<usize> {
         for member in 0..3 {
-            let Ok(status) = self.call::<_, EtcdStatus>(member, "/etcdserverpb.Maintenance/Status", EtcdAnswer {}).await else {
+            let Ok(status) = self
+                .call::<_, EtcdStatus>(member, "/etcdserverpb.Maintenance/Status", EtcdAnswer {})
+                .await
+            else {
                 continue;
             };
-            if status.leader != 0 && status.header.is_some_and(|header| header.member_id == status.leader) {
+            if status.leader != 0
+                && status
+                    .header
+                    .is_some_and(|header| header.member_id == status.leader)
+            {
                 return Some(member);
             }
         }
@@ -331,7 +474,9 @@ impl Etcd {
         method: &'static str,
         message: M,
     ) -> Result<(), tonic::Status> {
-        self.call::<M, EtcdAnswer>(member, method, message).await.map(|_| ())
+        self.call::<M, EtcdAnswer>(member, method, message)
+            .await
+            .map(|_| ())
     }
 
     async fn call<M: prost::Message + Default + 'static, A: prost::Message + Default + 'static>(
@@ -341,8 +486,16 @@ impl Etcd {
         message: M,
     ) -> Result<A, tonic::Status> {
         let mut grpc = Grpc::new(self.channels[member].clone());
-        grpc.ready().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
+        grpc.ready()
+            .await
+            .map_err(|error| tonic::Status::unavailable(error.to_string()))?;
         let codec: ProstCodec<M, A> = ProstCodec::default();
-        grpc.unary(tonic::Request::new(message), PathAndQuery::from_static(method), codec).await.map(tonic::Response::into_inner)
+        grpc.unary(
+            tonic::Request::new(message),
+            PathAndQuery::from_static(method),
+            codec,
+        )
+        .await
+        .map(tonic::Response::into_inner)
     }
 }

@@ -46,7 +46,13 @@ impl Drop for Programs {
 }
 
 fn start(program: &str, arguments: &[String]) -> Option<Child> {
-    Command::new(program).args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok()
+    Command::new(program)
+        .args(arguments)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .ok()
 }
 
 fn start_traefik(address: &str, throttle: &str, tls_file: &Path) -> Option<Child> {
@@ -74,22 +80,47 @@ impl Group {
         // The guard would keep the replaced instances in use, and the new one would have to wait for its turn among them.
         let guard = json!({"hold": "0s"});
         for (path, spec) in [
-            ("/v1/discoveries/consul", json!({"type": "Consul", "addresses": [format!("http://{CONSUL}:8500")], "guard": guard})),
-            ("/v1/services/web", json!({"discovery": {"source": "consul"}})),
-            ("/v1/routes/web", json!({"rules": [{"backendRefs": [{"name": "web"}]}]})),
+            (
+                "/v1/discoveries/consul",
+                json!({"type": "Consul", "addresses": [format!("http://{CONSUL}:8500")], "guard": guard}),
+            ),
+            (
+                "/v1/services/web",
+                json!({"discovery": {"source": "consul"}}),
+            ),
+            (
+                "/v1/routes/web",
+                json!({"rules": [{"backendRefs": [{"name": "web"}]}]}),
+            ),
         ] {
             raftgate.call(0, Method::PUT, path, spec.to_string()).await;
         }
-        let urls = (0..3).map(|index| format!("http://{}/", raftgate.proxy(index))).collect();
-        Group { urls, _nodes: Some(raftgate), _traefiks: Programs(Vec::new()) }
+        let urls = (0..3)
+            .map(|index| format!("http://{}/", raftgate.proxy(index)))
+            .collect();
+        Group {
+            urls,
+            _nodes: Some(raftgate),
+            _traefiks: Programs(Vec::new()),
+        }
     }
 
     /// `None` if Traefik is not installed.
     fn of_traefiks(throttle: &str, tls_file: &Path) -> Option<Group> {
         let addresses = [1, 2, 3].map(|number| format!("127.213.0.{number}:8080"));
-        let traefiks = addresses.iter().map(|address| start_traefik(address, throttle, tls_file)).collect::<Option<_>>()?;
-        let urls = addresses.iter().map(|address| format!("http://{address}/")).collect();
-        Some(Group { urls, _nodes: None, _traefiks: Programs(traefiks) })
+        let traefiks = addresses
+            .iter()
+            .map(|address| start_traefik(address, throttle, tls_file))
+            .collect::<Option<_>>()?;
+        let urls = addresses
+            .iter()
+            .map(|address| format!("http://{address}/"))
+            .collect();
+        Some(Group {
+            urls,
+            _nodes: None,
+            _traefiks: Programs(traefiks),
+        })
     }
 
     /// Replaces the instance at `port` that many times. Gives the time until all proxies served each new one, unless one missed it.
@@ -97,7 +128,10 @@ impl Group {
         let started = Instant::now();
         for url in &self.urls {
             while served(client, url, *port).await.is_none() {
-                assert!(started.elapsed() < 15 * PATIENCE, "{url} does not serve the first instance");
+                assert!(
+                    started.elapsed() < 15 * PATIENCE,
+                    "{url} does not serve the first instance"
+                );
             }
         }
         let mut times = Vec::new();
@@ -108,7 +142,13 @@ impl Group {
             assert!(register(client, *port).await);
             let changed = Instant::now();
             let served_at = join_all(self.urls.iter().map(|url| served(client, url, *port))).await;
-            times.extend(served_at.into_iter().try_fold(Duration::ZERO, |longest, at| Some(longest.max(at? - changed))));
+            times.extend(
+                served_at
+                    .into_iter()
+                    .try_fold(Duration::ZERO, |longest, at| {
+                        Some(longest.max(at? - changed))
+                    }),
+            );
             assert!(deregister(client, *port - 1).await);
         }
         times
@@ -116,27 +156,52 @@ impl Group {
 }
 
 pub(crate) async fn measure(changes: u64) {
-    let arguments: Vec<String> = format!("agent -dev -bind {CONSUL} -client {CONSUL}").split(' ').map(str::to_owned).collect();
+    let arguments: Vec<String> = format!("agent -dev -bind {CONSUL} -client {CONSUL}")
+        .split(' ')
+        .map(str::to_owned)
+        .collect();
     let _consul = Programs(vec![start("consul", &arguments).expect("it needs consul")]);
     let tls = client_config(&ClientFiles::default()).unwrap();
-    let client = Client::builder().tls_backend_preconfigured(tls).timeout(Duration::from_secs(20)).build().unwrap();
+    let client = Client::builder()
+        .tls_backend_preconfigured(tls)
+        .timeout(Duration::from_secs(20))
+        .build()
+        .unwrap();
     let mut port = PORT;
     start_instance(port).await;
     while !register(&client, port).await {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let directory = directory("traefik");
-    let (issued, tls_file) = (rcgen::generate_simple_self_signed(["bench".to_owned()]).unwrap(), directory.join("tls.yaml"));
-    let certificate = json!({"certFile": issued.cert.pem(), "keyFile": issued.signing_key.serialize_pem()});
-    fs::write(&tls_file, json!({"tls": {"stores": {"default": {"defaultCertificate": certificate}}}}).to_string()).unwrap();
+    let (issued, tls_file) = (
+        rcgen::generate_simple_self_signed(["bench".to_owned()]).unwrap(),
+        directory.join("tls.yaml"),
+    );
+    let certificate =
+        json!({"certFile": issued.cert.pem(), "keyFile": issued.signing_key.serialize_pem()});
+    fs::write(
+        &tls_file,
+        json!({"tls": {"stores": {"default": {"defaultCertificate": certificate}}}}).to_string(),
+    )
+    .unwrap();
 
     let per_round = changes.div_ceil(ROUNDS);
     let mut times: BTreeMap<&str, Vec<Duration>> = BTreeMap::new();
     for _ in 0..ROUNDS {
-        times.entry("raftgate").or_default().extend(Group::of_nodes().await.measure(&client, &mut port, per_round).await);
+        times.entry("raftgate").or_default().extend(
+            Group::of_nodes()
+                .await
+                .measure(&client, &mut port, per_round)
+                .await,
+        );
         for (name, throttle) in TRAEFIKS {
-            let Some(group) = Group::of_traefiks(throttle, &tls_file) else { break };
-            times.entry(name).or_default().extend(group.measure(&client, &mut port, per_round).await);
+            let Some(group) = Group::of_traefiks(throttle, &tls_file) else {
+                break;
+            };
+            times
+                .entry(name)
+                .or_default()
+                .extend(group.measure(&client, &mut port, per_round).await);
         }
     }
     if times.len() == 1 {
@@ -144,7 +209,11 @@ pub(crate) async fn measure(changes: u64) {
     }
     for (name, times) in times {
         let all = ROUNDS * per_round;
-        println!("{name:<17} {} of {all} changes were missed by a node for {}s", all - times.len() as u64, PATIENCE.as_secs());
+        println!(
+            "{name:<17} {} of {all} changes were missed by a node for {}s",
+            all - times.len() as u64,
+            PATIENCE.as_secs()
+        );
         if !times.is_empty() {
             print_times(&format!("{name:<17} to all nodes"), times);
         }
@@ -163,13 +232,23 @@ async fn register(client: &Client, port: u16) -> bool {
     let service = json!({"Name": "web", "ID": format!("web-{port}"), "Address": CONSUL, "Port": port,
         "Check": {"TTL": "1h", "Status": "passing"},
         "Tags": ["traefik.enable=true", "traefik.http.routers.web.rule=PathPrefix(`/`)"]});
-    let request = client.put(format!("http://{CONSUL}:8500/v1/agent/service/register")).body(service.to_string());
-    request.send().await.is_ok_and(|response| response.status().is_success())
+    let request = client
+        .put(format!("http://{CONSUL}:8500/v1/agent/service/register"))
+        .body(service.to_string());
+    request
+        .send()
+        .await
+        .is_ok_and(|response| response.status().is_success())
 }
 
 async fn deregister(client: &Client, port: u16) -> bool {
-    let request = client.put(format!("http://{CONSUL}:8500/v1/agent/service/deregister/web-{port}"));
-    request.send().await.is_ok_and(|response| response.status().is_success())
+    let request = client.put(format!(
+        "http://{CONSUL}:8500/v1/agent/service/deregister/web-{port}"
+    ));
+    request
+        .send()
+        .await
+        .is_ok_and(|response| response.status().is_success())
 }
 
 /// When the instance at `port` first responded through `url`; `None`: not within [`PATIENCE`].
@@ -178,7 +257,10 @@ async fn served(client: &Client, url: &str, port: u16) -> Option<Instant> {
     while asked.elapsed() < PATIENCE {
         let response = client.get(url).send().await;
         if let Ok(response) = response
-            && response.text().await.is_ok_and(|text| text == port.to_string())
+            && response
+                .text()
+                .await
+                .is_ok_and(|text| text == port.to_string())
         {
             return Some(Instant::now());
         }

@@ -12,7 +12,9 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::changes::{CONNECTIONS, MEASURED, Pace, backend, change, memory, pin, put_configuration, requests};
+use super::changes::{
+    CONNECTIONS, MEASURED, Pace, backend, change, memory, pin, put_configuration, requests,
+};
 use super::nodes::Raftgate;
 
 /// Routes in the table.
@@ -41,31 +43,53 @@ pub(crate) async fn measure(minutes: u64) {
     pin(std::process::id(), 1);
     (0..3).for_each(|index| pin(raftgate.processes.id(index), usize::from(index != MEASURED)));
     let stop = Arc::new(AtomicBool::new(false));
-    let filling = tokio::spawn(change(Arc::clone(&raftgate), ROUTES, CHANGES_A_SECOND_AT_FIRST, Arc::clone(&stop)));
+    let filling = tokio::spawn(change(
+        Arc::clone(&raftgate),
+        ROUTES,
+        CHANGES_A_SECOND_AT_FIRST,
+        Arc::clone(&stop),
+    ));
     let before = memory(&raftgate);
     let filled = stretch(&raftgate, Some(FILLING_RATE), TO_FILL).await;
     stop.store(true, Ordering::Relaxed);
     let changes = filling.await.unwrap();
     let (before, after) = (before as f64 / 1024.0, memory(&raftgate) as f64 / 1024.0);
-    println!("{changes} changes at first, {} requests failed: {before:.1} MiB before, {after:.1} after", filled.failed);
+    println!(
+        "{changes} changes at first, {} requests failed: {before:.1} MiB before, {after:.1} after",
+        filled.failed
+    );
     stop.store(false, Ordering::Relaxed);
-    let changing = tokio::spawn(change(Arc::clone(&raftgate), ROUTES, CHANGES_A_SECOND, Arc::clone(&stop)));
+    let changing = tokio::spawn(change(
+        Arc::clone(&raftgate),
+        ROUTES,
+        CHANGES_A_SECOND,
+        Arc::clone(&stop),
+    ));
     let saturated = stretch(&raftgate, None, TO_SATURATE).await;
     let most = saturated.times.len() as f64 / TO_SATURATE.as_secs_f64();
     let rate = most * SHARE_OF_SATURATION;
-    println!("saturation: {most:.0} requests a second, {} failed; from now on {rate:.0}", saturated.failed);
-    println!("{:>6} {:>9} {:>7} {:>9} {:>9} {:>9} {:>9}", "minute", "requests", "failed", "p50 us", "p99 us", "MiB", "CPU %");
+    println!(
+        "saturation: {most:.0} requests a second, {} failed; from now on {rate:.0}",
+        saturated.failed
+    );
+    println!(
+        "{:>6} {:>9} {:>7} {:>9} {:>9} {:>9} {:>9}",
+        "minute", "requests", "failed", "p50 us", "p99 us", "MiB", "CPU %"
+    );
     let mut failed = filled.failed + saturated.failed;
     let mut first = None;
     let mut last = 0;
     for minute in 1..=minutes {
         let (begun, cpu) = (Instant::now(), raftgate.processes.cpu_time_of(MEASURED));
         let stretch = stretch(&raftgate, Some(rate), Duration::from_secs(60)).await;
-        let cpu = (raftgate.processes.cpu_time_of(MEASURED) - cpu).as_secs_f64() / begun.elapsed().as_secs_f64();
+        let cpu = (raftgate.processes.cpu_time_of(MEASURED) - cpu).as_secs_f64()
+            / begun.elapsed().as_secs_f64();
         last = memory(&raftgate);
         first.get_or_insert(last);
         failed += stretch.failed;
-        let at = |share: f64| stretch.times[(stretch.times.len() as f64 * share) as usize].as_secs_f64() * 1e6;
+        let at = |share: f64| {
+            stretch.times[(stretch.times.len() as f64 * share) as usize].as_secs_f64() * 1e6
+        };
         println!(
             "{minute:>6} {:>9} {:>7} {:>9.0} {:>9.0} {:>9.1} {:>9.0}",
             stretch.times.len(),
@@ -79,21 +103,41 @@ pub(crate) async fn measure(minutes: u64) {
     stop.store(true, Ordering::Relaxed);
     let changes = changing.await.unwrap();
     let growth = (last as f64 / first.unwrap_or(last) as f64 - 1.0) * 100.0;
-    let verdict = if failed == 0 && growth <= GROWTH_MAX { "holds" } else { "MISSED" };
-    println!("{changes} changes, {failed} requests failed, memory {growth:+.1} % since the first minute: {verdict}");
+    let verdict = if failed == 0 && growth <= GROWTH_MAX {
+        "holds"
+    } else {
+        "MISSED"
+    };
+    println!(
+        "{changes} changes, {failed} requests failed, memory {growth:+.1} % since the first minute: {verdict}"
+    );
 }
 
 /// Requests over all connections; without a rate each asks as soon as it is answered.
 async fn stretch(raftgate: &Arc<Raftgate>, rate: Option<f64>, length: Duration) -> Stretch {
     let failed = Arc::new(AtomicU64::new(0));
-    let period = rate.map_or(Duration::ZERO, |rate| Duration::from_secs_f64(CONNECTIONS as f64 / rate));
+    let period = rate.map_or(Duration::ZERO, |rate| {
+        Duration::from_secs_f64(CONNECTIONS as f64 / rate)
+    });
     let mut clients = JoinSet::new();
     for client in 0..CONNECTIONS {
         let first = Instant::now() + period * client as u32 / CONNECTIONS as u32;
-        let pace = Pace { first, period, length };
-        clients.spawn(requests(raftgate.proxy(MEASURED), ROUTES, pace, Arc::clone(&failed)));
+        let pace = Pace {
+            first,
+            period,
+            length,
+        };
+        clients.spawn(requests(
+            raftgate.proxy(MEASURED),
+            ROUTES,
+            pace,
+            Arc::clone(&failed),
+        ));
     }
     let mut times: Vec<Duration> = clients.join_all().await.into_iter().flatten().collect();
     times.sort();
-    Stretch { times, failed: failed.load(Ordering::Relaxed) }
+    Stretch {
+        times,
+        failed: failed.load(Ordering::Relaxed),
+    }
 }

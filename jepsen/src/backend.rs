@@ -55,7 +55,12 @@ impl Backend {
         let mut tasks = JoinSet::new();
         let (manner, told) = watch::channel(Manner::Well);
         tasks.spawn(serve(listener, address, header, told));
-        Ok(Backend { name, address, manner, _tasks: tasks })
+        Ok(Backend {
+            name,
+            address,
+            manner,
+            _tasks: tasks,
+        })
     }
 
     /// From now on it behaves so.
@@ -65,7 +70,12 @@ impl Backend {
 }
 
 /// One manner after the other, each with connections of its own.
-async fn serve(listener: TcpListener, address: SocketAddr, name: HeaderValue, mut told: watch::Receiver<Manner>) {
+async fn serve(
+    listener: TcpListener,
+    address: SocketAddr,
+    name: HeaderValue,
+    mut told: watch::Receiver<Manner>,
+) {
     let mut listener = Some(listener);
     loop {
         let manner = *told.borrow_and_update();
@@ -94,11 +104,15 @@ async fn serve(listener: TcpListener, address: SocketAddr, name: HeaderValue, mu
 async fn accept(listener: &TcpListener, name: &HeaderValue, manner: Manner) {
     let mut connections = JoinSet::new();
     loop {
-        let Ok((stream, _)) = listener.accept().await else { continue };
+        let Ok((stream, _)) = listener.accept().await else {
+            continue;
+        };
         while connections.try_join_next().is_some() {}
         match manner {
             Manner::Resets | Manner::HalfCloses => connections.spawn(break_off(stream, manner)),
-            Manner::Well | Manner::Slow | Manner::Gone => connections.spawn(answer(stream, name.clone(), manner)),
+            Manner::Well | Manner::Slow | Manner::Gone => {
+                connections.spawn(answer(stream, name.clone(), manner))
+            }
         };
     }
 }
@@ -115,7 +129,9 @@ async fn answer(stream: TcpStream, name: HeaderValue, manner: Manner) {
         }
     });
     // How a connection ends is the proxy's affair.
-    let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
+    let _ = hyper::server::conn::http1::Builder::new()
+        .serve_connection(TokioIo::new(stream), service)
+        .await;
 }
 
 /// Reads some of a request and answers nothing. What fails here was broken off by the other side.
@@ -135,9 +151,15 @@ async fn break_off(mut stream: TcpStream, manner: Manner) {
 
 /// What a client without a gateway meets at the backend.
 pub(crate) async fn probe(address: SocketAddr) -> Manner {
-    let Ok(mut stream) = TcpStream::connect(address).await else { return Manner::Gone };
+    let Ok(mut stream) = TcpStream::connect(address).await else {
+        return Manner::Gone;
+    };
     let began = tokio::time::Instant::now();
-    if stream.write_all(b"GET / HTTP/1.1\r\nhost: probe\r\n\r\n").await.is_err() {
+    if stream
+        .write_all(b"GET / HTTP/1.1\r\nhost: probe\r\n\r\n")
+        .await
+        .is_err()
+    {
         return Manner::Resets;
     }
     match stream.read(&mut [0u8; 4096]).await {
@@ -154,8 +176,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_backend_behaves_as_it_is_told() {
-        let backend = Backend::start("backend-0".to_owned(), "127.0.0.1").await.unwrap();
-        for manner in [Manner::Gone, Manner::Resets, Manner::Slow, Manner::HalfCloses, Manner::Gone, Manner::Well] {
+        let backend = Backend::start("backend-0".to_owned(), "127.0.0.1")
+            .await
+            .unwrap();
+        for manner in [
+            Manner::Gone,
+            Manner::Resets,
+            Manner::Slow,
+            Manner::HalfCloses,
+            Manner::Gone,
+            Manner::Well,
+        ] {
             backend.behave(manner);
             let seen = crate::cluster::wait_for(Duration::from_secs(5), || async {
                 Some(probe(backend.address).await).filter(|&seen| seen == manner)

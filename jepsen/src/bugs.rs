@@ -52,20 +52,104 @@ struct Case {
 }
 
 const CASES: [Case; 14] = [
-    case("flush-without-sync", "I1", "set", "power-cut-all", &["I1", "nodes"], 0),
-    case("vote-not-synced", "vote never lower", "register", "power-cut-majority", &["I1", "I4", "nodes"], 0),
-    case("stale-read", "I2", "register", "partition-leader-minority", &["I2"], 0),
-    case("publish-on-append", "I4, I5", "txn", "partition-leader-minority", &["I1", "I3", "I4", "I5"], 0),
-    case("snapshot-one-ahead", "I1, I4", "register", "snapshot-behind", &["I1", "I2", "I4"], 0),
-    case("blind-retry", "I2, I9", "register", "kill-leader", &["I2", "I9"], 100),
+    case(
+        "flush-without-sync",
+        "I1",
+        "set",
+        "power-cut-all",
+        &["I1", "nodes"],
+        0,
+    ),
+    case(
+        "vote-not-synced",
+        "vote never lower",
+        "register",
+        "power-cut-majority",
+        &["I1", "I4", "nodes"],
+        0,
+    ),
+    case(
+        "stale-read",
+        "I2",
+        "register",
+        "partition-leader-minority",
+        &["I2"],
+        0,
+    ),
+    case(
+        "publish-on-append",
+        "I4, I5",
+        "txn",
+        "partition-leader-minority",
+        &["I1", "I3", "I4", "I5"],
+        0,
+    ),
+    case(
+        "snapshot-one-ahead",
+        "I1, I4",
+        "register",
+        "snapshot-behind",
+        &["I1", "I2", "I4"],
+        0,
+    ),
+    case(
+        "blind-retry",
+        "I2, I9",
+        "register",
+        "kill-leader",
+        &["I2", "I9"],
+        100,
+    ),
     case("id-reuse", "I1", "set", "wiped-disk", &["I1", "final"], 0),
     case("stale-table", "I5", "txn", "kill-leader", &["I5"], 0),
-    case("leader-restore", "I1, I4", "register", "restart-leader", &["I1", "I2", "I4"], 150),
-    case("watch-skips-backlog", "I10", "watch", "kill-leader", &["I10"], 0),
-    case("counts-not-sent", "I11", "limits", "leader-transfer", &["I11"], 0),
-    case("counts-added-twice", "I11", "limits", "leader-transfer", &["I11"], 0),
-    case("silence-unnoticed", "I11", "limits", "partition-leader-minority", &["I11"], 0),
-    case("restart-forgets", "I11", "limits", "kill-follower", &["I11"], 0),
+    case(
+        "leader-restore",
+        "I1, I4",
+        "register",
+        "restart-leader",
+        &["I1", "I2", "I4"],
+        150,
+    ),
+    case(
+        "watch-skips-backlog",
+        "I10",
+        "watch",
+        "kill-leader",
+        &["I10"],
+        0,
+    ),
+    case(
+        "counts-not-sent",
+        "I11",
+        "limits",
+        "leader-transfer",
+        &["I11"],
+        0,
+    ),
+    case(
+        "counts-added-twice",
+        "I11",
+        "limits",
+        "leader-transfer",
+        &["I11"],
+        0,
+    ),
+    case(
+        "silence-unnoticed",
+        "I11",
+        "limits",
+        "partition-leader-minority",
+        &["I11"],
+        0,
+    ),
+    case(
+        "restart-forgets",
+        "I11",
+        "limits",
+        "kill-follower",
+        &["I11"],
+        0,
+    ),
 ];
 
 const fn case(
@@ -76,21 +160,37 @@ const fn case(
     by: &'static [&'static str],
     delay_ms: u32,
 ) -> Case {
-    Case { bug, breaks, workload, nemesis, by, delay_ms }
+    Case {
+        bug,
+        breaks,
+        workload,
+        nemesis,
+        by,
+        delay_ms,
+    }
 }
 
 impl Case {
     /// The verdicts that catch the bug.
     fn caught<'a>(&self, results: &'a Results) -> Vec<&'a str> {
-        let failed = results.verdicts.iter().filter(|verdict| verdict.outcome == Outcome::Fail);
-        failed.map(|verdict| verdict.name.as_str()).filter(|name| self.by.contains(name)).collect()
+        let failed = results
+            .verdicts
+            .iter()
+            .filter(|verdict| verdict.outcome == Outcome::Fail);
+        failed
+            .map(|verdict| verdict.name.as_str())
+            .filter(|name| self.by.contains(name))
+            .collect()
     }
 }
 
 impl Bugs {
     /// Runs all; the table stands in the store too.
     pub(crate) async fn run(&self, ground: &TestEnvironment) -> anyhow::Result<ExitCode> {
-        let cases: Vec<&Case> = CASES.iter().filter(|case| self.only.as_ref().is_none_or(|only| only == case.bug)).collect();
+        let cases: Vec<&Case> = CASES
+            .iter()
+            .filter(|case| self.only.as_ref().is_none_or(|only| only == case.bug))
+            .collect();
         let names = || CASES.map(|case| case.bug).join(", ");
         anyhow::ensure!(!cases.is_empty(), "there is no such bug, only {}", names());
         let mut worst = Outcome::Pass;
@@ -110,8 +210,15 @@ impl Bugs {
         Ok(worst.report())
     }
 
-    async fn try_to_catch(&self, case: &Case, ground: &TestEnvironment) -> anyhow::Result<(String, Outcome)> {
-        let begin = format!("| `{}` | {} | {}, {} |", case.bug, case.breaks, case.workload, case.nemesis);
+    async fn try_to_catch(
+        &self,
+        case: &Case,
+        ground: &TestEnvironment,
+    ) -> anyhow::Result<(String, Outcome)> {
+        let begin = format!(
+            "| `{}` | {} | {}, {} |",
+            case.bug, case.breaks, case.workload, case.nemesis
+        );
         for seed in self.seed..self.seed + self.seeds {
             say!("known bug {}", case.bug);
             let results = self.run_one(case, seed, Some(case.bug), ground).await?;
@@ -122,12 +229,24 @@ impl Bugs {
             say!("the sound program");
             let sound = check::overall(&self.run_one(case, seed, None, ground).await?);
             let word = verdict::word(sound);
-            return Ok((format!("{begin} {seed} | {} | {word} |", caught.join(", ")), sound));
+            return Ok((
+                format!("{begin} {seed} | {} | {word} |", caught.join(", ")),
+                sound,
+            ));
         }
-        Ok((format!("{begin} **not in {} seeds** | | |", self.seeds), Outcome::Fail))
+        Ok((
+            format!("{begin} **not in {} seeds** | | |", self.seeds),
+            Outcome::Fail,
+        ))
     }
 
-    async fn run_one(&self, case: &Case, seed: u64, bug: Option<&str>, ground: &TestEnvironment) -> anyhow::Result<Results> {
+    async fn run_one(
+        &self,
+        case: &Case,
+        seed: u64,
+        bug: Option<&str>,
+        ground: &TestEnvironment,
+    ) -> anyhow::Result<Results> {
         let request = Request {
             workload: case.workload.to_owned(),
             nemesis: vec![case.nemesis.to_owned()],
@@ -136,15 +255,25 @@ impl Bugs {
             seed,
         };
         let mut ground = ground.clone();
-        ground.store = ground.store.join(bug.map_or_else(|| format!("sound-{}", case.bug), |bug| format!("bug-{bug}")));
-        let variables =
-            [(BUG_VARIABLE, bug.map(str::to_owned)), (DELAY_VARIABLE, (case.delay_ms > 0).then(|| case.delay_ms.to_string()))];
-        let set = variables.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+        ground.store = ground
+            .store
+            .join(bug.map_or_else(|| format!("sound-{}", case.bug), |bug| format!("bug-{bug}")));
+        let variables = [
+            (BUG_VARIABLE, bug.map(str::to_owned)),
+            (
+                DELAY_VARIABLE,
+                (case.delay_ms > 0).then(|| case.delay_ms.to_string()),
+            ),
+        ];
+        let set = variables
+            .into_iter()
+            .filter_map(|(name, value)| Some((name.to_owned(), value?)));
         ground.settings.environment = set.collect();
         let finished = runner::run(&request, &ground).await?;
         verdict::tell(&finished.results);
         if let Some(bug) = bug {
-            let log = std::fs::read_to_string(finished.directory.join("node1.log")).unwrap_or_default();
+            let log =
+                std::fs::read_to_string(finished.directory.join("node1.log")).unwrap_or_default();
             let is_built = log.contains("built with known bugs") && log.contains(bug);
             anyhow::ensure!(
                 is_built,
@@ -164,19 +293,39 @@ mod tests {
     #[test]
     fn only_a_verdict_of_its_own_catches_a_bug() {
         let failed = |names: &[&str]| {
-            let verdict = |name: &&str| Verdict { name: (*name).to_owned(), outcome: Outcome::Fail, detail: String::new() };
-            Results { verdicts: names.iter().map(verdict).collect(), numbers: Vec::new() }
+            let verdict = |name: &&str| Verdict {
+                name: (*name).to_owned(),
+                outcome: Outcome::Fail,
+                detail: String::new(),
+            };
+            Results {
+                verdicts: names.iter().map(verdict).collect(),
+                numbers: Vec::new(),
+            }
         };
         for case in CASES {
-            assert!(case.caught(&failed(&["coverage", "operations", "phases", "history"])).is_empty(), "{}", case.bug);
-            assert_eq!(case.caught(&failed(&["coverage", case.by[0]])), [case.by[0]]);
+            assert!(
+                case.caught(&failed(&["coverage", "operations", "phases", "history"]))
+                    .is_empty(),
+                "{}",
+                case.bug
+            );
+            assert_eq!(
+                case.caught(&failed(&["coverage", case.by[0]])),
+                [case.by[0]]
+            );
         }
     }
 
     #[test]
     fn every_case_can_be_run() {
         for case in CASES {
-            assert!(crate::request::workload(case.workload).is_ok() && Fault::by_name(case.nemesis).is_some(), "{}", case.bug);
+            assert!(
+                crate::request::workload(case.workload).is_ok()
+                    && Fault::by_name(case.nemesis).is_some(),
+                "{}",
+                case.bug
+            );
         }
     }
 }

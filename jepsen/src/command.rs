@@ -102,7 +102,10 @@ fn check_again(history: &Path) -> anyhow::Result<ExitCode> {
 
 /// Outside: builds, chooses, makes the scratch directory, and runs inside. Inside: runs.
 fn prepare_and_run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?;
     if let Some(scratch) = std::env::var_os(SCRATCH) {
         return runtime.block_on(async {
             isolation::prepare_inside().await?;
@@ -110,9 +113,18 @@ fn prepare_and_run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         });
     }
     let binary = binary(arguments)?;
-    arguments.places.other_binary.as_deref().into_iter().chain([binary.as_path()]).try_for_each(check_program)?;
+    arguments
+        .places
+        .other_binary
+        .as_deref()
+        .into_iter()
+        .chain([binary.as_path()])
+        .try_for_each(check_program)?;
     let (isolation, words) = isolation(&arguments.places);
-    say!("testing {}; nodes are kept apart by {words}", binary.display());
+    say!(
+        "testing {}; nodes are kept apart by {words}",
+        binary.display()
+    );
     let parent = std::env::temp_dir();
     remove_abandoned(&parent)?;
     let scratch = parent.join(format!("{SCRATCH_PREFIX}{}", std::process::id()));
@@ -131,9 +143,12 @@ fn prepare_and_run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
 fn remove_abandoned(parent: &Path) -> anyhow::Result<()> {
     for entry in std::fs::read_dir(parent)?.flatten() {
         let name = entry.file_name();
-        let pid = name.to_str().and_then(|name| name.strip_prefix(SCRATCH_PREFIX)?.parse::<u32>().ok());
+        let pid = name
+            .to_str()
+            .and_then(|name| name.strip_prefix(SCRATCH_PREFIX)?.parse::<u32>().ok());
         if pid.is_some_and(|pid| !Path::new("/proc").join(pid.to_string()).exists()) {
-            std::fs::remove_dir_all(entry.path()).with_context(|| format!("remove {}", entry.path().display()))?;
+            std::fs::remove_dir_all(entry.path())
+                .with_context(|| format!("remove {}", entry.path().display()))?;
         }
     }
     Ok(())
@@ -142,15 +157,25 @@ fn remove_abandoned(parent: &Path) -> anyhow::Result<()> {
 fn isolation(places: &Places) -> (Isolation, String) {
     match places.isolation {
         None => Isolation::choose(),
-        Some(kept) => (Isolation::from(kept), format!("{} (as asked)", Isolation::from(kept).name())),
+        Some(kept) => (
+            Isolation::from(kept),
+            format!("{} (as asked)", Isolation::from(kept).name()),
+        ),
     }
 }
 
 /// Runs this program again, with the same arguments, in namespaces of its own.
 async fn run_inside(scratch: &Path, binary: &Path) -> anyhow::Result<ExitCode> {
     let mut command = isolation::inside(&std::env::current_exe()?);
-    command.args(std::env::args_os().skip(1)).arg("--binary").arg(binary).env(SCRATCH, scratch);
-    let mut child = tokio::process::Command::from(command).kill_on_drop(true).spawn().context("run in namespaces")?;
+    command
+        .args(std::env::args_os().skip(1))
+        .arg("--binary")
+        .arg(binary)
+        .env(SCRATCH, scratch);
+    let mut child = tokio::process::Command::from(command)
+        .kill_on_drop(true)
+        .spawn()
+        .context("run in namespaces")?;
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
         status = child.wait() => return Ok(exit_code(status?)),
@@ -173,18 +198,30 @@ fn exit_code(status: ExitStatus) -> ExitCode {
     ExitCode::from(code.unwrap_or(SUITE_FAILED))
 }
 
-async fn run(arguments: &Arguments, isolation: Isolation, scratch: &Path) -> anyhow::Result<ExitCode> {
+async fn run(
+    arguments: &Arguments,
+    isolation: Isolation,
+    scratch: &Path,
+) -> anyhow::Result<ExitCode> {
     let ground = TestEnvironment {
         settings: Settings {
             binary: binary(arguments)?,
-            other_binary: arguments.places.other_binary.as_deref().map(std::path::absolute).transpose()?,
+            other_binary: arguments
+                .places
+                .other_binary
+                .as_deref()
+                .map(std::path::absolute)
+                .transpose()?,
             isolation,
             nodes: 0,
             spares: 0,
             scratch: scratch.to_path_buf(),
             logs: PathBuf::new(),
             environment: arguments.places.environment.clone(),
-            faketime: FAKETIME.iter().map(PathBuf::from).find(|path| path.is_file()),
+            faketime: FAKETIME
+                .iter()
+                .map(PathBuf::from)
+                .find(|path| path.is_file()),
         },
         store: std::path::absolute(&arguments.places.store)?,
     };
@@ -205,7 +242,12 @@ async fn run_on(arguments: &Arguments, ground: &TestEnvironment) -> anyhow::Resu
         What::Bugs(bugs) => return bugs.run(ground).await,
         What::Check { history } => return check_again(history),
     };
-    let Finished { results, directory, history, not_injectable } = runner::run(&request, ground).await?;
+    let Finished {
+        results,
+        directory,
+        history,
+        not_injectable,
+    } = runner::run(&request, ground).await?;
     for (fault, reason) in &not_injectable {
         say!("not injectable: {}: {reason}", fault.name());
     }
@@ -216,14 +258,20 @@ async fn run_on(arguments: &Arguments, ground: &TestEnvironment) -> anyhow::Resu
     let code = verdict::tell(&results);
     say!("results in {}", directory.display());
     if check::overall(&results) != Outcome::Pass {
-        say!("run it again: raftgate-jepsen replay {}", directory.display());
+        say!(
+            "run it again: raftgate-jepsen replay {}",
+            directory.display()
+        );
     }
     Ok(code)
 }
 
 /// A program that is none fails the suite, not the gateway.
 fn check_program(program: &Path) -> anyhow::Result<()> {
-    let told = Command::new(program).arg("--version").stdin(Stdio::null()).output();
+    let told = Command::new(program)
+        .arg("--version")
+        .stdin(Stdio::null())
+        .output();
     let told = told.with_context(|| format!("{} cannot be run", program.display()))?;
     let words = String::from_utf8_lossy(&told.stdout);
     anyhow::ensure!(
@@ -244,11 +292,20 @@ fn binary(arguments: &Arguments) -> anyhow::Result<PathBuf> {
     let beside = own.parent().context("a program in a directory")?;
     let release = beside.ends_with("release");
     let mut build = Command::new("cargo");
-    build.args(["build", "-p", "raftgate", "--bin", "raftgate"]).args(release.then_some("--release"));
+    build
+        .args(["build", "-p", "raftgate", "--bin", "raftgate"])
+        .args(release.then_some("--release"));
     let program = if matches!(arguments.what, What::Bugs(_)) {
-        let target = beside.parent().context("a target directory")?.join("known-bugs");
-        build.args(["--features", "known-bugs", "--target-dir"]).arg(&target);
-        target.join(if release { "release" } else { "debug" }).join("raftgate")
+        let target = beside
+            .parent()
+            .context("a target directory")?
+            .join("known-bugs");
+        build
+            .args(["--features", "known-bugs", "--target-dir"])
+            .arg(&target);
+        target
+            .join(if release { "release" } else { "debug" })
+            .join("raftgate")
     } else {
         beside.join("raftgate")
     };
@@ -277,9 +334,11 @@ mod tests {
 
     #[test]
     fn a_program_that_is_not_raftgate_is_named() {
-        for (program, words) in
-            [("/nonexistent", "cannot be run"), ("/bin/true", "is not raftgate"), ("/bin/false", "is not raftgate")]
-        {
+        for (program, words) in [
+            ("/nonexistent", "cannot be run"),
+            ("/bin/true", "is not raftgate"),
+            ("/bin/false", "is not raftgate"),
+        ] {
             let error = format!("{:#}", check_program(Path::new(program)).unwrap_err());
             assert!(error.contains(program) && error.contains(words), "{error}");
         }
@@ -296,6 +355,9 @@ mod tests {
         }
         remove_abandoned(parent.path()).unwrap();
         assert!(!parent.path().join(&dead).exists());
-        assert!(parent.path().join(&own).exists() && parent.path().join("raftgate-jepsen-notes").exists());
+        assert!(
+            parent.path().join(&own).exists()
+                && parent.path().join("raftgate-jepsen-notes").exists()
+        );
     }
 }

@@ -51,22 +51,40 @@ pub(crate) enum Op {
     /// A linearizable read of routes; one key for `register`, both keys of a pair for `txn`, read in one answer of one revision.
     Read { keys: Vec<Key>, seen: Option<Read> },
     /// A transaction: all of it or nothing. A precondition that does not hold makes it fail.
-    Write { writes: Vec<(Key, Value)>, preconditions: Vec<(Key, u64)>, idempotency_key: Option<String>, made: Option<Written> },
+    Write {
+        writes: Vec<(Key, Value)>,
+        preconditions: Vec<(Key, u64)>,
+        idempotency_key: Option<String>,
+        made: Option<Written>,
+    },
     /// All routes of the `set` workload with a linearizable read, at the end of a test and now and then.
     ReadAll { seen: Option<ReadAll> },
     /// The revision and digest that a node has, from its `/v1/table`: what it serves now.
     Poll { seen: Option<Polled> },
     /// One watch stream of the revisions after `after`. If `until` is set, it must deliver that one.
-    Watch { after: u64, until: Option<u64>, seen: Option<Watched> },
+    Watch {
+        after: u64,
+        until: Option<u64>,
+        seen: Option<Watched>,
+    },
     /// A request through a proxy.
     Request { key: Key, answer: Option<Answered> },
     /// A change of the cluster's membership, in words, and who is no member after it.
     Membership { change: String, leaves: Option<u32> },
     /// A fault that begins (`invoke`), has taken effect (`ok`) or did not (`fail`). `heals`: it ends the fault of that name.
-    Fault { name: String, nodes: Vec<u32>, heals: bool, detail: String },
+    Fault {
+        name: String,
+        nodes: Vec<u32>,
+        heals: bool,
+        detail: String,
+    },
     /// The test is over, and this is its last event: the verdicts of the run itself, which no other event shows, when the machine kept
     /// the suite waiting, and what stands before it; a history of a suite before there was a seal has none.
-    End { verdicts: Vec<Verdict>, stalls: Vec<Stall>, seal: Option<Seal> },
+    End {
+        verdicts: Vec<Verdict>,
+        stalls: Vec<Stall>,
+        seal: Option<Seal>,
+    },
 }
 
 /// What tells all the events before the end from some of them.
@@ -171,7 +189,11 @@ pub(crate) struct Answered {
 impl Answered {
     /// Error type (RFC 9209, 2.3) and service that the gateway blames: `connection_refused` and `backend-1`.
     pub(crate) fn upstream_error(&self) -> Option<(&str, &str)> {
-        let (error, details) = self.proxy_status.as_deref()?.strip_prefix("raftgate; error=")?.split_once(';')?;
+        let (error, details) = self
+            .proxy_status
+            .as_deref()?
+            .strip_prefix("raftgate; error=")?
+            .split_once(';')?;
         let service = details.trim_start().strip_prefix("details=\"service ")?;
         Some((error, service.split([' ', ':', '"']).next()?))
     }

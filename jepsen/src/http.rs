@@ -13,7 +13,11 @@ pub(crate) fn builder(connect: Duration, answer: Duration) -> ClientBuilder {
     // An error says that it was chosen before: by the client before this one.
     let _ = rustls::crypto::ring::default_provider().install_default();
     // No certificate is ever looked at: the machine's need not be there, and are not read once a client.
-    Client::builder().no_proxy().tls_certs_only([]).connect_timeout(connect).timeout(answer)
+    Client::builder()
+        .no_proxy()
+        .tls_certs_only([])
+        .connect_timeout(connect)
+        .timeout(answer)
 }
 
 #[cfg(test)]
@@ -23,7 +27,9 @@ mod tests {
     #[test]
     fn a_client_can_be_made_however_the_suite_is_built() {
         for _ in 0..2 {
-            builder(Duration::from_secs(1), Duration::from_secs(1)).build().unwrap();
+            builder(Duration::from_secs(1), Duration::from_secs(1))
+                .build()
+                .unwrap();
         }
     }
 }

@@ -32,7 +32,12 @@ impl Journal {
     pub(crate) fn create(directory: &Path, recorder: &Arc<Recorder>) -> anyhow::Result<Journal> {
         let path = directory.join(report::HISTORY);
         let file = File::create(&path).with_context(|| format!("{}: create", path.display()))?;
-        Ok(Journal { recorder: Arc::clone(recorder), path, file: BufWriter::new(file), written: 0 })
+        Ok(Journal {
+            recorder: Arc::clone(recorder),
+            path,
+            file: BufWriter::new(file),
+            written: 0,
+        })
     }
 
     /// Writes every now and then until this is dropped; gives the error that ends it.
@@ -77,7 +82,12 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let recorder = Arc::new(Recorder::new());
         let mut journal = Journal::create(directory.path(), &recorder).unwrap();
-        let lines = || std::fs::read_to_string(directory.path().join(report::HISTORY)).unwrap().lines().count();
+        let lines = || {
+            std::fs::read_to_string(directory.path().join(report::HISTORY))
+                .unwrap()
+                .lines()
+                .count()
+        };
         let process = recorder.new_process();
         recorder.invoke(process, Some(1), Op::Poll { seen: None });
         let seen = async {
@@ -90,13 +100,20 @@ mod tests {
             seen = tokio::time::timeout(Duration::from_secs(60), seen) => seen.unwrap(),
         }
         recorder.end(process, Kind::Fail, Some(1), Op::Poll { seen: None }, None);
-        recorder.finish(|before| Op::End { verdicts: Vec::new(), stalls: Vec::new(), seal: Some(report::seal(before)) });
+        recorder.finish(|before| Op::End {
+            verdicts: Vec::new(),
+            stalls: Vec::new(),
+            seal: Some(report::seal(before)),
+        });
         drop(journal);
         assert_eq!(lines(), 3);
         // The end is of the lines as they stand there.
         let whole = std::fs::read_to_string(directory.path().join(report::HISTORY)).unwrap();
         let end = whole.trim_end().rfind('\n').unwrap() + 1;
         let crc32c = crc32c::crc32c(&whole.as_bytes()[..end]);
-        assert!(whole[end..].contains(&format!(":events 2, :crc32c {crc32c}}}")), "{whole}");
+        assert!(
+            whole[end..].contains(&format!(":events 2, :crc32c {crc32c}}}")),
+            "{whole}"
+        );
     }
 }

@@ -24,10 +24,17 @@ impl Down {
     }
 
     fn read(text: &str) -> Option<Down> {
-        let (node, rest) = text.trim_start().strip_prefix("node ")?.split_once(": down from ")?;
+        let (node, rest) = text
+            .trim_start()
+            .strip_prefix("node ")?
+            .split_once(": down from ")?;
         let (begin, rest) = rest.split_once(" to ")?;
         let (end, _) = rest.split_once(" ms")?;
-        Some(Down { node: node.parse().ok()?, begin: begin.parse().ok()?, end: end.parse().ok()? })
+        Some(Down {
+            node: node.parse().ok()?,
+            begin: begin.parse().ok()?,
+            end: end.parse().ok()?,
+        })
     }
 }
 
@@ -37,10 +44,30 @@ mod tests {
 
     #[test]
     fn what_is_written_is_read() {
-        let downs = [Down { node: 1, begin: 10, end: 250 }, Down { node: 3, begin: 300, end: 4_000 }];
-        let detail = format!("{}, stopped after 40 ms; {}; another word", downs[0], downs[1]);
+        let downs = [
+            Down {
+                node: 1,
+                begin: 10,
+                end: 250,
+            },
+            Down {
+                node: 3,
+                begin: 300,
+                end: 4_000,
+            },
+        ];
+        let detail = format!(
+            "{}, stopped after 40 ms; {}; another word",
+            downs[0], downs[1]
+        );
         assert_eq!(Down::all_in(&detail), downs);
-        for other in ["", "node 1: ready", "node x: down from 1 to 2 ms", "node 1: down from 1 to", "SIGTERM; one by one"] {
+        for other in [
+            "",
+            "node 1: ready",
+            "node x: down from 1 to 2 ms",
+            "node 1: down from 1 to",
+            "SIGTERM; one by one",
+        ] {
             assert_eq!(Down::all_in(other), [], "{other}");
         }
     }

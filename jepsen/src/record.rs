@@ -35,7 +35,10 @@ pub(crate) struct Counts {
 impl Recorder {
     /// For a test that has not begun.
     pub(crate) fn new() -> Recorder {
-        Recorder { began: OnceLock::new(), state: Mutex::default() }
+        Recorder {
+            began: OnceLock::new(),
+            state: Mutex::default(),
+        }
     }
 
     /// The test begins now, if it has not yet; so does the time of all events.
@@ -56,7 +59,14 @@ impl Recorder {
     }
 
     /// Records how it ended; an error is given where it is not `ok`.
-    pub(crate) fn end(&self, process: Process, kind: Kind, node: Option<u32>, op: Op, error: Option<String>) {
+    pub(crate) fn end(
+        &self,
+        process: Process,
+        kind: Kind,
+        node: Option<u32>,
+        op: Op,
+        error: Option<String>,
+    ) {
         self.add(process, kind, node, op, error);
     }
 
@@ -111,10 +121,26 @@ impl Recorder {
         self.push(&mut state, process, kind, node, op, error);
     }
 
-    fn push(&self, state: &mut State, process: Process, kind: Kind, node: Option<u32>, op: Op, error: Option<String>) {
+    fn push(
+        &self,
+        state: &mut State,
+        process: Process,
+        kind: Kind,
+        node: Option<u32>,
+        op: Op,
+        error: Option<String>,
+    ) {
         let time = u64::try_from(self.elapsed().as_nanos()).unwrap_or(u64::MAX);
         let index = state.events.len() as u64;
-        state.events.push(Event { index, time, process, kind, node, op, error });
+        state.events.push(Event {
+            index,
+            time,
+            process,
+            kind,
+            node,
+            op,
+            error,
+        });
     }
 
     /// A holder that panicked pushed a whole event or none.
@@ -132,14 +158,39 @@ mod tests {
         let recorder = Recorder::new();
         let process = recorder.new_process();
         assert_ne!(process, recorder.new_process());
-        let write = Op::Write { writes: vec![(1, 2)], preconditions: Vec::new(), idempotency_key: None, made: None };
+        let write = Op::Write {
+            writes: vec![(1, 2)],
+            preconditions: Vec::new(),
+            idempotency_key: None,
+            made: None,
+        };
         recorder.invoke(process, Some(1), write.clone());
         recorder.invoke(Process::Nemesis, None, Op::Poll { seen: None });
         assert_eq!(recorder.writes_in_flight(), 1);
-        recorder.end(process, Kind::Info, Some(1), write, Some("timed out".to_owned()));
-        assert_eq!((recorder.writes_in_flight(), recorder.counts()), (0, Counts { info: 1, ..Counts::default() }));
+        recorder.end(
+            process,
+            Kind::Info,
+            Some(1),
+            write,
+            Some("timed out".to_owned()),
+        );
+        assert_eq!(
+            (recorder.writes_in_flight(), recorder.counts()),
+            (
+                0,
+                Counts {
+                    info: 1,
+                    ..Counts::default()
+                }
+            )
+        );
         let events = recorder.events();
-        assert!(events.iter().enumerate().all(|(index, event)| event.index == index as u64));
+        assert!(
+            events
+                .iter()
+                .enumerate()
+                .all(|(index, event)| event.index == index as u64)
+        );
         assert!(events.windows(2).all(|pair| pair[0].time <= pair[1].time));
     }
 }

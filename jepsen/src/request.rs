@@ -80,7 +80,12 @@ pub(crate) struct Places {
 impl Places {
     /// Those of an earlier run, where the command line says nothing else.
     pub(crate) fn take_over(&mut self, earlier: Circumstances) {
-        let Circumstances { binary, other_binary, isolation, environment } = earlier;
+        let Circumstances {
+            binary,
+            other_binary,
+            isolation,
+            environment,
+        } = earlier;
         self.binary = self.binary.take().or(binary);
         self.other_binary = self.other_binary.take().or(other_binary);
         self.isolation = self.isolation.or(isolation);
@@ -118,7 +123,11 @@ impl From<Kept> for Isolation {
 
 /// Every name of a nemesis, for the command line and its help.
 fn nemeses() -> PossibleValuesParser {
-    PossibleValuesParser::new([NONE, MIX].into_iter().chain(Fault::ALL.iter().map(|fault| fault.name())))
+    PossibleValuesParser::new(
+        [NONE, MIX]
+            .into_iter()
+            .chain(Fault::ALL.iter().map(|fault| fault.name())),
+    )
 }
 
 /// How many members a cluster may have: an even number survives no more than the odd one below it, and no fault here asks for others.
@@ -142,42 +151,78 @@ pub(crate) fn workload(name: &str) -> Result<Workload, String> {
         ("endpoints", Workload::Endpoints),
         ("limits", Workload::Limits),
     ];
-    let found = known.iter().find(|(known, _)| *known == name).map(|(_, workload)| *workload);
-    found.ok_or_else(|| format!("there is no workload {name:?}, only {}", known.map(|(name, _)| name).join(", ")))
+    let found = known
+        .iter()
+        .find(|(known, _)| *known == name)
+        .map(|(_, workload)| *workload);
+    found.ok_or_else(|| {
+        format!(
+            "there is no workload {name:?}, only {}",
+            known.map(|(name, _)| name).join(", ")
+        )
+    })
 }
 
 impl Request {
     /// The test's name, and that of its directory in the store.
     pub(crate) fn name(&self) -> String {
-        format!("{}-{}-{}", self.workload, self.nemesis.join("+"), self.nodes)
+        format!(
+            "{}-{}-{}",
+            self.workload,
+            self.nemesis.join("+"),
+            self.nodes
+        )
     }
 
     /// Whether every fault asked for is done to connections, so that nodes need loopback addresses and proxies.
     pub(crate) fn is_of_connections(&self) -> bool {
-        let of_connections = |name: &String| Fault::by_name(name).is_some_and(Fault::is_of_connections);
+        let of_connections =
+            |name: &String| Fault::by_name(name).is_some_and(Fault::is_of_connections);
         !self.nemesis.is_empty() && self.nemesis.iter().all(of_connections)
     }
 
     /// The arguments that ask for it.
     pub(crate) fn arguments(&self) -> String {
-        let Request { workload, nemesis, nodes, time, seed } = self;
+        let Request {
+            workload,
+            nemesis,
+            nodes,
+            time,
+            seed,
+        } = self;
         let nemesis = nemesis.join(",");
-        format!("test --workload {workload} --nemesis {nemesis} --nodes {nodes} --time {time} --seed {seed}")
+        format!(
+            "test --workload {workload} --nemesis {nemesis} --nodes {nodes} --time {time} --seed {seed}"
+        )
     }
 
     /// Writes it down for `replay`.
-    pub(crate) fn save(&self, directory: &Path, circumstances: Circumstances) -> anyhow::Result<()> {
-        let saved = Saved { request: self.clone(), circumstances };
-        std::fs::write(directory.join(FILE), serde_json::to_string_pretty(&saved)? + "\n").context("write test.json")
+    pub(crate) fn save(
+        &self,
+        directory: &Path,
+        circumstances: Circumstances,
+    ) -> anyhow::Result<()> {
+        let saved = Saved {
+            request: self.clone(),
+            circumstances,
+        };
+        std::fs::write(
+            directory.join(FILE),
+            serde_json::to_string_pretty(&saved)? + "\n",
+        )
+        .context("write test.json")
     }
 
     /// Reads it back.
     pub(crate) fn load(directory: &Path) -> anyhow::Result<(Request, Circumstances)> {
         let path = directory.join(FILE);
-        let text = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
-        let saved: Saved = serde_json::from_str(&text).with_context(|| format!("{} is not a test", path.display()))?;
+        let text =
+            std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+        let saved: Saved = serde_json::from_str(&text)
+            .with_context(|| format!("{} is not a test", path.display()))?;
         // Anybody may have edited it.
-        let checked = nodes(&saved.request.nodes.to_string()).and_then(|_| workload(&saved.request.workload));
+        let checked =
+            nodes(&saved.request.nodes.to_string()).and_then(|_| workload(&saved.request.workload));
         checked.map_err(|wrong| anyhow::anyhow!("{}: {wrong}", path.display()))?;
         Ok((saved.request, saved.circumstances))
     }
@@ -191,15 +236,26 @@ mod tests {
     fn what_is_saved_is_loaded() {
         let directory = tempfile::tempdir().unwrap();
         let nemesis = vec!["kill-leader".to_owned(), "mix".to_owned()];
-        let request = Request { workload: "txn".to_owned(), nemesis, nodes: 5, time: 30, seed: u64::MAX };
+        let request = Request {
+            workload: "txn".to_owned(),
+            nemesis,
+            nodes: 5,
+            time: 30,
+            seed: u64::MAX,
+        };
         let circumstances = Circumstances {
             binary: Some("/b".into()),
             other_binary: None,
             isolation: Some(Kept::Loopback),
             environment: vec![("BUG".to_owned(), "stale-read".to_owned())],
         };
-        request.save(directory.path(), circumstances.clone()).unwrap();
-        assert_eq!(Request::load(directory.path()).unwrap(), (request.clone(), circumstances.clone()));
+        request
+            .save(directory.path(), circumstances.clone())
+            .unwrap();
+        assert_eq!(
+            Request::load(directory.path()).unwrap(),
+            (request.clone(), circumstances.clone())
+        );
         // What the command line says comes first.
         let mut places = Places {
             binary: None,
@@ -209,18 +265,47 @@ mod tests {
             environment: Vec::new(),
         };
         places.take_over(circumstances);
-        assert_eq!((places.binary, places.isolation, places.environment.len()), (Some("/b".into()), Some(Kept::Namespaces), 1));
+        assert_eq!(
+            (places.binary, places.isolation, places.environment.len()),
+            (Some("/b".into()), Some(Kept::Namespaces), 1)
+        );
         // Tests of before say less.
-        std::fs::write(directory.path().join(FILE), serde_json::to_string(&request).unwrap()).unwrap();
-        assert_eq!(Request::load(directory.path()).unwrap(), (request.clone(), Circumstances::default()));
+        std::fs::write(
+            directory.path().join(FILE),
+            serde_json::to_string(&request).unwrap(),
+        )
+        .unwrap();
+        assert_eq!(
+            Request::load(directory.path()).unwrap(),
+            (request.clone(), Circumstances::default())
+        );
         assert_eq!(request.name(), "txn-kill-leader+mix-5");
-        for (nemesis, is) in [("half-open,delay", true), ("slow-link", true), ("cut-mid-frame,loss", false), ("none", false)] {
+        for (nemesis, is) in [
+            ("half-open,delay", true),
+            ("slow-link", true),
+            ("cut-mid-frame,loss", false),
+            ("none", false),
+        ] {
             let nemesis = nemesis.split(',').map(str::to_owned).collect();
-            assert_eq!(Request { nemesis, ..request.clone() }.is_of_connections(), is);
+            assert_eq!(
+                Request {
+                    nemesis,
+                    ..request.clone()
+                }
+                .is_of_connections(),
+                is
+            );
         }
         for refused in [0, 4, 7] {
-            let even = Request { nodes: refused, ..request.clone() };
-            std::fs::write(directory.path().join(FILE), serde_json::to_string(&even).unwrap()).unwrap();
+            let even = Request {
+                nodes: refused,
+                ..request.clone()
+            };
+            std::fs::write(
+                directory.path().join(FILE),
+                serde_json::to_string(&even).unwrap(),
+            )
+            .unwrap();
             let error = format!("{:#}", Request::load(directory.path()).unwrap_err());
             assert!(error.contains("a cluster has 3 or 5 nodes"), "{error}");
             assert!(nodes(&refused.to_string()).is_err());

@@ -55,10 +55,17 @@ pub(crate) struct Item {
 
 /// Reads a route of the admin API.
 pub(crate) fn read(resource: &Json) -> Option<Item> {
-    let (pair, half) = resource["name"].as_str()?.strip_prefix(PREFIX)?.split_once('-')?;
+    let (pair, half) = resource["name"]
+        .as_str()?
+        .strip_prefix(PREFIX)?
+        .split_once('-')?;
     let key = pair.parse::<Key>().ok()? * 2 + half.parse::<Key>().ok()?;
     let set = &resource["spec"]["rules"][0]["filters"][0]["responseHeaderModifier"]["set"][0];
-    Some(Item { key, revision: resource["revision"].as_u64()?, value: set["value"].as_str()?.parse().ok()? })
+    Some(Item {
+        key,
+        revision: resource["revision"].as_u64()?,
+        value: set["value"].as_str()?.parse().ok()?,
+    })
 }
 
 #[cfg(test)]
@@ -69,14 +76,26 @@ mod tests {
     fn what_is_written_is_read_back() {
         for key in [0, 1, 7, 12_345] {
             let resource = json!({"kind": "Route", "name": name(key), "revision": 9, "spec": spec(key, 4_000_000_002)});
-            assert_eq!(read(&resource), Some(Item { key, revision: 9, value: 4_000_000_002 }));
+            assert_eq!(
+                read(&resource),
+                Some(Item {
+                    key,
+                    revision: 9,
+                    value: 4_000_000_002
+                })
+            );
         }
-        assert_eq!(read(&json!({"kind": "Route", "name": "other", "revision": 9, "spec": {}})), None);
+        assert_eq!(
+            read(&json!({"kind": "Route", "name": "other", "revision": 9, "spec": {}})),
+            None
+        );
     }
 
     #[test]
     fn a_pair_and_no_other_key_has_its_prefix() {
-        let with_prefix: Vec<Key> = (0..100).filter(|&key| name(key).starts_with(&pair_prefix(6))).collect();
+        let with_prefix: Vec<Key> = (0..100)
+            .filter(|&key| name(key).starts_with(&pair_prefix(6)))
+            .collect();
         assert_eq!(with_prefix, [6, 7]);
     }
 }

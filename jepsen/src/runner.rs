@@ -70,44 +70,94 @@ pub(crate) struct Finished {
 
 /// Runs a test and writes all its files.
 pub(crate) async fn run(request: &Request, ground: &TestEnvironment) -> anyhow::Result<Finished> {
-    let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string().replace(':', "");
+    let time = humantime::format_rfc3339_millis(SystemTime::now())
+        .to_string()
+        .replace(':', "");
     let directory = ground.store.join(request.name()).join(time);
     std::fs::create_dir_all(&directory).with_context(|| format!("make {}", directory.display()))?;
     let mut ground = ground.clone();
     if request.is_of_connections() && ground.settings.isolation != Isolation::Loopback {
         ground.settings.isolation = Isolation::Loopback;
-        say!("{} is done to connections: nodes have loopback addresses and a TCP proxy for each link", request.nemesis.join(","));
+        say!(
+            "{} is done to connections: nodes have loopback addresses and a TCP proxy for each link",
+            request.nemesis.join(",")
+        );
     }
-    let Settings { binary, other_binary, isolation, environment, .. } = ground.settings.clone();
+    let Settings {
+        binary,
+        other_binary,
+        isolation,
+        environment,
+        ..
+    } = ground.settings.clone();
     let (binary, isolation) = (Some(binary), Some(isolation.into()));
-    request.save(&directory, Circumstances { binary, other_binary, isolation, environment })?;
+    request.save(
+        &directory,
+        Circumstances {
+            binary,
+            other_binary,
+            isolation,
+            environment,
+        },
+    )?;
     let test = Test {
         workload: request::workload(&request.workload).map_err(anyhow::Error::msg)?,
-        nemeses: request.nemesis.iter().filter(|name| *name != "none").cloned().collect(),
+        nemeses: request
+            .nemesis
+            .iter()
+            .filter(|name| *name != "none")
+            .cloned()
+            .collect(),
         nodes: request.nodes,
         seconds: request.time,
         seed: request.seed,
         isolation: ground.settings.isolation.name().to_owned(),
-        command: format!("cargo run --release -p raftgate-jepsen -- replay {}", directory.display()),
+        command: format!(
+            "cargo run --release -p raftgate-jepsen -- replay {}",
+            directory.display()
+        ),
     };
     report::write_test(&directory, &test)?;
     say!("{}", request.arguments());
     say!("results in {}", directory.display());
     let not_injectable = injectable::refused(request, &ground.settings, test.workload);
     if !not_injectable.is_empty() {
-        let results = Results { verdicts: vec![injectable::not_run(&not_injectable)], numbers: Vec::new() };
+        let results = Results {
+            verdicts: vec![injectable::not_run(&not_injectable)],
+            numbers: Vec::new(),
+        };
         report::write_results(&directory, &test, &results)?;
-        return Ok(Finished { results, directory, history: Vec::new(), not_injectable });
+        return Ok(Finished {
+            results,
+            directory,
+            history: Vec::new(),
+            not_injectable,
+        });
     }
     let mut settings = ground.settings.clone();
     settings.nodes = request.nodes;
-    settings.spares = if request.workload == "membership" { workload::membership::SPARES } else { 0 };
+    settings.spares = if request.workload == "membership" {
+        workload::membership::SPARES
+    } else {
+        0
+    };
     settings.logs.clone_from(&directory);
-    settings.scratch = ground.settings.scratch.join(directory.file_name().context("a directory with a name")?);
-    if !request.nemesis.iter().any(|name| name == Fault::ClockJump.name()) {
+    settings.scratch = ground
+        .settings
+        .scratch
+        .join(directory.file_name().context("a directory with a name")?);
+    if !request
+        .nemesis
+        .iter()
+        .any(|name| name == Fault::ClockJump.name())
+    {
         settings.faketime = None;
     }
-    let cluster = Arc::new(Cluster::create(settings).await.context("prepare the cluster")?);
+    let cluster = Arc::new(
+        Cluster::create(settings)
+            .await
+            .context("prepare the cluster")?,
+    );
     let mut phases = Phases::default();
     let recorder = Arc::new(Recorder::new());
     let mut journal = Journal::create(&directory, &recorder)?;
@@ -118,7 +168,9 @@ pub(crate) async fn run(request: &Request, ground: &TestEnvironment) -> anyhow::
     };
     // Whoever looks into a failure wants the data as it was.
     let kept = (!played.as_ref().is_ok_and(Played::passed)).then_some(directory.as_path());
-    let stopped = phases.run("stop", STOP_PATIENCE, stop(&cluster, kept)).await;
+    let stopped = phases
+        .run("stop", STOP_PATIENCE, stop(&cluster, kept))
+        .await;
     let scratch = cluster.settings.scratch.clone();
     drop(cluster);
     let played = played?;
@@ -128,15 +180,26 @@ pub(crate) async fn run(request: &Request, ground: &TestEnvironment) -> anyhow::
     let mut verdicts = vec![played.verdict(), played.nodes(), phases.verdict()];
     verdicts.extend(played.membership(test.workload, &recorder.events()));
     verdicts.extend(played.limits.clone());
-    recorder.finish(|before| Op::End { verdicts, stalls: canary.stalls(), seal: Some(report::seal(before)) });
+    recorder.finish(|before| Op::End {
+        verdicts,
+        stalls: canary.stalls(),
+        seal: Some(report::seal(before)),
+    });
     journal.catch_up()?;
     let history = recorder.events();
     let mut results = check::judge(&test, &history);
     if let Some(recovery) = played.recovery {
-        results.numbers.push(("final-recovery-seconds".to_owned(), recovery.as_secs_f64()));
+        results
+            .numbers
+            .push(("final-recovery-seconds".to_owned(), recovery.as_secs_f64()));
     }
     report::write(&directory, &test, &history, &results)?;
-    Ok(Finished { results, directory, history, not_injectable: played.not_injectable })
+    Ok(Finished {
+        results,
+        directory,
+        history,
+        not_injectable: played.not_injectable,
+    })
 }
 
 /// What happened in a test.
@@ -159,13 +222,24 @@ impl Played {
     /// The verdict of what the runner itself looked at.
     fn verdict(&self) -> Verdict {
         let (outcome, detail) = match (self.wrong.as_slice(), self.recovery) {
-            ([], Some(recovery)) => {
-                (Outcome::Pass, format!("recovered in {} ms; every key can be used at every node", recovery.as_millis()))
-            }
-            ([], None) => (Outcome::Fail, "it did not come to the last writes and reads".to_owned()),
+            ([], Some(recovery)) => (
+                Outcome::Pass,
+                format!(
+                    "recovered in {} ms; every key can be used at every node",
+                    recovery.as_millis()
+                ),
+            ),
+            ([], None) => (
+                Outcome::Fail,
+                "it did not come to the last writes and reads".to_owned(),
+            ),
             (wrong, _) => (Outcome::Fail, wrong.join("; ")),
         };
-        Verdict { name: report::FINAL.to_owned(), outcome, detail }
+        Verdict {
+            name: report::FINAL.to_owned(),
+            outcome,
+            detail,
+        }
     }
 
     /// Whether all nodes live that a fault does not excuse.
@@ -174,7 +248,11 @@ impl Played {
             [] => (Outcome::Pass, "no node ended by itself".to_owned()),
             ended => (Outcome::Fail, ended.join("; ")),
         };
-        Verdict { name: report::NODES.to_owned(), outcome, detail }
+        Verdict {
+            name: report::NODES.to_owned(),
+            outcome,
+            detail,
+        }
     }
 
     /// Whether the runner saw nothing wrong.
@@ -184,16 +262,37 @@ impl Played {
 
     /// Whether the membership was changed as the workload of that name must: at least once.
     fn membership(&self, workload: Workload, history: &[Event]) -> Option<Verdict> {
-        let changes = history.iter().filter(|event| matches!(event.op, Op::Membership { .. }));
-        let (ok, unknown): (Vec<&Event>, Vec<&Event>) =
-            changes.filter(|event| event.kind != Kind::Invoke).partition(|event| event.kind == Kind::Ok);
-        let errors = unknown.iter().filter_map(|event| event.error.as_deref()).collect::<Vec<_>>().join("; ");
+        let changes = history
+            .iter()
+            .filter(|event| matches!(event.op, Op::Membership { .. }));
+        let (ok, unknown): (Vec<&Event>, Vec<&Event>) = changes
+            .filter(|event| event.kind != Kind::Invoke)
+            .partition(|event| event.kind == Kind::Ok);
+        let errors = unknown
+            .iter()
+            .filter_map(|event| event.error.as_deref())
+            .collect::<Vec<_>>()
+            .join("; ");
         let (outcome, detail) = match &self.no_changes {
             Some(reason) => (Outcome::NotTested, reason.clone()),
-            None if ok.is_empty() => (Outcome::Fail, format!("no change of membership was made: {errors}")),
-            None => (Outcome::Pass, format!("{} changes made, {} not read back: {errors}", ok.len(), unknown.len())),
+            None if ok.is_empty() => (
+                Outcome::Fail,
+                format!("no change of membership was made: {errors}"),
+            ),
+            None => (
+                Outcome::Pass,
+                format!(
+                    "{} changes made, {} not read back: {errors}",
+                    ok.len(),
+                    unknown.len()
+                ),
+            ),
         };
-        (workload == Workload::Membership).then(|| Verdict { name: report::MEMBERSHIP.to_owned(), outcome, detail })
+        (workload == Workload::Membership).then(|| Verdict {
+            name: report::MEMBERSHIP.to_owned(),
+            outcome,
+            detail,
+        })
     }
 }
 
@@ -207,7 +306,11 @@ async fn play(
     let (stop_faults, faults_stop) = watch::channel(false);
     let mut played = Played::default();
     let setup = set_up(request, cluster, recorder, clients_stop);
-    let (scene, changes) = match phases.run("setup", SETUP_PATIENCE, setup).await.transpose()? {
+    let (scene, changes) = match phases
+        .run("setup", SETUP_PATIENCE, setup)
+        .await
+        .transpose()?
+    {
         Some(Ok(prepared)) => prepared,
         unprepared => {
             played.wrong.extend(unprepared.and_then(Result::err));
@@ -216,12 +319,24 @@ async fn play(
         }
     };
     played.no_changes = changes;
-    let stage = FaultContext::new(TestContext { stop: faults_stop, ..scene.clone() });
+    let stage = FaultContext::new(TestContext {
+        stop: faults_stop,
+        ..scene.clone()
+    });
     let usable = |fault| nemesis::refusal(fault, &cluster.settings, scene.workload).is_none();
-    let plan = Plan::new(&request.nemesis, request.seed, Duration::from_secs(request.time), usable)?;
+    let plan = Plan::new(
+        &request.nemesis,
+        request.seed,
+        Duration::from_secs(request.time),
+        usable,
+    )?;
     let mut clients = workload::start(&scene)?;
     let length = Duration::from_secs(request.time);
-    let faults = phases.run("faults", length + FAULTS_PATIENCE, nemesis::play(&stage, plan));
+    let faults = phases.run(
+        "faults",
+        length + FAULTS_PATIENCE,
+        nemesis::play(&stage, plan),
+    );
     let end = async {
         watch_progress(recorder, length).await;
         stop_faults.send_replace(true);
@@ -263,7 +378,9 @@ async fn set_up(
         cluster.start(id).await?;
     }
     if let Err(missing) = cluster.wait_recovered(FORM_PATIENCE).await {
-        return Ok(Err(format!("the cluster did not form within {FORM_PATIENCE:?}: {missing}")));
+        return Ok(Err(format!(
+            "the cluster did not form within {FORM_PATIENCE:?}: {missing}"
+        )));
     }
     let mut backends = Vec::new();
     for name in routes::services() {
@@ -288,7 +405,11 @@ async fn set_up(
         workload,
         seed: request.seed,
         nodes: request.nodes,
-        spares: if changes.is_none() { cluster.settings.spares } else { 0 },
+        spares: if changes.is_none() {
+            cluster.settings.spares
+        } else {
+            0
+        },
         backends: Arc::new(backends),
         added: Arc::default(),
         endpoints: Arc::default(),
@@ -302,12 +423,27 @@ async fn set_up(
 }
 
 /// Heals everything, times the recovery, and uses every key at every node that runs.
-async fn conclude(scene: &TestContext, phases: &mut Phases, played: &mut Played) -> anyhow::Result<()> {
+async fn conclude(
+    scene: &TestContext,
+    phases: &mut Phases,
+    played: &mut Played,
+) -> anyhow::Result<()> {
     let cluster = &scene.cluster;
-    let Some(ended) = phases.run("heal", HEAL_PATIENCE, heal(cluster)).await.transpose()? else { return Ok(()) };
+    let Some(ended) = phases
+        .run("heal", HEAL_PATIENCE, heal(cluster))
+        .await
+        .transpose()?
+    else {
+        return Ok(());
+    };
     let healed = Instant::now();
     // Those of a fault were told with its name.
-    let untold = |told: &String| !played.ended.iter().any(|known| known.ends_with(told.as_str()));
+    let untold = |told: &String| {
+        !played
+            .ended
+            .iter()
+            .any(|known| known.ends_with(told.as_str()))
+    };
     let ended: Vec<String> = ended.into_iter().filter(untold).collect();
     played.ended.extend(ended);
     for id in cluster.members() {
@@ -405,17 +541,35 @@ async fn watch_progress(recorder: &Recorder, length: Duration) {
         tokio::time::sleep(left.min(PROGRESS)).await;
         let events = recorder.events_from(told);
         for event in &events {
-            if let Op::Fault { name, nodes, heals, detail } = &event.op
+            if let Op::Fault {
+                name,
+                nodes,
+                heals,
+                detail,
+            } = &event.op
                 && event.kind != Kind::Invoke
             {
                 let what = if *heals { "healed" } else { "broke " };
-                let error = event.error.as_deref().map(|error| format!("failed: {error}")).unwrap_or_default();
-                say!("  {:6.1} s {what} {name} {nodes:?} {detail}{error}", event.time as f64 / 1e9);
+                let error = event
+                    .error
+                    .as_deref()
+                    .map(|error| format!("failed: {error}"))
+                    .unwrap_or_default();
+                say!(
+                    "  {:6.1} s {what} {name} {nodes:?} {detail}{error}",
+                    event.time as f64 / 1e9
+                );
             }
         }
         told += events.len();
         let counts = recorder.counts();
-        say!("  {:6.1} s {} ok, {} failed, {} unknown", recorder.elapsed().as_secs_f64(), counts.ok, counts.fail, counts.info);
+        say!(
+            "  {:6.1} s {} ok, {} failed, {} unknown",
+            recorder.elapsed().as_secs_f64(),
+            counts.ok,
+            counts.fail,
+            counts.info
+        );
         if left.is_zero() {
             return;
         }
@@ -429,7 +583,9 @@ async fn keep_data(cluster: &Cluster, directory: &Path) {
             continue;
         }
         let kept = directory.join(format!("node{}.data", node.id));
-        if let Err(error) = crate::cluster::shell::run("cp", &[Path::new("-a"), &node.data(), &kept]).await {
+        if let Err(error) =
+            crate::cluster::shell::run("cp", &[Path::new("-a"), &node.data(), &kept]).await
+        {
             say!("  the data of node {} is not kept: {error:#}", node.id);
         }
     }

@@ -28,7 +28,8 @@ impl SchedulingMonitor {
     /// Notes times by the recorder's clock.
     pub(crate) fn start(recorder: &Arc<Recorder>) -> anyhow::Result<SchedulingMonitor> {
         let (stalls, stop): (Arc<Mutex<Vec<Stall>>>, Arc<AtomicBool>) = Default::default();
-        let (kept, stopped, recorder) = (Arc::clone(&stalls), Arc::clone(&stop), Arc::clone(recorder));
+        let (kept, stopped, recorder) =
+            (Arc::clone(&stalls), Arc::clone(&stop), Arc::clone(recorder));
         let watch = move || {
             let mut before = recorder.elapsed();
             while !stopped.load(Ordering::Relaxed) {
@@ -38,13 +39,25 @@ impl SchedulingMonitor {
                 before = now;
             }
         };
-        let thread = Some(std::thread::Builder::new().name("canary".to_owned()).spawn(watch)?);
-        Ok(SchedulingMonitor { stalls, stop, thread })
+        let thread = Some(
+            std::thread::Builder::new()
+                .name("canary".to_owned())
+                .spawn(watch)?,
+        );
+        Ok(SchedulingMonitor {
+            stalls,
+            stop,
+            thread,
+        })
     }
 
     /// What it noted, in the order of time.
     pub(crate) fn stalls(&self) -> Vec<Stall> {
-        let mut stalls = self.stalls.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut stalls = self
+            .stalls
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone();
         stalls.sort_unstable_by_key(|stall| stall.begin);
         stalls
     }
@@ -67,7 +80,10 @@ fn note(kept: &Mutex<Vec<Stall>>, before: Duration, now: Duration) {
     }
     let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
     let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
-    kept.push(Stall { begin: nanos(before), length: nanos(late) });
+    kept.push(Stall {
+        begin: nanos(before),
+        length: nanos(late),
+    });
     if kept.len() > STALLS_MAX
         && let Some(shortest) = (0..kept.len()).min_by_key(|&at| kept[at].length)
     {
@@ -82,11 +98,23 @@ mod tests {
     #[test]
     fn only_what_came_late_is_noted_and_the_longest_are_kept() {
         let kept = Mutex::default();
-        let wake = |at: u64, slept: u64| note(&kept, Duration::from_millis(at), Duration::from_millis(at + slept));
+        let wake = |at: u64, slept: u64| {
+            note(
+                &kept,
+                Duration::from_millis(at),
+                Duration::from_millis(at + slept),
+            )
+        };
         wake(0, 30);
         assert!(kept.lock().unwrap().is_empty());
         wake(100, 305);
-        assert_eq!(*kept.lock().unwrap(), [Stall { begin: 100_000_000, length: 300_000_000 }]);
+        assert_eq!(
+            *kept.lock().unwrap(),
+            [Stall {
+                begin: 100_000_000,
+                length: 300_000_000
+            }]
+        );
         (0..STALLS_MAX as u64).for_each(|at| wake(1_000 + at * 100, 75));
         let kept = kept.lock().unwrap();
         assert!(kept.len() == STALLS_MAX && kept.iter().any(|stall| stall.length == 300_000_000));

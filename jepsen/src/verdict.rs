@@ -19,7 +19,12 @@ pub(crate) fn word(outcome: Outcome) -> &'static str {
 /// Prints every verdict and number; gives the exit status.
 pub(crate) fn tell(results: &Results) -> ExitCode {
     for verdict in &results.verdicts {
-        say!("{:10} {:10} {}", verdict.name, word(verdict.outcome), verdict.detail);
+        say!(
+            "{:10} {:10} {}",
+            verdict.name,
+            word(verdict.outcome),
+            verdict.detail
+        );
     }
     for (name, number) in &results.numbers {
         say!("{name}: {number}");

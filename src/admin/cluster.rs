@@ -9,7 +9,10 @@ use tokio::time::Instant;
 
 use crate::model::path::EscapedSlashes;
 use crate::model::{Command, EndpointKey, NodeId, Outcome, Revision, State};
-use crate::raft::{ClusterStatus, MemberChange, MemberError, MemberLive, Node, ProposeError, ReadError, RegistryStatus};
+use crate::raft::{
+    ClusterStatus, MemberChange, MemberError, MemberLive, Node, ProposeError, ReadError,
+    RegistryStatus,
+};
 
 /// Whether this node's proxy takes requests. `server` knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -43,7 +46,11 @@ pub struct Listener {
 /// A node of the cluster. [`Node`] is the one outside tests; its documentation says what each call promises.
 pub trait Cluster: Send + Sync + 'static {
     /// Proposes a command and waits for its outcome.
-    fn propose(&self, command: Command, deadline: Instant) -> BoxFuture<'_, Result<Outcome, ProposeError>>;
+    fn propose(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<Outcome, ProposeError>>;
     /// A State that holds everything that was acknowledged before this call.
     fn read(&self, deadline: Instant) -> BoxFuture<'_, Result<State, ReadError>>;
     /// This node's State as it stands.
@@ -55,7 +62,11 @@ pub trait Cluster: Send + Sync + 'static {
     /// Waits until every member that answers has published `revision`.
     fn wait_live(&self, revision: Revision, deadline: Instant) -> BoxFuture<'_, Vec<MemberLive>>;
     /// Waits until every member that responds serves the endpoints of `version`.
-    fn wait_endpoints_live(&self, version: u64, deadline: Instant) -> BoxFuture<'_, Vec<MemberLive>>;
+    fn wait_endpoints_live(
+        &self,
+        version: u64,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Vec<MemberLive>>;
     /// Lets the node at `peer_address` in as a learner.
     fn add_member(
         &self,
@@ -64,17 +75,29 @@ pub trait Cluster: Send + Sync + 'static {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<NodeId, MemberError>>;
     /// Raises the level of features that commands may use.
-    fn raise_feature_level(&self, level: u32, deadline: Instant) -> BoxFuture<'_, Result<(), MemberError>>;
+    fn raise_feature_level(
+        &self,
+        level: u32,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), MemberError>>;
     /// A registered endpoint is still there. Gives how long no leader has taken word of such renewals.
     fn renew_endpoint(&self, key: EndpointKey) -> Duration;
     /// The node that follows service registries, and what it said of them last.
     fn registries(&self) -> Option<(NodeId, Vec<RegistryStatus>)>;
     /// Changes one member.
-    fn change_member(&self, change: MemberChange, deadline: Instant) -> BoxFuture<'_, Result<(), MemberError>>;
+    fn change_member(
+        &self,
+        change: MemberChange,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), MemberError>>;
 }
 
 impl Cluster for Node {
-    fn propose(&self, command: Command, deadline: Instant) -> BoxFuture<'_, Result<Outcome, ProposeError>> {
+    fn propose(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<Outcome, ProposeError>> {
         Box::pin(Node::propose(self, command, deadline))
     }
 
@@ -98,7 +121,11 @@ impl Cluster for Node {
         Box::pin(Node::wait_live(self, revision, deadline))
     }
 
-    fn wait_endpoints_live(&self, version: u64, deadline: Instant) -> BoxFuture<'_, Vec<MemberLive>> {
+    fn wait_endpoints_live(
+        &self,
+        version: u64,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Vec<MemberLive>> {
         Box::pin(Node::wait_endpoints_live(self, version, deadline))
     }
 
@@ -111,7 +138,11 @@ impl Cluster for Node {
         Box::pin(async move { Node::add_member(self, &peer_address, id, deadline).await })
     }
 
-    fn raise_feature_level(&self, level: u32, deadline: Instant) -> BoxFuture<'_, Result<(), MemberError>> {
+    fn raise_feature_level(
+        &self,
+        level: u32,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), MemberError>> {
         Box::pin(Node::raise_feature_level(self, level, deadline))
     }
 
@@ -123,7 +154,11 @@ impl Cluster for Node {
         Node::registries(self)
     }
 
-    fn change_member(&self, change: MemberChange, deadline: Instant) -> BoxFuture<'_, Result<(), MemberError>> {
+    fn change_member(
+        &self,
+        change: MemberChange,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), MemberError>> {
         Box::pin(Node::change_member(self, change, deadline))
     }
 }

@@ -82,8 +82,9 @@ impl AdminState {
 }
 
 /// Threads for work that does not wait for anything else: a configuration that is read as it comes has one until it ends, and so has a backup.
-pub const BLOCKING_THREADS_MAX: usize =
-    handlers::config_upload::CONFIGURATIONS_MAX + handlers::backup::BACKUPS_MAX + protocol::body::OFFLOADED_MAX;
+pub const BLOCKING_THREADS_MAX: usize = handlers::config_upload::CONFIGURATIONS_MAX
+    + handlers::backup::BACKUPS_MAX
+    + protocol::body::OFFLOADED_MAX;
 
 /// Calls under way. The rest is told to come again.
 const CALLS_MAX: usize = 1024;
@@ -112,13 +113,24 @@ pub fn router(admin: AdminState) -> Router {
     let backups = Arc::new(Semaphore::new(handlers::backup::BACKUPS_MAX));
     let watches = Arc::new(Semaphore::new(handlers::watch::WATCHES_MAX));
     let checks = Checks::new(Arc::clone(&admin.issuer_keys), Arc::clone(&admin.limits));
-    let shared = Arc::new(Shared { admin, calls: Semaphore::new(CALLS_MAX), bodies, configurations, backups, checks, watches });
+    let shared = Arc::new(Shared {
+        admin,
+        calls: Semaphore::new(CALLS_MAX),
+        bodies,
+        configurations,
+        backups,
+        checks,
+        watches,
+    });
     let calls = Router::new();
     #[cfg(feature = "next-format")]
     let calls = calls.route("/v1/note", axum::routing::put(handlers::members::put_note));
     let calls = calls
         .route("/v1/transactions", post(handlers::transaction::post))
-        .route("/v1/config", get(handlers::config_document::get).put(handlers::config_upload::put))
+        .route(
+            "/v1/config",
+            get(handlers::config_document::get).put(handlers::config_upload::put),
+        )
         .route("/v1/revisions", get(handlers::revisions::list))
         .route("/v1/revisions/{asked}", get(handlers::revisions::get))
         .route("/v1/rollback", post(handlers::rollback::post))
@@ -128,12 +140,21 @@ pub fn router(admin: AdminState) -> Router {
         .route("/v1/table/publications", get(handlers::reads::publications))
         .route("/v1/cluster", get(handlers::reads::cluster))
         .route("/v1/cluster/members", post(handlers::members::add))
-        .route("/v1/cluster/members/{id}", patch(handlers::members::patch).delete(handlers::members::remove))
+        .route(
+            "/v1/cluster/members/{id}",
+            patch(handlers::members::patch).delete(handlers::members::remove),
+        )
         .route("/v1/cluster/leader", post(handlers::members::lead))
-        .route("/v1/cluster/feature-level", post(handlers::members::raise_feature_level))
+        .route(
+            "/v1/cluster/feature-level",
+            post(handlers::members::raise_feature_level),
+        )
         .route("/v1/registries", get(handlers::registries::list))
         .route("/v1/explain", post(handlers::explain::post))
-        .route("/v1/services/{service}/endpoints", get(handlers::endpoints::list))
+        .route(
+            "/v1/services/{service}/endpoints",
+            get(handlers::endpoints::list),
+        )
         .route(
             "/v1/services/{service}/endpoints/{id}",
             axum::routing::put(handlers::registration::put).delete(handlers::registration::delete),
@@ -141,27 +162,46 @@ pub fn router(admin: AdminState) -> Router {
         .route("/v1/{plural}", get(handlers::reads::list))
         .route(
             "/v1/{plural}/{name}",
-            get(handlers::resources::get).put(handlers::resources::put).delete(handlers::resources::delete),
+            get(handlers::resources::get)
+                .put(handlers::resources::put)
+                .delete(handlers::resources::delete),
         )
-        .layer(from_fn_with_state(Arc::clone(&shared), protocol::call::begin));
-    let not_served = NOT_SERVED.iter().fold(Router::new(), |router, &(path, what)| {
-        router.route(path, any(move || async move { Problem::not_supported(what) }))
-    });
+        .layer(from_fn_with_state(
+            Arc::clone(&shared),
+            protocol::call::begin,
+        ));
+    let not_served = NOT_SERVED
+        .iter()
+        .fold(Router::new(), |router, &(path, what)| {
+            router.route(
+                path,
+                any(move || async move { Problem::not_supported(what) }),
+            )
+        });
     let guarded = calls
         .merge(not_served)
         .route("/metrics", get(handlers::health::metrics))
         .fallback(unknown_path)
         .method_not_allowed_fallback(wrong_method)
-        .layer(from_fn_with_state(Arc::clone(&shared), protocol::call::admit));
+        .layer(from_fn_with_state(
+            Arc::clone(&shared),
+            protocol::call::admit,
+        ));
     let open = Router::new()
         .route("/livez", get(handlers::health::livez))
         .route("/readyz", get(handlers::health::readyz))
         .route("/readyz/control", get(handlers::health::readyz_control))
-        .route("/raftgate.peer.v1.Peer/{call}", post(handlers::misdirected::peer_call))
+        .route(
+            "/raftgate.peer.v1.Peer/{call}",
+            post(handlers::misdirected::peer_call),
+        )
         .method_not_allowed_fallback(wrong_method);
     open.merge(guarded)
         .layer(from_fn(server::origin::check))
-        .layer(from_fn_with_state(Arc::clone(&shared), protocol::call::finish))
+        .layer(from_fn_with_state(
+            Arc::clone(&shared),
+            protocol::call::finish,
+        ))
         .with_state(shared)
 }
 

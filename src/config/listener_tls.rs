@@ -43,7 +43,8 @@ impl<'de> Deserialize<'de> for ListenerTlsFile {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<ListenerTlsFile, A::Error> {
-                ListenerTlsSection::deserialize(MapAccessDeserializer::new(map)).map(ListenerTlsFile::Section)
+                ListenerTlsSection::deserialize(MapAccessDeserializer::new(map))
+                    .map(ListenerTlsFile::Section)
             }
         }
 
@@ -67,7 +68,10 @@ enum ClientAuthChoice {
 }
 
 /// Checks the `tls` of a listener, which stands at `key`.
-pub(super) fn resolve(key: &str, file: Option<ListenerTlsFile>) -> Result<Option<ListenerTlsConfig>, ConfigError> {
+pub(super) fn resolve(
+    key: &str,
+    file: Option<ListenerTlsFile>,
+) -> Result<Option<ListenerTlsConfig>, ConfigError> {
     let section = match file {
         None | Some(ListenerTlsFile::Switch(false)) => return Ok(None),
         Some(ListenerTlsFile::Switch(true)) => return Ok(Some(ListenerTlsConfig::default())),
@@ -86,7 +90,10 @@ pub(super) fn resolve(key: &str, file: Option<ListenerTlsFile>) -> Result<Option
         }
     };
     if section.cipher_suites.as_ref().is_some_and(Vec::is_empty) {
-        return Err(ConfigError::key(format!("{key}.cipher_suites"), "is empty; remove the key to allow all suites"));
+        return Err(ConfigError::key(
+            format!("{key}.cipher_suites"),
+            "is empty; remove the key to allow all suites",
+        ));
     }
     if section.client_auth.is_some() && section.client_ca.is_none() {
         return Err(ConfigError::key(

@@ -84,7 +84,10 @@ impl NodeConfig {
     pub fn is_absent(path: Option<&Path>, overrides: &Overrides) -> bool {
         path.is_none()
             && source::environment().is_empty()
-            && Overrides { data_dir: None, ..overrides.clone() } == Overrides::default()
+            && Overrides {
+                data_dir: None,
+                ..overrides.clone()
+            } == Overrides::default()
     }
 
     /// A cluster of one node on loopback, for a start without a configuration.
@@ -97,7 +100,10 @@ impl NodeConfig {
     /// [`NodeConfig::load`], or [`NodeConfig::standalone`] if there is no configuration.
     ///
     /// Errors: as of those.
-    pub fn load_or_standalone(path: Option<&Path>, overrides: Overrides) -> Result<NodeConfig, ConfigError> {
+    pub fn load_or_standalone(
+        path: Option<&Path>,
+        overrides: Overrides,
+    ) -> Result<NodeConfig, ConfigError> {
         if NodeConfig::is_absent(path, &overrides) {
             NodeConfig::standalone(overrides)
         } else {
@@ -172,8 +178,14 @@ impl AdminConfig {
     ///
     /// Loading accepts these, so that a restarted node keeps proxying. The admin API rejects them.
     pub fn placeholder_errors(&self) -> impl Iterator<Item = ConfigError> {
-        let placeholders = self.tokens.iter().enumerate().filter(|(_, caller)| is_placeholder(&caller.token));
-        placeholders.map(|(index, _)| ConfigError::key(format!("admin.tokens[{index}].token"), PLACEHOLDER_ERROR))
+        let placeholders = self
+            .tokens
+            .iter()
+            .enumerate()
+            .filter(|(_, caller)| is_placeholder(&caller.token));
+        placeholders.map(|(index, _)| {
+            ConfigError::key(format!("admin.tokens[{index}].token"), PLACEHOLDER_ERROR)
+        })
     }
 }
 
@@ -202,7 +214,9 @@ pub struct AdminToken {
 
 impl fmt::Debug for AdminToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AdminToken").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("AdminToken")
+            .field("name", &self.name)
+            .finish_non_exhaustive()
     }
 }
 
@@ -369,7 +383,9 @@ pub enum ConfigError {
         source: toml::de::Error,
     },
     /// The file configures Traefik.
-    #[error("configuration file {0}: this is a configuration of Traefik, which is not converted; see docs/migrating.md")]
+    #[error(
+        "configuration file {0}: this is a configuration of Traefik, which is not converted; see docs/migrating.md"
+    )]
     Traefik(PathBuf),
     /// A key is unknown, missing, or has a wrong value.
     #[error("configuration key `{key}`{origin}: {message}")]
@@ -385,6 +401,10 @@ pub enum ConfigError {
 
 impl ConfigError {
     fn key(key: impl Into<String>, message: impl Into<String>) -> ConfigError {
-        ConfigError::Key { key: key.into(), origin: String::new(), message: message.into() }
+        ConfigError::Key {
+            key: key.into(),
+            origin: String::new(),
+            message: message.into(),
+        }
     }
 }

@@ -20,9 +20,13 @@ const PROTOCOLS: [&str; 3] = ["TCP", "UDP", "SCTP"];
 
 /// Whether Kubernetes or Docker set this variable for another container.
 pub(super) fn is_one(name: &str, value: &str) -> bool {
-    let has_service_port = name.split_once("_SERVICE_PORT").is_some_and(|(_, rest)| rest.is_empty() || rest.starts_with('_'));
+    let has_service_port = name
+        .split_once("_SERVICE_PORT")
+        .is_some_and(|(_, rest)| rest.is_empty() || rest.starts_with('_'));
     let is_link = match name.rsplit_once('_') {
-        Some((port, "PROTO")) if is_of_port(port) => PROTOCOLS.contains(&value.to_ascii_uppercase().as_str()),
+        Some((port, "PROTO")) if is_of_port(port) => {
+            PROTOCOLS.contains(&value.to_ascii_uppercase().as_str())
+        }
         Some((port, "PORT")) if is_of_port(port) => is_port(value),
         Some((port, "ADDR")) if is_of_port(port) => is_address(value),
         Some((_, "NAME")) if value.starts_with('/') => true,
@@ -39,7 +43,9 @@ pub(super) fn is_one(name: &str, value: &str) -> bool {
 fn is_of_port(name: &str) -> bool {
     let mut words = name.rsplitn(4, '_');
     let (protocol, number, word) = (words.next(), words.next(), words.next());
-    protocol.is_some_and(|protocol| PROTOCOLS.contains(&protocol)) && number.is_some_and(is_port) && word == Some("PORT")
+    protocol.is_some_and(|protocol| PROTOCOLS.contains(&protocol))
+        && number.is_some_and(is_port)
+        && word == Some("PORT")
 }
 
 fn is_port(text: &str) -> bool {
@@ -53,6 +59,7 @@ fn is_address(text: &str) -> bool {
 /// `tcp://10.0.0.11:9081`
 fn is_url(text: &str) -> bool {
     text.split_once("://").is_some_and(|(protocol, address)| {
-        PROTOCOLS.contains(&protocol.to_ascii_uppercase().as_str()) && address.parse::<SocketAddr>().is_ok()
+        PROTOCOLS.contains(&protocol.to_ascii_uppercase().as_str())
+            && address.parse::<SocketAddr>().is_ok()
     })
 }

@@ -31,7 +31,8 @@ const NOT_KEYS: &[&str] = &[
 const MISSING: [&str; 2] = ["missing field", "is missing"];
 
 /// What is told beside it where there is no file that could have the key.
-const NO_FILE: &str = "no configuration file was given, --config FILE (or RAFTGATE_CONFIG) names one";
+const NO_FILE: &str =
+    "no configuration file was given, --config FILE (or RAFTGATE_CONFIG) names one";
 
 /// What flags of `serve` say.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -53,7 +54,12 @@ pub struct Overrides {
 /// The variables of the process that give keys.
 pub(super) fn environment() -> BTreeMap<String, String> {
     std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())))
+        .filter_map(|(name, value)| {
+            Some((
+                name.into_string().ok()?,
+                value.to_string_lossy().into_owned(),
+            ))
+        })
         .filter(|(name, value)| gives_key(name, value))
         .collect()
 }
@@ -70,7 +76,12 @@ pub(super) fn load(
     environment: BTreeMap<String, String>,
     overrides: Overrides,
 ) -> Result<NodeConfig, ConfigError> {
-    merge(path.map_or_else(|| Ok(Table::new()), read)?, path, environment, overrides)
+    merge(
+        path.map_or_else(|| Ok(Table::new()), read)?,
+        path,
+        environment,
+        overrides,
+    )
 }
 
 /// The addresses are those of node 1 of `raftgate init`, so that its file can take over.
@@ -85,8 +96,12 @@ pub(super) fn standalone(overrides: Overrides) -> Result<NodeConfig, ConfigError
 }
 
 pub(super) fn is_configuration(path: &Path) -> bool {
-    let is_small = || path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() <= 1 << 20);
-    path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml"))
+    let is_small = || {
+        path.metadata()
+            .is_ok_and(|metadata| metadata.is_file() && metadata.len() <= 1 << 20)
+    };
+    path.extension()
+        .is_some_and(|extension| extension.eq_ignore_ascii_case("toml"))
         || (is_small() && read(path).is_ok_and(|root| !root.is_empty()))
 }
 
@@ -99,18 +114,34 @@ fn merge(
 ) -> Result<NodeConfig, ConfigError> {
     let mut origins = BTreeMap::new();
     for (variable, text) in environment {
-        let path: Vec<String> = variable[PREFIX.len()..].split("__").map(str::to_ascii_lowercase).collect();
-        let key = set(&mut root, &path, parse_variable(&text)).map_err(|message| ConfigError::key(path.join("."), message));
-        origins.insert(key.map_err(|error| with_origin(error, &variable))?, variable);
+        let path: Vec<String> = variable[PREFIX.len()..]
+            .split("__")
+            .map(str::to_ascii_lowercase)
+            .collect();
+        let key = set(&mut root, &path, parse_variable(&text))
+            .map_err(|message| ConfigError::key(path.join("."), message));
+        origins.insert(
+            key.map_err(|error| with_origin(error, &variable))?,
+            variable,
+        );
     }
     for (path, value) in flags(overrides) {
         let path: Vec<String> = path.split('.').map(str::to_owned).collect();
-        let key = set(&mut root, &path, value).map_err(|message| ConfigError::key(path.join("."), message))?;
+        let key = set(&mut root, &path, value)
+            .map_err(|message| ConfigError::key(path.join("."), message))?;
         origins.remove(&key);
     }
     resolve(root).map_err(|error| match error {
-        ConfigError::Key { key, message, origin } if path.is_none() && MISSING.iter().any(|word| message.starts_with(word)) => {
-            ConfigError::Key { key, message: format!("{message}; {NO_FILE}"), origin }
+        ConfigError::Key {
+            key,
+            message,
+            origin,
+        } if path.is_none() && MISSING.iter().any(|word| message.starts_with(word)) => {
+            ConfigError::Key {
+                key,
+                message: format!("{message}; {NO_FILE}"),
+                origin,
+            }
         }
         ConfigError::Key { ref key, .. } => match origins.get(key) {
             Some(variable) => with_origin(with_hint(error), variable),
@@ -122,9 +153,25 @@ fn merge(
 
 /// Names the variable that was probably meant where a section and its key are joined by one underscore.
 fn with_hint(error: ConfigError) -> ConfigError {
-    const SECTIONS: [&str; 6] = ["cluster", "admin", "listener", "access_log", "tracing", "secrets"];
-    let ConfigError::Key { key, message, origin } = error else { return error };
-    let parts = SECTIONS.iter().find_map(|section| Some((section, key.strip_prefix(section)?.strip_prefix('_')?)));
+    const SECTIONS: [&str; 6] = [
+        "cluster",
+        "admin",
+        "listener",
+        "access_log",
+        "tracing",
+        "secrets",
+    ];
+    let ConfigError::Key {
+        key,
+        message,
+        origin,
+    } = error
+    else {
+        return error;
+    };
+    let parts = SECTIONS
+        .iter()
+        .find_map(|section| Some((section, key.strip_prefix(section)?.strip_prefix('_')?)));
     let hint = match parts {
         Some((section, rest)) if message.starts_with("unknown field") => {
             let variable = format!("{PREFIX}{section}__{rest}").to_ascii_uppercase();
@@ -132,25 +179,46 @@ fn with_hint(error: ConfigError) -> ConfigError {
         }
         _ => message,
     };
-    ConfigError::Key { key, message: hint, origin }
+    ConfigError::Key {
+        key,
+        message: hint,
+        origin,
+    }
 }
 
 fn with_origin(error: ConfigError, variable: &str) -> ConfigError {
     match error {
-        ConfigError::Key { key, message, .. } => ConfigError::Key { key, message, origin: format!(" (from {variable})") },
+        ConfigError::Key { key, message, .. } => ConfigError::Key {
+            key,
+            message,
+            origin: format!(" (from {variable})"),
+        },
         other => other,
     }
 }
 
 fn read(path: &Path) -> Result<Table, ConfigError> {
-    let text = fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
+    let text = fs::read_to_string(path).map_err(|source| ConfigError::Read {
+        path: path.to_owned(),
+        source,
+    })?;
     let root: Table = text.parse().map_err(|mut source: toml::de::Error| {
         // The error quotes its line, which may contain a token.
         source.set_input(Some(&without_values(&text)));
-        ConfigError::Syntax { path: path.to_owned(), source }
+        ConfigError::Syntax {
+            path: path.to_owned(),
+            source,
+        }
     })?;
-    let has_routers = |protocol| root.get(protocol).is_some_and(|section| section.get("routers").is_some());
-    if ["entryPoints", "providers"].iter().any(|key| root.contains_key(*key)) || ["http", "tcp"].into_iter().any(has_routers) {
+    let has_routers = |protocol| {
+        root.get(protocol)
+            .is_some_and(|section| section.get("routers").is_some())
+    };
+    if ["entryPoints", "providers"]
+        .iter()
+        .any(|key| root.contains_key(*key))
+        || ["http", "tcp"].into_iter().any(has_routers)
+    {
         return Err(ConfigError::Traefik(path.to_owned()));
     }
     Ok(root)
@@ -158,11 +226,24 @@ fn read(path: &Path) -> Result<Table, ConfigError> {
 
 /// Replaces everything but each line's key and the punctuation with `*`, keeping all offsets.
 fn without_values(text: &str) -> String {
-    let is_key = |key: &&str| key.bytes().all(|byte| byte.is_ascii_lowercase() || b" ._".contains(&byte));
-    let mask = |byte: u8| if b" \t\r\n\"'=,[]{}".contains(&byte) { char::from(byte) } else { '*' };
+    let is_key = |key: &&str| {
+        key.bytes()
+            .all(|byte| byte.is_ascii_lowercase() || b" ._".contains(&byte))
+    };
+    let mask = |byte: u8| {
+        if b" \t\r\n\"'=,[]{}".contains(&byte) {
+            char::from(byte)
+        } else {
+            '*'
+        }
+    };
     let mut masked = String::with_capacity(text.len());
     for line in text.split_inclusive('\n') {
-        let key = line.split_once('=').map(|(key, _)| key).filter(is_key).unwrap_or_default();
+        let key = line
+            .split_once('=')
+            .map(|(key, _)| key)
+            .filter(is_key)
+            .unwrap_or_default();
         masked.push_str(key);
         masked.extend(line[key.len()..].bytes().map(mask));
     }
@@ -171,7 +252,10 @@ fn without_values(text: &str) -> String {
 
 /// Numbers, booleans, quoted strings, arrays and inline tables are TOML; everything else is text.
 fn parse_variable(text: &str) -> Value {
-    let parsed = format!("value = {text}").parse::<Table>().ok().and_then(|mut table| table.remove("value"));
+    let parsed = format!("value = {text}")
+        .parse::<Table>()
+        .ok()
+        .and_then(|mut table| table.remove("value"));
     match parsed {
         Some(value) if !matches!(value, Value::Datetime(_)) => value,
         _ => Value::String(text.to_owned()),
@@ -186,18 +270,39 @@ fn flags(overrides: Overrides) -> Vec<(&'static str, Value)> {
         flags.push(("node_id", Value::Integer(i64::try_from(id).unwrap_or(-1))));
     }
     if let Some(dir) = overrides.data_dir {
-        flags.push(("data_dir", Value::String(dir.to_string_lossy().into_owned())));
+        flags.push((
+            "data_dir",
+            Value::String(dir.to_string_lossy().into_owned()),
+        ));
     }
-    flags.extend(overrides.join.map(|address| ("cluster.join", Value::String(address))));
-    flags.extend(overrides.peer_address.map(|address| ("cluster.peer_address", text(address))));
-    flags.extend(overrides.admin_address.map(|address| ("admin.address", text(address))));
-    flags.extend(overrides.listener_address.map(|address| ("listener.0.address", text(address))));
+    flags.extend(
+        overrides
+            .join
+            .map(|address| ("cluster.join", Value::String(address))),
+    );
+    flags.extend(
+        overrides
+            .peer_address
+            .map(|address| ("cluster.peer_address", text(address))),
+    );
+    flags.extend(
+        overrides
+            .admin_address
+            .map(|address| ("admin.address", text(address))),
+    );
+    flags.extend(
+        overrides
+            .listener_address
+            .map(|address| ("listener.0.address", text(address))),
+    );
     flags
 }
 
 /// Puts `value` at `path`, making the tables and array elements on the way. Gives the key as errors write it: `listener[0].address`.
 fn set(root: &mut Table, path: &[String], value: Value) -> Result<String, String> {
-    let Some((first, rest)) = path.split_first() else { return Err("the key is empty".to_owned()) };
+    let Some((first, rest)) = path.split_first() else {
+        return Err("the key is empty".to_owned());
+    };
     // Nothing but `[[listener]]` is an array of tables that a path can go into.
     if first == "listener" && !rest.is_empty() {
         return set_listener(root, rest, value);
@@ -208,7 +313,9 @@ fn set(root: &mut Table, path: &[String], value: Value) -> Result<String, String
 
 /// Puts `value` at `path`, which goes through sections alone.
 fn insert(root: &mut Table, path: &[String], value: Value) -> Result<(), String> {
-    let Some((last, sections)) = path.split_last() else { return Err("the key is empty".to_owned()) };
+    let Some((last, sections)) = path.split_last() else {
+        return Err("the key is empty".to_owned());
+    };
     let mut table = root;
     for section in sections {
         table = table
@@ -222,19 +329,27 @@ fn insert(root: &mut Table, path: &[String], value: Value) -> Result<(), String>
 }
 
 fn set_listener(root: &mut Table, path: &[String], value: Value) -> Result<String, String> {
-    let listeners = root.entry("listener").or_insert_with(|| Value::Array(Vec::new()));
-    let listeners = listeners.as_array_mut().ok_or("`listener` is not an array of tables")?;
+    let listeners = root
+        .entry("listener")
+        .or_insert_with(|| Value::Array(Vec::new()));
+    let listeners = listeners
+        .as_array_mut()
+        .ok_or("`listener` is not an array of tables")?;
     let (Some(index), key @ [_, ..]) = (path.first(), path.get(1..).unwrap_or_default()) else {
         return Err("expected `listener`, a number from 0, and a key".to_owned());
     };
-    let index: usize = index.parse().map_err(|_| format!("`{index}` is not a listener's number"))?;
+    let index: usize = index
+        .parse()
+        .map_err(|_| format!("`{index}` is not a listener's number"))?;
     if index > listeners.len() {
         return Err(format!("there is no listener {} before it", index - 1));
     }
     if index == listeners.len() {
         listeners.push(Value::Table(Table::new()));
     }
-    let table = listeners[index].as_table_mut().ok_or("a listener is not a table")?;
+    let table = listeners[index]
+        .as_table_mut()
+        .ok_or("a listener is not a table")?;
     insert(table, key, value)?;
     Ok(format!("listener[{index}].{}", key.join(".")))
 }

@@ -30,10 +30,16 @@ fn parse_span(text: &str) -> Option<Duration> {
     while !rest.is_empty() {
         let digits = rest.find(|c: char| !c.is_ascii_digit())?;
         let (number, after) = rest.split_at(digits);
-        let letters = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
+        let letters = after
+            .find(|c: char| c.is_ascii_digit())
+            .unwrap_or(after.len());
         let (unit, after) = after.split_at(letters);
-        let position = UNITS.iter().position(|(name, _)| *name == unit).filter(|position| *position >= next_unit)?;
-        milliseconds = milliseconds.checked_add(number.parse::<u64>().ok()?.checked_mul(UNITS[position].1)?)?;
+        let position = UNITS
+            .iter()
+            .position(|(name, _)| *name == unit)
+            .filter(|position| *position >= next_unit)?;
+        milliseconds = milliseconds
+            .checked_add(number.parse::<u64>().ok()?.checked_mul(UNITS[position].1)?)?;
         next_unit = position + 1;
         rest = after;
     }
@@ -61,7 +67,9 @@ impl<'de> Deserialize<'de> for Size {
 }
 
 fn size_error<E: Error>(text: &str) -> E {
-    E::custom(format!("`{text}` is not a size: a number of bytes, or one with KiB, MiB or GiB, such as \"64KiB\""))
+    E::custom(format!(
+        "`{text}` is not a size: a number of bytes, or one with KiB, MiB or GiB, such as \"64KiB\""
+    ))
 }
 
 #[cfg(test)]
@@ -83,7 +91,11 @@ mod tests {
             ("99999999999999999999h", None),
         ];
         for (text, milliseconds) in spans {
-            assert_eq!(parse_span(text), milliseconds.map(Duration::from_millis), "{text}");
+            assert_eq!(
+                parse_span(text),
+                milliseconds.map(Duration::from_millis),
+                "{text}"
+            );
         }
     }
 }

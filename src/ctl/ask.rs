@@ -12,7 +12,10 @@ pub(super) fn is_asked(yes: bool) -> bool {
 /// Prints `warnings` and, if there are any, asks a person whether to go on.
 pub(super) fn go_on_despite(warnings: &[String], yes: bool) -> anyhow::Result<()> {
     warnings.iter().for_each(|text| warning(text));
-    anyhow::ensure!(warnings.is_empty() || !is_asked(yes) || agrees()?, "nothing was changed");
+    anyhow::ensure!(
+        warnings.is_empty() || !is_asked(yes) || agrees()?,
+        "nothing was changed"
+    );
     Ok(())
 }
 

@@ -23,8 +23,12 @@ pub(super) async fn run(client: &Client, file: &Path, local: bool) -> anyhow::Re
         note(format!("revision {revision}, {bytes} bytes"));
     } else {
         let written = write(client, file, local).await;
-        let (revision, bytes) = written.with_context(|| format!("{}: no backup was written", file.display()))?;
-        out(format!("{}: revision {revision}, {bytes} bytes", file.display()));
+        let (revision, bytes) =
+            written.with_context(|| format!("{}: no backup was written", file.display()))?;
+        out(format!(
+            "{}: revision {revision}, {bytes} bytes",
+            file.display()
+        ));
     }
     if let Some(secrets) = encrypted_secrets(client).await {
         note(format!(
@@ -36,10 +40,24 @@ pub(super) async fn run(client: &Client, file: &Path, local: bool) -> anyhow::Re
 
 /// What the configuration has that needs the key; `None` also if the node does not say, as an earlier version may not.
 async fn encrypted_secrets(client: &Client) -> Option<&'static str> {
-    let certificates = client.get("/v1/certificates?limit=1&consistency=local").await.unwrap_or_default();
-    let discoveries = client.get("/v1/discoveries?limit=1000&consistency=local").await.unwrap_or_default();
-    let has_secret = |item: &Value| Kind::Discovery.secret_fields().iter().any(|field| item["spec"].get(field).is_some());
-    match (!list(&certificates, "items").is_empty(), list(&discoveries, "items").iter().any(has_secret)) {
+    let certificates = client
+        .get("/v1/certificates?limit=1&consistency=local")
+        .await
+        .unwrap_or_default();
+    let discoveries = client
+        .get("/v1/discoveries?limit=1000&consistency=local")
+        .await
+        .unwrap_or_default();
+    let has_secret = |item: &Value| {
+        Kind::Discovery
+            .secret_fields()
+            .iter()
+            .any(|field| item["spec"].get(field).is_some())
+    };
+    match (
+        !list(&certificates, "items").is_empty(),
+        list(&discoveries, "items").iter().any(has_secret),
+    ) {
         (true, true) => Some("private keys and credentials of registries"),
         (true, false) => Some("private keys"),
         (false, true) => Some("credentials of registries"),
@@ -51,12 +69,16 @@ async fn write(client: &Client, file: &Path, local: bool) -> anyhow::Result<(Str
     match fs::metadata(file) {
         Ok(found) if found.is_dir() => bail!("it is a directory"),
         // A device or a pipe is written to, and stays what it is.
-        Ok(found) if !found.is_file() => return download(client, OpenOptions::new().write(true).open(file)?, local).await,
+        Ok(found) if !found.is_file() => {
+            return download(client, OpenOptions::new().write(true).open(file)?, local).await;
+        }
         _ => {}
     }
     // A link stays a link, also where what it leads to is not there yet.
     let linked = || fs::read_link(file).map(|link| file.with_file_name("").join(link));
-    let target = fs::canonicalize(file).or_else(|_| linked()).unwrap_or_else(|_| file.to_path_buf());
+    let target = fs::canonicalize(file)
+        .or_else(|_| linked())
+        .unwrap_or_else(|_| file.to_path_buf());
     let partial = Partial::create(&target)?;
     let written = download(client, &partial.file, local).await?;
     partial.file.sync_all()?;
@@ -65,8 +87,16 @@ async fn write(client: &Client, file: &Path, local: bool) -> anyhow::Result<(Str
 }
 
 /// Gives the revision, and how many bytes there are.
-async fn download(client: &Client, mut output: impl Write, local: bool) -> anyhow::Result<(String, u64)> {
-    let path = if local { "/v1/backup?consistency=local" } else { "/v1/backup" };
+async fn download(
+    client: &Client,
+    mut output: impl Write,
+    local: bool,
+) -> anyhow::Result<(String, u64)> {
+    let path = if local {
+        "/v1/backup?consistency=local"
+    } else {
+        "/v1/backup"
+    };
     let mut bytes = 0;
     let take = |piece: &[u8]| {
         bytes += piece.len() as u64;
@@ -85,16 +115,26 @@ struct Partial {
 
 impl Partial {
     fn create(target: &Path) -> anyhow::Result<Partial> {
-        let mut name = target.file_name().context("the file must have a name")?.to_os_string();
+        let mut name = target
+            .file_name()
+            .context("the file must have a name")?
+            .to_os_string();
         name.push(format!(".{}.part", Uuid::new_v4().simple()));
         let path = target.with_file_name(name);
-        let file = OpenOptions::new().write(true).create_new(true).mode(MODE).open(&path)?;
+        let file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(MODE)
+            .open(&path)?;
         Ok(Partial { path, file })
     }
 
     fn rename_to(self, target: &Path) -> io::Result<()> {
         fs::rename(&self.path, target)?;
-        let directory = target.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let directory = target
+            .parent()
+            .filter(|parent| !parent.as_os_str().is_empty())
+            .unwrap_or(Path::new("."));
         File::open(directory)?.sync_all()
     }
 }

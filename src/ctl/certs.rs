@@ -27,38 +27,70 @@ struct Pair {
 
 impl Pair {
     fn new(dir: &Path, name: &str) -> Pair {
-        Pair { certificate: dir.join(format!("{name}.pem")), key: dir.join(format!("{name}-key.pem")) }
+        Pair {
+            certificate: dir.join(format!("{name}.pem")),
+            key: dir.join(format!("{name}-key.pem")),
+        }
     }
 
     /// Refuses to replace what is there, unless it is wanted.
     fn check_free(&self, force: bool) -> anyhow::Result<()> {
-        let taken = [&self.certificate, &self.key].into_iter().find(|path| !force && path.exists());
-        taken.map_or(Ok(()), |path| bail!("{} already exists; use --force to replace it and its key", path.display()))
+        let taken = [&self.certificate, &self.key]
+            .into_iter()
+            .find(|path| !force && path.exists());
+        taken.map_or(Ok(()), |path| {
+            bail!(
+                "{} already exists; use --force to replace it and its key",
+                path.display()
+            )
+        })
     }
 
     fn write(&self, issued: &Issued) -> anyhow::Result<()> {
         write(&self.key, issued.key.as_bytes(), KEY_MODE)?;
-        write(&self.certificate, issued.certificate.as_bytes(), PUBLIC_MODE)
+        write(
+            &self.certificate,
+            issued.certificate.as_bytes(),
+            PUBLIC_MODE,
+        )
     }
 
     /// What was made, and until when it holds.
     fn tell(&self, issued: &Issued) {
         let (certificate, key) = (self.certificate.display(), self.key.display());
-        out(format!("{certificate} and {key}, valid until {}", styled(STRONG, issued.validity)));
+        out(format!(
+            "{certificate} and {key}, valid until {}",
+            styled(STRONG, issued.validity)
+        ));
     }
 }
 
 pub(super) fn run(command: &CertsCommand) -> anyhow::Result<()> {
     match command {
         CertsCommand::Ca { common, days } => make_authority(common, *days),
-        CertsCommand::Node { id, hosts, cluster, common, days } => {
-            let subject = Subject::Node { cluster, id: *id, hosts };
+        CertsCommand::Node {
+            id,
+            hosts,
+            cluster,
+            common,
+            days,
+        } => {
+            let subject = Subject::Node {
+                cluster,
+                id: *id,
+                hosts,
+            };
             let pair = issue(common, &format!("node{id}"), subject, *days)?;
             out(for_node(*id, cluster, &common.dir, &pair));
             Ok(())
         }
         CertsCommand::Client { name, common, days } => {
-            let pair = issue(common, &format!("client-{name}"), Subject::Caller(name), *days)?;
+            let pair = issue(
+                common,
+                &format!("client-{name}"),
+                Subject::Caller(name),
+                *days,
+            )?;
             out(for_caller(&common.dir, &pair));
             Ok(())
         }
@@ -68,7 +100,8 @@ pub(super) fn run(command: &CertsCommand) -> anyhow::Result<()> {
 fn make_authority(common: &CertsArguments, days: u32) -> anyhow::Result<()> {
     let pair = Pair::new(&common.dir, "ca");
     pair.check_free(common.force)?;
-    fs::create_dir_all(&common.dir).with_context(|| format!("directory {}", common.dir.display()))?;
+    fs::create_dir_all(&common.dir)
+        .with_context(|| format!("directory {}", common.dir.display()))?;
     let issued = Authority::create(days)?;
     pair.write(&issued)?;
     pair.tell(&issued);
@@ -81,16 +114,27 @@ fn make_authority(common: &CertsArguments, days: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn issue(common: &CertsArguments, name: &str, subject: Subject<'_>, days: u32) -> anyhow::Result<Pair> {
+fn issue(
+    common: &CertsArguments,
+    name: &str,
+    subject: Subject<'_>,
+    days: u32,
+) -> anyhow::Result<Pair> {
     let pair = Pair::new(&common.dir, name);
     pair.check_free(common.force)?;
     let ca = Pair::new(&common.dir, "ca");
     let read = |path: &Path| {
         let text = fs::read_to_string(path).map(zeroize::Zeroizing::new);
-        text.with_context(|| format!("file {}: `raftgate certs ca` makes it, --dir says where", path.display()))
+        text.with_context(|| {
+            format!(
+                "file {}: `raftgate certs ca` makes it, --dir says where",
+                path.display()
+            )
+        })
     };
     let authority = Authority::load(&read(&ca.certificate)?, &read(&ca.key)?);
-    let authority = authority.with_context(|| format!("{} and {}", ca.certificate.display(), ca.key.display()))?;
+    let authority = authority
+        .with_context(|| format!("{} and {}", ca.certificate.display(), ca.key.display()))?;
     let issued = authority.issue(subject, days)?;
     pair.write(&issued)?;
     pair.tell(&issued);
@@ -110,7 +154,11 @@ fn for_node(id: u64, cluster: &str, dir: &Path, pair: &Pair) -> String {
 
 /// How to call with it.
 fn for_caller(dir: &Path, pair: &Pair) -> String {
-    let (ca, cert, key) = (dir.join("ca.pem"), pair.certificate.display(), pair.key.display());
+    let (ca, cert, key) = (
+        dir.join("ca.pem"),
+        pair.certificate.display(),
+        pair.key.display(),
+    );
     format!(
         "To call with it:\n\nraftgate --server https://HOST:9081 --ca {} --cert {cert} --key {key} cluster status\n\nRAFTGATE_SERVER, \
          RAFTGATE_CA, RAFTGATE_CERT and RAFTGATE_KEY say the same.",
@@ -133,7 +181,11 @@ fn write_new(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(()) | Err(_) => {}
     }
-    let mut file: File = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
+    let mut file: File = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(path)?;
     file.write_all(bytes)?;
     file.sync_all()
 }
@@ -145,12 +197,21 @@ mod tests {
     use super::*;
 
     fn common(dir: &Path, force: bool) -> CertsArguments {
-        CertsArguments { dir: dir.to_owned(), force }
+        CertsArguments {
+            dir: dir.to_owned(),
+            force,
+        }
     }
 
     fn node(dir: &Path, hosts: &[&str], force: bool) -> anyhow::Result<()> {
         let hosts = hosts.iter().map(|host| (*host).to_owned()).collect();
-        run(&CertsCommand::Node { id: 1, hosts, cluster: "test".to_owned(), common: common(dir, force), days: 30 })
+        run(&CertsCommand::Node {
+            id: 1,
+            hosts,
+            cluster: "test".to_owned(),
+            common: common(dir, force),
+            days: 30,
+        })
     }
 
     #[test]
@@ -158,25 +219,57 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let dir = directory.path().join("certs");
         let missing = node(&dir, &["10.0.0.1"], false).unwrap_err();
-        assert!(format!("{missing:#}").contains("`raftgate certs ca` makes it"), "{missing:#}");
-        let ca = |force| run(&CertsCommand::Ca { common: common(&dir, force), days: 30 });
+        assert!(
+            format!("{missing:#}").contains("`raftgate certs ca` makes it"),
+            "{missing:#}"
+        );
+        let ca = |force| {
+            run(&CertsCommand::Ca {
+                common: common(&dir, force),
+                days: 30,
+            })
+        };
         ca(false).unwrap();
         node(&dir, &["10.0.0.1", "gate.example"], false).unwrap();
-        run(&CertsCommand::Client { name: "alice".to_owned(), common: common(&dir, false), days: 30 }).unwrap();
+        run(&CertsCommand::Client {
+            name: "alice".to_owned(),
+            common: common(&dir, false),
+            days: 30,
+        })
+        .unwrap();
         let key = fs::read_to_string(dir.join("node1-key.pem")).unwrap();
-        for refused in [ca(false).unwrap_err(), node(&dir, &["10.0.0.1"], false).unwrap_err()] {
-            assert!(refused.to_string().contains("already exists; use --force"), "{refused}");
+        for refused in [
+            ca(false).unwrap_err(),
+            node(&dir, &["10.0.0.1"], false).unwrap_err(),
+        ] {
+            assert!(
+                refused.to_string().contains("already exists; use --force"),
+                "{refused}"
+            );
         }
         assert_eq!(fs::read_to_string(dir.join("node1-key.pem")).unwrap(), key);
         node(&dir, &["10.0.0.1"], true).unwrap();
         assert_ne!(fs::read_to_string(dir.join("node1-key.pem")).unwrap(), key);
-        let mut names: Vec<_> =
-            fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+        let mut names: Vec<_> = fs::read_dir(&dir)
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+            .collect();
         names.sort();
-        let expected = ["ca-key.pem", "ca.pem", "client-alice-key.pem", "client-alice.pem", "node1-key.pem", "node1.pem"];
+        let expected = [
+            "ca-key.pem",
+            "ca.pem",
+            "client-alice-key.pem",
+            "client-alice.pem",
+            "node1-key.pem",
+            "node1.pem",
+        ];
         assert_eq!(names, expected);
         for name in names.iter().filter(|name| name.ends_with("-key.pem")) {
-            assert_eq!(fs::metadata(dir.join(name)).unwrap().permissions().mode() & 0o777, 0o600, "{name}");
+            assert_eq!(
+                fs::metadata(dir.join(name)).unwrap().permissions().mode() & 0o777,
+                0o600,
+                "{name}"
+            );
         }
     }
 
@@ -184,18 +277,40 @@ mod tests {
     fn what_cannot_stand_in_a_certificate_is_named() {
         let directory = tempfile::tempdir().unwrap();
         let dir = directory.path();
-        run(&CertsCommand::Ca { common: common(dir, false), days: 30 }).unwrap();
+        run(&CertsCommand::Ca {
+            common: common(dir, false),
+            days: 30,
+        })
+        .unwrap();
         for host in ["10.0.0.1:7081", "", "a..b", "https://gate"] {
             let refused = node(dir, &[host], false).unwrap_err();
-            assert!(refused.to_string().contains(&format!("\"{host}\" is no host name")), "{refused}");
+            assert!(
+                refused
+                    .to_string()
+                    .contains(&format!("\"{host}\" is no host name")),
+                "{refused}"
+            );
         }
-        let client = |name: &str| run(&CertsCommand::Client { name: name.to_owned(), common: common(dir, false), days: 30 });
+        let client = |name: &str| {
+            run(&CertsCommand::Client {
+                name: name.to_owned(),
+                common: common(dir, false),
+                days: 30,
+            })
+        };
         assert!(client("../alice").is_err() && client("a b").is_err() && client("").is_err());
         // A key of another CA.
         let other = tempfile::tempdir().unwrap();
-        run(&CertsCommand::Ca { common: common(other.path(), false), days: 30 }).unwrap();
+        run(&CertsCommand::Ca {
+            common: common(other.path(), false),
+            days: 30,
+        })
+        .unwrap();
         fs::copy(other.path().join("ca-key.pem"), dir.join("ca-key.pem")).unwrap();
         let refused = node(dir, &["10.0.0.1"], false).unwrap_err();
-        assert!(format!("{refused:#}").contains("the CA's key is not that of its certificate"), "{refused:#}");
+        assert!(
+            format!("{refused:#}").contains("the CA's key is not that of its certificate"),
+            "{refused:#}"
+        );
     }
 }

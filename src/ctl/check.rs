@@ -23,27 +23,45 @@ pub fn check_resources(
 ) -> anyhow::Result<()> {
     let mut reading = Reading::of(paths.to_vec(), arguments.gateways.clone());
     let mut items = Vec::new();
-    let judged = std::iter::from_fn(|| reading.next_blocking().transpose()).process_results(|batches| {
-        judge(&mut batches.flatten().map(|mut item| {
-            let value = item.take_value();
-            items.push(item);
-            value
-        }))
-    })?;
+    let judged =
+        std::iter::from_fn(|| reading.next_blocking().transpose()).process_results(|batches| {
+            judge(&mut batches.flatten().map(|mut item| {
+                let value = item.take_value();
+                items.push(item);
+                value
+            }))
+        })?;
     let files = reading.files();
     let files = lock(&files);
     files.warnings().for_each(|text| warning(&text));
     match judged {
         Ok(warnings) => {
-            warnings.iter().for_each(|text| warning(&files.locate_warning(text, &items)));
+            warnings
+                .iter()
+                .for_each(|text| warning(&files.locate_warning(text, &items)));
             check_strict(arguments.strict, files.warnings().count() + warnings.len())?;
         }
         Err(errors) => {
-            bail!(errors.iter().map(|error| format!("{}: {}", files.locate(&error.path, &items), error.message)).join("\n  "))
+            bail!(
+                errors
+                    .iter()
+                    .map(|error| format!(
+                        "{}: {}",
+                        files.locate(&error.path, &items),
+                        error.message
+                    ))
+                    .join("\n  ")
+            )
         }
     }
-    let (names, noun) =
-        (paths.iter().map(|path| path.display()).join(", "), if items.len() == 1 { "resource" } else { "resources" });
+    let (names, noun) = (
+        paths.iter().map(|path| path.display()).join(", "),
+        if items.len() == 1 {
+            "resource"
+        } else {
+            "resources"
+        },
+    );
     out(format!("{names}: {} valid {noun}", items.len()));
     Ok(())
 }

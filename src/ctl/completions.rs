@@ -29,15 +29,20 @@ pub fn print_completions(shell: Shell) {
 
 /// If the script has called this process, prints the candidates and ends it.
 pub fn complete() {
-    CompleteEnv::with_factory(|| with_candidates(Arguments::definition(), "")).var(VARIABLE).complete();
+    CompleteEnv::with_factory(|| with_candidates(Arguments::definition(), ""))
+        .var(VARIABLE)
+        .complete();
 }
 
 /// `top` is the name of the command of the first level that `command` is, or is below.
 fn with_candidates(command: clap::Command, top: &str) -> clap::Command {
     let command = command.mut_args(|argument| {
-        let names_of = |plural: &'static str| ArgValueCandidates::new(move || names(kind(plural).ok()));
+        let names_of =
+            |plural: &'static str| ArgValueCandidates::new(move || names(kind(plural).ok()));
         let candidates = match (top, argument.get_id().as_str()) {
-            ("get", "kind") => ArgValueCandidates::new(|| kinds().chain([CompletionCandidate::new("all")]).collect()),
+            ("get", "kind") => ArgValueCandidates::new(|| {
+                kinds().chain([CompletionCandidate::new("all")]).collect()
+            }),
             (_, "kind") => ArgValueCandidates::new(|| kinds().collect()),
             ("get" | "delete", "name" | "names") => {
                 ArgValueCandidates::new(|| names(typed().iter().find_map(|word| kind(word).ok())))
@@ -51,18 +56,29 @@ fn with_candidates(command: clap::Command, top: &str) -> clap::Command {
         argument.add(candidates)
     });
     command.mut_subcommands(|command| {
-        let top = if top.is_empty() { command.get_name() } else { top }.to_owned();
+        let top = if top.is_empty() {
+            command.get_name()
+        } else {
+            top
+        }
+        .to_owned();
         with_candidates(command, &top)
     })
 }
 
 fn kinds() -> impl Iterator<Item = CompletionCandidate> {
-    KINDS.into_iter().map(|kind| CompletionCandidate::new(kind.name.to_ascii_lowercase()))
+    KINDS
+        .into_iter()
+        .map(|kind| CompletionCandidate::new(kind.name.to_ascii_lowercase()))
 }
 
 /// The words of the line that is being completed.
 fn typed() -> Vec<String> {
-    std::env::args_os().map(|word| word.to_string_lossy().into_owned()).skip_while(|word| word != "--").skip(1).collect()
+    std::env::args_os()
+        .map(|word| word.to_string_lossy().into_owned())
+        .skip_while(|word| word != "--")
+        .skip(1)
+        .collect()
 }
 
 /// The node that the line or the environment names.
@@ -70,20 +86,39 @@ fn client() -> Option<Client> {
     let options = Connection::augment_args(clap::Command::new(PROGRAM)).no_binary_name(true);
     let is_option = |word: &str| {
         word == "-s"
-            || word.strip_prefix("--").is_some_and(|long| options.get_arguments().any(|known| known.get_long() == Some(long)))
+            || word.strip_prefix("--").is_some_and(|long| {
+                options
+                    .get_arguments()
+                    .any(|known| known.get_long() == Some(long))
+            })
     };
-    let words = typed().windows(2).filter(|pair| is_option(&pair[0])).flatten().cloned().collect::<Vec<_>>();
-    Client::new(&Connection::from_arg_matches(&options.try_get_matches_from(words).ok()?).ok()?).ok()
+    let words = typed()
+        .windows(2)
+        .filter(|pair| is_option(&pair[0]))
+        .flatten()
+        .cloned()
+        .collect::<Vec<_>>();
+    Client::new(&Connection::from_arg_matches(&options.try_get_matches_from(words).ok()?).ok()?)
+        .ok()
 }
 
 /// The names that a node lists in time. Errors would only garble the line that is being typed.
 fn names(kind: Option<Kind>) -> Vec<CompletionCandidate> {
-    let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return Vec::new() };
+    let Ok(runtime) = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+    else {
+        return Vec::new();
+    };
     let mut names = Vec::new();
     let fetch = async {
         let client = client()?;
         let pages = each_page(&client, kind?, true, |items| {
-            names.extend(items.iter().map(|item| CompletionCandidate::new(text(item, "name"))));
+            names.extend(
+                items
+                    .iter()
+                    .map(|item| CompletionCandidate::new(text(item, "name"))),
+            );
             Ok(())
         });
         tokio::time::timeout(PATIENCE, pages).await.ok()

@@ -21,7 +21,11 @@ pub(super) async fn run(client: &Client, command: &ConsumerCommand) -> anyhow::R
     match command {
         ConsumerCommand::Key { consumer, name } => {
             // A prefix that tools know it by, and that no shell takes for an option.
-            let key = format!("rg_{}", URL_SAFE_NO_PAD.encode([(); 2].map(|()| uuid::Uuid::new_v4().into_bytes()).concat()));
+            let key = format!(
+                "rg_{}",
+                URL_SAFE_NO_PAD
+                    .encode([(); 2].map(|()| uuid::Uuid::new_v4().into_bytes()).concat())
+            );
             let mut made = String::new();
             let is_new = change(client, consumer, |keys| {
                 made = free_name(keys, name.as_deref())?;
@@ -30,7 +34,9 @@ pub(super) async fn run(client: &Client, command: &ConsumerCommand) -> anyhow::R
             })
             .await?;
             let what = if is_new { "new consumer" } else { "consumer" };
-            note(format!("key {made} of {what} {consumer}; it is shown only now, for the cluster keeps a hash of it:"));
+            note(format!(
+                "key {made} of {what} {consumer}; it is shown only now, for the cluster keeps a hash of it:"
+            ));
             out(key);
         }
         ConsumerCommand::Revoke { consumer, name } => {
@@ -46,7 +52,10 @@ pub(super) async fn run(client: &Client, command: &ConsumerCommand) -> anyhow::R
                 Ok(())
             })
             .await?;
-            out(format!("key {name} of consumer {consumer} {}", styled(GOOD, "revoked")));
+            out(format!(
+                "key {name} of consumer {consumer} {}",
+                styled(GOOD, "revoked")
+            ));
         }
     }
     Ok(())
@@ -54,17 +63,27 @@ pub(super) async fn run(client: &Client, command: &ConsumerCommand) -> anyhow::R
 
 fn names(keys: &[Value]) -> String {
     let names: Vec<&str> = keys.iter().filter_map(|key| key["name"].as_str()).collect();
-    if names.is_empty() { "none".to_owned() } else { names.join(", ") }
+    if names.is_empty() {
+        "none".to_owned()
+    } else {
+        names.join(", ")
+    }
 }
 
 fn free_name(keys: &[Value], wanted: Option<&str>) -> anyhow::Result<String> {
     let is_taken = |name: &str| keys.iter().any(|key| key["name"] == name);
     if let Some(wanted) = wanted {
-        ensure!(!is_taken(wanted), "there is a key {wanted:?} already: choose another --name, or revoke that one first");
+        ensure!(
+            !is_taken(wanted),
+            "there is a key {wanted:?} already: choose another --name, or revoke that one first"
+        );
         return Ok(wanted.to_owned());
     }
     let numbered = (1..).map(|number| format!("key-{number}"));
-    Ok(numbered.into_iter().find(|name| !is_taken(name)).unwrap_or_default())
+    Ok(numbered
+        .into_iter()
+        .find(|name| !is_taken(name))
+        .unwrap_or_default())
 }
 
 /// Changes the keys of a consumer, on condition that nobody else changed it meanwhile. True: it is new.
@@ -75,19 +94,28 @@ async fn change(
 ) -> anyhow::Result<bool> {
     for _ in 0..ATTEMPTS_MAX {
         let stored = find(client, "consumers", name).await?;
-        let mut spec = stored.as_ref().map_or_else(|| json!({}), |stored| stored["spec"].clone());
+        let mut spec = stored
+            .as_ref()
+            .map_or_else(|| json!({}), |stored| stored["spec"].clone());
         let mut keys = spec["apiKeys"].as_array().cloned().unwrap_or_default();
         work(&mut keys)?;
         spec["apiKeys"] = Value::Array(keys);
-        let revision = stored.as_ref().map_or(json!(0), |stored| stored["revision"].clone());
+        let revision = stored
+            .as_ref()
+            .map_or(json!(0), |stored| stored["revision"].clone());
         let body = json!({
             "preconditions": [{"kind": "Consumer", "name": name, "revision": revision}],
             "operations": [{"op": "put", "kind": "Consumer", "name": name, "spec": spec}],
         });
-        match client.write(Method::POST, "/v1/transactions", Some(&body)).await {
+        match client
+            .write(Method::POST, "/v1/transactions", Some(&body))
+            .await
+        {
             Err(CallError::Refused(problem)) if problem.status == 412 => {}
             written => return written.map(|_| stored.is_none()).map_err(Into::into),
         }
     }
-    bail!("consumer {name}: others changed it {ATTEMPTS_MAX} times while this command ran; nothing was applied")
+    bail!(
+        "consumer {name}: others changed it {ATTEMPTS_MAX} times while this command ran; nothing was applied"
+    )
 }

@@ -10,22 +10,45 @@ use super::ask::{go_on_despite, is_asked};
 use super::client::{CallError, Client};
 use super::print::{GOOD, out, styled, warnings_of};
 
-pub(super) async fn run(client: &Client, kind: Kind, names: &[String], yes: bool) -> anyhow::Result<()> {
+pub(super) async fn run(
+    client: &Client,
+    kind: Kind,
+    names: &[String],
+    yes: bool,
+) -> anyhow::Result<()> {
     let names: Vec<&String> = names.iter().unique().collect();
-    let operations: Value = names.iter().map(|name| json!({"op": "delete", "kind": kind.name, "name": name})).collect();
+    let operations: Value = names
+        .iter()
+        .map(|name| json!({"op": "delete", "kind": kind.name, "name": name}))
+        .collect();
     let body = json!({"operations": operations});
     let send = async |path| {
         let mut outcome = client.write(Method::POST, path, Some(&body)).await;
         if let Err(CallError::Refused(problem)) = &mut outcome {
-            problem.errors.iter_mut().for_each(|(pointer, _)| pointer.clear());
+            problem
+                .errors
+                .iter_mut()
+                .for_each(|(pointer, _)| pointer.clear());
         }
         outcome
     };
-    let shown = if is_asked(yes) { warnings_of(&send("/v1/transactions?dryRun=true").await?) } else { Vec::new() };
+    let shown = if is_asked(yes) {
+        warnings_of(&send("/v1/transactions?dryRun=true").await?)
+    } else {
+        Vec::new()
+    };
     go_on_despite(&shown, yes)?;
     let response = send("/v1/transactions").await?;
     // Nodes of earlier versions do not say "deleted" in their results.
-    names.iter().for_each(|name| out(format!("{} {name} {}", kind.name, styled(GOOD, "deleted"))));
-    let warnings: Value = warnings_of(&response).into_iter().filter(|text| !shown.contains(text)).collect();
-    print_written(&json!({"revision": response["revision"], "live": response["live"], "warnings": warnings}), false)
+    names
+        .iter()
+        .for_each(|name| out(format!("{} {name} {}", kind.name, styled(GOOD, "deleted"))));
+    let warnings: Value = warnings_of(&response)
+        .into_iter()
+        .filter(|text| !shown.contains(text))
+        .collect();
+    print_written(
+        &json!({"revision": response["revision"], "live": response["live"], "warnings": warnings}),
+        false,
+    )
 }

@@ -24,8 +24,11 @@ use crate::documents::{Form, Limits, ReadError, ResourceLocation, Sink, read_jso
 const ADDED: [&str; 3] = ["createdRevision", "revision", "updatedAt"];
 
 /// What is held of a file at one time. A node takes a resource of 1 MiB in its canonical form; the rest is for how it may be written.
-const LIMITS: Limits =
-    Limits { resource_bytes_max: 8 * 1024 * 1024, values_max: 1_000_000, document_bytes_max: 16 * 1024 * 1024 };
+const LIMITS: Limits = Limits {
+    resource_bytes_max: 8 * 1024 * 1024,
+    values_max: 1_000_000,
+    document_bytes_max: 16 * 1024 * 1024,
+};
 
 /// Why files cannot be sent.
 #[derive(Debug, Error)]
@@ -72,7 +75,11 @@ pub(super) struct Item {
 
 impl Item {
     fn of(kind: String, name: String, spec: &Value) -> Item {
-        Item { kind, name, spec: spec.to_string() }
+        Item {
+            kind,
+            name,
+            spec: spec.to_string(),
+        }
     }
 
     /// As `{kind, name, spec}`. Its spec is taken out, so that only what locates it stays.
@@ -89,7 +96,10 @@ impl Item {
     /// Writes it as a JSON object that begins with the fields `before`.
     pub(super) fn write(&self, before: &str, text: &mut String) {
         let (kind, name) = (json!(self.kind), json!(self.name));
-        text.push_str(&format!(r#"{{{before}"kind":{kind},"name":{name},"spec":{}}}"#, self.spec));
+        text.push_str(&format!(
+            r#"{{{before}"kind":{kind},"name":{name},"spec":{}}}"#,
+            self.spec
+        ));
     }
 }
 
@@ -119,8 +129,14 @@ impl Row {
         let ResourceLocation { document, item } = self.place;
         let after = index - self.first;
         match item {
-            Some(item) => ResourceLocation { document, item: Some(item + after) },
-            None => ResourceLocation { document: document + after, item },
+            Some(item) => ResourceLocation {
+                document,
+                item: Some(item + after),
+            },
+            None => ResourceLocation {
+                document: document + after,
+                item,
+            },
         }
     }
 }
@@ -128,7 +144,9 @@ impl Row {
 /// A place in the words of people, who count documents from 1.
 fn words(place: ResourceLocation) -> String {
     let document = format!("document {}", place.document + 1);
-    place.item.map_or(document.clone(), |item| format!("{document}, /items/{item}"))
+    place.item.map_or(document.clone(), |item| {
+        format!("{document}, /items/{item}")
+    })
 }
 
 impl Files {
@@ -137,16 +155,27 @@ impl Files {
         let item = match value {
             Value::Object(fields) if kubernetes::is_document(&fields) => {
                 let name = self.names.last().map_or("", String::as_str);
-                let taken = self.kubernetes.resource(&format!("{name}: {}", words(place)), fields)?;
-                let Some((kind, name, spec)) = taken else { return Ok(None) };
+                let taken = self
+                    .kubernetes
+                    .resource(&format!("{name}: {}", words(place)), fields)?;
+                let Some((kind, name, spec)) = taken else {
+                    return Ok(None);
+                };
                 Item::of(kind, name, &spec)
             }
             other => resource_of(other)?,
         };
         let file = self.names.len().saturating_sub(1);
-        let follows = self.rows.last().is_some_and(|row| row.file == file && row.place_of(self.count) == place);
+        let follows = self
+            .rows
+            .last()
+            .is_some_and(|row| row.file == file && row.place_of(self.count) == place);
         if !follows {
-            self.rows.push(Row { first: self.count, file, place });
+            self.rows.push(Row {
+                first: self.count,
+                file,
+                place,
+            });
         }
         self.count += 1;
         Ok(Some(item))
@@ -178,23 +207,56 @@ impl Files {
         let found = ["/operations/", "/items/"].iter().find_map(|list| {
             let rest = pointer.strip_prefix(list)?;
             let (index, rest) = rest.split_once('/').unwrap_or((rest, ""));
-            let index = index.parse::<usize>().ok().filter(|index| *index < self.count)?;
-            let row = self.rows.get(self.rows.partition_point(|row| row.first <= index).checked_sub(1)?)?;
+            let index = index
+                .parse::<usize>()
+                .ok()
+                .filter(|index| *index < self.count)?;
+            let row = self.rows.get(
+                self.rows
+                    .partition_point(|row| row.first <= index)
+                    .checked_sub(1)?,
+            )?;
             Some((index, self.names.get(row.file)?, row.place_of(index), rest))
         });
-        let Some((index, file, place, rest)) = found else { return pointer.to_owned() };
-        let who = items.get(index).map_or_else(String::new, |item| format!(" ({} {})", item.kind, item.name));
-        let rest = if rest.is_empty() { String::new() } else { format!(": /{rest}") };
+        let Some((index, file, place, rest)) = found else {
+            return pointer.to_owned();
+        };
+        let who = items.get(index).map_or_else(String::new, |item| {
+            format!(" ({} {})", item.kind, item.name)
+        });
+        let rest = if rest.is_empty() {
+            String::new()
+        } else {
+            format!(": /{rest}")
+        };
         format!("{file}: {}{who}{rest}", words(place))
     }
 
     /// Begins a node's warning with the file and document that it is about. One without a pointer is found by its resource, among `items`.
     pub(super) fn locate_warning(&self, text: &str, items: &[Item]) -> String {
-        let Some(NodeWarning { resource, pointer, message }) = NodeWarning::read(text) else { return text.to_owned() };
-        let by_name = || items.iter().position(|item| resource == format!("{} {:?}", item.kind, item.name));
-        let Some(index) = pointer.map(|(index, _)| index).or_else(by_name) else { return text.to_owned() };
-        let field = pointer.map(|(_, field)| format!("/{field}: ")).unwrap_or_default();
-        format!("{}: {resource}: {field}{message}", self.locate(&format!("/items/{index}"), &[]))
+        let Some(NodeWarning {
+            resource,
+            pointer,
+            message,
+        }) = NodeWarning::read(text)
+        else {
+            return text.to_owned();
+        };
+        let by_name = || {
+            items
+                .iter()
+                .position(|item| resource == format!("{} {:?}", item.kind, item.name))
+        };
+        let Some(index) = pointer.map(|(index, _)| index).or_else(by_name) else {
+            return text.to_owned();
+        };
+        let field = pointer
+            .map(|(_, field)| format!("/{field}: "))
+            .unwrap_or_default();
+        format!(
+            "{}: {resource}: {field}{message}",
+            self.locate(&format!("/items/{index}"), &[])
+        )
     }
 }
 
@@ -214,9 +276,16 @@ pub(super) fn read_files(paths: &[PathBuf], taker: &mut impl Taker) -> Result<()
             read_file("standard input", io::stdin().lock(), taker)?;
             continue;
         }
-        let unreadable = |path: &Path, source| DocumentError::Read { name: path.display().to_string(), source };
+        let unreadable = |path: &Path, source| DocumentError::Read {
+            name: path.display().to_string(),
+            source,
+        };
         let is_directory = path.is_dir();
-        let files = if is_directory { files_in(path).map_err(|source| unreadable(path, source))? } else { vec![path.clone()] };
+        let files = if is_directory {
+            files_in(path).map_err(|source| unreadable(path, source))?
+        } else {
+            vec![path.clone()]
+        };
         let before = taker.with_files(|files| files.read_count());
         for file in files {
             let text = File::open(&file).map_err(|source| unreadable(&file, source))?;
@@ -231,16 +300,31 @@ pub(super) fn read_files(paths: &[PathBuf], taker: &mut impl Taker) -> Result<()
         }
     }
     // Each file had routes, and all are of other Gateways.
-    let is_empty = !paths.is_empty() && taker.with_files(|files| files.count == 0 && files.kubernetes.others_count() > 0);
-    if is_empty { Err(empty(paths.iter().map(|path| path.display()).join(", "), taker)) } else { Ok(()) }
+    let is_empty = !paths.is_empty()
+        && taker.with_files(|files| files.count == 0 && files.kubernetes.others_count() > 0);
+    if is_empty {
+        Err(empty(
+            paths.iter().map(|path| path.display()).join(", "),
+            taker,
+        ))
+    } else {
+        Ok(())
+    }
 }
 
 fn empty(name: String, taker: &mut impl Taker) -> DocumentError {
-    DocumentError::Empty { name, left_out: taker.with_files(|files| files.warnings().collect()) }
+    DocumentError::Empty {
+        name,
+        left_out: taker.with_files(|files| files.warnings().collect()),
+    }
 }
 
 /// Reads one file.
-pub(super) fn read_file(name: &str, text: impl Read, taker: &mut impl Taker) -> Result<(), DocumentError> {
+pub(super) fn read_file(
+    name: &str,
+    text: impl Read,
+    taker: &mut impl Taker,
+) -> Result<(), DocumentError> {
     let before = taker.with_files(|files| {
         files.names.push(name.to_owned());
         files.read_count()
@@ -250,16 +334,34 @@ pub(super) fn read_file(name: &str, text: impl Read, taker: &mut impl Taker) -> 
         Ok(sniffed) => sniffed,
         Err(source) => return Err(DocumentError::Read { name, source }),
     };
-    let mut sink = Resources { taker, last_document: None };
-    let read = if is_json { read_json(text, &mut sink, &LIMITS) } else { read_yaml(text, &mut sink, &LIMITS) };
+    let mut sink = Resources {
+        taker,
+        last_document: None,
+    };
+    let read = if is_json {
+        read_json(text, &mut sink, &LIMITS)
+    } else {
+        read_yaml(text, &mut sink, &LIMITS)
+    };
     match read {
         Ok(_) if taker.with_files(|files| files.read_count()) == before => Err(empty(name, taker)),
         Ok(_) => Ok(()),
         Err(ReadError::Io(source)) => Err(DocumentError::Read { name, source }),
-        Err(ReadError::Syntax { document, message } | ReadError::TooLarge { document, message }) => {
-            Err(DocumentError::Form { name, place: words(ResourceLocation { document, item: None }), message })
-        }
-        Err(ReadError::Sink(Stop::Form(place, message))) => Err(DocumentError::Form { name, place: words(place), message }),
+        Err(
+            ReadError::Syntax { document, message } | ReadError::TooLarge { document, message },
+        ) => Err(DocumentError::Form {
+            name,
+            place: words(ResourceLocation {
+                document,
+                item: None,
+            }),
+            message,
+        }),
+        Err(ReadError::Sink(Stop::Form(place, message))) => Err(DocumentError::Form {
+            name,
+            place: words(place),
+            message,
+        }),
         Err(ReadError::Sink(Stop::GivenUp)) => Err(DocumentError::GivenUp),
     }
 }
@@ -286,32 +388,54 @@ impl<T: Taker> Sink for Resources<'_, T> {
             return self.envelope(place.document, Form::Items, Map::new());
         }
         self.last_document = Some(place.document);
-        let taken = self.taker.with_files(|files| files.take(place, value)).map_err(|message| Stop::Form(place, message))?;
-        if taken.is_none_or(|item| self.taker.take(item)) { Ok(()) } else { Err(Stop::GivenUp) }
+        let taken = self
+            .taker
+            .with_files(|files| files.take(place, value))
+            .map_err(|message| Stop::Form(place, message))?;
+        if taken.is_none_or(|item| self.taker.take(item)) {
+            Ok(())
+        } else {
+            Err(Stop::GivenUp)
+        }
     }
 
     /// A list as a node shows a configuration, or a `List` of Kubernetes, whose metadata is that of the answer it came in.
-    fn envelope(&mut self, document: usize, _form: Form, fields: Map<String, Value>) -> Result<(), Stop> {
+    fn envelope(
+        &mut self,
+        document: usize,
+        _form: Form,
+        fields: Map<String, Value>,
+    ) -> Result<(), Stop> {
         if self.last_document != Some(document) {
             self.taker.with_files(|files| files.empty_lists += 1);
         }
         let is_kubernetes = fields.get("kind").is_some_and(is_list_kind);
-        let is_known = |field: &str| is_kubernetes && ["apiVersion", "kind", "metadata"].contains(&field);
+        let is_known =
+            |field: &str| is_kubernetes && ["apiVersion", "kind", "metadata"].contains(&field);
         match fields.keys().find(|field| !is_known(field)) {
-            Some(field) => {
-                Err(Stop::Form(ResourceLocation { document, item: None }, format!("unknown field `{field}` beside `items`")))
-            }
+            Some(field) => Err(Stop::Form(
+                ResourceLocation {
+                    document,
+                    item: None,
+                },
+                format!("unknown field `{field}` beside `items`"),
+            )),
             None => Ok(()),
         }
     }
 }
 
 fn is_list_kind(kind: &Value) -> bool {
-    matches!(kind.as_str(), Some("List" | "HTTPRouteList" | "GRPCRouteList" | "IngressList"))
+    matches!(
+        kind.as_str(),
+        Some("List" | "HTTPRouteList" | "GRPCRouteList" | "IngressList")
+    )
 }
 
 fn resource_of(resource: Value) -> Result<Item, String> {
-    let Value::Object(mut fields) = resource else { return Err("expected an object of {kind, name, spec}".to_owned()) };
+    let Value::Object(mut fields) = resource else {
+        return Err("expected an object of {kind, name, spec}".to_owned());
+    };
     if let Some(message) = other_gateway(&fields) {
         return Err(message);
     }
@@ -321,7 +445,9 @@ fn resource_of(resource: Value) -> Result<Item, String> {
         None => Err(format!("`{key}` is missing")),
     };
     let (kind, name) = (text("kind")?, text("name")?);
-    let spec = fields.remove("spec").ok_or_else(|| format!("{kind} {name}: `spec` is missing"))?;
+    let spec = fields
+        .remove("spec")
+        .ok_or_else(|| format!("{kind} {name}: `spec` is missing"))?;
     match fields.keys().find(|key| !ADDED.contains(&key.as_str())) {
         Some(unknown) => Err(format!("{kind} {name}: unknown field `{unknown}`")),
         None => Ok(Item::of(kind, name, &spec)),
@@ -387,10 +513,15 @@ mod tests {
             "items:\n- {kind: Route, name: a, revision: 3, createdRevision: 1, updatedAt: x, spec: {rules: []}}\n",
         ];
         for form in forms {
-            assert_eq!(read(form).unwrap().values(), [json!({"kind": "Route", "name": "a", "spec": {"rules": []}})], "{form}");
+            assert_eq!(
+                read(form).unwrap().values(),
+                [json!({"kind": "Route", "name": "a", "spec": {"rules": []}})],
+                "{form}"
+            );
         }
         let mut text = String::new();
-        read("kind: \"\\\"\"\nname: é\nspec: null").unwrap().items[0].write("\"op\":\"put\",", &mut text);
+        read("kind: \"\\\"\"\nname: é\nspec: null").unwrap().items[0]
+            .write("\"op\":\"put\",", &mut text);
         assert_eq!(text, r#"{"op":"put","kind":"\"","name":"é","spec":null}"#);
     }
 
@@ -399,26 +530,64 @@ mod tests {
         let good = "kind: Route\nname: a\nspec: {}\n---\n";
         let script = [
             ("kind: Route\nspec: {}", "document 2: `name` is missing"),
-            ("kind: Route\nname: b", "document 2: Route b: `spec` is missing"),
-            ("kind: Route\nname: 3\nspec: {}", "document 2: `name`: expected a string"),
-            ("kind: Route\nname: b\nspecs: {}\nspec: {}", "document 2: Route b: unknown field `specs`"),
+            (
+                "kind: Route\nname: b",
+                "document 2: Route b: `spec` is missing",
+            ),
+            (
+                "kind: Route\nname: 3\nspec: {}",
+                "document 2: `name`: expected a string",
+            ),
+            (
+                "kind: Route\nname: b\nspecs: {}\nspec: {}",
+                "document 2: Route b: unknown field `specs`",
+            ),
             ("just text", "document 2: expected an object"),
-            ("kind: Route\nkind: Service\nname: b\nspec: {}", "document 2: duplicate key \"kind\" in an object"),
-            ("apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute", "document 2: /metadata is missing"),
+            (
+                "kind: Route\nkind: Service\nname: b\nspec: {}",
+                "document 2: duplicate key \"kind\" in an object",
+            ),
+            (
+                "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute",
+                "document 2: /metadata is missing",
+            ),
             ("kind: [", "document 2: did not find expected node content"),
-            ("items:\n- {kind: Route, name: b, spec: {}}\n- {kind: Route}", "document 2, /items/1: `name` is missing"),
-            ("items: []\ncontinue: x", "document 2: unknown field `continue` beside `items`"),
-            ("items: []\nkind: RouteList", "document 2: unknown field `kind` beside `items`"),
+            (
+                "items:\n- {kind: Route, name: b, spec: {}}\n- {kind: Route}",
+                "document 2, /items/1: `name` is missing",
+            ),
+            (
+                "items: []\ncontinue: x",
+                "document 2: unknown field `continue` beside `items`",
+            ),
+            (
+                "items: []\nkind: RouteList",
+                "document 2: unknown field `kind` beside `items`",
+            ),
             ("items: {}", "document 2: `kind` is missing"),
         ];
         for (text, expected) in script {
             let message = read(&format!("{good}{text}")).unwrap_err().to_string();
-            assert!(message.starts_with(&format!("f.yaml: {expected}")), "{text}\n  gave {message}");
+            assert!(
+                message.starts_with(&format!("f.yaml: {expected}")),
+                "{text}\n  gave {message}"
+            );
         }
-        let message = read("{\"kind\": \"Route\", \"kind\": \"Route\"}").unwrap_err().to_string();
-        assert!(message.starts_with("f.yaml: document 1: duplicate key \"kind\" in an object at line 1"), "{message}");
-        assert_eq!(read("# nothing\n").unwrap_err().to_string(), "f.yaml: no documents");
-        let missing = read_files(&["/no/such/file".into()], &mut Kept::default()).unwrap_err().to_string();
+        let message = read("{\"kind\": \"Route\", \"kind\": \"Route\"}")
+            .unwrap_err()
+            .to_string();
+        assert!(
+            message
+                .starts_with("f.yaml: document 1: duplicate key \"kind\" in an object at line 1"),
+            "{message}"
+        );
+        assert_eq!(
+            read("# nothing\n").unwrap_err().to_string(),
+            "f.yaml: no documents"
+        );
+        let missing = read_files(&["/no/such/file".into()], &mut Kept::default())
+            .unwrap_err()
+            .to_string();
         assert!(missing.starts_with("/no/such/file: "), "{missing}");
     }
 
@@ -428,7 +597,10 @@ mod tests {
         let resource = |name| format!("{{kind: Route, name: {name}, spec: {{}}}}");
         let (a, b) = (resource("a"), resource("b"));
         for (name, text) in [
-            ("f.yaml", format!("---\n{a}\n---\n---\n{b}\n---\nitems:\n- {a}\n- {b}\n---\n{a}")),
+            (
+                "f.yaml",
+                format!("---\n{a}\n---\n---\n{b}\n---\nitems:\n- {a}\n- {b}\n---\n{a}"),
+            ),
             (
                 "g.json",
                 format!("[{a}, {b}]")
@@ -444,19 +616,31 @@ mod tests {
         }
         let Kept { files, items } = kept;
         let script = [
-            ("/operations/1/spec/rules/0/matchs", "f.yaml: document 2 (Route b): /spec/rules/0/matchs"),
+            (
+                "/operations/1/spec/rules/0/matchs",
+                "f.yaml: document 2 (Route b): /spec/rules/0/matchs",
+            ),
             ("/items/0", "f.yaml: document 1 (Route a)"),
-            ("/items/2/name", "f.yaml: document 3, /items/0 (Route a): /name"),
+            (
+                "/items/2/name",
+                "f.yaml: document 3, /items/0 (Route a): /name",
+            ),
             ("/items/3", "f.yaml: document 3, /items/1 (Route b)"),
             ("/items/4", "f.yaml: document 4 (Route a)"),
-            ("/items/6/spec", "g.json: document 1, /items/1 (Route b): /spec"),
+            (
+                "/items/6/spec",
+                "g.json: document 1, /items/1 (Route b): /spec",
+            ),
             ("/items/7", "/items/7"),
             ("/preconditions/0", "/preconditions/0"),
         ];
         for (pointer, expected) in script {
             assert_eq!(files.locate(pointer, &items), expected);
         }
-        assert_eq!(files.locate("/items/6/spec", &[]), "g.json: document 1, /items/1: /spec");
+        assert_eq!(
+            files.locate("/items/6/spec", &[]),
+            "g.json: document 1, /items/1: /spec"
+        );
         assert_eq!(files.rows.len(), 4);
     }
 }

@@ -13,27 +13,54 @@ use super::stored::segment;
 /// Runs a command under `endpoint`.
 pub(super) async fn run(client: &Client, command: &EndpointCommand) -> anyhow::Result<()> {
     let path = |service: &str, id: &str, wait: bool| {
-        format!("/v1/services/{}/endpoints/{}{}", segment(service), segment(id), if wait { "?wait=live" } else { "" })
+        format!(
+            "/v1/services/{}/endpoints/{}{}",
+            segment(service),
+            segment(id),
+            if wait { "?wait=live" } else { "" }
+        )
     };
     match command {
-        EndpointCommand::Set { service, id, address, ttl, weight, drain, wait } => {
+        EndpointCommand::Set {
+            service,
+            id,
+            address,
+            ttl,
+            weight,
+            drain,
+            wait,
+        } => {
             let status = if *drain { "Draining" } else { "Ready" };
-            let registration = json!({"address": address, "ttl": ttl, "weight": weight, "status": status});
-            let answer = client.change(Method::PUT, &path(service, id, *wait), Some(&registration)).await?;
+            let registration =
+                json!({"address": address, "ttl": ttl, "weight": weight, "status": status});
+            let answer = client
+                .change(Method::PUT, &path(service, id, *wait), Some(&registration))
+                .await?;
             let what = match (answer["changed"] == true, *drain) {
                 (true, true) => "registered as draining",
                 (true, false) => "registered",
                 (false, _) => "renewed",
             };
-            out(format!("endpoint {id} of {service} {}; it stays for {ttl} without a renewal", styled(GOOD, what)));
+            out(format!(
+                "endpoint {id} of {service} {}; it stays for {ttl} without a renewal",
+                styled(GOOD, what)
+            ));
             if answer["confirmed"] == false {
-                warning("no leader has heard of renewals at this node for half of that time: renew at another node too");
+                warning(
+                    "no leader has heard of renewals at this node for half of that time: renew at another node too",
+                );
             }
             print_live(&answer, *wait)?;
         }
         EndpointCommand::Delete { service, id, wait } => {
-            let answer = client.change(Method::DELETE, &path(service, id, *wait), None).await?;
-            let what = if answer["changed"] == true { "removed" } else { "was not registered" };
+            let answer = client
+                .change(Method::DELETE, &path(service, id, *wait), None)
+                .await?;
+            let what = if answer["changed"] == true {
+                "removed"
+            } else {
+                "was not registered"
+            };
             out(format!("endpoint {id} of {service} {}", styled(GOOD, what)));
             print_live(&answer, *wait)?;
         }

@@ -13,16 +13,26 @@ pub(super) fn whole_url(url: &str) -> String {
     if url.starts_with('/') || url == "*" {
         return url.to_owned();
     }
-    let (scheme, rest) = url.split_once("://").filter(|(scheme, _)| !scheme.contains(['/', '?'])).unwrap_or(("http", url));
+    let (scheme, rest) = url
+        .split_once("://")
+        .filter(|(scheme, _)| !scheme.contains(['/', '?']))
+        .unwrap_or(("http", url));
     let (host, rest) = rest.split_at(rest.find([':', '/', '?', '#']).unwrap_or(rest.len()));
     format!("{scheme}://{}{rest}", to_ascii(host))
 }
 
 /// The body of `POST /v1/explain`. A header that is given twice is a list.
-pub(super) fn question(url: &str, method: &str, headers: &[(String, String)], listener: Option<&str>) -> Value {
+pub(super) fn question(
+    url: &str,
+    method: &str,
+    headers: &[(String, String)],
+    listener: Option<&str>,
+) -> Value {
     let mut fields = Map::new();
     for (name, value) in headers {
-        let values = fields.entry(name.to_ascii_lowercase()).or_insert_with(|| json!([]));
+        let values = fields
+            .entry(name.to_ascii_lowercase())
+            .or_insert_with(|| json!([]));
         if let Value::Array(values) = values {
             values.push(json!(value));
         }
@@ -37,38 +47,95 @@ pub(super) fn question(url: &str, method: &str, headers: &[(String, String)], li
 /// What is wrong with a question that no request could ask: without a host the proxy answers 400, whatever the routes say.
 pub(super) fn without_host(url: &str, headers: &[(String, String)]) -> Option<String> {
     // What is no URL is the node's to refuse.
-    let has_host = url.parse::<http::Uri>().map_or(true, |uri| uri.host().is_some_and(|host| !host.is_empty()))
-        || headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("host"));
+    let has_host = url
+        .parse::<http::Uri>()
+        .map_or(true, |uri| uri.host().is_some_and(|host| !host.is_empty()))
+        || headers
+            .iter()
+            .any(|(name, _)| name.eq_ignore_ascii_case("host"));
     let help = format!("give the whole URL (http://HOST{url}), or the host with -H 'Host: HOST'");
-    (!has_host).then(|| format!("{url} names no host, and the proxy responds with 400 to a request without one: {help}"))
+    (!has_host).then(|| {
+        format!(
+            "{url} names no host, and the proxy responds with 400 to a request without one: {help}"
+        )
+    })
 }
 
 /// `explain URL`
-pub(super) async fn explain(client: &Client, question: &Value, output: Output) -> anyhow::Result<()> {
+pub(super) async fn explain(
+    client: &Client,
+    question: &Value,
+    output: Output,
+) -> anyhow::Result<()> {
     let answer = client.ask("/v1/explain", question).await?;
     if raw(&answer, output)? {
         return Ok(());
     }
-    let listener = answer.get("request").map_or("?", |request| text(request, "listener"));
-    let (method, url, revision) = (text(question, "method"), text(question, "url"), plain(&answer, "revision"));
-    out(format!("{method} {url} at listener {listener}, at revision {revision}"));
+    let listener = answer
+        .get("request")
+        .map_or("?", |request| text(request, "listener"));
+    let (method, url, revision) = (
+        text(question, "method"),
+        text(question, "url"),
+        plain(&answer, "revision"),
+    );
+    out(format!(
+        "{method} {url} at listener {listener}, at revision {revision}"
+    ));
     out(verdict(&answer));
-    for step in answer.get("policies").and_then(Value::as_array).into_iter().flatten() {
+    for step in answer
+        .get("policies")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+    {
         let verdict = text(step, "verdict");
-        let colour = if verdict.starts_with("refuses") { BAD } else { DIM };
-        let section = step["section"].as_str().map(|section| format!(", {section}")).unwrap_or_default();
-        out(format!("  policy {}{section} ({}): {}", text(step, "policy"), text(step, "from"), styled(colour, verdict)));
+        let colour = if verdict.starts_with("refuses") {
+            BAD
+        } else {
+            DIM
+        };
+        let section = step["section"]
+            .as_str()
+            .map(|section| format!(", {section}"))
+            .unwrap_or_default();
+        out(format!(
+            "  policy {}{section} ({}): {}",
+            text(step, "policy"),
+            text(step, "from"),
+            styled(colour, verdict)
+        ));
     }
-    for backend in answer.get("backends").and_then(Value::as_array).into_iter().flatten() {
+    for backend in answer
+        .get("backends")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+    {
         out(format!("  to {}", backend_line(backend)));
     }
-    for mirror in answer.get("mirrors").and_then(Value::as_array).into_iter().flatten() {
+    for mirror in answer
+        .get("mirrors")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+    {
         out(format!("  copies {}", mirror_line(mirror)));
     }
-    for passed in answer.get("candidates").and_then(Value::as_array).into_iter().flatten() {
+    for passed in answer
+        .get("candidates")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+    {
         if let Some(reason) = passed.get("passedOver").filter(|reason| !reason.is_null()) {
             let condition = styled(WARN, text(reason, "condition"));
-            out(format!("{} {}\n  {condition}: {}", styled(DIM, "passed over"), candidate(passed), text(reason, "detail")));
+            out(format!(
+                "{} {}\n  {condition}: {}",
+                styled(DIM, "passed over"),
+                candidate(passed),
+                text(reason, "detail")
+            ));
         }
     }
     if answer.get("truncated").and_then(Value::as_bool) == Some(true) {
@@ -81,19 +148,42 @@ pub(super) async fn explain(client: &Client, question: &Value, output: Output) -
 fn verdict(answer: &Value) -> String {
     if let Some(refused) = answer.get("refused").filter(|refused| !refused.is_null()) {
         let (status, detail) = (plain(refused, "status"), text(refused, "detail"));
-        let summary = if answer["outcome"].is_null() { "no rule is tried" } else { "refused" };
-        return format!("{}: the proxy responds with {status}: {detail}", styled(BAD, summary));
+        let summary = if answer["outcome"].is_null() {
+            "no rule is tried"
+        } else {
+            "refused"
+        };
+        return format!(
+            "{}: the proxy responds with {status}: {detail}",
+            styled(BAD, summary)
+        );
     }
     let is_grpc = answer.get("grpc").and_then(Value::as_bool).unwrap_or(false);
-    let (unmatched, failed) = if is_grpc { ("UNIMPLEMENTED", "UNAVAILABLE") } else { ("404", "500") };
+    let (unmatched, failed) = if is_grpc {
+        ("UNIMPLEMENTED", "UNAVAILABLE")
+    } else {
+        ("404", "500")
+    };
     let Some(outcome) = answer.get("outcome").filter(|outcome| !outcome.is_null()) else {
-        let why = answer.get("unmatched").and_then(Value::as_str).map(|why| format!("\n  {why}"));
-        return format!("{}: the proxy responds with {unmatched}{}", styled(BAD, "no rule matches"), why.unwrap_or_default());
+        let why = answer
+            .get("unmatched")
+            .and_then(Value::as_str)
+            .map(|why| format!("\n  {why}"));
+        return format!(
+            "{}: the proxy responds with {unmatched}{}",
+            styled(BAD, "no rule matches"),
+            why.unwrap_or_default()
+        );
     };
     let answered = format!("{} {}", styled(GOOD, "handled by"), candidate(outcome));
     match outcome.get("unservable").and_then(Value::as_str) {
-        Some(reason) => format!("{answered}\n  {}: the proxy responds with {failed}: {reason}", styled(BAD, "unservable")),
-        None if answer["preflight"] == true => format!("{answered}\n  a CORS preflight: the proxy responds with 204"),
+        Some(reason) => format!(
+            "{answered}\n  {}: the proxy responds with {failed}: {reason}",
+            styled(BAD, "unservable")
+        ),
+        None if answer["preflight"] == true => {
+            format!("{answered}\n  a CORS preflight: the proxy responds with 204")
+        }
         None => answered,
     }
 }
@@ -104,8 +194,16 @@ fn candidate(report: &Value) -> String {
         None => format!("rule {}", plain(report, "rule")),
     };
     let place = format!("host {}, {}", plain(report, "host"), plain(report, "path"));
-    let kind = if text(report, "kind") == "GRPCRoute" { "GRPCRoute" } else { "route" };
-    format!("{kind} {} {rule}, match {}: {place}", styled(STRONG, text(report, "route")), plain(report, "matchIndex"))
+    let kind = if text(report, "kind") == "GRPCRoute" {
+        "GRPCRoute"
+    } else {
+        "route"
+    };
+    format!(
+        "{kind} {} {rule}, match {}: {place}",
+        styled(STRONG, text(report, "route")),
+        plain(report, "matchIndex")
+    )
 }
 
 fn backend_line(backend: &Value) -> String {
@@ -115,7 +213,11 @@ fn backend_line(backend: &Value) -> String {
 fn mirror_line(mirror: &Value) -> String {
     let fraction = mirror.get("fraction").unwrap_or(&Value::Null);
     let (numerator, denominator) = (plain(fraction, "numerator"), plain(fraction, "denominator"));
-    let share = if numerator == denominator { "all".to_owned() } else { format!("{numerator} of {denominator}") };
+    let share = if numerator == denominator {
+        "all".to_owned()
+    } else {
+        format!("{numerator} of {denominator}")
+    };
     format!("to {}", service_line(mirror, &share))
 }
 
@@ -123,12 +225,21 @@ fn mirror_line(mirror: &Value) -> String {
 fn service_line(reference: &Value, share: &str) -> String {
     let name = styled(STRONG, text(reference, "service"));
     if reference.get("exists").and_then(Value::as_bool) == Some(false) {
-        return format!("service {name} ({share}): {}", styled(BAD, "does not exist"));
+        return format!(
+            "service {name} ({share}): {}",
+            styled(BAD, "does not exist")
+        );
     }
-    let endpoints = reference.get("endpoints").and_then(Value::as_array).into_iter().flatten();
+    let endpoints = reference
+        .get("endpoints")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten();
     let endpoints: Vec<String> = endpoints
         .map(|endpoint| match endpoint["exclusion"].as_str() {
-            _ if endpoint["weight"] == 0 => format!("{} {}", endpoint_name(endpoint), styled(DIM, "(weight 0)")),
+            _ if endpoint["weight"] == 0 => {
+                format!("{} {}", endpoint_name(endpoint), styled(DIM, "(weight 0)"))
+            }
             None => endpoint_name(endpoint),
             Some(exclusion) => {
                 let why = styled(WARN, format!("({exclusion}: {})", text(endpoint, "reason")));
@@ -136,20 +247,46 @@ fn service_line(reference: &Value, share: &str) -> String {
             }
         })
         .collect();
-    let endpoints = if endpoints.is_empty() { "no endpoints".to_owned() } else { endpoints.join(", ") };
-    let protocol = reference.get("protocol").and_then(Value::as_str).filter(|protocol| *protocol != "http1");
-    let protocol = protocol.map(|protocol| format!(", {protocol}")).unwrap_or_default();
-    let certificate = reference.get("clientCertificate").filter(|certificate| certificate["served"] == false);
+    let endpoints = if endpoints.is_empty() {
+        "no endpoints".to_owned()
+    } else {
+        endpoints.join(", ")
+    };
+    let protocol = reference
+        .get("protocol")
+        .and_then(Value::as_str)
+        .filter(|protocol| *protocol != "http1");
+    let protocol = protocol
+        .map(|protocol| format!(", {protocol}"))
+        .unwrap_or_default();
+    let certificate = reference
+        .get("clientCertificate")
+        .filter(|certificate| certificate["served"] == false);
     let certificate = certificate.map(|certificate| {
         format!(
             "; {}",
-            styled(BAD, format!("its client certificate {} does not exist or cannot be used", text(certificate, "name")))
+            styled(
+                BAD,
+                format!(
+                    "its client certificate {} does not exist or cannot be used",
+                    text(certificate, "name")
+                )
+            )
         )
     });
     let breaker = reference.get("breakerOpenUntil").and_then(Value::as_str);
-    let breaker =
-        breaker.map(|until| format!("; {}", styled(BAD, format!("its breaker is open until {until}")))).unwrap_or_default();
-    format!("service {name} ({share}{protocol}): {endpoints}{}{breaker}", certificate.unwrap_or_default())
+    let breaker = breaker
+        .map(|until| {
+            format!(
+                "; {}",
+                styled(BAD, format!("its breaker is open until {until}"))
+            )
+        })
+        .unwrap_or_default();
+    format!(
+        "service {name} ({share}{protocol}): {endpoints}{}{breaker}",
+        certificate.unwrap_or_default()
+    )
 }
 
 #[cfg(test)]
@@ -160,38 +297,76 @@ mod tests {
     fn an_explanation_says_what_the_proxy_answers() {
         let plain = |answer: &Value| anstream::adapter::strip_str(&verdict(answer)).to_string();
         let outcome = json!({"route": "a", "rule": 0, "matchIndex": 0, "host": "*", "path": "PathPrefix /", "unservable": "x"});
-        assert_eq!(plain(&json!({"outcome": null, "refused": null})), "no rule matches: the proxy responds with 404");
+        assert_eq!(
+            plain(&json!({"outcome": null, "refused": null})),
+            "no rule matches: the proxy responds with 404"
+        );
         let unmatched = json!({"outcome": null, "refused": null, "unmatched": "host matched, no path matched \"/x\""});
-        assert_eq!(plain(&unmatched), "no rule matches: the proxy responds with 404\n  host matched, no path matched \"/x\"");
-        assert!(plain(&json!({"outcome": outcome})).ends_with("unservable: the proxy responds with 500: x"));
+        assert_eq!(
+            plain(&unmatched),
+            "no rule matches: the proxy responds with 404\n  host matched, no path matched \"/x\""
+        );
+        assert!(
+            plain(&json!({"outcome": outcome}))
+                .ends_with("unservable: the proxy responds with 500: x")
+        );
         let of_grpc = json!({"outcome": null, "refused": null, "grpc": true});
-        assert_eq!(plain(&of_grpc), "no rule matches: the proxy responds with UNIMPLEMENTED");
-        assert!(plain(&json!({"outcome": outcome, "grpc": true})).ends_with("the proxy responds with UNAVAILABLE: x"));
+        assert_eq!(
+            plain(&of_grpc),
+            "no rule matches: the proxy responds with UNIMPLEMENTED"
+        );
+        assert!(
+            plain(&json!({"outcome": outcome, "grpc": true}))
+                .ends_with("the proxy responds with UNAVAILABLE: x")
+        );
         let refused = json!({"outcome": null, "refused": {"status": 501, "detail": "the method is not known"}});
-        assert_eq!(plain(&refused), "no rule is tried: the proxy responds with 501: the method is not known");
+        assert_eq!(
+            plain(&refused),
+            "no rule is tried: the proxy responds with 501: the method is not known"
+        );
     }
 
     #[test]
     fn an_explanation_says_where_requests_and_copies_go() {
         let plain = |line: String| anstream::adapter::strip_str(&line).to_string();
         let service = json!({"service": "s", "exists": true, "endpoints": [{"address": "h:1"}, {"address": "h:2"}], "weight": 3});
-        assert_eq!(plain(backend_line(&service)), "service s (weight 3): h:1, h:2");
+        assert_eq!(
+            plain(backend_line(&service)),
+            "service s (weight 3): h:1, h:2"
+        );
         let mut over_tls = service;
         over_tls["protocol"] = json!("https");
         over_tls["clientCertificate"] = json!({"name": "c", "served": true});
-        assert_eq!(plain(backend_line(&over_tls)), "service s (weight 3, https): h:1, h:2");
+        assert_eq!(
+            plain(backend_line(&over_tls)),
+            "service s (weight 3, https): h:1, h:2"
+        );
         over_tls["clientCertificate"]["served"] = json!(false);
-        assert!(plain(backend_line(&over_tls)).ends_with("h:1, h:2; its client certificate c does not exist or cannot be used"));
+        assert!(
+            plain(backend_line(&over_tls))
+                .ends_with("h:1, h:2; its client certificate c does not exist or cannot be used")
+        );
         let part = |numerator: u32| json!({"numerator": numerator, "denominator": 100});
-        let shadow = json!({"service": "shadow", "exists": false, "endpoints": null, "fraction": part(5)});
-        assert_eq!(plain(mirror_line(&shadow)), "to service shadow (5 of 100): does not exist");
-        let all = json!({"service": "idle", "exists": true, "endpoints": [], "fraction": part(100)});
-        assert_eq!(plain(mirror_line(&all)), "to service idle (all): no endpoints");
+        let shadow =
+            json!({"service": "shadow", "exists": false, "endpoints": null, "fraction": part(5)});
+        assert_eq!(
+            plain(mirror_line(&shadow)),
+            "to service shadow (5 of 100): does not exist"
+        );
+        let all =
+            json!({"service": "idle", "exists": true, "endpoints": [], "fraction": part(100)});
+        assert_eq!(
+            plain(mirror_line(&all)),
+            "to service idle (all): no endpoints"
+        );
     }
 
     #[test]
     fn a_question_keeps_repeated_headers() {
-        let headers = [("X-A".to_owned(), "1".to_owned()), ("x-a".to_owned(), "2".to_owned())];
+        let headers = [
+            ("X-A".to_owned(), "1".to_owned()),
+            ("x-a".to_owned(), "2".to_owned()),
+        ];
         let question = question("http://h/p", "GET", &headers, Some("public"));
         assert_eq!(question["headers"], json!({"x-a": ["1", "2"]}));
         assert_eq!(question["listener"], "public");
@@ -204,7 +379,12 @@ mod tests {
                         the host with -H 'Host: HOST'";
         assert_eq!(without_host("/x", &[]).as_deref(), Some(expected));
         assert!(without_host("*", &[]).is_some());
-        for (url, headers) in [("/x", &host[..]), ("http://a.com/x", &[]), ("a.com", &[]), ("no url", &[])] {
+        for (url, headers) in [
+            ("/x", &host[..]),
+            ("http://a.com/x", &[]),
+            ("a.com", &[]),
+            ("no url", &[]),
+        ] {
             assert_eq!(without_host(url, headers), None, "{url}");
         }
     }

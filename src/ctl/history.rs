@@ -13,7 +13,12 @@ use super::print::{list, out, plain, raw, table, text};
 const NAMES_MAX: usize = 5;
 
 /// `history [REVISION|FROM..TO]`
-pub(super) async fn run(client: &Client, asked: Option<&str>, limit: u16, output: Output) -> anyhow::Result<()> {
+pub(super) async fn run(
+    client: &Client,
+    asked: Option<&str>,
+    limit: u16,
+    output: Output,
+) -> anyhow::Result<()> {
     let Some(asked) = asked else {
         let page = client.get(&format!("/v1/revisions?limit={limit}")).await?;
         if !raw(&page, output)? {
@@ -30,38 +35,75 @@ pub(super) async fn run(client: &Client, asked: Option<&str>, limit: u16, output
 }
 
 /// `rollback REVISION`
-pub(super) async fn roll_back(client: &Client, revision: u64, dry_run: bool, wait: bool) -> anyhow::Result<()> {
+pub(super) async fn roll_back(
+    client: &Client,
+    revision: u64,
+    dry_run: bool,
+    wait: bool,
+) -> anyhow::Result<()> {
     let query = match (dry_run, wait) {
         (true, _) => "?dryRun=true",
         (_, true) => "?wait=live",
         _ => "",
     };
     let body = json!({"toRevision": revision});
-    let answer = client.write(Method::POST, &format!("/v1/rollback{query}"), Some(&body)).await?;
+    let answer = client
+        .write(Method::POST, &format!("/v1/rollback{query}"), Some(&body))
+        .await?;
     print_written(&answer, wait)
 }
 
 pub(super) fn row(revision: &Value) -> Vec<String> {
     let changes = list(revision, "changes");
-    let name = |change| format!("{} {} {}", text(change, "kind"), text(change, "name"), text(change, "change"));
+    let name = |change| {
+        format!(
+            "{} {} {}",
+            text(change, "kind"),
+            text(change, "name"),
+            text(change, "change")
+        )
+    };
     let mut names: Vec<String> = changes.iter().take(NAMES_MAX).map(name).collect();
     if changes.len() > NAMES_MAX || changes.is_empty() {
         names = vec![counts(revision)];
     }
-    vec![plain(revision, "revision"), plain(revision, "at"), plain(revision, "actor"), names.join(", ")]
+    vec![
+        plain(revision, "revision"),
+        plain(revision, "at"),
+        plain(revision, "actor"),
+        names.join(", "),
+    ]
 }
 
 /// `12 created, 3 deleted`
 fn counts(revision: &Value) -> String {
-    let count = |word: &str| revision["counts"][word].as_u64().filter(|count| *count > 0).map(|count| format!("{count} {word}"));
-    ["created", "updated", "deleted"].into_iter().filter_map(count).collect::<Vec<_>>().join(", ")
+    let count = |word: &str| {
+        revision["counts"][word]
+            .as_u64()
+            .filter(|count| *count > 0)
+            .map(|count| format!("{count} {word}"))
+    };
+    ["created", "updated", "deleted"]
+        .into_iter()
+        .filter_map(count)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// A revision, or what differs between two.
 fn lines(answer: &Value) -> Vec<String> {
     let mut lines = match answer.get("from") {
-        None => vec![format!("revision {}, {}, by {}", plain(answer, "revision"), plain(answer, "at"), plain(answer, "actor"))],
-        Some(_) => vec![format!("from revision {} to {}", plain(answer, "from"), plain(answer, "to"))],
+        None => vec![format!(
+            "revision {}, {}, by {}",
+            plain(answer, "revision"),
+            plain(answer, "at"),
+            plain(answer, "actor")
+        )],
+        Some(_) => vec![format!(
+            "from revision {} to {}",
+            plain(answer, "from"),
+            plain(answer, "to")
+        )],
     };
     if answer.get("changes").is_none_or(Value::is_null) {
         lines.push(format!("{}; they are too many to be kept", counts(answer)));
@@ -77,7 +119,8 @@ mod tests {
     #[test]
     fn a_revision_tells_what_changed_where() {
         let before = json!({"endpoints": [{"address": "h:1"}], "protocol": "h2c"});
-        let after = json!({"endpoints": [{"address": "h:2"}, {"address": "h:3"}], "connectTimeout": "1s"});
+        let after =
+            json!({"endpoints": [{"address": "h:2"}, {"address": "h:3"}], "connectTimeout": "1s"});
         let revision = json!({"revision": 7, "at": "t", "actor": "ci", "counts": {"created": 1, "updated": 1, "deleted": 0}, "changes": [
             {"kind": "Service", "name": "s", "change": "updated", "before": before, "after": after},
             {"kind": "Route", "name": "r", "change": "created", "before": null, "after": {"rules": []}},
@@ -86,9 +129,20 @@ mod tests {
         let expected = "revision 7, t, by ci\nService s updated\n  /endpoints/0/address: \"h:1\" -> \"h:2\"\n  /endpoints/1: nothing -> \
                         {\"address\":\"h:3\"}\n  /protocol: \"h2c\" -> nothing\n  /connectTimeout: nothing -> \"1s\"\nRoute r created\nRoute old updated\n  /createdRevision: 5 -> 1";
         assert_eq!(text, expected);
-        assert_eq!(row(&revision), ["7", "t", "ci", "Service s updated, Route r created, Route old updated"]);
+        assert_eq!(
+            row(&revision),
+            [
+                "7",
+                "t",
+                "ci",
+                "Service s updated, Route r created, Route old updated"
+            ]
+        );
         let large = json!({"revision": 8, "at": "t", "actor": "ci", "counts": {"created": 12000, "updated": 0, "deleted": 3}, "changes": null});
         assert_eq!(row(&large)[3], "12000 created, 3 deleted");
-        assert_eq!(lines(&large)[1], "12000 created, 3 deleted; they are too many to be kept");
+        assert_eq!(
+            lines(&large)[1],
+            "12000 created, 3 deleted; they are too many to be kept"
+        );
     }
 }

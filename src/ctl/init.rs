@@ -42,32 +42,62 @@ struct Plan<'a> {
 ///
 /// The arguments do not fit together, or a file exists or cannot be written.
 pub fn init(arguments: &InitArguments) -> anyhow::Result<()> {
-    let InitArguments { nodes, tls, hosts, dir } = arguments;
+    let InitArguments {
+        nodes,
+        tls,
+        hosts,
+        dir,
+    } = arguments;
     let nodes = nodes.map_or(hosts.len().max(1), usize::from);
     ensure!(
         hosts.is_empty() || hosts.len() == nodes,
         "--nodes is {nodes}, and --host names {}: give one host for each node",
         hosts.len()
     );
-    ensure!(hosts.iter().all_unique(), "--host: each node needs its own host; without --host all nodes run on this machine");
-    let mut plan = Plan { dir: std::path::absolute(dir)?, nodes, hosts, tls: *tls || !hosts.is_empty(), files: Vec::new() };
+    ensure!(
+        hosts.iter().all_unique(),
+        "--host: each node needs its own host; without --host all nodes run on this machine"
+    );
+    let mut plan = Plan {
+        dir: std::path::absolute(dir)?,
+        nodes,
+        hosts,
+        tls: *tls || !hosts.is_empty(),
+        files: Vec::new(),
+    };
     if plan.tls {
         plan.add_certificates()?;
     }
     for id in 1..=nodes {
         plan.add(plan.config_name(id), &plan.config(id), PUBLIC_MODE);
     }
-    plan.add("client.env".to_owned(), &plan.client_environment(), PUBLIC_MODE);
-    if let Some(path) = plan.files.iter().map(|(name, ..)| dir.join(name)).find(|path| path.exists()) {
-        bail!("{} already exists, and nothing was written; --dir names another directory", path.display());
+    plan.add(
+        "client.env".to_owned(),
+        &plan.client_environment(),
+        PUBLIC_MODE,
+    );
+    if let Some(path) = plan
+        .files
+        .iter()
+        .map(|(name, ..)| dir.join(name))
+        .find(|path| path.exists())
+    {
+        bail!(
+            "{} already exists, and nothing was written; --dir names another directory",
+            path.display()
+        );
     }
     for (name, text, mode) in &plan.files {
         let path = dir.join(name);
-        fs::create_dir_all(path.parent().unwrap_or(dir)).with_context(|| format!("the directory of {}", path.display()))?;
+        fs::create_dir_all(path.parent().unwrap_or(dir))
+            .with_context(|| format!("the directory of {}", path.display()))?;
         write(&path, text.as_bytes(), *mode)?;
     }
     if nodes.is_multiple_of(2) {
-        warning(&format!("{nodes} nodes survive no more failures than {}: changes need a majority", nodes - 1));
+        warning(&format!(
+            "{nodes} nodes survive no more failures than {}: changes need a majority",
+            nodes - 1
+        ));
     }
     plan.print_next_steps(dir);
     Ok(())
@@ -75,7 +105,11 @@ pub fn init(arguments: &InitArguments) -> anyhow::Result<()> {
 
 /// Prints where a node listens that was started without a configuration, and how to go on.
 pub fn announce_standalone(config: &NodeConfig) {
-    let proxy = config.listeners.iter().map(|listener| listener.address).join(", ");
+    let proxy = config
+        .listeners
+        .iter()
+        .map(|listener| listener.address)
+        .join(", ");
     let data = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
     if Path::new("node1.toml").exists() {
         warning("node1.toml is not used; to start that node: raftgate serve --config node1.toml");
@@ -95,13 +129,20 @@ fn in_toml(path: &Path) -> String {
 }
 
 fn in_shell(text: &str) -> String {
-    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-:,".contains(&byte));
-    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+    let is_plain = text
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"/._-:,".contains(&byte));
+    if is_plain {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
 }
 
 impl Plan<'_> {
     fn add(&mut self, name: String, text: &str, mode: u32) {
-        self.files.push((name, Zeroizing::new(text.to_owned()), mode));
+        self.files
+            .push((name, Zeroizing::new(text.to_owned()), mode));
     }
 
     fn add_pair(&mut self, name: &str, issued: &Issued) {
@@ -114,12 +155,27 @@ impl Plan<'_> {
         let ca = Authority::create(CA_DAYS)?;
         let authority = Authority::load(&ca.certificate, &ca.key)?;
         self.add_pair("certs/ca", &ca);
-        self.add_pair("certs/client-admin", &authority.issue(Subject::Caller("admin"), CERTIFICATE_DAYS)?);
+        self.add_pair(
+            "certs/client-admin",
+            &authority.issue(Subject::Caller("admin"), CERTIFICATE_DAYS)?,
+        );
         for id in 1..=self.nodes {
             // Loopback too, for the command line on the node and behind a forwarded port.
-            let hosts: Vec<String> = self.hosts.get(id - 1).cloned().into_iter().chain([LOOPBACK.to_owned()]).collect();
-            let subject = Subject::Node { cluster: "raftgate", id: id as u64, hosts: &hosts };
-            let issued = authority.issue(subject, CERTIFICATE_DAYS).context("--host")?;
+            let hosts: Vec<String> = self
+                .hosts
+                .get(id - 1)
+                .cloned()
+                .into_iter()
+                .chain([LOOPBACK.to_owned()])
+                .collect();
+            let subject = Subject::Node {
+                cluster: "raftgate",
+                id: id as u64,
+                hosts: &hosts,
+            };
+            let issued = authority
+                .issue(subject, CERTIFICATE_DAYS)
+                .context("--host")?;
             self.add_pair(&format!("certs/node{id}"), &issued);
             if !self.hosts.is_empty() {
                 self.add_pair(&format!("node{id}/node{id}"), &issued);
@@ -130,14 +186,20 @@ impl Plan<'_> {
     }
 
     fn config_name(&self, id: usize) -> String {
-        if self.hosts.is_empty() { format!("node{id}.toml") } else { format!("node{id}/node.toml") }
+        if self.hosts.is_empty() {
+            format!("node{id}.toml")
+        } else {
+            format!("node{id}/node.toml")
+        }
     }
 
     /// Where node `id` listens, and where others reach it.
     fn addresses(&self, id: usize, port: usize) -> [String; 2] {
         match self.hosts.get(id - 1) {
             None => [(); 2].map(|()| format!("{LOOPBACK}:{}", port + id - 1)),
-            Some(host) if host.parse::<Ipv6Addr>().is_ok() => [format!("[::]:{port}"), format!("[{host}]:{port}")],
+            Some(host) if host.parse::<Ipv6Addr>().is_ok() => {
+                [format!("[::]:{port}"), format!("[{host}]:{port}")]
+            }
             Some(host) => [format!("0.0.0.0:{port}"), format!("{host}:{port}")],
         }
     }
@@ -145,17 +207,44 @@ impl Plan<'_> {
     fn config(&self, id: usize) -> String {
         let (data, certs, log, http, https) = if self.hosts.is_empty() {
             // A single node takes over what `serve` stored without a configuration.
-            let data = self.dir.join(if self.nodes == 1 { "data".to_owned() } else { format!("data{id}") });
-            (data, self.dir.join("certs"), self.dir.join(format!("access{id}.log")), HTTP_PORT, HTTPS_PORT)
+            let data = self.dir.join(if self.nodes == 1 {
+                "data".to_owned()
+            } else {
+                format!("data{id}")
+            });
+            (
+                data,
+                self.dir.join("certs"),
+                self.dir.join(format!("access{id}.log")),
+                HTTP_PORT,
+                HTTPS_PORT,
+            )
         } else {
-            ("/var/lib/raftgate".into(), "/etc/raftgate".into(), "/var/log/raftgate/access.log".into(), 80, 443)
+            (
+                "/var/lib/raftgate".into(),
+                "/etc/raftgate".into(),
+                "/var/log/raftgate/access.log".into(),
+                80,
+                443,
+            )
         };
         let [[peer, _], [admin, _], [http, _], [https, _]] =
             [PEER_PORT, ADMIN_PORT, http, https].map(|port| self.addresses(id, port));
-        let [ca, cert, key] =
-            ["ca.pem".to_owned(), format!("node{id}.pem"), format!("node{id}-key.pem")].map(|name| in_toml(&certs.join(name)));
-        let members = (1..=self.nodes).map(|id| format!("{id} = \"{}\"", self.addresses(id, PEER_PORT)[1])).join(", ");
-        let (nodes, data, log, off) = (self.nodes, in_toml(&data), in_toml(&log), if self.tls { "" } else { "# " });
+        let [ca, cert, key] = [
+            "ca.pem".to_owned(),
+            format!("node{id}.pem"),
+            format!("node{id}-key.pem"),
+        ]
+        .map(|name| in_toml(&certs.join(name)));
+        let members = (1..=self.nodes)
+            .map(|id| format!("{id} = \"{}\"", self.addresses(id, PEER_PORT)[1]))
+            .join(", ");
+        let (nodes, data, log, off) = (
+            self.nodes,
+            in_toml(&data),
+            in_toml(&log),
+            if self.tls { "" } else { "# " },
+        );
         format!(
             r#"# Node {id} of {nodes}. docs/configuration.md has every key, and `raftgate check FILE` tests a change.
 # Routes are not in this file: `raftgate route set` and `raftgate apply` send them to any node.
@@ -195,10 +284,22 @@ address = "{http}"
     }
 
     fn client_environment(&self) -> String {
-        let servers = (1..=self.nodes).map(|id| self.addresses(id, ADMIN_PORT)[1].clone()).join(",");
-        let files =
-            [("CA", "ca.pem"), ("CERT", "client-admin.pem"), ("KEY", "client-admin-key.pem")].into_iter().filter(|_| self.tls);
-        let files = files.map(|(variable, name)| (variable, self.dir.join("certs").join(name).display().to_string()));
+        let servers = (1..=self.nodes)
+            .map(|id| self.addresses(id, ADMIN_PORT)[1].clone())
+            .join(",");
+        let files = [
+            ("CA", "ca.pem"),
+            ("CERT", "client-admin.pem"),
+            ("KEY", "client-admin-key.pem"),
+        ]
+        .into_iter()
+        .filter(|_| self.tls);
+        let files = files.map(|(variable, name)| {
+            (
+                variable,
+                self.dir.join("certs").join(name).display().to_string(),
+            )
+        });
         let mut lines = [("SERVER", servers)]
             .into_iter()
             .chain(files)
@@ -211,14 +312,27 @@ address = "{http}"
         let path = |name: &str| in_shell(&dir.join(name).to_string_lossy());
         if self.hosts.is_empty() {
             out("The configuration is written. Start each node:");
-            (1..=self.nodes).for_each(|id| out(format!("  raftgate serve --config {} &", path(&self.config_name(id)))));
+            (1..=self.nodes).for_each(|id| {
+                out(format!(
+                    "  raftgate serve --config {} &",
+                    path(&self.config_name(id))
+                ))
+            });
         } else {
             for (host, id) in self.hosts.iter().zip(1..) {
-                out(format!("Copy {} to {host}, and there:", path(&format!("node{id}"))));
-                out(format!("  install -g raftgate -m 640 node{id}/* /etc/raftgate && systemctl enable --now raftgate"));
+                out(format!(
+                    "Copy {} to {host}, and there:",
+                    path(&format!("node{id}"))
+                ));
+                out(format!(
+                    "  install -g raftgate -m 640 node{id}/* /etc/raftgate && systemctl enable --now raftgate"
+                ));
             }
         }
-        out(format!("Then:\n  . {}\n  raftgate cluster status\n  raftgate route set app --to HOST:PORT", path("client.env")));
+        out(format!(
+            "Then:\n  . {}\n  raftgate cluster status\n  raftgate route set app --to HOST:PORT",
+            path("client.env")
+        ));
         if self.tls {
             out("  raftgate certificate set app --cert FILE --key FILE");
             out(format!(

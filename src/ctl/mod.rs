@@ -42,8 +42,9 @@ mod watch;
 use std::process::ExitCode;
 
 pub use arguments::{
-    Arguments, CertsCommand, CheckArguments, ClientCommand, Command, Connection, ConsumerCommand, DemoArguments, EndpointCommand,
-    RecoverArguments, RestoreArguments, SecretsCommand, ServeArguments,
+    Arguments, CertsCommand, CheckArguments, ClientCommand, Command, Connection, ConsumerCommand,
+    DemoArguments, EndpointCommand, RecoverArguments, RestoreArguments, SecretsCommand,
+    ServeArguments,
 };
 use arguments::{Kinds, RouteCommand};
 pub use ask::{confirm, say};
@@ -63,7 +64,11 @@ const DIFFERS: u8 = 3;
 pub async fn run(connection: Connection, command: ClientCommand) -> ExitCode {
     let secrets = possible_secrets(&connection, &command);
     answer(&connection, command).await.unwrap_or_else(|error| {
-        print::error(&secrets.iter().fold(chain(&error), |text, secret| text.replace(secret, HIDDEN)));
+        print::error(
+            &secrets
+                .iter()
+                .fold(chain(&error), |text, secret| text.replace(secret, HIDDEN)),
+        );
         ExitCode::FAILURE
     })
 }
@@ -72,13 +77,22 @@ pub async fn run(connection: Connection, command: ClientCommand) -> ExitCode {
 /// long enough to be an API key.
 fn possible_secrets(connection: &Connection, command: &ClientCommand) -> Vec<String> {
     let names = match command {
-        ClientCommand::Get { kind: Kinds::One(kind), name, .. } if kind.name == "Consumer" => name.as_slice(),
+        ClientCommand::Get {
+            kind: Kinds::One(kind),
+            name,
+            ..
+        } if kind.name == "Consumer" => name.as_slice(),
         ClientCommand::Delete { kind, names, .. } if kind.name == "Consumer" => names.as_slice(),
         _ => &[],
     };
     // Replacing a very short token would garble ordinary words.
     let token = connection.token.iter().filter(|token| token.len() >= 12);
-    names.iter().filter(|name| name.len() >= 20).chain(token).cloned().collect()
+    names
+        .iter()
+        .filter(|name| name.len() >= 20)
+        .chain(token)
+        .cloned()
+        .collect()
 }
 
 /// Makes certificates.
@@ -113,31 +127,56 @@ pub fn fail(error: &anyhow::Error) -> ExitCode {
 
 /// The message and its causes; a cause that the message before it tells already is left out.
 fn chain(error: &anyhow::Error) -> String {
-    error.chain().map(ToString::to_string).fold(String::new(), |text, cause| match text.as_str() {
-        "" => cause,
-        told if told.contains(&cause) => text,
-        told => format!("{told}: {cause}"),
-    })
+    error
+        .chain()
+        .map(ToString::to_string)
+        .fold(String::new(), |text, cause| match text.as_str() {
+            "" => cause,
+            told if told.contains(&cause) => text,
+            told => format!("{told}: {cause}"),
+        })
 }
 
 async fn answer(connection: &Connection, command: ClientCommand) -> anyhow::Result<ExitCode> {
     let client = Client::new(connection)?;
     let done = match command {
         ClientCommand::Diff(arguments) => {
-            return Ok(if apply::diff(&client, arguments).await? { DIFFERS.into() } else { ExitCode::SUCCESS });
+            return Ok(if apply::diff(&client, arguments).await? {
+                DIFFERS.into()
+            } else {
+                ExitCode::SUCCESS
+            });
         }
         ClientCommand::Certificate(command) => certificate::run(&client, &command).await,
         ClientCommand::Apply { apply } => apply::run(&client, &apply).await,
-        ClientCommand::Get { kind: Kinds::All, name: None, local, output } => show::get_all(&client, local, output).await,
-        ClientCommand::Get { kind: Kinds::All, .. } => anyhow::bail!("`get all` takes no name: give the resource's kind"),
-        ClientCommand::Get { kind: Kinds::One(kind), name, local, output } => {
-            show::get(&client, kind, name.as_deref(), local, output).await
-        }
+        ClientCommand::Get {
+            kind: Kinds::All,
+            name: None,
+            local,
+            output,
+        } => show::get_all(&client, local, output).await,
+        ClientCommand::Get {
+            kind: Kinds::All, ..
+        } => anyhow::bail!("`get all` takes no name: give the resource's kind"),
+        ClientCommand::Get {
+            kind: Kinds::One(kind),
+            name,
+            local,
+            output,
+        } => show::get(&client, kind, name.as_deref(), local, output).await,
         ClientCommand::Consumer(command) => consumer::run(&client, &command).await,
         ClientCommand::Endpoint(command) => endpoint::run(&client, &command).await,
         ClientCommand::Delete { kind, names, yes } => delete::run(&client, kind, &names, yes).await,
         ClientCommand::Route(RouteCommand::Set { route }) => route::set(&client, &route).await,
-        ClientCommand::Explain { url, method, headers, listener, source_address, revision, output } => {
+        ClientCommand::Explain {
+            url,
+            method,
+            headers,
+            listener,
+            source_address,
+            revision,
+            output,
+        } => {
             let url = explain::whole_url(&url);
             if let Some(fault) = explain::without_host(&url, &headers) {
                 anyhow::bail!(fault);
@@ -151,9 +190,19 @@ async fn answer(connection: &Connection, command: ClientCommand) -> anyhow::Resu
             }
             explain::explain(&client, &question, output).await
         }
-        ClientCommand::History { asked, limit, output } => history::run(&client, asked.as_deref(), limit, output).await,
-        ClientCommand::Rollback { revision, dry_run, wait } => history::roll_back(&client, revision, dry_run, wait).await,
-        ClientCommand::Watch { from, kind, output } => watch::run(&client, from, kind, output).await,
+        ClientCommand::History {
+            asked,
+            limit,
+            output,
+        } => history::run(&client, asked.as_deref(), limit, output).await,
+        ClientCommand::Rollback {
+            revision,
+            dry_run,
+            wait,
+        } => history::roll_back(&client, revision, dry_run, wait).await,
+        ClientCommand::Watch { from, kind, output } => {
+            watch::run(&client, from, kind, output).await
+        }
         ClientCommand::Backup { file, local } => backup::run(&client, &file, local).await,
         ClientCommand::Cluster(command) => cluster::run(&client, &command).await,
     };
@@ -167,8 +216,14 @@ mod tests {
     #[test]
     fn causes_are_told_once() {
         let inner = std::io::Error::other("no such file");
-        assert_eq!(chain(&anyhow::Error::new(inner).context("file a: no such file")), "file a: no such file");
+        assert_eq!(
+            chain(&anyhow::Error::new(inner).context("file a: no such file")),
+            "file a: no such file"
+        );
         let inner = std::io::Error::other("refused");
-        assert_eq!(chain(&anyhow::Error::new(inner).context("GET /x")), "GET /x: refused");
+        assert_eq!(
+            chain(&anyhow::Error::new(inner).context("GET /x")),
+            "GET /x: refused"
+        );
     }
 }

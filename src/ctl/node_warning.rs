@@ -15,19 +15,37 @@ pub(super) struct NodeWarning<'a> {
 impl NodeWarning<'_> {
     /// `None`: it is about no resource.
     pub(super) fn read(text: &str) -> Option<NodeWarning<'_>> {
-        let (resource, rest) = text.split_once(": ").filter(|(resource, _)| resource.ends_with('"'))?;
+        let (resource, rest) = text
+            .split_once(": ")
+            .filter(|(resource, _)| resource.ends_with('"'))?;
         let pointed = || {
-            let (pointer, message) = rest.strip_prefix("/operations/").or(rest.strip_prefix("/items/"))?.split_once(": ")?;
+            let (pointer, message) = rest
+                .strip_prefix("/operations/")
+                .or(rest.strip_prefix("/items/"))?
+                .split_once(": ")?;
             let (index, field) = pointer.split_once('/')?;
-            Some(NodeWarning { resource, pointer: Some((index.parse().ok()?, field)), message })
+            Some(NodeWarning {
+                resource,
+                pointer: Some((index.parse().ok()?, field)),
+                message,
+            })
         };
-        pointed().or(Some(NodeWarning { resource, pointer: None, message: rest }))
+        pointed().or(Some(NodeWarning {
+            resource,
+            pointer: None,
+            message: rest,
+        }))
     }
 }
 
 /// `response` with each of its warnings passed through `reword`.
 pub(super) fn reworded(mut response: Value, reword: impl Fn(&str) -> String) -> Value {
-    for warning in response.get_mut("warnings").and_then(Value::as_array_mut).into_iter().flatten() {
+    for warning in response
+        .get_mut("warnings")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+    {
         if let Value::String(text) = warning {
             *text = reword(text);
         }
@@ -36,16 +54,37 @@ pub(super) fn reworded(mut response: Value, reword: impl Fn(&str) -> String) -> 
 }
 
 /// The outcome of a write with flags in place of pointers. `flags` has a part of each pointer, or of a warning without one, and its flag.
-pub(super) fn in_flags(outcome: Result<Value, CallError>, flags: &[(&str, &str)]) -> Result<Value, CallError> {
-    let flag_of = |pointer: &str| flags.iter().find(|(part, _)| pointer.contains(part)).map(|(_, flag)| *flag);
+pub(super) fn in_flags(
+    outcome: Result<Value, CallError>,
+    flags: &[(&str, &str)],
+) -> Result<Value, CallError> {
+    let flag_of = |pointer: &str| {
+        flags
+            .iter()
+            .find(|(part, _)| pointer.contains(part))
+            .map(|(_, flag)| *flag)
+    };
     let reword = |text: &str| {
-        let NodeWarning { resource, pointer, message } = NodeWarning::read(text)?;
-        let of_spec = || message.split_once(": ").filter(|_| message.starts_with('/'));
-        let (field, message) = pointer.map(|(_, field)| (field, message)).or_else(of_spec).unwrap_or((message, message));
+        let NodeWarning {
+            resource,
+            pointer,
+            message,
+        } = NodeWarning::read(text)?;
+        let of_spec = || {
+            message
+                .split_once(": ")
+                .filter(|_| message.starts_with('/'))
+        };
+        let (field, message) = pointer
+            .map(|(_, field)| (field, message))
+            .or_else(of_spec)
+            .unwrap_or((message, message));
         Some(format!("{resource}: {}: {message}", flag_of(field)?))
     };
     match outcome {
-        Ok(response) => Ok(reworded(response, |text| reword(text).unwrap_or_else(|| text.to_owned()))),
+        Ok(response) => Ok(reworded(response, |text| {
+            reword(text).unwrap_or_else(|| text.to_owned())
+        })),
         Err(CallError::Refused(mut problem)) => {
             for (pointer, _) in &mut problem.errors {
                 if let Some(flag) = flag_of(pointer) {

@@ -52,7 +52,10 @@ pub(super) fn warning(text: &str) {
 
 /// Fails if `--strict` is set and there were warnings.
 pub(super) fn check_strict(is_strict: bool, warning_count: usize) -> anyhow::Result<()> {
-    anyhow::ensure!(!is_strict || warning_count == 0, "--strict treats warnings as errors; found {warning_count}");
+    anyhow::ensure!(
+        !is_strict || warning_count == 0,
+        "--strict treats warnings as errors; found {warning_count}"
+    );
     Ok(())
 }
 
@@ -68,22 +71,40 @@ pub(super) fn raw(value: &Value, output: Output) -> anyhow::Result<bool> {
 
 /// Rows under headings, in columns.
 pub(super) fn table(headings: &[&str], rows: &[Vec<String>]) {
-    columns(&mut vec![0; headings.len()], Some(headings), rows).iter().for_each(out);
+    columns(&mut vec![0; headings.len()], Some(headings), rows)
+        .iter()
+        .for_each(out);
 }
 
 /// Lines of columns that are at least as wide as `widths`, which become as wide as those are.
-pub(super) fn columns(widths: &mut [usize], headings: Option<&[&str]>, rows: &[Vec<String>]) -> Vec<String> {
-    let headings = headings.map(|headings| headings.iter().map(|heading| (*heading).to_owned()).collect::<Vec<_>>());
+pub(super) fn columns(
+    widths: &mut [usize],
+    headings: Option<&[&str]>,
+    rows: &[Vec<String>],
+) -> Vec<String> {
+    let headings = headings.map(|headings| {
+        headings
+            .iter()
+            .map(|heading| (*heading).to_owned())
+            .collect::<Vec<_>>()
+    });
     for row in headings.iter().chain(rows) {
         for (width, cell) in widths.iter_mut().zip(row) {
             *width = cell.chars().count().max(*width);
         }
     }
     let line = |row: &Vec<String>| {
-        let cells = row.iter().zip(&*widths).map(|(cell, width)| format!("{cell:<width$}"));
+        let cells = row
+            .iter()
+            .zip(&*widths)
+            .map(|(cell, width)| format!("{cell:<width$}"));
         cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
     };
-    headings.iter().map(|headings| styled(STRONG, line(headings))).chain(rows.iter().map(line)).collect()
+    headings
+        .iter()
+        .map(|headings| styled(STRONG, line(headings)))
+        .chain(rows.iter().map(line))
+        .collect()
 }
 
 /// A text field of an answer, or nothing.
@@ -93,12 +114,19 @@ pub(super) fn text<'a>(value: &'a Value, key: &str) -> &'a str {
 
 /// A list of an answer, or an empty one.
 pub(super) fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
-    value.get(key).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+    value
+        .get(key)
+        .and_then(Value::as_array)
+        .map_or(&[], Vec::as_slice)
 }
 
 /// The warnings of a response.
 pub(super) fn warnings_of(response: &Value) -> Vec<String> {
-    list(response, "warnings").iter().filter_map(Value::as_str).map(str::to_owned).collect()
+    list(response, "warnings")
+        .iter()
+        .filter_map(Value::as_str)
+        .map(str::to_owned)
+        .collect()
 }
 
 /// A field of an answer as people write it: strings without quotes, null as `-`.
@@ -116,11 +144,20 @@ mod tests {
 
     #[test]
     fn columns_are_as_wide_as_their_widest_cell() {
-        let rows = [vec!["a".to_owned(), "1".to_owned()], vec!["longer".to_owned(), String::new()]];
+        let rows = [
+            vec!["a".to_owned(), "1".to_owned()],
+            vec!["longer".to_owned(), String::new()],
+        ];
         let mut widths = [0; 2];
         let lines = columns(&mut widths, Some(&["NAME", "REV"]), &rows);
-        let lines: Vec<String> = lines.iter().map(|line| anstream::adapter::strip_str(line).to_string()).collect();
+        let lines: Vec<String> = lines
+            .iter()
+            .map(|line| anstream::adapter::strip_str(line).to_string())
+            .collect();
         assert_eq!(lines, ["NAME    REV", "a       1", "longer"]);
-        assert_eq!(columns(&mut widths, None, &[vec!["b".to_owned(), "22".to_owned()]]), ["b       22"]);
+        assert_eq!(
+            columns(&mut widths, None, &[vec!["b".to_owned(), "22".to_owned()]]),
+            ["b       22"]
+        );
     }
 }

@@ -40,10 +40,17 @@ impl Reading {
     }
 
     /// Begins to read by `read`, on a thread that may outlive this where it waits for a standard input that never ends.
-    pub(super) fn by(read: impl FnOnce(&mut Batches) -> Result<(), DocumentError> + Send + 'static) -> Reading {
+    pub(super) fn by(
+        read: impl FnOnce(&mut Batches) -> Result<(), DocumentError> + Send + 'static,
+    ) -> Reading {
         let files = Arc::new(Mutex::new(Files::default()));
         let (sender, messages) = mpsc::channel(BATCHES_AHEAD);
-        let mut batches = Batches { files: Arc::clone(&files), sender, batch: Vec::new(), byte_count: 0 };
+        let mut batches = Batches {
+            files: Arc::clone(&files),
+            sender,
+            batch: Vec::new(),
+            byte_count: 0,
+        };
         thread::spawn(move || {
             let end = read(&mut batches).map(|()| Message::End);
             if batches.hand_over() {
@@ -64,7 +71,9 @@ impl Reading {
         Reading::batch(self.messages.blocking_recv())
     }
 
-    fn batch(message: Option<Result<Message, DocumentError>>) -> Result<Option<Vec<Item>>, DocumentError> {
+    fn batch(
+        message: Option<Result<Message, DocumentError>>,
+    ) -> Result<Option<Vec<Item>>, DocumentError> {
         match message {
             Some(Ok(Message::Batch(batch))) => Ok(Some(batch)),
             Some(Ok(Message::End)) => Ok(None),

@@ -20,7 +20,10 @@ pub fn run_secrets(command: &SecretsCommand) -> anyhow::Result<ExitCode> {
     match command {
         SecretsCommand::NewKey { file } => {
             let id = create_key_file(file)?;
-            out(format!("{}: a new key, {id}; copy it to every node and name it there in secrets.key_file", file.display()));
+            out(format!(
+                "{}: a new key, {id}; copy it to every node and name it there in secrets.key_file",
+                file.display()
+            ));
         }
         SecretsCommand::Export { node, file } => export(node, file)?,
     }
@@ -39,14 +42,26 @@ fn export(node: &NodeArguments, file: &Path) -> anyhow::Result<()> {
     let Some(id) = id else {
         match key_file {
             Some(key_file) => {
-                bail!("the cluster has made no key, for the configuration names one, {}: copy that", key_file.display())
+                bail!(
+                    "the cluster has made no key, for the configuration names one, {}: copy that",
+                    key_file.display()
+                )
             }
-            None => bail!("{}: the cluster has made no key yet; it does once all members are up", config.data_dir.display()),
+            None => bail!(
+                "{}: the cluster has made no key yet; it does once all members are up",
+                config.data_dir.display()
+            ),
         }
     };
-    out(format!("{}: the key {id}; keep it apart from backups: `raftgate restore --key-file` takes it", file.display()));
+    out(format!(
+        "{}: the key {id}; keep it apart from backups: `raftgate restore --key-file` takes it",
+        file.display()
+    ));
     if let Some(key_file) = key_file {
-        note(format!("what was encrypted since the configuration names a key needs that one too: {}", key_file.display()));
+        note(format!(
+            "what was encrypted since the configuration names a key needs that one too: {}",
+            key_file.display()
+        ));
     }
     Ok(())
 }

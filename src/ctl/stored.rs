@@ -5,7 +5,11 @@ use serde_json::Value;
 use super::client::{CallError, Client};
 
 /// The resource `name` of the kind that the admin API's paths call `plural`. `None`: it does not exist.
-pub(super) async fn find(client: &Client, plural: &str, name: &str) -> Result<Option<Value>, CallError> {
+pub(super) async fn find(
+    client: &Client,
+    plural: &str,
+    name: &str,
+) -> Result<Option<Value>, CallError> {
     find_at(client, &format!("/v1/{plural}/{}", segment(name))).await
 }
 

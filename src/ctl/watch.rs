@@ -15,20 +15,38 @@ use super::print::{columns, note, write};
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// `watch`
-pub(super) async fn run(client: &Client, from: Option<u64>, kind: Option<Kind>, output: Output) -> anyhow::Result<()> {
-    let mut watch = Watch { seen: from, line: Vec::new(), widths: vec![0; 4], output };
+pub(super) async fn run(
+    client: &Client,
+    from: Option<u64>,
+    kind: Option<Kind>,
+    output: Output,
+) -> anyhow::Result<()> {
+    let mut watch = Watch {
+        seen: from,
+        line: Vec::new(),
+        widths: vec![0; 4],
+        output,
+    };
     loop {
         let kind = kind.map(|kind| format!("kind={}", kind.name));
-        let from = watch.seen.map(|revision| format!("fromRevision={revision}"));
+        let from = watch
+            .seen
+            .map(|revision| format!("fromRevision={revision}"));
         let query: Vec<String> = from.into_iter().chain(kind).collect();
         let before = watch.seen;
         let path = format!("/v1/watch?{}", query.join("&"));
-        match client.download(&path, "application/x-ndjson", |piece| watch.take(piece)).await {
+        match client
+            .download(&path, "application/x-ndjson", |piece| watch.take(piece))
+            .await
+        {
             // A node that stops ends it, and another one goes on. What came of a line comes again.
             Ok(revision) => watch.seen = watch.seen.or_else(|| revision.parse().ok()),
             Err(error) if is_enough(&error) => return Ok(()),
             Err(error) if watch.seen == before => return Err(error),
-            Err(error) => note(format!("{error:#}: going on after revision {}", watch.seen.unwrap_or_default())),
+            Err(error) => note(format!(
+                "{error:#}: going on after revision {}",
+                watch.seen.unwrap_or_default()
+            )),
         }
         watch.line.clear();
         sleep(PAUSE).await;
@@ -37,7 +55,9 @@ pub(super) async fn run(client: &Client, from: Option<u64>, kind: Option<Kind>, 
 
 /// Whether nobody reads what is printed, as under `| head`.
 fn is_enough(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
+    error
+        .downcast_ref::<io::Error>()
+        .is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
 }
 
 struct Watch {
@@ -67,12 +87,22 @@ impl Watch {
         }
         let revision: Value = serde_json::from_slice(line)?;
         let Some(number) = revision.get("revision").and_then(Value::as_u64) else {
-            return Err(io::Error::other(revision["detail"].as_str().unwrap_or("the node said something else").to_owned()));
+            return Err(io::Error::other(
+                revision["detail"]
+                    .as_str()
+                    .unwrap_or("the node said something else")
+                    .to_owned(),
+            ));
         };
         let lines = match self.output {
             Output::Table => columns(&mut self.widths, None, &[row(&revision)]),
             Output::Json => vec![String::from_utf8_lossy(line).into_owned()],
-            Output::Yaml => vec![format!("---\n{}", serde_norway::to_string(&revision).map_err(io::Error::other)?.trim_end())],
+            Output::Yaml => vec![format!(
+                "---\n{}",
+                serde_norway::to_string(&revision)
+                    .map_err(io::Error::other)?
+                    .trim_end()
+            )],
         };
         write(&lines)?;
         self.seen = Some(number);

@@ -66,7 +66,9 @@ pub(super) struct Counts {
 }
 
 fn unix_now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs())
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |now| now.as_secs())
 }
 
 fn is_ready(instance: &Instance) -> bool {
@@ -76,19 +78,29 @@ fn is_ready(instance: &Instance) -> bool {
 impl Instances {
     /// Continues from the instances that the previous leader wrote, without extending its holds.
     pub(super) fn new(guard: DropGuard, present: InstanceSet) -> Instances {
-        let (held, listed): (InstanceSet, InstanceSet) =
-            present.into_iter().partition(|(_, instance)| instance.held_until.is_some());
+        let (held, listed): (InstanceSet, InstanceSet) = present
+            .into_iter()
+            .partition(|(_, instance)| instance.held_until.is_some());
         let now = Instant::now();
         let departure = |instance: Instance| {
-            let remaining = Duration::from_secs(instance.held_until.unwrap_or(0).saturating_sub(unix_now()));
-            Departure { instance, arrived_at: None, left_at: now, held_until: Some(now + remaining.min(guard.hold)) }
+            let remaining =
+                Duration::from_secs(instance.held_until.unwrap_or(0).saturating_sub(unix_now()));
+            Departure {
+                instance,
+                arrived_at: None,
+                left_at: now,
+                held_until: Some(now + remaining.min(guard.hold)),
+            }
         };
         Instances {
             guard,
             holds_all: false,
             listed,
             arrivals: HashMap::new(),
-            departures: held.into_iter().map(|(id, instance)| (id, departure(instance))).collect(),
+            departures: held
+                .into_iter()
+                .map(|(id, instance)| (id, departure(instance)))
+                .collect(),
             changes: HashMap::new(),
             flapping: BTreeMap::new(),
         }
@@ -96,7 +108,16 @@ impl Instances {
 
     /// Tracks the names of services, each of which is kept for `hold` after it was last listed.
     pub(super) fn of_names(hold: Duration, present: InstanceSet) -> Instances {
-        Instances { holds_all: true, ..Instances::new(DropGuard { hold, max_drop_percent: 0 }, present) }
+        Instances {
+            holds_all: true,
+            ..Instances::new(
+                DropGuard {
+                    hold,
+                    max_drop_percent: 0,
+                },
+                present,
+            )
+        }
     }
 
     /// Accepts the complete set that the registry lists now.
@@ -112,10 +133,22 @@ impl Instances {
             self.note_change(&id, now);
             let arrived_at = self.arrivals.remove(&id);
             if is_ready(&instance) {
-                self.departures.insert(id, Departure { instance, arrived_at, left_at: now, held_until: None });
+                self.departures.insert(
+                    id,
+                    Departure {
+                        instance,
+                        arrived_at,
+                        left_at: now,
+                        held_until: None,
+                    },
+                );
             }
         }
-        let ready = self.listed.values().filter(|instance| is_ready(instance)).count();
+        let ready = self
+            .listed
+            .values()
+            .filter(|instance| is_ready(instance))
+            .count();
         if !self.holds_all {
             self.return_to_reserve(ready);
             self.forget_replaced();
@@ -128,24 +161,45 @@ impl Instances {
         }
     }
 
-    fn note_listed(&mut self, id: &str, before: Option<&Instance>, instance: &Instance, now: Instant) {
+    fn note_listed(
+        &mut self,
+        id: &str,
+        before: Option<&Instance>,
+        instance: &Instance,
+        now: Instant,
+    ) {
         let has_returned = self.departures.remove(id).is_some();
         let has_changed_recently = self.changes.contains_key(id);
-        if is_ready(instance) && !before.is_some_and(is_ready) && !has_returned && !has_changed_recently {
+        if is_ready(instance)
+            && !before.is_some_and(is_ready)
+            && !has_returned
+            && !has_changed_recently
+        {
             self.arrivals.insert(id.to_owned(), now);
         }
         // The first sight of an instance is not a change.
-        if before.map_or(has_changed_recently, |before| before.status != instance.status) {
+        if before.map_or(has_changed_recently, |before| {
+            before.status != instance.status
+        }) {
             self.note_change(id, now);
         }
     }
 
     /// Pairs departures with later arrivals, and forgets both: that was a deploy, not a loss.
     fn forget_replaced(&mut self) {
-        let mut arrivals: Vec<(Instant, String)> = self.arrivals.iter().map(|(id, at)| (*at, id.clone())).collect();
+        let mut arrivals: Vec<(Instant, String)> = self
+            .arrivals
+            .iter()
+            .map(|(id, at)| (*at, id.clone()))
+            .collect();
         arrivals.sort();
-        let replaceable = self.departures.iter().filter(|(_, departure)| departure.instance.held_among.is_none());
-        let mut departures: Vec<_> = replaceable.map(|(id, departure)| (departure.arrived_at, id.clone())).collect();
+        let replaceable = self
+            .departures
+            .iter()
+            .filter(|(_, departure)| departure.instance.held_among.is_none());
+        let mut departures: Vec<_> = replaceable
+            .map(|(id, departure)| (departure.arrived_at, id.clone()))
+            .collect();
         // The newest instances have the fewest possible replacements, so they choose first.
         departures.sort_by_key(|(arrived_at, _)| Reverse(*arrived_at));
         for (arrived_at, id) in departures {
@@ -177,7 +231,8 @@ impl Instances {
     /// Otherwise the first instance that registers again would get all requests.
     fn use_reserve(&mut self, now: Instant) {
         let is_lost_now = |departure: &&mut Departure| {
-            departure.held_until.is_some() && (departure.instance.held_among.is_some() || now - departure.left_at <= SAME_LOSS)
+            departure.held_until.is_some()
+                && (departure.instance.held_among.is_some() || now - departure.left_at <= SAME_LOSS)
         };
         let lost: Vec<&mut Departure> = self.departures.values_mut().filter(is_lost_now).collect();
         let count = u32::try_from(lost.len()).unwrap_or(u32::MAX);
@@ -189,7 +244,10 @@ impl Instances {
     /// Ends that normal use once at least half as many instances are ready again.
     fn return_to_reserve(&mut self, ready: usize) {
         for departure in self.departures.values_mut() {
-            departure.instance.held_among.take_if(|count| 2 * ready >= *count as usize);
+            departure
+                .instance
+                .held_among
+                .take_if(|count| 2 * ready >= *count as usize);
         }
     }
 
@@ -203,10 +261,18 @@ impl Instances {
 
     fn expire(&mut self, now: Instant) {
         self.arrivals.retain(|_, at| now - *at < DROP_WINDOW);
-        self.departures.retain(|_, departure| departure.held_until.unwrap_or(departure.left_at + DROP_WINDOW) > now);
+        self.departures.retain(|_, departure| {
+            departure
+                .held_until
+                .unwrap_or(departure.left_at + DROP_WINDOW)
+                > now
+        });
         self.flapping.retain(|_, until| *until > now);
         self.changes.retain(|_, changes| {
-            while changes.front().is_some_and(|at| now.duration_since(*at) >= FLAP_WINDOW) {
+            while changes
+                .front()
+                .is_some_and(|at| now.duration_since(*at) >= FLAP_WINDOW)
+            {
                 changes.pop_front();
             }
             !changes.is_empty()
@@ -214,7 +280,9 @@ impl Instances {
     }
 
     fn held(&self) -> impl Iterator<Item = (&String, &Departure)> {
-        self.departures.iter().filter(|(_, departure)| departure.held_until.is_some())
+        self.departures
+            .iter()
+            .filter(|(_, departure)| departure.held_until.is_some())
     }
 
     /// Returns the instances to replicate, which are valid until [`Instances::next_change`].
@@ -224,7 +292,10 @@ impl Instances {
         for (id, instance) in &mut used {
             instance.is_flapping |= self.flapping.contains_key(id);
         }
-        used.extend(self.held().map(|(id, departure)| (id.clone(), departure.instance.clone())));
+        used.extend(
+            self.held()
+                .map(|(id, departure)| (id.clone(), departure.instance.clone())),
+        );
         used
     }
 
@@ -240,22 +311,44 @@ impl Instances {
 
     /// Returns the time at which the next hold or flapping mark ends.
     pub(super) fn next_change(&self) -> Option<Instant> {
-        self.departures.values().filter_map(|departure| departure.held_until).chain(self.flapping.values().copied()).min()
+        self.departures
+            .values()
+            .filter_map(|departure| departure.held_until)
+            .chain(self.flapping.values().copied())
+            .min()
     }
 
     /// Explains why the instances in use differ from the registry's list, if they do.
     pub(super) fn problem(&self) -> Option<String> {
         let named = |ids: &[&String]| {
             let more = if ids.len() > NAMED_MAX { ", ..." } else { "" };
-            format!("{}{more}", ids.iter().take(NAMED_MAX).map(|id| id.as_str()).collect::<Vec<_>>().join(", "))
+            format!(
+                "{}{more}",
+                ids.iter()
+                    .take(NAMED_MAX)
+                    .map(|id| id.as_str())
+                    .collect::<Vec<_>>()
+                    .join(", ")
+            )
         };
         let held: Vec<&String> = self.held().map(|(id, _)| id).collect();
         if !held.is_empty() {
-            return Some(format!("{} of its endpoints disappeared at once and are held (guard): {}", held.len(), named(&held)));
+            return Some(format!(
+                "{} of its endpoints disappeared at once and are held (guard): {}",
+                held.len(),
+                named(&held)
+            ));
         }
-        let flapping: Vec<&String> = self.flapping.keys().filter(|id| self.listed.contains_key(*id)).collect();
+        let flapping: Vec<&String> = self
+            .flapping
+            .keys()
+            .filter(|id| self.listed.contains_key(*id))
+            .collect();
         (!flapping.is_empty()).then(|| {
-            format!("endpoints that change more than {CHANGES_MAX} times a minute get no requests: {}", named(&flapping))
+            format!(
+                "endpoints that change more than {CHANGES_MAX} times a minute get no requests: {}",
+                named(&flapping)
+            )
         })
     }
 
@@ -265,9 +358,22 @@ impl Instances {
     }
 
     pub(super) fn counts(&self) -> Counts {
-        let ready = self.listed.values().filter(|instance| is_ready(instance)).count();
-        let flapping = self.flapping.keys().filter(|id| self.listed.contains_key(*id)).count();
-        Counts { ready, others: self.listed.len() - ready, held: self.held().count(), flapping }
+        let ready = self
+            .listed
+            .values()
+            .filter(|instance| is_ready(instance))
+            .count();
+        let flapping = self
+            .flapping
+            .keys()
+            .filter(|id| self.listed.contains_key(*id))
+            .count();
+        Counts {
+            ready,
+            others: self.listed.len() - ready,
+            held: self.held().count(),
+            flapping,
+        }
     }
 }
 
@@ -276,11 +382,19 @@ mod tests {
     use super::*;
 
     fn set(numbers: impl IntoIterator<Item = u16>) -> InstanceSet {
-        numbers.into_iter().map(|port| Instance::new("a", Some(port))).map(|instance| (instance.id(), instance)).collect()
+        numbers
+            .into_iter()
+            .map(|port| Instance::new("a", Some(port)))
+            .map(|instance| (instance.id(), instance))
+            .collect()
     }
 
     fn ports(instances: &mut Instances, now: Instant) -> Vec<u16> {
-        instances.used(now).values().filter_map(|instance| instance.port).collect()
+        instances
+            .used(now)
+            .values()
+            .filter_map(|instance| instance.port)
+            .collect()
     }
 
     #[test]
@@ -292,19 +406,34 @@ mod tests {
         assert_eq!(ports(&mut instances, at(0)), [1, 2, 3, 4], "half of them");
         let mut instances = Instances::new(DropGuard::DEFAULT, set(1..=3));
         instances.list(set(1..=2), at(0));
-        assert_eq!(ports(&mut instances, at(0)), [1, 2], "less than half of them may go");
+        assert_eq!(
+            ports(&mut instances, at(0)),
+            [1, 2],
+            "less than half of them may go"
+        );
         instances.list(set([1]), at(30));
-        assert_eq!(ports(&mut instances, at(30)), [1, 2], "two of three within a minute");
+        assert_eq!(
+            ports(&mut instances, at(30)),
+            [1, 2],
+            "two of three within a minute"
+        );
         instances.list(set([]), at(40));
         assert_eq!(ports(&mut instances, at(40)), [1, 2]);
         assert_eq!(instances.next_change(), Some(at(90)));
         assert_eq!(ports(&mut instances, at(90)), [1]);
         instances.list(set([1, 7]), at(95));
-        assert_eq!((ports(&mut instances, at(95)), instances.counts().held), (vec![1, 7], 0));
+        assert_eq!(
+            (ports(&mut instances, at(95)), instances.counts().held),
+            (vec![1, 7], 0)
+        );
         assert_eq!(ports(&mut instances, at(300)), [1, 7]);
         instances.list(set([]), at(300));
         assert_eq!(ports(&mut instances, at(359)), [1, 7]);
-        assert_eq!(ports(&mut instances, at(361)), [0; 0], "they are really gone");
+        assert_eq!(
+            ports(&mut instances, at(361)),
+            [0; 0],
+            "they are really gone"
+        );
     }
 
     #[test]
@@ -313,8 +442,13 @@ mod tests {
         let mut instances = Instances::new(DropGuard::DEFAULT, set([1]));
         instances.list(set([]), now);
         let mut left = instances.used(now);
-        assert!(left.values().all(|instance| instance.held_until.is_some_and(|until| until >= unix_now() + 59)));
-        left.values_mut().for_each(|instance| instance.held_until = Some(unix_now() + 10));
+        assert!(left.values().all(|instance| {
+            instance
+                .held_until
+                .is_some_and(|until| until >= unix_now() + 59)
+        }));
+        left.values_mut()
+            .for_each(|instance| instance.held_until = Some(unix_now() + 10));
         let mut next = Instances::new(DropGuard::DEFAULT, left);
         next.list(set([]), now);
         assert_eq!(ports(&mut next, now + Duration::from_secs(8)), [1]);
@@ -324,14 +458,29 @@ mod tests {
     #[test]
     fn the_guard_can_be_off_and_lets_single_ones_go() {
         let now = Instant::now();
-        let off = DropGuard { hold: Duration::ZERO, ..DropGuard::DEFAULT };
+        let off = DropGuard {
+            hold: Duration::ZERO,
+            ..DropGuard::DEFAULT
+        };
         let mut instances = Instances::new(off, set(1..=4));
         instances.list(set([]), now);
         assert_eq!(ports(&mut instances, now), [0; 0]);
-        let mut instances = Instances::new(DropGuard { max_drop_percent: 100, ..DropGuard::DEFAULT }, set(1..=4));
+        let mut instances = Instances::new(
+            DropGuard {
+                max_drop_percent: 100,
+                ..DropGuard::DEFAULT
+            },
+            set(1..=4),
+        );
         instances.list(set([5]), now);
         assert_eq!(ports(&mut instances, now), [5]);
-        let mut instances = Instances::new(DropGuard { max_drop_percent: 0, ..DropGuard::DEFAULT }, set(1..=4));
+        let mut instances = Instances::new(
+            DropGuard {
+                max_drop_percent: 0,
+                ..DropGuard::DEFAULT
+            },
+            set(1..=4),
+        );
         instances.list(set(1..=3), now);
         assert_eq!(ports(&mut instances, now), [1, 2, 3]);
         instances.list(set(1..=2), now);
@@ -341,8 +490,22 @@ mod tests {
     #[test]
     fn replaced_instances_are_not_held() {
         let start = Instant::now();
-        let rolling: &[&[u16]] = &[&[1, 2, 3, 4], &[2, 3, 4], &[2, 3, 4, 5], &[3, 4, 5], &[3, 4, 5, 6], &[4, 5, 6]];
-        let old_first: &[&[u16]] = &[&[2, 3], &[2, 3, 4], &[3, 4], &[3, 4, 5], &[4, 5], &[4, 5, 6]];
+        let rolling: &[&[u16]] = &[
+            &[1, 2, 3, 4],
+            &[2, 3, 4],
+            &[2, 3, 4, 5],
+            &[3, 4, 5],
+            &[3, 4, 5, 6],
+            &[4, 5, 6],
+        ];
+        let old_first: &[&[u16]] = &[
+            &[2, 3],
+            &[2, 3, 4],
+            &[3, 4],
+            &[3, 4, 5],
+            &[4, 5],
+            &[4, 5, 6],
+        ];
         let blue_green: &[&[u16]] = &[&[1, 2, 3, 4, 5, 6], &[4, 5, 6]];
         for lists in [rolling, old_first, blue_green, &[&[4, 5, 6]]] {
             let mut instances = Instances::new(DropGuard::DEFAULT, set(1..=3));
@@ -363,7 +526,12 @@ mod tests {
             instances.list(set(ports.iter().copied()), now);
             let used = instances.used(now).into_values();
             let (reserve, normal): (Vec<_>, Vec<_>) = used.partition(Instance::is_reserve);
-            [normal, reserve].map(|group| group.iter().filter_map(|instance| instance.port).collect::<Vec<_>>())
+            [normal, reserve].map(|group| {
+                group
+                    .iter()
+                    .filter_map(|instance| instance.port)
+                    .collect::<Vec<_>>()
+            })
         };
         assert_eq!(list(&[1, 2, 3, 4], 0), [[1, 2, 3, 4], [5, 6, 7, 8]]);
         assert_eq!(list(&[], 10), [[1, 2, 3, 4], [5, 6, 7, 8]]);
@@ -381,7 +549,13 @@ mod tests {
             instances.list(set(if second % 2 == 0 { 1..=1 } else { 1..=2 }), at(second));
         }
         assert_eq!(instances.counts().flapping, 1);
-        let mut marks = |now| instances.used(now).values().map(|instance| instance.is_flapping).collect::<Vec<_>>();
+        let mut marks = |now| {
+            instances
+                .used(now)
+                .values()
+                .map(|instance| instance.is_flapping)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(marks(at(8)), [false, true]);
         assert_eq!(marks(at(80)), [false, false]);
     }

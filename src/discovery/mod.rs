@@ -54,7 +54,9 @@ impl Discovery {
     ///
     /// No thread or runtime could be made.
     pub fn start(options: Options) -> io::Result<Discovery> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
         let (stop, stopped) = oneshot::channel::<()>();
         let run = move || {
             runtime.block_on(async {
@@ -66,8 +68,13 @@ impl Discovery {
             // A look-up of a host name may block a thread for long.
             runtime.shutdown_background();
         };
-        let thread = std::thread::Builder::new().name("discovery".into()).spawn(run)?;
-        Ok(Discovery { stop: Some(stop), thread: Some(thread) })
+        let thread = std::thread::Builder::new()
+            .name("discovery".into())
+            .spawn(run)?;
+        Ok(Discovery {
+            stop: Some(stop),
+            thread: Some(thread),
+        })
     }
 }
 

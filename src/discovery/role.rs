@@ -13,7 +13,9 @@ use super::registries::NAMES;
 use super::source::{Source, remove_metrics};
 use super::target::Target;
 use crate::model::spec::{parse_discovery, parse_service};
-use crate::model::{EndpointChange, EndpointSource, Kind, Name, Resource, ResourceKey, Revision, State};
+use crate::model::{
+    EndpointChange, EndpointSource, Kind, Name, Resource, ResourceKey, Revision, State,
+};
 use crate::observe::Metrics;
 use crate::raft::RegistryStatus;
 
@@ -64,11 +66,20 @@ pub(super) async fn run(options: Options) {
             }
             role = next;
             let target = match role {
-                Role::Leader(term) => Some(Target::Cluster { node: node.clone(), term }),
+                Role::Leader(term) => Some(Target::Cluster {
+                    node: node.clone(),
+                    term,
+                }),
                 Role::Alone => {
-                    tracing::warn!("no leader for {}s: this node follows the service registries itself", PATIENCE.as_secs());
+                    tracing::warn!(
+                        "no leader for {}s: this node follows the service registries itself",
+                        PATIENCE.as_secs()
+                    );
                     live.set_local_endpoints(Some(node.state().endpoints().clone()));
-                    Some(Target::Local { node: node.clone(), live: Arc::clone(live) })
+                    Some(Target::Local {
+                        node: node.clone(),
+                        live: Arc::clone(live),
+                    })
                 }
                 Role::Nobody => None,
             };
@@ -77,7 +88,9 @@ pub(super) async fn run(options: Options) {
             node.report_registries(Vec::new());
         }
         if let Some((since, version)) = overlap
-            && (role == Role::Alone || since.elapsed() >= OVERLAP || node.state().endpoints().version() != version)
+            && (role == Role::Alone
+                || since.elapsed() >= OVERLAP
+                || node.state().endpoints().version() != version)
         {
             overlap = None;
             if role != Role::Alone {
@@ -122,13 +135,28 @@ impl Drop for Running {
 
 impl Sources {
     fn new(target: Target, options: Options) -> Sources {
-        let (seen, wanted, taken, sources) = (State::default(), BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Sources { target, options, seen, wanted, taken, sources }
+        let (seen, wanted, taken, sources) = (
+            State::default(),
+            BTreeMap::new(),
+            BTreeMap::new(),
+            BTreeMap::new(),
+        );
+        Sources {
+            target,
+            options,
+            seen,
+            wanted,
+            taken,
+            sources,
+        }
     }
 
     async fn follow(&mut self) {
         let state = self.target.state();
-        let has_registries = state.resources_after(Kind::Discovery, None).next().is_some();
+        let has_registries = state
+            .resources_after(Kind::Discovery, None)
+            .next()
+            .is_some();
         if !has_registries && self.sources.is_empty() && !self.has_instances(&state) {
             // Nobody uses registries: services need not be looked at.
             return;
@@ -143,19 +171,36 @@ impl Sources {
             self.remove_unused(&state).await;
         }
         self.seen = state;
-        let status = |running: &Running| running.status.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        self.options.node.report_registries(self.sources.values().map(status).collect());
+        let status = |running: &Running| {
+            running
+                .status
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .clone()
+        };
+        self.options
+            .node
+            .report_registries(self.sources.values().map(status).collect());
     }
 
     fn has_instances(&self, state: &State) -> bool {
         let is_same = state.endpoints().version() == self.seen.endpoints().version();
-        !is_same && state.endpoints().sources().any(|source| matches!(source, EndpointSource::Discovery { .. }))
+        !is_same
+            && state
+                .endpoints()
+                .sources()
+                .any(|source| matches!(source, EndpointSource::Discovery { .. }))
     }
 
     /// Notes what services want from registries.
     fn note_services(&mut self, state: &State) {
         for (before, after) in state.changes_since(&self.seen) {
-            let Some(resource) = after.or(before).filter(|resource| resource.key.kind == Kind::Service) else { continue };
+            let Some(resource) = after
+                .or(before)
+                .filter(|resource| resource.key.kind == Kind::Service)
+            else {
+                continue;
+            };
             match after.and_then(|service| wanted(service)) {
                 Some(wanted) => drop(self.wanted.insert(resource.key.name.clone(), wanted)),
                 None => drop(self.wanted.remove(&resource.key.name)),
@@ -169,10 +214,14 @@ impl Sources {
             let resource = state.get(&ResourceKey::new(Kind::Discovery, name.clone()));
             resource.is_some_and(|resource| resource.revision == running.revision)
         };
-        self.sources.retain(|name, running| is_present(name, running));
+        self.sources
+            .retain(|name, running| is_present(name, running));
         self.taken.clear();
         for (source, service) in self.wanted.values() {
-            self.taken.entry(source.clone()).or_default().insert(service.clone());
+            self.taken
+                .entry(source.clone())
+                .or_default()
+                .insert(service.clone());
         }
         for resource in state.resources_after(Kind::Discovery, None) {
             let name = &resource.key.name;
@@ -180,7 +229,9 @@ impl Sources {
             services.extend(with_routes(resource, state));
             let services = services.clone();
             if let Some(running) = self.sources.get(name) {
-                running.services.send_if_modified(|present| std::mem::replace(present, services.clone()) != services);
+                running.services.send_if_modified(|present| {
+                    std::mem::replace(present, services.clone()) != services
+                });
             } else if let Some(running) = start(resource, services, &self.target, &self.options) {
                 self.sources.insert(name.clone(), running);
             }
@@ -191,16 +242,36 @@ impl Sources {
     async fn remove_unused(&self, state: &State) {
         let is_used = |source: &EndpointSource| match source {
             EndpointSource::Registration { .. } => true,
-            EndpointSource::Discovery { discovery, created_revision, service } => {
+            EndpointSource::Discovery {
+                discovery,
+                created_revision,
+                service,
+            } => {
                 let present = state.get(&ResourceKey::new(Kind::Discovery, discovery.clone()));
                 present.is_some_and(|present| present.created_revision == *created_revision)
-                    && self.taken.get(discovery).is_some_and(|taken| taken.contains(service))
+                    && self
+                        .taken
+                        .get(discovery)
+                        .is_some_and(|taken| taken.contains(service))
             }
         };
-        let unused = state.endpoints().sources().filter(|source| !is_used(source)).cloned();
+        let unused = state
+            .endpoints()
+            .sources()
+            .filter(|source| !is_used(source))
+            .cloned();
         let change = |source: EndpointSource| {
-            let remove = state.endpoints().of(&source).map(|(id, _)| id.to_owned()).collect();
-            EndpointChange { base: Some(state.endpoints().source_version(&source)), put: Vec::new(), remove, source }
+            let remove = state
+                .endpoints()
+                .of(&source)
+                .map(|(id, _)| id.to_owned())
+                .collect();
+            EndpointChange {
+                base: Some(state.endpoints().source_version(&source)),
+                put: Vec::new(),
+                remove,
+                source,
+            }
         };
         let changes: Vec<_> = unused.map(change).collect();
         if !changes.is_empty() {
@@ -213,25 +284,48 @@ impl Sources {
 fn wanted(service: &Resource) -> Option<(Name, String)> {
     // Most services want nothing, and there may be a hundred thousand.
     memchr::memmem::find(&service.spec, b"\"discovery\"")?;
-    let spec = parse_service(&serde_json::from_slice(&service.spec).ok()?).ok()?.spec;
+    let spec = parse_service(&serde_json::from_slice(&service.spec).ok()?)
+        .ok()?
+        .spec;
     let discovery = spec.discovery?;
-    Some((discovery.source.clone(), discovery.service_name(&service.key.name).to_owned()))
+    Some((
+        discovery.source.clone(),
+        discovery.service_name(&service.key.name).to_owned(),
+    ))
 }
 
 /// The services that have routes because the registry lists them, and [`NAMES`] to know them.
 fn with_routes(discovery: &Resource, state: &State) -> Vec<String> {
-    let spec = serde_json::from_slice(&discovery.spec).ok().and_then(|document| parse_discovery(&document).ok());
-    let Some(template) = spec.and_then(|parsed| parsed.spec.routes) else { return Vec::new() };
+    let spec = serde_json::from_slice(&discovery.spec)
+        .ok()
+        .and_then(|document| parse_discovery(&document).ok());
+    let Some(template) = spec.and_then(|parsed| parsed.spec.routes) else {
+        return Vec::new();
+    };
     let names = EndpointSource::names(discovery.key.name.clone(), discovery.created_revision);
-    let listed = state.endpoints().of(&names).map(|(service, _)| service).filter(|service| template.includes(service));
+    let listed = state
+        .endpoints()
+        .of(&names)
+        .map(|(service, _)| service)
+        .filter(|service| template.includes(service));
     listed.chain([NAMES]).map(str::to_owned).collect()
 }
 
 /// Starts a source; `None` if its document cannot be read here.
-fn start(resource: &Resource, services: BTreeSet<String>, target: &Target, options: &Options) -> Option<Running> {
-    let spec = parse_discovery(&serde_json::from_slice(&resource.spec).ok()?).ok()?.spec;
+fn start(
+    resource: &Resource,
+    services: BTreeSet<String>,
+    target: &Target,
+    options: &Options,
+) -> Option<Running> {
+    let spec = parse_discovery(&serde_json::from_slice(&resource.spec).ok()?)
+        .ok()?
+        .spec;
     let (name, created_revision) = (resource.key.name.clone(), resource.created_revision);
-    let status = RegistryStatus { name: name.as_str().to_owned(), ..RegistryStatus::default() };
+    let status = RegistryStatus {
+        name: name.as_str().to_owned(),
+        ..RegistryStatus::default()
+    };
     let status = Arc::new(Mutex::new(status));
     let services = watch::Sender::new(services);
     let source = Source::new(
@@ -244,5 +338,12 @@ fn start(resource: &Resource, services: BTreeSet<String>, target: &Target, optio
         Arc::clone(&status),
     );
     let task = tokio::spawn(source.run()).abort_handle();
-    Some(Running { revision: resource.revision, services, status, task, name, metrics: options.metrics.clone() })
+    Some(Running {
+        revision: resource.revision,
+        services,
+        status,
+        task,
+        name,
+        metrics: options.metrics.clone(),
+    })
 }

@@ -62,7 +62,16 @@ impl Source {
         services: watch::Receiver<BTreeSet<String>>,
         status: Arc<Mutex<RegistryStatus>>,
     ) -> Source {
-        Source { name, created_revision, spec, target, options, services, status, known: BTreeMap::new() }
+        Source {
+            name,
+            created_revision,
+            spec,
+            target,
+            options,
+            services,
+            status,
+            known: BTreeMap::new(),
+        }
     }
 
     /// Runs until it is aborted.
@@ -83,8 +92,16 @@ impl Source {
         loop {
             let now = Instant::now();
             let is_changed = self.known.values().any(|known| known.is_changed);
-            let next_change = self.known.values().filter_map(|known| known.instances.next_change()).min();
-            let wake = if is_changed { Some(next_write) } else { next_change };
+            let next_change = self
+                .known
+                .values()
+                .filter_map(|known| known.instances.next_change())
+                .min();
+            let wake = if is_changed {
+                Some(next_write)
+            } else {
+                next_change
+            };
             tokio::select! {
                 biased;
                 1.. = received.recv_many(&mut waiting, REPORTS_MAX) => self.note_latest(&mut waiting),
@@ -123,12 +140,20 @@ impl Source {
             let (source, is_names) = (self.source(&service), service == NAMES);
             self.known.entry(service).or_insert_with(|| {
                 let present = state.endpoints().of(&source);
-                let present = present.filter_map(|(id, document)| Some((id.to_owned(), Instance::read(document)?))).collect();
+                let present = present
+                    .filter_map(|(id, document)| Some((id.to_owned(), Instance::read(document)?)))
+                    .collect();
                 let instances = match &self.spec.routes {
                     Some(routes) if is_names => Instances::of_names(routes.forget_after, present),
                     _ => Instances::new(self.spec.guard, present),
                 };
-                Known { instances, is_listed: false, error: None, problem: None, is_changed: false }
+                Known {
+                    instances,
+                    is_listed: false,
+                    error: None,
+                    problem: None,
+                    is_changed: false,
+                }
             });
         }
     }
@@ -136,29 +161,52 @@ impl Source {
     fn note_latest(&mut self, reports: &mut Vec<Report>) {
         let mut reports = reports.drain(..);
         while let Some(report) = reports.next() {
-            if self.known.get(&report.service).is_some_and(|known| matters(&report, &known.instances, reports.as_slice())) {
+            if self
+                .known
+                .get(&report.service)
+                .is_some_and(|known| matters(&report, &known.instances, reports.as_slice()))
+            {
                 self.note(report);
             }
         }
     }
 
     fn note(&mut self, report: Report) {
-        let Some(known) = self.known.get_mut(&report.service) else { return };
+        let Some(known) = self.known.get_mut(&report.service) else {
+            return;
+        };
         match report.answer {
             Ok(found) => {
                 known.instances.list(by_id(found.instances), Instant::now());
                 (known.is_listed, known.error, known.is_changed) = (true, None, true);
                 known.problem = found.problem;
-                let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
+                let now = SystemTime::now()
+                    .duration_since(UNIX_EPOCH)
+                    .map_or(0, |now| now.as_secs());
                 let labels = [self.name.as_str()];
-                self.options.metrics.discovery_last_success.with_label_values(&labels).set(i64::try_from(now).unwrap_or(0));
-                self.status.lock().unwrap_or_else(PoisonError::into_inner).answered_at = Some(now);
+                self.options
+                    .metrics
+                    .discovery_last_success
+                    .with_label_values(&labels)
+                    .set(i64::try_from(now).unwrap_or(0));
+                self.status
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .answered_at = Some(now);
                 if let Some(names) = self.known.get_mut(NAMES) {
-                    names.is_changed |= self.spec.routes.as_ref().is_some_and(RouteTemplate::is_opt_in);
+                    names.is_changed |= self
+                        .spec
+                        .routes
+                        .as_ref()
+                        .is_some_and(RouteTemplate::is_opt_in);
                 }
             }
             Err(error) => {
-                self.options.metrics.discovery_errors.with_label_values(&[self.name.as_str()]).inc();
+                self.options
+                    .metrics
+                    .discovery_errors
+                    .with_label_values(&[self.name.as_str()])
+                    .inc();
                 if known.error.as_ref() != Some(&error) {
                     tracing::warn!(discovery = %self.name, service = report.service, error, "a registry does not say which endpoints there are: they stay as they are");
                 }
@@ -172,26 +220,40 @@ impl Source {
         let (state, now) = (self.target.state(), Instant::now());
         let mut changes = Vec::new();
         let mut bytes = 0;
-        for service in
-            self.known.iter().filter(|(_, known)| known.is_changed).map(|(service, _)| service.clone()).collect::<Vec<_>>()
+        for service in self
+            .known
+            .iter()
+            .filter(|(_, known)| known.is_changed)
+            .map(|(service, _)| service.clone())
+            .collect::<Vec<_>>()
         {
             let source = self.source(&service);
-            let Some(known) = self.known.get_mut(&service) else { continue };
+            let Some(known) = self.known.get_mut(&service) else {
+                continue;
+            };
             // This also runs before the registry has responded, so that holds end in any case.
             let mut used = known.instances.used(now);
-            let is_reported = service != NAMES && (known.is_listed || state.endpoints().count_of(&source) > 0);
+            let is_reported =
+                service != NAMES && (known.is_listed || state.endpoints().count_of(&source) > 0);
             if service == NAMES {
                 self.mark_opted_in(&mut used, &state);
             } else if state.feature_level() < DEPLOY_OPTIONS_LEVEL {
                 remove_backups(&mut used);
             }
             let is_empty_list = is_reported && used.is_empty();
-            let mut change = difference(source, used, &state, WRITE_BYTES_MAX.saturating_sub(bytes));
+            let mut change =
+                difference(source, used, &state, WRITE_BYTES_MAX.saturating_sub(bytes));
             if is_empty_list {
                 mark_empty_list(&mut change, &state);
             }
-            let Some(known) = self.known.get_mut(&service) else { continue };
-            bytes += change.put.iter().map(|(id, document)| id.len() + document.len()).sum::<usize>();
+            let Some(known) = self.known.get_mut(&service) else {
+                continue;
+            };
+            bytes += change
+                .put
+                .iter()
+                .map(|(id, document)| id.len() + document.len())
+                .sum::<usize>();
             known.is_changed = !change.put.is_empty() || !change.remove.is_empty();
             if known.is_changed {
                 changes.push(change);
@@ -210,18 +272,40 @@ impl Source {
     /// A service without known instances keeps its previous mark, so that its route lasts as long as
     /// its name.
     fn mark_opted_in(&self, names: &mut InstanceSet, state: &State) {
-        let Some(routes) = self.spec.routes.as_ref().filter(|routes| routes.is_opt_in()) else { return };
+        let Some(routes) = self
+            .spec
+            .routes
+            .as_ref()
+            .filter(|routes| routes.is_opt_in())
+        else {
+            return;
+        };
         let opts_in = |instance: &Instance| instance.has_all(&routes.tags, &routes.metadata);
         for (name, entry) in names {
-            let is_opted_in = match self.known.get(name).filter(|known| !known.instances.is_empty()) {
+            let is_opted_in = match self
+                .known
+                .get(name)
+                .filter(|known| !known.instances.is_empty())
+            {
                 Some(known) => known.instances.listed().any(opts_in),
                 None => {
                     let stored = state.endpoints().get(&(self.source(NAMES), name.clone()));
-                    stored.and_then(|document| Instance::read(document)).is_some_and(|stored| opts_in(&stored))
+                    stored
+                        .and_then(|document| Instance::read(document))
+                        .is_some_and(|stored| opts_in(&stored))
                 }
             };
-            entry.tags = routes.tags.iter().filter(|_| is_opted_in).cloned().collect();
-            entry.metadata = if is_opted_in { routes.metadata.clone() } else { BTreeMap::new() };
+            entry.tags = routes
+                .tags
+                .iter()
+                .filter(|_| is_opted_in)
+                .cloned()
+                .collect();
+            entry.metadata = if is_opted_in {
+                routes.metadata.clone()
+            } else {
+                BTreeMap::new()
+            };
         }
     }
 
@@ -239,23 +323,43 @@ impl Source {
         let mut problems: Vec<String> = Vec::new();
         for (service, known) in &self.known {
             if service == NAMES {
-                problems.extend(known.error.as_ref().map(|error| format!("the list of services: {error}")));
+                problems.extend(
+                    known
+                        .error
+                        .as_ref()
+                        .map(|error| format!("the list of services: {error}")),
+                );
             } else if let Some(error) = &known.error {
                 problems.push(format!("{service}: {error}"));
             } else if known.is_listed {
                 let empty = (known.problem.is_none() && known.instances.is_empty())
                     .then(|| "the registry lists no instance of it".to_owned());
-                let of_service = known.instances.problem().into_iter().chain(known.problem.clone()).chain(empty);
-                problems
-                    .extend(of_service.reduce(|first, next| format!("{first}; {next}")).map(|text| format!("{service}: {text}")));
+                let of_service = known
+                    .instances
+                    .problem()
+                    .into_iter()
+                    .chain(known.problem.clone())
+                    .chain(empty);
+                problems.extend(
+                    of_service
+                        .reduce(|first, next| format!("{first}; {next}"))
+                        .map(|text| format!("{service}: {text}")),
+                );
             }
         }
-        let more = problems.len().checked_sub(PROBLEMS_MAX).filter(|more| *more > 0);
+        let more = problems
+            .len()
+            .checked_sub(PROBLEMS_MAX)
+            .filter(|more| *more > 0);
         problems.truncate(PROBLEMS_MAX);
         problems.extend(more.map(|more| format!("{more} more services")));
         let mut status = self.status.lock().unwrap_or_else(PoisonError::into_inner);
         status.services = services().count();
-        status.failed_services = self.known.values().filter(|known| known.error.is_some()).count();
+        status.failed_services = self
+            .known
+            .values()
+            .filter(|known| known.error.is_some())
+            .count();
         status.instances = total.ready + total.others;
         status.ready = total.ready;
         status.held = total.held;
@@ -271,12 +375,20 @@ fn matters(report: &Report, instances: &Instances, later: &[Report]) -> bool {
 }
 
 fn by_status(counts: Counts) -> [(&'static str, usize); 4] {
-    [("ready", counts.ready), ("unready", counts.others), ("held", counts.held), ("flapping", counts.flapping)]
+    [
+        ("ready", counts.ready),
+        ("unready", counts.others),
+        ("held", counts.held),
+        ("flapping", counts.flapping),
+    ]
 }
 
 fn show_counts(metrics: &Metrics, name: &str, counts: Counts) {
     for (status, count) in by_status(counts) {
-        metrics.discovery_instances.with_label_values(&[name, status]).set(count as i64);
+        metrics
+            .discovery_instances
+            .with_label_values(&[name, status])
+            .set(count as i64);
     }
 }
 
@@ -284,7 +396,9 @@ fn show_counts(metrics: &Metrics, name: &str, counts: Counts) {
 pub(super) fn remove_metrics(metrics: &Metrics, name: &str) {
     // An error says that there was no such series.
     for (status, _) in by_status(Counts::default()) {
-        let _ = metrics.discovery_instances.remove_label_values(&[name, status]);
+        let _ = metrics
+            .discovery_instances
+            .remove_label_values(&[name, status]);
     }
     let _ = metrics.discovery_last_success.remove_label_values(&[name]);
     let _ = metrics.discovery_errors.remove_label_values(&[name]);
@@ -296,16 +410,22 @@ pub(super) fn remove_metrics(metrics: &Metrics, name: &str) {
 /// because a service must select among them before they are merged.
 fn by_id(mut found: Vec<Instance>) -> InstanceSet {
     let compare = |one: &Instance, other: &Instance| {
-        let [one, other] = [one, other].map(|it| (&it.host, it.port, &it.scheme, &it.tags, &it.metadata));
+        let [one, other] =
+            [one, other].map(|it| (&it.host, it.port, &it.scheme, &it.tags, &it.metadata));
         one.cmp(&other)
     };
     let rank = |instance: &Instance| (instance.status, instance.priority, Reverse(instance.weight));
     found.sort_by(|one, other| compare(one, other).then(rank(one).cmp(&rank(other))));
     found.dedup_by(|later, first| compare(later, first).is_eq());
     let mut instances = InstanceSet::new();
-    for at_address in found.chunk_by(|one, other| one.host == other.host && one.port == other.port) {
+    for at_address in found.chunk_by(|one, other| one.host == other.host && one.port == other.port)
+    {
         for (instance, number) in at_address.iter().zip(1..) {
-            let id = if number == 1 { instance.id() } else { format!("{}#{number}", instance.id()) };
+            let id = if number == 1 {
+                instance.id()
+            } else {
+                format!("{}#{number}", instance.id())
+            };
             instances.insert(id, instance.clone());
         }
     }
@@ -314,15 +434,26 @@ fn by_id(mut found: Vec<Instance>) -> InstanceSet {
 
 /// Removes all but the lowest priority, because older members would use backups like other instances.
 fn remove_backups(instances: &mut InstanceSet) {
-    let listed = instances.values().filter(|instance| instance.held_until.is_none());
+    let listed = instances
+        .values()
+        .filter(|instance| instance.held_until.is_none());
     let lowest = listed.map(|instance| instance.priority).min().unwrap_or(0);
     instances.retain(|_, instance| instance.held_until.is_some() || instance.priority == lowest);
 }
 
 /// What makes the endpoints of `source` at `state` those that are `used`, up to `bytes_max`.
-fn difference(source: EndpointSource, used: InstanceSet, state: &State, bytes_max: usize) -> EndpointChange {
+fn difference(
+    source: EndpointSource,
+    used: InstanceSet,
+    state: &State,
+    bytes_max: usize,
+) -> EndpointChange {
     let present: BTreeMap<&str, &Bytes> = state.endpoints().of(&source).collect();
-    let remove = present.keys().filter(|id| !used.contains_key(**id)).map(|id| (*id).to_owned()).collect();
+    let remove = present
+        .keys()
+        .filter(|id| !used.contains_key(**id))
+        .map(|id| (*id).to_owned())
+        .collect();
     let (mut put, mut bytes) = (Vec::new(), 0);
     for (id, instance) in &used {
         let (document, is_cut) = instance.document();
@@ -330,7 +461,11 @@ fn difference(source: EndpointSource, used: InstanceSet, state: &State, bytes_ma
             continue;
         }
         if is_cut {
-            tracing::warn!(?source, endpoint = id, "an endpoint has over 4 KiB of metadata: the longest values are left out");
+            tracing::warn!(
+                ?source,
+                endpoint = id,
+                "an endpoint has over 4 KiB of metadata: the longest values are left out"
+            );
         }
         if bytes > bytes_max {
             break;
@@ -338,7 +473,12 @@ fn difference(source: EndpointSource, used: InstanceSet, state: &State, bytes_ma
         bytes += id.len() + document.len();
         put.push((id.clone(), document));
     }
-    EndpointChange { base: Some(state.endpoints().source_version(&source)), put, remove, source }
+    EndpointChange {
+        base: Some(state.endpoints().source_version(&source)),
+        put,
+        remove,
+        source,
+    }
 }
 
 /// Makes `change` leave the entry that stands for an empty list.
@@ -356,20 +496,37 @@ mod tests {
     use crate::model::spec::DropGuard;
 
     fn listed(ports: &[u16]) -> Vec<Instance> {
-        ports.iter().map(|port| Instance::new("a", Some(*port))).collect()
+        ports
+            .iter()
+            .map(|port| Instance::new("a", Some(*port)))
+            .collect()
     }
 
     #[test]
     fn entries_at_one_address_keep_their_own_tags() {
-        let tagged = |tag: &str, weight| Instance { tags: [tag.to_owned()].into(), weight, ..Instance::new("a", Some(1)) };
-        let instances = by_id(vec![tagged("staging", 1), tagged("production", 2), tagged("production", 3)]);
-        let expected = [("a:1".to_owned(), tagged("production", 3)), ("a:1#2".to_owned(), tagged("staging", 1))];
+        let tagged = |tag: &str, weight| Instance {
+            tags: [tag.to_owned()].into(),
+            weight,
+            ..Instance::new("a", Some(1))
+        };
+        let instances = by_id(vec![
+            tagged("staging", 1),
+            tagged("production", 2),
+            tagged("production", 3),
+        ]);
+        let expected = [
+            ("a:1".to_owned(), tagged("production", 3)),
+            ("a:1#2".to_owned(), tagged("staging", 1)),
+        ];
         assert_eq!(instances, expected.into());
     }
 
     #[test]
     fn a_replaced_set_is_skipped_unless_it_can_end_a_hold() {
-        let reports = [&[1][..], &[2]].map(|ports| Report { service: "s".to_owned(), answer: Ok(listed(ports).into()) });
+        let reports = [&[1][..], &[2]].map(|ports| Report {
+            service: "s".to_owned(),
+            answer: Ok(listed(ports).into()),
+        });
         let mut instances = Instances::new(DropGuard::DEFAULT, by_id(listed(&[1])));
         assert!(!matters(&reports[0], &instances, &reports[1..]));
         assert!(matters(&reports[1], &instances, &[]));

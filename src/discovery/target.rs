@@ -33,15 +33,27 @@ impl Target {
     pub(super) async fn write(&self, changes: Vec<EndpointChange>) {
         match self {
             Target::Cluster { node, term } => {
-                let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64);
-                let body = CommandBody::ChangeEndpoints(EndpointChanges { term: Some(*term), changes });
-                let command = Command { proposed_at: Timestamp(now), actor: "raftgate".to_owned(), body };
+                let now = SystemTime::now()
+                    .duration_since(UNIX_EPOCH)
+                    .map_or(0, |now| now.as_millis() as u64);
+                let body = CommandBody::ChangeEndpoints(EndpointChanges {
+                    term: Some(*term),
+                    changes,
+                });
+                let command = Command {
+                    proposed_at: Timestamp(now),
+                    actor: "raftgate".to_owned(),
+                    body,
+                };
                 if let Err(error) = node.propose(command, Instant::now() + WRITE_TIMEOUT).await {
                     tracing::debug!(%error, "endpoints of a registry are not written yet");
                 }
             }
             Target::Local { live, .. } => {
-                let endpoints = self.state().endpoints().with(&EndpointChanges { term: None, changes });
+                let endpoints = self.state().endpoints().with(&EndpointChanges {
+                    term: None,
+                    changes,
+                });
                 live.set_local_endpoints(Some(endpoints));
             }
         }

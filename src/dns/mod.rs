@@ -79,18 +79,41 @@ impl Resolver {
             tracing::warn!(%error, "/etc/resolv.conf is not usable: host names are looked up in /etc/hosts and by the system only");
             (ResolverConfig::from_parts(None, Vec::new(), Vec::new()), ResolverOpts::default())
         });
-        Resolver::new(&config, &options, Hosts::from_system().unwrap_or_default(), stamps)
+        Resolver::new(
+            &config,
+            &options,
+            Hosts::from_system().unwrap_or_default(),
+            stamps,
+        )
     }
 
-    fn new(config: &ResolverConfig, options: &ResolverOpts, hosts: Hosts, stamps: [Option<SystemTime>; 2]) -> Resolver {
+    fn new(
+        config: &ResolverConfig,
+        options: &ResolverOpts,
+        hosts: Hosts,
+        stamps: [Option<SystemTime>; 2],
+    ) -> Resolver {
         Resolver {
             hosts,
-            servers: config.name_servers().iter().map(|server| SocketAddr::new(server.ip, 53)).collect(),
-            search: config.domain().into_iter().chain(config.search()).cloned().collect(),
+            servers: config
+                .name_servers()
+                .iter()
+                .map(|server| SocketAddr::new(server.ip, 53))
+                .collect(),
+            search: config
+                .domain()
+                .into_iter()
+                .chain(config.search())
+                .cloned()
+                .collect(),
             ndots: options.ndots,
             timeout: options.timeout,
             udp: Transport::new(ConnectionConfig::udp(), options.clone(), options.timeout),
-            tcp: Transport::new(ConnectionConfig::tcp(), options.clone(), TCP_TIMEOUT.min(options.timeout)),
+            tcp: Transport::new(
+                ConnectionConfig::tcp(),
+                options.clone(),
+                TCP_TIMEOUT.min(options.timeout),
+            ),
             stamps,
         }
     }
@@ -108,16 +131,31 @@ impl Resolver {
     pub(crate) async fn look_up(&self, host: &str) -> Result<Answer, LookupError> {
         if host.eq_ignore_ascii_case("localhost") {
             // Whatever the hosts file has: a server may listen at either.
-            return Ok(Answer { addresses: vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()], ttl: HOSTS_TTL });
+            return Ok(Answer {
+                addresses: vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
+                ttl: HOSTS_TTL,
+            });
         }
         if let Some(addresses) = self.look_up_in_hosts(host) {
-            return Ok(Answer { addresses, ttl: HOSTS_TTL });
+            return Ok(Answer {
+                addresses,
+                ttl: HOSTS_TTL,
+            });
         }
         let name = Name::from_utf8(host).map_err(|error| LookupError::Failed(error.to_string()))?;
         let candidates = self.candidates(name);
-        let Records { found, ttl } =
-            query_in_turn(&self.servers, self.timeout, |server| self.search_at(server, &candidates)).await?;
-        if found.is_empty() { Err(LookupError::NotFound) } else { Ok(Answer { addresses: found, ttl }) }
+        let Records { found, ttl } = query_in_turn(&self.servers, self.timeout, |server| {
+            self.search_at(server, &candidates)
+        })
+        .await?;
+        if found.is_empty() {
+            Err(LookupError::NotFound)
+        } else {
+            Ok(Answer {
+                addresses: found,
+                ttl,
+            })
+        }
     }
 
     /// Returns the absolute names that `name` may stand for, in the order of resolv.conf(5).
@@ -125,8 +163,16 @@ impl Resolver {
         if name.is_fqdn() {
             return vec![name];
         }
-        let mut candidates: Vec<Name> = self.search.iter().filter_map(|domain| name.clone().append_domain(domain).ok()).collect();
-        let position = if usize::from(name.num_labels()) > self.ndots { 0 } else { candidates.len() };
+        let mut candidates: Vec<Name> = self
+            .search
+            .iter()
+            .filter_map(|domain| name.clone().append_domain(domain).ok())
+            .collect();
+        let position = if usize::from(name.num_labels()) > self.ndots {
+            0
+        } else {
+            candidates.len()
+        };
         name.set_fqdn(true);
         candidates.insert(position, name);
         candidates.into_iter().unique().collect()
@@ -134,38 +180,79 @@ impl Resolver {
 
     /// Returns the addresses of the first candidate that has any. The result is empty only if the
     /// server says so for every candidate and both address families.
-    async fn search_at(&self, server: SocketAddr, candidates: &[Name]) -> Result<Records<IpAddr>, QueryError> {
+    async fn search_at(
+        &self,
+        server: SocketAddr,
+        candidates: &[Name],
+    ) -> Result<Records<IpAddr>, QueryError> {
         let mut first_error = None;
         for name in candidates {
-            let (ipv4, ipv6) = tokio::join!(self.query(server, name, RecordType::A), self.query(server, name, RecordType::AAAA));
-            let (mut families, errors): (Vec<_>, Vec<_>) = [ipv4, ipv6].into_iter().partition_result();
+            let (ipv4, ipv6) = tokio::join!(
+                self.query(server, name, RecordType::A),
+                self.query(server, name, RecordType::AAAA)
+            );
+            let (mut families, errors): (Vec<_>, Vec<_>) =
+                [ipv4, ipv6].into_iter().partition_result();
             families.retain(|records| records.found.iter().any(|data| data.ip_addr().is_some()));
             if let Some(ttl) = families.iter().map(|records| records.ttl).min() {
-                let addresses = families.iter().flat_map(|records| &records.found).filter_map(RData::ip_addr);
-                return Ok(Records { found: sorted(addresses), ttl });
+                let addresses = families
+                    .iter()
+                    .flat_map(|records| &records.found)
+                    .filter_map(RData::ip_addr);
+                return Ok(Records {
+                    found: sorted(addresses),
+                    ttl,
+                });
             }
             first_error = first_error.or(errors.into_iter().next());
         }
-        first_error.map_or(Ok(Records { found: Vec::new(), ttl: Duration::ZERO }), Err)
+        first_error.map_or(
+            Ok(Records {
+                found: Vec::new(),
+                ttl: Duration::ZERO,
+            }),
+            Err,
+        )
     }
 
-    async fn query(&self, server: SocketAddr, name: &Name, kind: RecordType) -> Result<Records<RData>, QueryError> {
+    async fn query(
+        &self,
+        server: SocketAddr,
+        name: &Name,
+        kind: RecordType,
+    ) -> Result<Records<RData>, QueryError> {
         let over_udp = self.udp.query(server, name, kind).await;
         let needs_tcp = match &over_udp {
-            Ok(records) => records.found.iter().filter_map(RData::ip_addr).count() >= ADDRESSES_OVER_UDP,
+            Ok(records) => {
+                records.found.iter().filter_map(RData::ip_addr).count() >= ADDRESSES_OVER_UDP
+            }
             // The response was truncated, or UDP is blocked.
             Err(error) => matches!(error, QueryError::Transport(_)),
         };
-        if needs_tcp { self.tcp.query(server, name, kind).await.or(over_udp) } else { over_udp }
+        if needs_tcp {
+            self.tcp.query(server, name, kind).await.or(over_udp)
+        } else {
+            over_udp
+        }
     }
 
     /// A name that stands there is not asked for elsewhere, whichever address families it has.
     fn look_up_in_hosts(&self, host: &str) -> Option<Vec<IpAddr>> {
         let name = Name::from_utf8(host).ok()?;
-        let of_type = |kind| self.hosts.lookup_static_host(&Query::query(name.clone(), kind));
-        let found = [of_type(RecordType::A), of_type(RecordType::AAAA)].into_iter().flatten();
-        let addresses =
-            found.flat_map(|lookup| lookup.answers().iter().filter_map(|record| record.data.ip_addr()).collect::<Vec<_>>());
+        let of_type = |kind| {
+            self.hosts
+                .lookup_static_host(&Query::query(name.clone(), kind))
+        };
+        let found = [of_type(RecordType::A), of_type(RecordType::AAAA)]
+            .into_iter()
+            .flatten();
+        let addresses = found.flat_map(|lookup| {
+            lookup
+                .answers()
+                .iter()
+                .filter_map(|record| record.data.ip_addr())
+                .collect::<Vec<_>>()
+        });
         Some(sorted(addresses)).filter(|addresses| !addresses.is_empty())
     }
 }
@@ -182,14 +269,28 @@ pub(crate) async fn look_up_by_system(host: &str) -> io::Result<Vec<IpAddr>> {
 
 /// Without those that this machine has no route to, as long as there are others: many machines have no IPv6.
 pub(crate) fn routable(addresses: Vec<IpAddr>) -> Vec<IpAddr> {
-    let reachable: Vec<IpAddr> = addresses.iter().copied().filter(|address| has_route(*address)).collect();
-    if reachable.is_empty() { addresses } else { reachable }
+    let reachable: Vec<IpAddr> = addresses
+        .iter()
+        .copied()
+        .filter(|address| has_route(*address))
+        .collect();
+    if reachable.is_empty() {
+        addresses
+    } else {
+        reachable
+    }
 }
 
 /// Asks the routing table; nothing is sent.
 fn has_route(address: IpAddr) -> bool {
-    let any: IpAddr = if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    UdpSocket::bind((any, 0)).and_then(|socket| socket.connect((address, 9))).is_ok()
+    let any: IpAddr = if address.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
+    UdpSocket::bind((any, 0))
+        .and_then(|socket| socket.connect((address, 9)))
+        .is_ok()
 }
 
 fn sorted(addresses: impl Iterator<Item = IpAddr>) -> Vec<IpAddr> {

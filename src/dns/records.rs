@@ -38,7 +38,11 @@ pub(crate) struct ServiceRecord {
 /// A way to ask DNS servers.
 pub(crate) trait RecordSource {
     /// The records of an absolute name, with the aliases that lead to them.
-    async fn query(&self, name: Name, record_type: RecordType) -> Result<Records<RData>, LookupError>;
+    async fn query(
+        &self,
+        name: Name,
+        record_type: RecordType,
+    ) -> Result<Records<RData>, LookupError>;
 
     /// Addresses of one family.
     ///
@@ -46,9 +50,16 @@ pub(crate) trait RecordSource {
     ///
     /// No server knows.
     async fn addresses(&self, name: &str, is_ipv6: bool) -> Result<Records<IpAddr>, LookupError> {
-        let record_type = if is_ipv6 { RecordType::AAAA } else { RecordType::A };
+        let record_type = if is_ipv6 {
+            RecordType::AAAA
+        } else {
+            RecordType::A
+        };
         let records = self.ask(name, record_type, |data| data.ip_addr()).await?;
-        Ok(Records { found: sorted(records.found.into_iter()), ttl: records.ttl })
+        Ok(Records {
+            found: sorted(records.found.into_iter()),
+            ttl: records.ttl,
+        })
     }
 
     /// Where the service of this name runs.
@@ -76,12 +87,19 @@ pub(crate) trait RecordSource {
         read: impl Fn(&RData) -> Option<T>,
     ) -> Result<Records<T>, LookupError> {
         let mut name = Name::from_utf8(name).map_err(|_| {
-            let advice = if name.contains(':') { ": a port belongs in `port`" } else { "" };
+            let advice = if name.contains(':') {
+                ": a port belongs in `port`"
+            } else {
+                ""
+            };
             LookupError::Failed(format!("not a DNS name{advice}"))
         })?;
         name.set_fqdn(true);
         let Records { found, ttl } = self.query(name, record_type).await?;
-        Ok(Records { found: found.iter().filter_map(read).collect(), ttl })
+        Ok(Records {
+            found: found.iter().filter_map(read).collect(),
+            ttl,
+        })
     }
 }
 
@@ -102,18 +120,32 @@ impl RecordResolver {
         let servers = match servers {
             [] => {
                 let (config, _) = read_system_conf().map_err(io::Error::other)?;
-                config.name_servers().iter().map(|server| SocketAddr::new(server.ip, 53)).collect()
+                config
+                    .name_servers()
+                    .iter()
+                    .map(|server| SocketAddr::new(server.ip, 53))
+                    .collect()
             }
             named => named.to_vec(),
         };
         if servers.is_empty() {
             return Err(io::Error::other("/etc/resolv.conf names no server"));
         }
-        let transport = |connection| Transport::new(connection, ResolverOpts::default(), TCP_TIMEOUT);
-        Ok(RecordResolver { tcp: transport(ConnectionConfig::tcp()), udp: transport(ConnectionConfig::udp()), servers })
+        let transport =
+            |connection| Transport::new(connection, ResolverOpts::default(), TCP_TIMEOUT);
+        Ok(RecordResolver {
+            tcp: transport(ConnectionConfig::tcp()),
+            udp: transport(ConnectionConfig::udp()),
+            servers,
+        })
     }
 
-    async fn query_at(&self, server: SocketAddr, name: &Name, record_type: RecordType) -> Result<Records<RData>, QueryError> {
+    async fn query_at(
+        &self,
+        server: SocketAddr,
+        name: &Name,
+        record_type: RecordType,
+    ) -> Result<Records<RData>, QueryError> {
         match self.tcp.query(server, name, record_type).await {
             // TCP may be blocked.
             Err(QueryError::Transport(_)) => self.udp.query(server, name, record_type).await,
@@ -123,7 +155,14 @@ impl RecordResolver {
 }
 
 impl RecordSource for RecordResolver {
-    async fn query(&self, name: Name, record_type: RecordType) -> Result<Records<RData>, LookupError> {
-        query_in_turn(&self.servers, EMPTY_GRACE, |server| self.query_at(server, &name, record_type)).await
+    async fn query(
+        &self,
+        name: Name,
+        record_type: RecordType,
+    ) -> Result<Records<RData>, LookupError> {
+        query_in_turn(&self.servers, EMPTY_GRACE, |server| {
+            self.query_at(server, &name, record_type)
+        })
+        .await
     }
 }

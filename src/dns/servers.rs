@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use hickory_resolver::TokioResolver;
-use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts};
+use hickory_resolver::config::{
+    ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts,
+};
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::net::{DnsError, NetError};
 use hickory_resolver::proto::op::ResponseCode;
@@ -44,35 +46,65 @@ pub(super) struct Transport {
 }
 
 impl Transport {
-    pub(super) fn new(connection: ConnectionConfig, mut options: ResolverOpts, timeout: Duration) -> Transport {
+    pub(super) fn new(
+        connection: ConnectionConfig,
+        mut options: ResolverOpts,
+        timeout: Duration,
+    ) -> Transport {
         // The caller decides when to query again.
         options.cache_size = 0;
         options.attempts = 0;
         options.use_hosts_file = ResolveHosts::Never;
         options.timeout = timeout;
-        Transport { connection, options }
+        Transport {
+            connection,
+            options,
+        }
     }
 
     /// Queries one server over a new socket. The result is empty if there are no such records.
-    pub(super) async fn query(&self, server: SocketAddr, name: &Name, kind: RecordType) -> Result<Records<RData>, QueryError> {
+    pub(super) async fn query(
+        &self,
+        server: SocketAddr,
+        name: &Name,
+        kind: RecordType,
+    ) -> Result<Records<RData>, QueryError> {
         let mut connection = self.connection.clone();
         connection.port = server.port();
         let mut server = NameServerConfig::udp(server.ip());
         server.connections = vec![connection];
         let config = ResolverConfig::from_parts(None, Vec::new(), vec![server]);
         let builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
-        let resolver = builder.with_options(self.options.clone()).build().map_err(QueryError::Transport)?;
+        let resolver = builder
+            .with_options(self.options.clone())
+            .build()
+            .map_err(QueryError::Transport)?;
         match resolver.lookup(name.clone(), kind).await {
             Ok(lookup) => {
-                let ttl = lookup.answers().iter().map(|record| record.ttl).min().unwrap_or(0);
-                let found = lookup.answers().iter().map(|record| record.data.clone()).collect();
-                Ok(Records { found, ttl: Duration::from_secs(ttl.into()) })
+                let ttl = lookup
+                    .answers()
+                    .iter()
+                    .map(|record| record.ttl)
+                    .min()
+                    .unwrap_or(0);
+                let found = lookup
+                    .answers()
+                    .iter()
+                    .map(|record| record.data.clone())
+                    .collect();
+                Ok(Records {
+                    found,
+                    ttl: Duration::from_secs(ttl.into()),
+                })
             }
             Err(NetError::Dns(DnsError::NoRecordsFound(none))) => match none.response_code {
-                ResponseCode::NoError if none.soa.is_none() && none.ns.is_some() => Err(QueryError::Referral),
-                ResponseCode::NoError | ResponseCode::NXDomain => {
-                    Ok(Records { found: Vec::new(), ttl: Duration::from_secs(none.negative_ttl.unwrap_or(0).into()) })
+                ResponseCode::NoError if none.soa.is_none() && none.ns.is_some() => {
+                    Err(QueryError::Referral)
                 }
+                ResponseCode::NoError | ResponseCode::NXDomain => Ok(Records {
+                    found: Vec::new(),
+                    ttl: Duration::from_secs(none.negative_ttl.unwrap_or(0).into()),
+                }),
                 code => Err(QueryError::Code(code)),
             },
             Err(NetError::Dns(DnsError::ResponseCode(code))) => Err(QueryError::Code(code)),
@@ -103,7 +135,11 @@ pub(super) async fn query_in_turn<T, F: Future<Output = Result<Records<T>, Query
             let response = query(server);
             running.push(async move { (index, response.await) });
         }
-        let wake_at = if empty.is_some() { grace_end } else { Instant::now() + HEAD_START };
+        let wake_at = if empty.is_some() {
+            grace_end
+        } else {
+            Instant::now() + HEAD_START
+        };
         tokio::select! {
             biased;
             next = running.next() => match next {
@@ -118,12 +154,22 @@ pub(super) async fn query_in_turn<T, F: Future<Output = Result<Records<T>, Query
                 }
             }
         }
-        if empty.as_ref().is_some_and(|(index, _)| errors[..*index].iter().all(Option::is_some)) {
+        if empty
+            .as_ref()
+            .is_some_and(|(index, _)| errors[..*index].iter().all(Option::is_some))
+        {
             break;
         }
     }
     empty.map(|(_, records)| records).ok_or_else(|| {
-        let mut errors = servers.iter().zip(errors).filter_map(|(server, error)| Some(format!("{server}: {}", error?)));
-        LookupError::Failed(if servers.is_empty() { "/etc/resolv.conf names no server".to_owned() } else { errors.join("; ") })
+        let mut errors = servers
+            .iter()
+            .zip(errors)
+            .filter_map(|(server, error)| Some(format!("{server}: {}", error?)));
+        LookupError::Failed(if servers.is_empty() {
+            "/etc/resolv.conf names no server".to_owned()
+        } else {
+            errors.join("; ")
+        })
     })
 }

@@ -49,7 +49,9 @@ async fn serve(script: Script) -> (SocketAddr, AbortOnDropHandle<()>) {
             let mut response = Message::response(request.id, OpCode::Query);
             match script {
                 Silent => continue,
-                _ if query.name().to_utf8() != "app.one.test." => response.metadata.response_code = ResponseCode::NXDomain,
+                _ if query.name().to_utf8() != "app.one.test." => {
+                    response.metadata.response_code = ResponseCode::NXDomain
+                }
                 Responds(code) => response.metadata.response_code = code,
                 _ if query.query_type() != RecordType::A => {}
                 FailsIpv4 => response.metadata.response_code = ResponseCode::ServFail,
@@ -57,19 +59,30 @@ async fn serve(script: Script) -> (SocketAddr, AbortOnDropHandle<()>) {
                     if matches!(script, KnowsSlowly) {
                         tokio::time::sleep(Duration::from_millis(280)).await;
                     }
-                    response.add_answer(Record::from_rdata(query.name().clone(), 9, RData::A(A(ADDRESS))));
+                    response.add_answer(Record::from_rdata(
+                        query.name().clone(),
+                        9,
+                        RData::A(A(ADDRESS)),
+                    ));
                 }
             }
             response.add_query(query);
-            socket.send_to(&response.to_vec().unwrap(), client).await.unwrap();
+            socket
+                .send_to(&response.to_vec().unwrap(), client)
+                .await
+                .unwrap();
         }
     });
     (address, AbortOnDropHandle::new(task))
 }
 
 fn resolver(settings: &str, servers: &[SocketAddr]) -> Resolver {
-    let (config, options) = parse_resolv_conf(format!("nameserver 127.0.0.1\n{settings}\n")).unwrap();
-    Resolver { servers: servers.to_vec(), ..Resolver::new(&config, &options, Hosts::default(), [None; 2]) }
+    let (config, options) =
+        parse_resolv_conf(format!("nameserver 127.0.0.1\n{settings}\n")).unwrap();
+    Resolver {
+        servers: servers.to_vec(),
+        ..Resolver::new(&config, &options, Hosts::default(), [None; 2])
+    }
 }
 
 #[tokio::test]
@@ -91,7 +104,10 @@ async fn each_server_gets_its_turn_and_errors_are_not_absence() {
     for (scripts, expected) in table {
         let running = futures_util::future::join_all(scripts.iter().copied().map(serve)).await;
         let servers: Vec<_> = running.iter().map(|(address, _)| *address).collect();
-        let resolver = resolver("search zero.test one.test two.test\noptions timeout:2", &servers);
+        let resolver = resolver(
+            "search zero.test one.test two.test\noptions timeout:2",
+            &servers,
+        );
         for host in ["app", "app.one.test"] {
             let found = match resolver.look_up(host).await {
                 Ok(answer) if answer.addresses == [ADDRESS] => "found",
@@ -101,7 +117,11 @@ async fn each_server_gets_its_turn_and_errors_are_not_absence() {
             };
             assert_eq!(found, expected, "{host} at {scripts:?}");
         }
-        let found = match RecordResolver::new(&servers).unwrap().addresses("app.one.test", false).await {
+        let found = match RecordResolver::new(&servers)
+            .unwrap()
+            .addresses("app.one.test", false)
+            .await
+        {
             Ok(records) if records.found.is_empty() => "absent",
             Ok(_) => "found",
             Err(_) => "failed",
@@ -119,8 +139,17 @@ fn the_search_list_and_ndots_give_the_candidates() {
         (5, "a.b.", "a.b."),
     ] {
         let resolver = resolver(&format!("search x.test y.test\noptions ndots:{ndots}"), &[]);
-        let resolver = Resolver { search: resolver.search[resolver.search.len() - 2..].to_vec(), ..resolver };
-        assert_eq!(resolver.candidates(Name::from_utf8(host).unwrap()).iter().join(" "), expected);
+        let resolver = Resolver {
+            search: resolver.search[resolver.search.len() - 2..].to_vec(),
+            ..resolver
+        };
+        assert_eq!(
+            resolver
+                .candidates(Name::from_utf8(host).unwrap())
+                .iter()
+                .join(" "),
+            expected
+        );
     }
 }
 
@@ -129,9 +158,15 @@ async fn the_hosts_file_and_the_system_know_this_machine() {
     let resolver = Resolver::from_system();
     assert!(!resolver.is_outdated());
     let found = resolver.look_up("localhost").await.unwrap();
-    assert!(!found.addresses.is_empty() && found.addresses.iter().all(IpAddr::is_loopback), "{found:?}");
+    assert!(
+        !found.addresses.is_empty() && found.addresses.iter().all(IpAddr::is_loopback),
+        "{found:?}"
+    );
     let found = look_up_by_system("localhost").await.unwrap();
-    assert!(!found.is_empty() && found.iter().all(IpAddr::is_loopback), "{found:?}");
+    assert!(
+        !found.is_empty() && found.iter().all(IpAddr::is_loopback),
+        "{found:?}"
+    );
 }
 
 #[test]
@@ -140,6 +175,9 @@ fn addresses_without_a_route_go_as_long_as_there_are_others() {
     // An address that the system lets nobody send to.
     let nowhere = IpAddr::from(Ipv4Addr::new(240, 0, 0, 1));
     let is_without_route = !has_route(nowhere);
-    assert_eq!(routable(vec![here, nowhere]).len(), if is_without_route { 1 } else { 2 });
+    assert_eq!(
+        routable(vec![here, nowhere]).len(),
+        if is_without_route { 1 } else { 2 }
+    );
     assert_eq!(routable(vec![nowhere]), [nowhere]);
 }

@@ -14,11 +14,18 @@ const BUFFER_BYTES: usize = 64 * 1024;
 const MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Reads every document of a text; gives their number.
-pub(crate) fn read_json<R: Read, S: Sink>(reader: R, sink: &mut S, limits: &Limits) -> Result<usize, ReadError<S::Error>> {
+pub(crate) fn read_json<R: Read, S: Sink>(
+    reader: R,
+    sink: &mut S,
+    limits: &Limits,
+) -> Result<usize, ReadError<S::Error>> {
     // There are no aliases: no text has more values than bytes.
     let budget = Budget::new(*limits, usize::MAX);
     let reader = without_mark(reader).map_err(ReadError::Io)?;
-    let mut deserializer = Deserializer::from_reader(Metered { reader, budget: &budget });
+    let mut deserializer = Deserializer::from_reader(Metered {
+        reader,
+        budget: &budget,
+    });
     let mut reading = Reading::new(sink, &budget);
     loop {
         budget.renew();
@@ -33,7 +40,10 @@ pub(crate) fn read_json<R: Read, S: Sink>(reader: R, sink: &mut S, limits: &Limi
             return Err(match reading.broken_off() {
                 Some(why) => why,
                 None if error.is_io() => ReadError::Io(error.into()),
-                None => ReadError::Syntax { document, message: error.to_string() },
+                None => ReadError::Syntax {
+                    document,
+                    message: error.to_string(),
+                },
             });
         }
     }
@@ -42,11 +52,17 @@ pub(crate) fn read_json<R: Read, S: Sink>(reader: R, sink: &mut S, limits: &Limi
 /// The text behind a byte order mark.
 pub(super) fn without_mark<R: Read>(mut reader: R) -> io::Result<BufReader<impl Read>> {
     let mut first = Vec::new();
-    reader.by_ref().take(MARK.len() as u64).read_to_end(&mut first)?;
+    reader
+        .by_ref()
+        .take(MARK.len() as u64)
+        .read_to_end(&mut first)?;
     if first == MARK {
         first.clear();
     }
-    Ok(BufReader::with_capacity(BUFFER_BYTES, Cursor::new(first).chain(reader)))
+    Ok(BufReader::with_capacity(
+        BUFFER_BYTES,
+        Cursor::new(first).chain(reader),
+    ))
 }
 
 /// A reader that gives what the budget has left.

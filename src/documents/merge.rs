@@ -17,7 +17,12 @@ impl<S: Sink> Sink for Merging<'_, S> {
         self.0.resource(location, value)
     }
 
-    fn envelope(&mut self, document: usize, form: Form, fields: Map<String, Value>) -> Result<(), S::Error> {
+    fn envelope(
+        &mut self,
+        document: usize,
+        form: Form,
+        fields: Map<String, Value>,
+    ) -> Result<(), S::Error> {
         self.0.envelope(document, form, fields)
     }
 }
@@ -34,7 +39,9 @@ fn merge(value: &mut Value) {
             };
             for source in sources {
                 match source {
-                    Value::Object(merged) => merged.into_iter().for_each(|(key, value)| _ = fields.entry(key).or_insert(value)),
+                    Value::Object(merged) => merged
+                        .into_iter()
+                        .for_each(|(key, value)| _ = fields.entry(key).or_insert(value)),
                     other => _ = fields.insert(MERGE_KEY.to_owned(), other),
                 }
             }

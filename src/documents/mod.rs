@@ -64,7 +64,12 @@ pub(crate) trait Sink {
     fn resource(&mut self, place: ResourceLocation, value: Value) -> Result<(), Self::Error>;
 
     /// The end of a document that was a list, with the fields beside `items`, wherever in the document they stood.
-    fn envelope(&mut self, document: usize, form: Form, fields: Map<String, Value>) -> Result<(), Self::Error>;
+    fn envelope(
+        &mut self,
+        document: usize,
+        form: Form,
+        fields: Map<String, Value>,
+    ) -> Result<(), Self::Error>;
 }
 
 /// How much is held at one time.

@@ -30,8 +30,15 @@ pub(super) struct Budget {
 impl Budget {
     pub(super) fn new(limits: Limits, values_left: usize) -> Budget {
         let bytes = Cell::new(limits.resource_bytes_max);
-        let (values, values_granted, values_left) = (Cell::new(0), Cell::new(0), Cell::new(values_left));
-        let budget = Budget { limits, bytes, values, values_granted, values_left };
+        let (values, values_granted, values_left) =
+            (Cell::new(0), Cell::new(0), Cell::new(values_left));
+        let budget = Budget {
+            limits,
+            bytes,
+            values,
+            values_granted,
+            values_left,
+        };
         budget.renew();
         budget
     }
@@ -43,13 +50,15 @@ impl Budget {
 
     /// Of all values of a text one more may be taken for each of `bytes`.
     pub(super) fn allow(&self, bytes: usize) {
-        self.values_left.set(self.values_left.get().saturating_add(bytes));
+        self.values_left
+            .set(self.values_left.get().saturating_add(bytes));
         self.renew();
     }
 
     fn grant(&self, bytes: usize, values: usize) {
         let taken = self.values_granted.get() - self.values.get();
-        self.values_left.set(self.values_left.get().saturating_sub(taken));
+        self.values_left
+            .set(self.values_left.get().saturating_sub(taken));
         let values = values.min(self.values_left.get());
         self.values_granted.set(values);
         self.values.set(values);
@@ -58,12 +67,18 @@ impl Budget {
 
     /// What was asked for and not there.
     fn exceeded(&self) -> Option<String> {
-        let Limits { resource_bytes_max, values_max, .. } = self.limits;
+        let Limits {
+            resource_bytes_max,
+            values_max,
+            ..
+        } = self.limits;
         if self.bytes.get() == 0 {
             return Some(format!("over the limit of {resource_bytes_max} bytes"));
         }
         match self.values.get() {
-            0 if self.values_granted.get() < values_max => Some("aliases that stand for too many values".to_owned()),
+            0 if self.values_granted.get() < values_max => {
+                Some("aliases that stand for too many values".to_owned())
+            }
             0 => Some(format!("over the limit of {values_max} values")),
             _ => None,
         }
@@ -83,15 +98,33 @@ pub(super) struct Reading<'a, S: Sink> {
 
 impl<'a, S: Sink> Reading<'a, S> {
     pub(super) fn new(sink: &'a mut S, budget: &'a Budget) -> Self {
-        Reading { sink, budget, document: 0, item: None, refused: None }
+        Reading {
+            sink,
+            budget,
+            document: 0,
+            item: None,
+            refused: None,
+        }
     }
 
     /// Reads one document. Errors of the source and of its language are the caller's to tell, after [`Reading::broken_off`].
-    pub(super) fn read<'de, D: Deserializer<'de>>(&mut self, deserializer: D) -> Result<(), D::Error> {
-        let found = deserializer.deserialize_any(Part { reading: &mut *self, is_document: true })?;
+    pub(super) fn read<'de, D: Deserializer<'de>>(
+        &mut self,
+        deserializer: D,
+    ) -> Result<(), D::Error> {
+        let found = deserializer.deserialize_any(Part {
+            reading: &mut *self,
+            is_document: true,
+        })?;
         let taken = match found {
             Found::Value(Value::Null) => return Ok(()),
-            Found::Value(value) => self.sink.resource(ResourceLocation { document: self.document, item: None }, value),
+            Found::Value(value) => self.sink.resource(
+                ResourceLocation {
+                    document: self.document,
+                    item: None,
+                },
+                value,
+            ),
             Found::List(form, fields) => self.sink.envelope(self.document, form, fields),
         };
         self.document += 1;
@@ -104,8 +137,14 @@ impl<'a, S: Sink> Reading<'a, S> {
             return Some(ReadError::Sink(error));
         }
         let what = self.budget.exceeded()?;
-        let place = self.item.map_or_else(|| "the document".to_owned(), |item| format!("the resource at /{ITEMS}/{item}"));
-        Some(ReadError::TooLarge { document: self.document, message: format!("{place} is {what}") })
+        let place = self.item.map_or_else(
+            || "the document".to_owned(),
+            |item| format!("the resource at /{ITEMS}/{item}"),
+        );
+        Some(ReadError::TooLarge {
+            document: self.document,
+            message: format!("{place} is {what}"),
+        })
     }
 
     fn stop<E: serde::de::Error>(&mut self, error: S::Error) -> E {
@@ -122,9 +161,19 @@ impl<'a, S: Sink> Reading<'a, S> {
         for item in 0.. {
             budget.renew();
             self.item = Some(item);
-            let Some(value) = items.next_element_seed(StrictValue { budget: &budget.values })? else { break };
-            let place = ResourceLocation { document: self.document, item: self.item };
-            self.sink.resource(place, value).map_err(|error| self.stop(error))?;
+            let Some(value) = items.next_element_seed(StrictValue {
+                budget: &budget.values,
+            })?
+            else {
+                break;
+            };
+            let place = ResourceLocation {
+                document: self.document,
+                item: self.item,
+            };
+            self.sink
+                .resource(place, value)
+                .map_err(|error| self.stop(error))?;
         }
         self.item = None;
         budget.grant(around.0, around.1);
@@ -147,7 +196,9 @@ struct Part<'r, 'a, S: Sink> {
 
 impl<'a, S: Sink> Part<'_, 'a, S> {
     fn strict(&self) -> StrictValue<'a> {
-        StrictValue { budget: &self.reading.budget.values }
+        StrictValue {
+            budget: &self.reading.budget.values,
+        }
     }
 }
 
@@ -212,7 +263,10 @@ impl<'de, S: Sink> Visitor<'de> for Part<'_, '_, S> {
                 Entry::Occupied(entry) => return Err(repeated(entry.key())),
                 Entry::Vacant(_) if is_items && is_list => return Err(repeated(ITEMS)),
                 Entry::Vacant(entry) if is_items => {
-                    match entries.next_value_seed(Part { reading: &mut *self.reading, is_document: false })? {
+                    match entries.next_value_seed(Part {
+                        reading: &mut *self.reading,
+                        is_document: false,
+                    })? {
                         Found::Value(value) => {
                             entry.insert(value);
                         }
@@ -224,6 +278,10 @@ impl<'de, S: Sink> Visitor<'de> for Part<'_, '_, S> {
                 }
             }
         }
-        Ok(if is_list { Found::List(Form::Items, fields) } else { Found::Value(Value::Object(fields)) })
+        Ok(if is_list {
+            Found::List(Form::Items, fields)
+        } else {
+            Found::Value(Value::Object(fields))
+        })
     }
 }

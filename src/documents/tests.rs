@@ -8,7 +8,11 @@ use serde_json::{Map, Value, json};
 use super::flow::openings;
 use super::{Form, Limits, ReadError, ResourceLocation, Sink, read_json, read_yaml};
 
-const LIMITS: Limits = Limits { resource_bytes_max: 200, values_max: 50, document_bytes_max: 400 };
+const LIMITS: Limits = Limits {
+    resource_bytes_max: 200,
+    values_max: 50,
+    document_bytes_max: 400,
+};
 
 /// Keeps what it is given, and refuses at resource number `refuse_at`.
 #[derive(Debug, Default, PartialEq)]
@@ -29,7 +33,12 @@ impl Sink for Kept {
         Ok(())
     }
 
-    fn envelope(&mut self, document: usize, form: Form, fields: Map<String, Value>) -> Result<(), &'static str> {
+    fn envelope(
+        &mut self,
+        document: usize,
+        form: Form,
+        fields: Map<String, Value>,
+    ) -> Result<(), &'static str> {
         self.envelopes.push((document, form, Value::Object(fields)));
         Ok(())
     }
@@ -43,7 +52,9 @@ struct Dribble<'a> {
 
 impl Read for Dribble<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Some((first, rest)) = self.text.split_first().filter(|_| !buffer.is_empty()) else { return Ok(0) };
+        let Some((first, rest)) = self.text.split_first().filter(|_| !buffer.is_empty()) else {
+            return Ok(0);
+        };
         buffer[0] = *first;
         self.text = rest;
         *self.given += 1;
@@ -58,7 +69,12 @@ enum Language {
 }
 use Language::{Json, Yaml};
 
-fn read_from(language: Language, text: impl Read, kept: &mut Kept, limits: &Limits) -> Result<usize, ReadError<&'static str>> {
+fn read_from(
+    language: Language,
+    text: impl Read,
+    kept: &mut Kept,
+    limits: &Limits,
+) -> Result<usize, ReadError<&'static str>> {
     match language {
         Json => read_json(text, kept, limits),
         Yaml => read_yaml(text, kept, limits),
@@ -72,13 +88,24 @@ fn read(language: Language, text: &str) -> Result<Kept, String> {
     let told = |result: Result<usize, ReadError<_>>| match result {
         Ok(documents) => Ok(documents),
         Err(ReadError::Io(error)) => Err(format!("io: {error}")),
-        Err(ReadError::Syntax { document, message }) => Err(format!("syntax in {document}: {message}")),
-        Err(ReadError::TooLarge { document, message }) => Err(format!("too large in {document}: {message}")),
+        Err(ReadError::Syntax { document, message }) => {
+            Err(format!("syntax in {document}: {message}"))
+        }
+        Err(ReadError::TooLarge { document, message }) => {
+            Err(format!("too large in {document}: {message}"))
+        }
         Err(ReadError::Sink(error)) => Err(format!("sink: {error}")),
     };
     let result = told(read_from(language, text.as_bytes(), &mut whole, &LIMITS));
-    let dribble = Dribble { text: text.as_bytes(), given: &mut 0 };
-    assert_eq!(told(read_from(language, dribble, &mut pieces, &LIMITS)), result, "{text}");
+    let dribble = Dribble {
+        text: text.as_bytes(),
+        given: &mut 0,
+    };
+    assert_eq!(
+        told(read_from(language, dribble, &mut pieces, &LIMITS)),
+        result,
+        "{text}"
+    );
     assert_eq!(pieces, whole, "{text}");
     let documents = result?;
     let mut numbers: Vec<usize> = whole.resources.iter().map(|resource| resource.0).collect();
@@ -95,45 +122,106 @@ fn every_form_gives_its_resources_and_their_places() {
         (
             Json,
             "{\"a\":1}{\"b\":[2]}\n null 3",
-            vec![(0, None, json!({"a": 1})), (1, None, json!({"b": [2]})), (2, None, json!(3))],
+            vec![
+                (0, None, json!({"a": 1})),
+                (1, None, json!({"b": [2]})),
+                (2, None, json!(3)),
+            ],
             vec![],
         ),
         (
             Json,
             "[1, [2], {\"items\": [3]}]",
-            vec![(0, Some(0), json!(1)), (0, Some(1), json!([2])), (0, Some(2), json!({"items": [3]}))],
+            vec![
+                (0, Some(0), json!(1)),
+                (0, Some(1), json!([2])),
+                (0, Some(2), json!({"items": [3]})),
+            ],
             vec![(0, Form::List, json!({}))],
         ),
         (Json, "{\"items\": []}", vec![], list(json!({}))),
-        (Json, "{\"items\": [1], \"kind\": \"List\"}", vec![(0, Some(0), json!(1))], list(json!({"kind": "List"}))),
+        (
+            Json,
+            "{\"items\": [1], \"kind\": \"List\"}",
+            vec![(0, Some(0), json!(1))],
+            list(json!({"kind": "List"})),
+        ),
         (
             Json,
             "{\"kind\": \"List\", \"items\": [1,2], \"metadata\": {\"x\": [4]}}",
             vec![(0, Some(0), json!(1)), (0, Some(1), json!(2))],
             list(json!({"kind": "List", "metadata": {"x": [4]}})),
         ),
-        (Json, "{\"items\": {\"a\": []}}", vec![(0, None, json!({"items": {"a": []}}))], vec![]),
-        (Json, "{\"items\": null}", vec![(0, None, json!({"items": null}))], vec![]),
+        (
+            Json,
+            "{\"items\": {\"a\": []}}",
+            vec![(0, None, json!({"items": {"a": []}}))],
+            vec![],
+        ),
+        (
+            Json,
+            "{\"items\": null}",
+            vec![(0, None, json!({"items": null}))],
+            vec![],
+        ),
         (Json, "\u{feff} {}", vec![(0, None, json!({}))], vec![]),
         (Json, " \n", vec![], vec![]),
         (Json, "", vec![], vec![]),
-        (Yaml, "a: 1\nb: x\n", vec![(0, None, json!({"a": 1, "b": "x"}))], vec![]),
-        (Yaml, "- 1\n- [2]\n", vec![(0, Some(0), json!(1)), (0, Some(1), json!([2]))], vec![(0, Form::List, json!({}))]),
+        (
+            Yaml,
+            "a: 1\nb: x\n",
+            vec![(0, None, json!({"a": 1, "b": "x"}))],
+            vec![],
+        ),
+        (
+            Yaml,
+            "- 1\n- [2]\n",
+            vec![(0, Some(0), json!(1)), (0, Some(1), json!([2]))],
+            vec![(0, Form::List, json!({}))],
+        ),
         (
             Yaml,
             "kind: List\nitems:\n- a: 1\nmore: 2\n",
             vec![(0, Some(0), json!({"a": 1}))],
             list(json!({"kind": "List", "more": 2})),
         ),
-        (Yaml, "items:\n", vec![(0, None, json!({"items": null}))], vec![]),
-        (Yaml, "{\"items\": [{\"a\": 1}]}", vec![(0, Some(0), json!({"a": 1}))], list(json!({}))),
-        (Yaml, "1: x\ntrue: y\n", vec![(0, None, json!({"1": "x", "true": "y"}))], vec![]),
-        (Yaml, "a: &x {b: 1}\nc: *x\n", vec![(0, None, json!({"a": {"b": 1}, "c": {"b": 1}}))], vec![]),
+        (
+            Yaml,
+            "items:\n",
+            vec![(0, None, json!({"items": null}))],
+            vec![],
+        ),
+        (
+            Yaml,
+            "{\"items\": [{\"a\": 1}]}",
+            vec![(0, Some(0), json!({"a": 1}))],
+            list(json!({})),
+        ),
+        (
+            Yaml,
+            "1: x\ntrue: y\n",
+            vec![(0, None, json!({"1": "x", "true": "y"}))],
+            vec![],
+        ),
+        (
+            Yaml,
+            "a: &x {b: 1}\nc: *x\n",
+            vec![(0, None, json!({"a": {"b": 1}, "c": {"b": 1}}))],
+            vec![],
+        ),
         (Yaml, "", vec![], vec![]),
         (Yaml, "# nothing\n", vec![], vec![]),
     ];
     for (language, text, resources, envelopes) in script {
-        assert_eq!(read(language, text), Ok(Kept { resources, envelopes, refuse_at: None }), "{text}");
+        assert_eq!(
+            read(language, text),
+            Ok(Kept {
+                resources,
+                envelopes,
+                refuse_at: None
+            }),
+            "{text}"
+        );
     }
 }
 
@@ -153,42 +241,117 @@ fn yaml_is_cut_where_its_markers_are() {
         ("\u{feff}# x\n---\na\n", vec!["a"]),
         ("--- \"a\n\u{feff}b\"\n", vec!["a \u{feff}b"]),
         ("a\n---\n\u{feff}b\n\u{feff}---\nc\n", vec!["a", "b", "c"]),
-        ("%YAML 1.2\n# why\n\n---\na\n...\n%YAML 1.2\n---\nb\n", vec!["a", "b"]),
+        (
+            "%YAML 1.2\n# why\n\n---\na\n...\n%YAML 1.2\n---\nb\n",
+            vec!["a", "b"],
+        ),
         ("a\n...\nb\n... # why\n# end\n", vec!["a", "b"]),
         ("a\n...\n... # why\n---\n...\n...\nb", vec!["a", "b"]),
         ("---\n---\n# nothing\n---\n~\n---\na\n---\n", vec!["a"]),
         ("--- # why\na\n---", vec!["a"]),
     ];
     for (text, expected) in script {
-        let expected: Vec<_> = expected.iter().enumerate().map(|(document, text)| (document, None, json!(text))).collect();
-        assert_eq!(read(Yaml, text).map(|kept| kept.resources), Ok(expected), "{text:?}");
+        let expected: Vec<_> = expected
+            .iter()
+            .enumerate()
+            .map(|(document, text)| (document, None, json!(text)))
+            .collect();
+        assert_eq!(
+            read(Yaml, text).map(|kept| kept.resources),
+            Ok(expected),
+            "{text:?}"
+        );
     }
 }
 
 #[test]
 fn bad_texts_are_named_by_document_line_and_column() {
     let script = [
-        (Json, "{\"a\":1,\n\"a\":2}", "syntax in 0: duplicate key \"a\" in an object at line 2 column"),
-        (Json, "[{}, {\"a\":{\"b\":1,\"b\":2}}]", "syntax in 0: duplicate key \"b\""),
-        (Json, "{\"items\":[],\"items\":[]}", "syntax in 0: duplicate key \"items\""),
-        (Json, "{\"items\":[],\"items\":1}", "syntax in 0: duplicate key \"items\""),
-        (Json, "{\"items\":1,\"items\":[]}", "syntax in 0: duplicate key \"items\""),
-        (Json, "{}\n{\"a\":", "syntax in 1: EOF while parsing a value at line 2 column 5"),
-        (Json, "{\"items\":[{}", "syntax in 0: EOF while parsing a list at line 1"),
-        (Json, "{\"items\":[{},]}", "syntax in 0: trailing comma at line 1"),
-        (Json, "{\"items\":[{}]", "syntax in 0: EOF while parsing an object at line 1"),
-        (Json, "{} x", "syntax in 1: expected value at line 1 column 4"),
+        (
+            Json,
+            "{\"a\":1,\n\"a\":2}",
+            "syntax in 0: duplicate key \"a\" in an object at line 2 column",
+        ),
+        (
+            Json,
+            "[{}, {\"a\":{\"b\":1,\"b\":2}}]",
+            "syntax in 0: duplicate key \"b\"",
+        ),
+        (
+            Json,
+            "{\"items\":[],\"items\":[]}",
+            "syntax in 0: duplicate key \"items\"",
+        ),
+        (
+            Json,
+            "{\"items\":[],\"items\":1}",
+            "syntax in 0: duplicate key \"items\"",
+        ),
+        (
+            Json,
+            "{\"items\":1,\"items\":[]}",
+            "syntax in 0: duplicate key \"items\"",
+        ),
+        (
+            Json,
+            "{}\n{\"a\":",
+            "syntax in 1: EOF while parsing a value at line 2 column 5",
+        ),
+        (
+            Json,
+            "{\"items\":[{}",
+            "syntax in 0: EOF while parsing a list at line 1",
+        ),
+        (
+            Json,
+            "{\"items\":[{},]}",
+            "syntax in 0: trailing comma at line 1",
+        ),
+        (
+            Json,
+            "{\"items\":[{}]",
+            "syntax in 0: EOF while parsing an object at line 1",
+        ),
+        (
+            Json,
+            "{} x",
+            "syntax in 1: expected value at line 1 column 4",
+        ),
         (Json, "{\"a\": NaN}", "syntax in 0: expected value"),
         (Json, "{\"a\": 1e999}", "syntax in 0: number out of range"),
-        (Yaml, "a: 1\n---\nb: 1\nb: 2\n", "syntax in 1: duplicate key \"b\" in an object at line 3 column"),
-        (Yaml, "items: []\nitems: []\n", "syntax in 0: duplicate key \"items\""),
-        (Yaml, "a\n---\n\n---\nb: [1\n", "syntax in 1: did not find expected ',' or ']' at line 6 column"),
-        (Yaml, "--- \"a\n--- b\"\n", "syntax in 0: found unexpected end of stream"),
+        (
+            Yaml,
+            "a: 1\n---\nb: 1\nb: 2\n",
+            "syntax in 1: duplicate key \"b\" in an object at line 3 column",
+        ),
+        (
+            Yaml,
+            "items: []\nitems: []\n",
+            "syntax in 0: duplicate key \"items\"",
+        ),
+        (
+            Yaml,
+            "a\n---\n\n---\nb: [1\n",
+            "syntax in 1: did not find expected ',' or ']' at line 6 column",
+        ),
+        (
+            Yaml,
+            "--- \"a\n--- b\"\n",
+            "syntax in 0: found unexpected end of stream",
+        ),
         (Yaml, "--- |\n a\n---\nb: [1\n", "syntax in 1: did not find"),
-        (Yaml, "a\n... b\n---\nc", "syntax in 1: did not find expected <document start> at line 2 column 5"),
+        (
+            Yaml,
+            "a\n... b\n---\nc",
+            "syntax in 1: did not find expected <document start> at line 2 column 5",
+        ),
         (Yaml, "a: .nan\n", "syntax in 0: a: a number must be finite"),
         (Yaml, "a: !secret x\n", "syntax in 0: "),
-        (Yaml, "a\n...\n%YAML 1.2\n", "syntax in 1: did not find expected <document start>"),
+        (
+            Yaml,
+            "a\n...\n%YAML 1.2\n",
+            "syntax in 1: did not find expected <document start>",
+        ),
     ];
     for (language, text, expected) in script {
         let told = read(language, text).expect_err(text);
@@ -201,8 +364,16 @@ fn what_is_held_at_one_time_is_bounded() {
     let long = |count: usize| "x".repeat(count);
     let many = |count: usize| format!("[{}0]", "0,".repeat(count));
     let levels = |last: usize| {
-        let level = |n| format!("a{n}: &a{n} [{}]\n", vec![format!("*a{}", n - 1); 10].join(", "));
-        format!("a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n{}", (1..last).map(level).collect::<String>())
+        let level = |n| {
+            format!(
+                "a{n}: &a{n} [{}]\n",
+                vec![format!("*a{}", n - 1); 10].join(", ")
+            )
+        };
+        format!(
+            "a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n{}",
+            (1..last).map(level).collect::<String>()
+        )
     };
     let script = [
         (
@@ -210,29 +381,84 @@ fn what_is_held_at_one_time_is_bounded() {
             format!("{{\"items\":[{{}},\"{}\"]}}", long(200)),
             "too large in 0: the resource at /items/1 is over the limit of 200 bytes",
         ),
-        (Json, format!("{{}} \"{}\"", long(200)), "too large in 1: the document is over the limit of 200 bytes"),
-        (Json, format!("[{{}},{}1]", " ".repeat(200)), "too large in 0: the resource at /items/1 is over"),
-        (Json, " ".repeat(300), "too large in 0: the document is over"),
-        (Json, format!("[[],{}]", many(60)), "too large in 0: the resource at /items/1 is over the limit of 50 values"),
-        (Json, format!("{{\"items\":[],\"a\":{}}}", many(60)), "too large in 0: the document is over the limit of 50 values"),
         (
             Json,
-            format!("{{\"a\":\"{}\",\"items\":[],\"b\":\"{}\"}}", long(120), long(120)),
+            format!("{{}} \"{}\"", long(200)),
+            "too large in 1: the document is over the limit of 200 bytes",
+        ),
+        (
+            Json,
+            format!("[{{}},{}1]", " ".repeat(200)),
+            "too large in 0: the resource at /items/1 is over",
+        ),
+        (
+            Json,
+            " ".repeat(300),
             "too large in 0: the document is over",
         ),
-        (Json, "[".repeat(190), "too large in 0: the resource at /items/0 is over the limit of 50 values"),
-        (Yaml, format!("a\n--- {}", long(400)), "too large in 1: the YAML document is over the limit of 400 bytes; separate"),
-        (Yaml, "# x\n".repeat(101), "too large in 0: the YAML document is over"),
-        (Yaml, format!("{}{}", "- x\n".repeat(99), "... #x\n"), "too large in 0: the YAML document is over"),
-        (Yaml, levels(2), "too large in 0: the document is over the limit of 50 values"),
-        (Yaml, levels(6), "too large in 0: the document is over the limit of 50 values"),
-        (Yaml, "[".repeat(120), "too large in 0: the resource at /items/0 is over the limit of 50 values"),
+        (
+            Json,
+            format!("[[],{}]", many(60)),
+            "too large in 0: the resource at /items/1 is over the limit of 50 values",
+        ),
+        (
+            Json,
+            format!("{{\"items\":[],\"a\":{}}}", many(60)),
+            "too large in 0: the document is over the limit of 50 values",
+        ),
+        (
+            Json,
+            format!(
+                "{{\"a\":\"{}\",\"items\":[],\"b\":\"{}\"}}",
+                long(120),
+                long(120)
+            ),
+            "too large in 0: the document is over",
+        ),
+        (
+            Json,
+            "[".repeat(190),
+            "too large in 0: the resource at /items/0 is over the limit of 50 values",
+        ),
+        (
+            Yaml,
+            format!("a\n--- {}", long(400)),
+            "too large in 1: the YAML document is over the limit of 400 bytes; separate",
+        ),
+        (
+            Yaml,
+            "# x\n".repeat(101),
+            "too large in 0: the YAML document is over",
+        ),
+        (
+            Yaml,
+            format!("{}{}", "- x\n".repeat(99), "... #x\n"),
+            "too large in 0: the YAML document is over",
+        ),
+        (
+            Yaml,
+            levels(2),
+            "too large in 0: the document is over the limit of 50 values",
+        ),
+        (
+            Yaml,
+            levels(6),
+            "too large in 0: the document is over the limit of 50 values",
+        ),
+        (
+            Yaml,
+            "[".repeat(120),
+            "too large in 0: the resource at /items/0 is over the limit of 50 values",
+        ),
     ];
     for (language, text, expected) in script {
         let told = read(language, &text).expect_err(&text);
         assert!(told.starts_with(expected), "{text:?}\n  gave {told}");
     }
-    let fits = format!("{{\"k\":\"{0}\",\"items\":[\"{0}\",\"{0}\"],\"l\":\"\"}}{{\"m\":\"{0}\"}}", long(170));
+    let fits = format!(
+        "{{\"k\":\"{0}\",\"items\":[\"{0}\",\"{0}\"],\"l\":\"\"}}{{\"m\":\"{0}\"}}",
+        long(170)
+    );
     assert_eq!(read(Json, &fits).map(|kept| kept.resources.len()), Ok(3));
     let fits = format!("--- {0}\n--- {0}\n{1}", long(390), "--- {}\n".repeat(1000));
     assert_eq!(read(Yaml, &fits).map(|kept| kept.resources.len()), Ok(1002));
@@ -241,8 +467,19 @@ fn what_is_held_at_one_time_is_bounded() {
 #[test]
 fn depth_is_bounded() {
     for (language, one, expected) in [(Json, "[", "recursion limit exceeded"), (Yaml, "- ", "")] {
-        let read = read_from(language, one.repeat(9_000).as_bytes(), &mut Kept::default(), &WIDE);
-        let Err(ReadError::Syntax { document: 0, message }) = read else { panic!("{language:?} gave {read:?}") };
+        let read = read_from(
+            language,
+            one.repeat(9_000).as_bytes(),
+            &mut Kept::default(),
+            &WIDE,
+        );
+        let Err(ReadError::Syntax {
+            document: 0,
+            message,
+        }) = read
+        else {
+            panic!("{language:?} gave {read:?}")
+        };
         assert!(message.contains(expected), "{message}");
     }
 }
@@ -251,7 +488,10 @@ fn depth_is_bounded() {
 fn aliases_of_many_small_documents_are_bounded_together() {
     let document = "--- [&a [1,2,3,4,5,6,7,8,9,0], *a, *a, *a, *a, *a]\n";
     let told = read(Yaml, &document.repeat(100)).expect_err("aliases");
-    assert!(told.contains("is aliases that stand for too many values"), "{told}");
+    assert!(
+        told.contains("is aliases that stand for too many values"),
+        "{told}"
+    );
     assert!(read(Yaml, document).is_ok());
 }
 
@@ -260,18 +500,41 @@ fn a_text_is_read_no_further_than_the_sink_wants() {
     for (language, one) in [(Json, "{\"a\":1} \n"), (Yaml, "--- {a: 1}\n")] {
         let text = one.repeat(100);
         let mut given = 0;
-        let mut kept = Kept { refuse_at: Some(2), ..Kept::default() };
-        let dribble = Dribble { text: text.as_bytes(), given: &mut given };
+        let mut kept = Kept {
+            refuse_at: Some(2),
+            ..Kept::default()
+        };
+        let dribble = Dribble {
+            text: text.as_bytes(),
+            given: &mut given,
+        };
         let stopped = read_from(language, dribble, &mut kept, &LIMITS);
-        assert!(matches!(stopped, Err(ReadError::Sink("no more"))), "{stopped:?}");
+        assert!(
+            matches!(stopped, Err(ReadError::Sink("no more"))),
+            "{stopped:?}"
+        );
         assert_eq!(kept.resources.len(), 2);
         assert!(given <= 4 * one.len(), "{language:?} read {given} bytes");
     }
     let list = format!("{{\"items\": [1, 2, 3{}]}}", " ".repeat(150));
     let mut given = 0;
-    let mut kept = Kept { refuse_at: Some(2), ..Kept::default() };
-    let stopped = read_from(Json, Dribble { text: list.as_bytes(), given: &mut given }, &mut kept, &LIMITS);
-    assert!(matches!(stopped, Err(ReadError::Sink("no more"))), "{stopped:?}");
+    let mut kept = Kept {
+        refuse_at: Some(2),
+        ..Kept::default()
+    };
+    let stopped = read_from(
+        Json,
+        Dribble {
+            text: list.as_bytes(),
+            given: &mut given,
+        },
+        &mut kept,
+        &LIMITS,
+    );
+    assert!(
+        matches!(stopped, Err(ReadError::Sink("no more"))),
+        "{stopped:?}"
+    );
     assert!(given <= "{\"items\": [1, 2, 3 ".len(), "read {given} bytes");
 }
 
@@ -283,10 +546,26 @@ fn a_source_that_fails_is_told_as_such() {
             Err(io::Error::new(io::ErrorKind::TimedOut, "gone"))
         }
     }
-    for (language, text) in [(Json, "{\"items\":[{}"), (Json, "{} "), (Json, ""), (Yaml, "a: 1\n"), (Yaml, "a: 1\n---\n")] {
-        let failed = read_from(language, text.as_bytes().chain(Broken), &mut Kept::default(), &LIMITS);
-        let Err(ReadError::Io(error)) = failed else { panic!("{text:?} gave {failed:?}") };
-        assert_eq!((error.kind(), error.to_string()), (io::ErrorKind::TimedOut, "gone".to_owned()));
+    for (language, text) in [
+        (Json, "{\"items\":[{}"),
+        (Json, "{} "),
+        (Json, ""),
+        (Yaml, "a: 1\n"),
+        (Yaml, "a: 1\n---\n"),
+    ] {
+        let failed = read_from(
+            language,
+            text.as_bytes().chain(Broken),
+            &mut Kept::default(),
+            &LIMITS,
+        );
+        let Err(ReadError::Io(error)) = failed else {
+            panic!("{text:?} gave {failed:?}")
+        };
+        assert_eq!(
+            (error.kind(), error.to_string()),
+            (io::ErrorKind::TimedOut, "gone".to_owned())
+        );
     }
 }
 
@@ -299,10 +578,15 @@ fn values() -> impl Strategy<Value = Value> {
         "[a-z\"\\\\\n é—{}\\[\\],:-]{0,12}".prop_map(Value::from),
     ];
     leaf.prop_recursive(4, 24, 4, |inner| {
-        let key = prop_oneof!["[a-z]{0,3}", Just("items".to_owned()), Just("kind".to_owned())];
+        let key = prop_oneof![
+            "[a-z]{0,3}",
+            Just("items".to_owned()),
+            Just("kind".to_owned())
+        ];
         prop_oneof![
             proptest::collection::vec(inner.clone(), 0..4).prop_map(Value::from),
-            proptest::collection::btree_map(key, inner, 0..4).prop_map(|map| Value::Object(map.into_iter().collect())),
+            proptest::collection::btree_map(key, inner, 0..4)
+                .prop_map(|map| Value::Object(map.into_iter().collect())),
         ]
     })
 }
@@ -310,9 +594,19 @@ fn values() -> impl Strategy<Value = Value> {
 /// What the resources of whole documents are, by the words of the module's page.
 fn expected(documents: &[Value]) -> Kept {
     let mut kept = Kept::default();
-    for (number, document) in documents.iter().filter(|document| !document.is_null()).enumerate() {
+    for (number, document) in documents
+        .iter()
+        .filter(|document| !document.is_null())
+        .enumerate()
+    {
         let mut list = |items: &[Value], form, fields| {
-            kept.resources.extend(items.iter().cloned().enumerate().map(|(item, value)| (number, Some(item), value)));
+            kept.resources.extend(
+                items
+                    .iter()
+                    .cloned()
+                    .enumerate()
+                    .map(|(item, value)| (number, Some(item), value)),
+            );
             kept.envelopes.push((number, form, fields));
         };
         match (document, document.get("items")) {
@@ -328,7 +622,11 @@ fn expected(documents: &[Value]) -> Kept {
     kept
 }
 
-const WIDE: Limits = Limits { resource_bytes_max: 100_000, values_max: 1000, document_bytes_max: 100_000 };
+const WIDE: Limits = Limits {
+    resource_bytes_max: 100_000,
+    values_max: 1000,
+    document_bytes_max: 100_000,
+};
 
 proptest! {
     #[test]
@@ -392,7 +690,10 @@ proptest! {
 #[test]
 fn a_mark_alone_on_a_line_is_no_content() {
     let text = "---\n...\n%YAML 1.2\n\u{feff}\n---\na: 1\n";
-    assert_eq!(read(Yaml, text).map(|kept| kept.resources), Ok(vec![(0, None, json!({"a": 1}))]));
+    assert_eq!(
+        read(Yaml, text).map(|kept| kept.resources),
+        Ok(vec![(0, None, json!({"a": 1}))])
+    );
 }
 
 #[test]
@@ -414,33 +715,69 @@ fn lists_in_lists_are_bounded() {
         hidden("é: !<]> &x\n  "),
         "a: [\n\"]\", ']', #]\n!<]> b, ".repeat(200),
     ] {
-        let limits = Limits { document_bytes_max: 1_000_000, ..WIDE };
+        let limits = Limits {
+            document_bytes_max: 1_000_000,
+            ..WIDE
+        };
         let read = read_from(Yaml, text.as_bytes(), &mut Kept::default(), &limits);
-        let Err(ReadError::TooLarge { document: 0, message }) = read else { panic!("{:.40} gave {read:?}", text) };
-        assert!(message.contains("more than 128 lists and mappings in brackets in one another at line "), "{message}");
+        let Err(ReadError::TooLarge {
+            document: 0,
+            message,
+        }) = read
+        else {
+            panic!("{:.40} gave {read:?}", text)
+        };
+        assert!(
+            message
+                .contains("more than 128 lists and mappings in brackets in one another at line "),
+            "{message}"
+        );
     }
     let text = format!("--- a\n--- |\n  [\n---\n- {}", "[".repeat(129));
     let read = read_from(Yaml, text.as_bytes(), &mut Kept::default(), &WIDE);
-    let Err(ReadError::TooLarge { document: 2, message }) = read else { panic!("gave {read:?}") };
+    let Err(ReadError::TooLarge {
+        document: 2,
+        message,
+    }) = read
+    else {
+        panic!("gave {read:?}")
+    };
     assert!(message.ends_with(" at line 5"), "{message}");
 }
 
 /// As `kubectl get -o yaml` prints it, the JSON of its last application in an annotation.
 #[test]
 fn brackets_in_texts_and_beside_one_another_are_not_bounded() {
-    let limits = Limits { document_bytes_max: 16 * 1024 * 1024, ..WIDE };
+    let limits = Limits {
+        document_bytes_max: 16 * 1024 * 1024,
+        ..WIDE
+    };
     let applied = "{\"spec\":{\"rules\":[{\"matches\":[{\"path\":{\"value\":\"/[\"}}],\"backendRefs\":[{\"name\":\"a\"}]}]}}";
     let quoted = format!("'{applied}'");
     let in_double = format!("{applied:?}");
     let literal = format!("|\n        {applied}");
-    for annotation in
-        [literal, quoted, in_double, "\n        it's [not {one # [{".to_owned(), "{a: [{b: []}], c: {}} # {".to_owned()]
-    {
-        let one = format!("- kind: HTTPRoute\n  metadata:\n    annotations:\n      applied: {annotation}\n    name: a\n");
+    for annotation in [
+        literal,
+        quoted,
+        in_double,
+        "\n        it's [not {one # [{".to_owned(),
+        "{a: [{b: []}], c: {}} # {".to_owned(),
+    ] {
+        let one = format!(
+            "- kind: HTTPRoute\n  metadata:\n    annotations:\n      applied: {annotation}\n    name: a\n"
+        );
         let count = 4_000;
         let mut kept = Kept::default();
-        let read = read_from(Yaml, format!("items:\n{}kind: List\n", one.repeat(count)).as_bytes(), &mut kept, &limits);
-        assert!(read.is_ok() && kept.resources.len() == count, "{annotation}: {read:?}");
+        let read = read_from(
+            Yaml,
+            format!("items:\n{}kind: List\n", one.repeat(count)).as_bytes(),
+            &mut kept,
+            &limits,
+        );
+        assert!(
+            read.is_ok() && kept.resources.len() == count,
+            "{annotation}: {read:?}"
+        );
     }
 }
 
@@ -448,21 +785,37 @@ fn brackets_in_texts_and_beside_one_another_are_not_bounded() {
 fn parsed(text: &str) -> Option<String> {
     use serde::de::Deserialize as _;
     let values = serde_norway::Deserializer::from_str(text).map(serde_norway::Value::deserialize);
-    let told = values.map(|value| value.and_then(|value| serde_norway::to_string(&value).map(|_| value)));
+    let told =
+        values.map(|value| value.and_then(|value| serde_norway::to_string(&value).map(|_| value)));
     let values: Vec<serde_norway::Value> = told.collect::<Result<_, _>>().ok()?;
-    Some(values.iter().map(|value| format!("{};", masked(value))).collect())
+    Some(
+        values
+            .iter()
+            .map(|value| format!("{};", masked(value)))
+            .collect(),
+    )
 }
 
 fn masked(value: &serde_norway::Value) -> String {
     use serde_norway::Value;
     match value {
         Value::String(text) => format!("{:?}", text.replace(['[', '{'], "x")),
-        Value::Sequence(items) => format!("[{}]", items.iter().map(|item| masked(item) + ",").collect::<String>()),
+        Value::Sequence(items) => format!(
+            "[{}]",
+            items
+                .iter()
+                .map(|item| masked(item) + ",")
+                .collect::<String>()
+        ),
         Value::Mapping(fields) => {
             let field = |(key, value)| format!("{}: {},", masked(key), masked(value));
             format!("{{{}}}", fields.iter().map(field).collect::<String>())
         }
-        Value::Tagged(tagged) => format!("{} {}", tagged.tag.to_string().replace('[', "x"), masked(&tagged.value)),
+        Value::Tagged(tagged) => format!(
+            "{} {}",
+            tagged.tag.to_string().replace('[', "x"),
+            masked(&tagged.value)
+        ),
         other => format!("{other:?}"),
     }
 }
@@ -560,8 +913,14 @@ const LINES: [&str; 28] = [
 /// A text of pieces, or of lines.
 fn texts() -> impl Strategy<Value = String> {
     let pieces = proptest::collection::vec(proptest::sample::select(PIECES.to_vec()), 0..14);
-    let lines = proptest::collection::vec((0..5_usize, proptest::sample::select(LINES.to_vec())), 0..7);
-    let lines = lines.prop_map(|lines| lines.iter().map(|(indent, line)| format!("{}{line}\n", "  ".repeat(*indent))).collect());
+    let lines =
+        proptest::collection::vec((0..5_usize, proptest::sample::select(LINES.to_vec())), 0..7);
+    let lines = lines.prop_map(|lines| {
+        lines
+            .iter()
+            .map(|(indent, line)| format!("{}{line}\n", "  ".repeat(*indent)))
+            .collect()
+    });
     prop_oneof![pieces.prop_map(|pieces| pieces.concat()), lines]
 }
 

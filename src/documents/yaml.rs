@@ -16,27 +16,44 @@ use super::resources::{Budget, Reading};
 use super::{Limits, ReadError, Sink};
 
 /// Reads every document of a text; gives their number, without those that are empty.
-pub(crate) fn read_yaml<R: Read, S: Sink>(reader: R, sink: &mut S, limits: &Limits) -> Result<usize, ReadError<S::Error>> {
+pub(crate) fn read_yaml<R: Read, S: Sink>(
+    reader: R,
+    sink: &mut S,
+    limits: &Limits,
+) -> Result<usize, ReadError<S::Error>> {
     let budget = Budget::new(*limits, limits.values_max);
     let mut sink = Merging(sink);
     let mut reading = Reading::new(&mut sink, &budget);
     let reader = without_mark(reader).map_err(ReadError::Io)?;
-    let mut cutter =
-        Cutter { reader, text: Vec::new(), has_begun: false, has_content: false, bytes_max: limits.document_bytes_max };
+    let mut cutter = Cutter {
+        reader,
+        text: Vec::new(),
+        has_begun: false,
+        has_content: false,
+        bytes_max: limits.document_bytes_max,
+    };
     let mut lines_before = 0;
     loop {
         let text = match cutter.next() {
             Ok(Some(text)) => text,
             Ok(None) => return Ok(reading.document),
             Err(CutError::Io(error)) => return Err(ReadError::Io(error)),
-            Err(CutError::TooLarge(message)) => return Err(ReadError::TooLarge { document: reading.document, message }),
+            Err(CutError::TooLarge(message)) => {
+                return Err(ReadError::TooLarge {
+                    document: reading.document,
+                    message,
+                });
+            }
         };
         if let Some(line) = too_deep_at(&text) {
             let line = lines_before + line + 1;
             let message = format!(
                 "the YAML document has more than {DEPTH_MAX} lists and mappings in brackets in one another at line {line}"
             );
-            return Err(ReadError::TooLarge { document: reading.document, message });
+            return Err(ReadError::TooLarge {
+                document: reading.document,
+                message,
+            });
         }
         budget.allow(text.len());
         // More than one where a carriage return alone ends a line.
@@ -44,7 +61,10 @@ pub(crate) fn read_yaml<R: Read, S: Sink>(reader: R, sink: &mut S, limits: &Limi
             budget.renew();
             let document = reading.document;
             if let Err(error) = reading.read(deserializer) {
-                let syntax = || ReadError::Syntax { document, message: shifted(&error.to_string(), lines_before) };
+                let syntax = || ReadError::Syntax {
+                    document,
+                    message: shifted(&error.to_string(), lines_before),
+                };
                 return Err(reading.broken_off().unwrap_or_else(syntax));
             }
         }
@@ -116,7 +136,12 @@ impl<R: Read> Cutter<R> {
                 )));
             }
             let line_bytes_max = self.bytes_max as u64 + 1;
-            let count = self.reader.by_ref().take(line_bytes_max).read_until(b'\n', &mut self.text).map_err(CutError::Io)?;
+            let count = self
+                .reader
+                .by_ref()
+                .take(line_bytes_max)
+                .read_until(b'\n', &mut self.text)
+                .map_err(CutError::Io)?;
             if count == 0 {
                 let rest = std::mem::take(&mut self.text);
                 return Ok(Some(rest).filter(|rest| !rest.is_empty()));
@@ -143,7 +168,9 @@ impl<R: Read> Cutter<R> {
                     return Ok(Some(std::mem::take(&mut self.text)));
                 }
                 Line::Prefix | Line::End => {}
-                Line::Begin { has_content } => (self.has_begun, self.has_content) = (true, has_content),
+                Line::Begin { has_content } => {
+                    (self.has_begun, self.has_content) = (true, has_content)
+                }
                 Line::Content => (self.has_begun, self.has_content) = (true, true),
             }
         }
@@ -153,15 +180,22 @@ impl<R: Read> Cutter<R> {
 fn line_of(line: &[u8]) -> Line {
     let after = |marker: &[u8]| {
         let rest = line.strip_prefix(marker);
-        rest.filter(|rest| rest.first().is_none_or(|next| matches!(next, b' ' | b'\t' | b'\r' | b'\n')))
+        rest.filter(|rest| {
+            rest.first()
+                .is_none_or(|next| matches!(next, b' ' | b'\t' | b'\r' | b'\n'))
+        })
     };
     // A byte order mark may begin any line (libyaml; YAML 1.2 has it before each document).
     let is_nothing = |text: &[u8]| {
         let text = text.strip_prefix(MARK).unwrap_or(text);
-        text.trim_ascii_start().first().is_none_or(|first| *first == b'#')
+        text.trim_ascii_start()
+            .first()
+            .is_none_or(|first| *first == b'#')
     };
     if let Some(rest) = after(b"---") {
-        Line::Begin { has_content: !is_nothing(rest) }
+        Line::Begin {
+            has_content: !is_nothing(rest),
+        }
     } else if after(b"...").is_some_and(is_nothing) {
         Line::End
     } else if is_nothing(line) || line.starts_with(b"%") {

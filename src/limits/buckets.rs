@@ -44,10 +44,16 @@ impl Marks {
 
     /// The sets that are marked, which are so no more.
     fn take(&self) -> impl Iterator<Item = usize> {
-        let words = self.0.iter().enumerate().filter(|(_, word)| word.load(SeqCst) != 0);
+        let words = self
+            .0
+            .iter()
+            .enumerate()
+            .filter(|(_, word)| word.load(SeqCst) != 0);
         words.flat_map(|(index, word)| {
             let bits = word.swap(0, SeqCst);
-            (0..64).filter(move |bit| bits & (1 << bit) != 0).map(move |bit| index * 64 + bit)
+            (0..64)
+                .filter(move |bit| bits & (1 << bit) != 0)
+                .map(move |bit| index * 64 + bit)
         })
     }
 }
@@ -103,7 +109,10 @@ impl Buckets {
 
     fn find(&self, key: u64) -> Option<(&Set, usize)> {
         let set = &self.sets[Buckets::set_of(key)];
-        set.keys.iter().position(|present| present.load(SeqCst) == key).map(|way| (set, way))
+        set.keys
+            .iter()
+            .position(|present| present.load(SeqCst) == key)
+            .map(|way| (set, way))
     }
 
     /// The bucket of `key`, which may be new.
@@ -113,14 +122,24 @@ impl Buckets {
         }
         let set = &self.sets[Buckets::set_of(key)];
         loop {
-            let slots = (0..WAYS).map(|way| (set.full_at[way].load(SeqCst), set.keys[way].load(SeqCst), way));
+            let slots = (0..WAYS).map(|way| {
+                (
+                    set.full_at[way].load(SeqCst),
+                    set.keys[way].load(SeqCst),
+                    way,
+                )
+            });
             let (full_at, evicted, way) = slots.min().unwrap_or_default();
             let unsent = set.unsent[way].load(SeqCst);
             // Another thread with the same key either chose the same slot, or has it by now.
             if let Some(found) = self.find(key) {
                 return found;
             }
-            let replace = |field: &[AtomicU64; WAYS], old, new| field[way].compare_exchange(old, new, SeqCst, SeqCst).is_ok();
+            let replace = |field: &[AtomicU64; WAYS], old, new| {
+                field[way]
+                    .compare_exchange(old, new, SeqCst, SeqCst)
+                    .is_ok()
+            };
             if !replace(&set.full_at, full_at, 0) {
                 continue;
             }
@@ -143,7 +162,10 @@ impl Buckets {
             if set.keys[way].load(SeqCst) != key {
                 continue;
             }
-            for (field, value) in [(&set.fills_within[way], charge.fills_within), (&set.limit[way], charge.limit)] {
+            for (field, value) in [
+                (&set.fills_within[way], charge.fills_within),
+                (&set.limit[way], charge.limit),
+            ] {
                 if field.load(SeqCst) != value {
                     field.store(value, SeqCst);
                 }
@@ -152,38 +174,58 @@ impl Buckets {
             let full_at = begins.saturating_add(charge.cost);
             // A full bucket always has one request, however dear it is at present.
             if begins > now && full_at > now.saturating_add(charge.fills_within) {
-                return Outcome { passes: false, full_at: begins, is_urgent: false };
+                return Outcome {
+                    passes: false,
+                    full_at: begins,
+                    is_urgent: false,
+                };
             }
-            if set.full_at[way].compare_exchange(present, full_at, SeqCst, SeqCst).is_err() {
+            if set.full_at[way]
+                .compare_exchange(present, full_at, SeqCst, SeqCst)
+                .is_err()
+            {
                 continue;
             }
-            let unsent = set.unsent[way].fetch_add(charge.cost, SeqCst).saturating_add(charge.cost);
+            let unsent = set.unsent[way]
+                .fetch_add(charge.cost, SeqCst)
+                .saturating_add(charge.cost);
             let index = Buckets::set_of(key);
             self.unsent.set(index);
-            return Outcome { passes: true, full_at, is_urgent: unsent > charge.urgent_above && self.urgent.set(index) };
+            return Outcome {
+                passes: true,
+                full_at,
+                is_urgent: unsent > charge.urgent_above && self.urgent.set(index),
+            };
         }
     }
 
     /// When the bucket is full.
     pub(super) fn full_at(&self, key: u64) -> u64 {
-        self.find(key).map_or(0, |(set, way)| set.full_at[way].load(SeqCst))
+        self.find(key)
+            .map_or(0, |(set, way)| set.full_at[way].load(SeqCst))
     }
 
     /// Puts what another member took on this node's bucket, without a check.
     pub(super) fn add(&self, taken: Taken, now: u64) {
-        self.change(taken.key, now, |full_at| full_at.max(now).saturating_add(taken.nanos));
+        self.change(taken.key, now, |full_at| {
+            full_at.max(now).saturating_add(taken.nanos)
+        });
     }
 
     /// Makes the bucket at least as empty as another member has it.
     pub(super) fn empty_to(&self, level: Taken, now: u64) {
-        self.change(level.key, now, |full_at| full_at.max(now.saturating_add(level.nanos)));
+        self.change(level.key, now, |full_at| {
+            full_at.max(now.saturating_add(level.nanos))
+        });
     }
 
     fn change(&self, key: u64, now: u64, change: impl Fn(u64) -> u64) {
         let (set, way) = self.claim(key, now);
         let emptiest = now.saturating_add(EMPTIEST);
         // It always changes.
-        let _ = set.full_at[way].fetch_update(SeqCst, SeqCst, |full_at| Some(change(full_at).min(emptiest)));
+        let _ = set.full_at[way].fetch_update(SeqCst, SeqCst, |full_at| {
+            Some(change(full_at).min(emptiest))
+        });
     }
 
     /// Takes the counts that were not sent yet: all, or only of the sets that are urgent.
@@ -207,7 +249,9 @@ impl Buckets {
 
     /// Whether a bucket at this level has given more than it holds.
     pub(super) fn is_overdrawn(&self, level: Taken) -> bool {
-        self.find(level.key).is_some_and(|(set, way)| (1..level.nanos).contains(&set.fills_within[way].load(SeqCst)))
+        self.find(level.key).is_some_and(|(set, way)| {
+            (1..level.nanos).contains(&set.fills_within[way].load(SeqCst))
+        })
     }
 
     /// What the bucket lacks, without what is unsent.
@@ -216,24 +260,34 @@ impl Buckets {
     }
 
     fn slots(&self) -> impl Iterator<Item = (&Set, usize)> {
-        self.sets.iter().flat_map(|set| (0..WAYS).map(move |way| (set, way)))
+        self.sets
+            .iter()
+            .flat_map(|set| (0..WAYS).map(move |way| (set, way)))
     }
 
     /// The levels of all buckets that are not full.
     pub(super) fn levels(&self, now: u64) -> Vec<Taken> {
-        let levels = self.slots().map(|(set, way)| Taken { key: set.keys[way].load(SeqCst), nanos: set.level(way, now) });
+        let levels = self.slots().map(|(set, way)| Taken {
+            key: set.keys[way].load(SeqCst),
+            nanos: set.level(way, now),
+        });
         levels.filter(|level| level.nanos > 0).collect()
     }
 
     /// Of each bucket that is not full: its limit, and when it is full.
     pub(super) fn in_use(&self, now: u64) -> impl Iterator<Item = (u64, u64)> {
-        let all = self.slots().map(|(set, way)| (set.limit[way].load(SeqCst), set.full_at[way].load(SeqCst)));
+        let all = self
+            .slots()
+            .map(|(set, way)| (set.limit[way].load(SeqCst), set.full_at[way].load(SeqCst)));
         all.filter(move |(_, full_at)| *full_at > now)
     }
 }
 
 impl Set {
     fn level(&self, way: usize, now: u64) -> u64 {
-        self.full_at[way].load(SeqCst).saturating_sub(now).saturating_sub(self.unsent[way].load(SeqCst))
+        self.full_at[way]
+            .load(SeqCst)
+            .saturating_sub(now)
+            .saturating_sub(self.unsent[way].load(SeqCst))
     }
 }

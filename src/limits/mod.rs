@@ -45,7 +45,11 @@ impl Rate {
         let per = u64::try_from(per.as_nanos()).unwrap_or(u64::MAX);
         // Rounded up, so that never more than `requests` pass.
         let cost = per.div_ceil(requests.max(1)).max(1);
-        Rate { cost, fills_within: cost.saturating_mul(burst.max(1)), limit: 0 }
+        Rate {
+            cost,
+            fills_within: cost.saturating_mul(burst.max(1)),
+            limit: 0,
+        }
     }
 
     /// The same, of the limit with this identity.
@@ -112,7 +116,8 @@ impl Limits {
 
     /// Says how many members there are, and from how many of them this node hears, itself included.
     pub fn set_members(&self, members: u32, heard: u32) {
-        self.members.store(pack(members.max(1), heard.max(1)), Relaxed);
+        self.members
+            .store(pack(members.max(1), heard.max(1)), Relaxed);
     }
 
     /// Makes a key of what is written into it, the same on all members.
@@ -129,7 +134,11 @@ impl Limits {
         let packed = self.members.load(Relaxed);
         let (members, heard) = (packed >> 32, packed & u64::from(u32::MAX));
         let is_majority = 2 * heard > members;
-        let cost = if is_majority { rate.cost } else { rate.cost.saturating_mul(members) / heard };
+        let cost = if is_majority {
+            rate.cost
+        } else {
+            rate.cost.saturating_mul(members) / heard
+        };
         Charge {
             cost,
             limit: rate.limit,
@@ -142,7 +151,10 @@ impl Limits {
     pub fn take(&self, key: u64, rate: Rate, now: Instant) -> Verdict {
         let now = self.nanos(now);
         let charge = self.charge(rate);
-        let taken = self.buckets.get_or_init(Buckets::new).take(key, charge, now);
+        let taken = self
+            .buckets
+            .get_or_init(Buckets::new)
+            .take(key, charge, now);
         if taken.is_urgent {
             self.urgent.notify_one();
         }
@@ -155,7 +167,10 @@ impl Limits {
         let charge = self.charge(rate);
         let full_at = self.buckets.get().map_or(0, |buckets| buckets.full_at(key));
         let verdict = verdict(true, full_at, charge, now);
-        Verdict { passes: verdict.left > 0 || full_at <= now, ..verdict }
+        Verdict {
+            passes: verdict.left > 0 || full_at <= now,
+            ..verdict
+        }
     }
 
     /// Waits until other members should get a count immediately.
@@ -165,46 +180,74 @@ impl Limits {
 
     /// Takes the counts that were not sent yet: all, or the urgent ones.
     pub fn collect(&self, only_urgent: bool) -> Vec<Taken> {
-        self.buckets.get().map(|buckets| buckets.collect(only_urgent)).unwrap_or_default()
+        self.buckets
+            .get()
+            .map(|buckets| buckets.collect(only_urgent))
+            .unwrap_or_default()
     }
 
     /// How empty the buckets are, without what [`Limits::collect`] will give: for a member that heard nothing before.
     pub fn levels(&self, now: Instant) -> Vec<Taken> {
-        self.buckets.get().map(|buckets| buckets.levels(self.nanos(now))).unwrap_or_default()
+        self.buckets
+            .get()
+            .map(|buckets| buckets.levels(self.nanos(now)))
+            .unwrap_or_default()
     }
 
     /// Another member took this.
     pub fn add(&self, taken: impl IntoIterator<Item = Taken>, now: Instant) {
         let (buckets, now) = (self.buckets.get_or_init(Buckets::new), self.nanos(now));
-        taken.into_iter().filter(|taken| taken.key != 0).for_each(|taken| buckets.add(taken, now));
+        taken
+            .into_iter()
+            .filter(|taken| taken.key != 0)
+            .for_each(|taken| buckets.add(taken, now));
     }
 
     /// Another member's buckets are as empty as this.
     pub fn empty_to(&self, levels: impl IntoIterator<Item = Taken>, now: Instant) {
         let (buckets, now) = (self.buckets.get_or_init(Buckets::new), self.nanos(now));
-        levels.into_iter().filter(|level| level.key != 0).for_each(|level| buckets.empty_to(level, now));
+        levels
+            .into_iter()
+            .filter(|level| level.key != 0)
+            .for_each(|level| buckets.empty_to(level, now));
     }
 
     /// The level of one bucket, as [`Limits::levels`] has it.
     pub fn level(&self, key: u64, now: Instant) -> u64 {
-        self.buckets.get().map_or(0, |buckets| buckets.level(key, self.nanos(now)))
+        self.buckets
+            .get()
+            .map_or(0, |buckets| buckets.level(key, self.nanos(now)))
     }
 
     /// Adopts those of another member's levels that are below empty: it gets counts that do not arrive here. Other levels are ignored, because
     /// they may hold counts that are still in flight, and counting those twice would refuse clients who keep to the limit.
     pub fn adopt_overdrawn(&self, levels: impl IntoIterator<Item = Taken>, now: Instant) {
-        let Some(buckets) = self.buckets.get() else { return };
-        self.empty_to(levels.into_iter().filter(|level| buckets.is_overdrawn(*level)), now);
+        let Some(buckets) = self.buckets.get() else {
+            return;
+        };
+        self.empty_to(
+            levels
+                .into_iter()
+                .filter(|level| buckets.is_overdrawn(*level)),
+            now,
+        );
     }
 
     /// For each bucket that is not full: the index of its limit in `rates`, and the requests that are left. Scans all buckets.
     pub fn remaining(&self, rates: &[Rate], now: Instant) -> impl Iterator<Item = (usize, u64)> {
         let now = self.nanos(now);
         let indexes: HashMap<u64, usize> = rates.iter().map(|rate| rate.limit).zip(0..).collect();
-        self.buckets.get().into_iter().flat_map(move |buckets| buckets.in_use(now)).filter_map(move |(limit, full_at)| {
-            let index = *indexes.get(&limit)?;
-            Some((index, verdict(true, full_at, self.charge(rates[index]), now).left))
-        })
+        self.buckets
+            .get()
+            .into_iter()
+            .flat_map(move |buckets| buckets.in_use(now))
+            .filter_map(move |(limit, full_at)| {
+                let index = *indexes.get(&limit)?;
+                Some((
+                    index,
+                    verdict(true, full_at, self.charge(rates[index]), now).left,
+                ))
+            })
     }
 
     /// Keys that were forgotten before their buckets were full, because there were too many.
@@ -217,8 +260,16 @@ fn verdict(passes: bool, full_at: u64, charge: Charge, now: u64) -> Verdict {
     let missing = full_at.saturating_sub(now);
     let left = charge.fills_within.saturating_sub(missing) / charge.cost;
     // The next one is there once less is missing than it takes.
-    let next = missing.saturating_sub(charge.fills_within.saturating_sub(charge.cost.saturating_mul(left + 1)));
-    Verdict { passes, left, next_within: Duration::from_nanos(next.min(missing)) }
+    let next = missing.saturating_sub(
+        charge
+            .fills_within
+            .saturating_sub(charge.cost.saturating_mul(left + 1)),
+    );
+    Verdict {
+        passes,
+        left,
+        next_within: Duration::from_nanos(next.min(missing)),
+    }
 }
 
 /// Makes the key of a bucket. What is written cannot run into what comes after it.

@@ -20,7 +20,10 @@ fn a_bucket_gives_what_it_holds_and_what_comes_back() {
         assert_eq!((verdict.passes, verdict.left), (true, left));
     }
     let refused = limits.take(key, rate, began);
-    assert_eq!((refused.passes, refused.left, refused.next_within), (false, 0, Duration::from_millis(600)));
+    assert_eq!(
+        (refused.passes, refused.left, refused.next_within),
+        (false, 0, Duration::from_millis(600))
+    );
     let later = began + Duration::from_millis(599);
     assert!(!limits.peek(key, rate, later).passes && !limits.take(key, rate, later).passes);
     let later = began + Duration::from_millis(600);
@@ -29,8 +32,16 @@ fn a_bucket_gives_what_it_holds_and_what_comes_back() {
     // Never more than the burst after a pause.
     let later = began + 3600 * SECOND;
     assert_eq!(limits.peek(key, rate, later).left, 100);
-    assert_eq!((0..200).filter(|_| limits.take(key, rate, later).passes).count(), 100);
-    assert!(limits.take(super::tests::key(2), rate, later).passes, "another key has its own");
+    assert_eq!(
+        (0..200)
+            .filter(|_| limits.take(key, rate, later).passes)
+            .count(),
+        100
+    );
+    assert!(
+        limits.take(super::tests::key(2), rate, later).passes,
+        "another key has its own"
+    );
 }
 
 #[test]
@@ -38,10 +49,17 @@ fn threads_that_ask_at_once_get_no_more() {
     let limits = Limits::default();
     let (rate, now) = (Rate::new(1000, 86_400 * SECOND, 1000), Instant::now());
     for round in 0..20 {
-        let count = || (0..1000).filter(|_| limits.take(key(round), rate, now).passes).count();
+        let count = || {
+            (0..1000)
+                .filter(|_| limits.take(key(round), rate, now).passes)
+                .count()
+        };
         let passed: usize = std::thread::scope(|scope| {
             let threads: Vec<_> = (0..4).map(|_| scope.spawn(count)).collect();
-            threads.into_iter().map(|thread| thread.join().unwrap()).sum()
+            threads
+                .into_iter()
+                .map(|thread| thread.join().unwrap())
+                .sum()
         });
         assert_eq!(passed, 1000);
     }
@@ -55,7 +73,10 @@ fn more_keys_than_there_is_room_for_drop_the_fullest() {
     (0..10).for_each(|_| assert!(limits.take(emptied, rate, now).passes));
     (1..400_000).for_each(|number| assert!(limits.take(key(number), rate, now).passes));
     assert!(limits.dropped() > 100_000);
-    assert!(!limits.take(emptied, rate, now).passes, "other keys do not fill an empty bucket");
+    assert!(
+        !limits.take(emptied, rate, now).passes,
+        "other keys do not fill an empty bucket"
+    );
 }
 
 #[test]
@@ -67,36 +88,95 @@ fn what_was_collected_is_sent_once() {
     limits.take(key(1), rate, now);
     limits.take(key(1), rate, now);
     let second = 1_000_000_000;
-    assert_eq!(limits.collect(true), [Taken { key: key(1), nanos: 3 * second }]);
+    assert_eq!(
+        limits.collect(true),
+        [Taken {
+            key: key(1),
+            nanos: 3 * second
+        }]
+    );
     assert_eq!(limits.collect(false), []);
     for _ in 0..4 {
         limits.take(key(1), rate, now);
     }
     // What is unsent comes later.
-    assert_eq!(limits.levels(now), [Taken { key: key(1), nanos: 3 * second }]);
-    assert_eq!(limits.collect(false), [Taken { key: key(1), nanos: 4 * second }]);
+    assert_eq!(
+        limits.levels(now),
+        [Taken {
+            key: key(1),
+            nanos: 3 * second
+        }]
+    );
+    assert_eq!(
+        limits.collect(false),
+        [Taken {
+            key: key(1),
+            nanos: 4 * second
+        }]
+    );
     let (other, now) = (Limits::default(), Instant::now());
-    other.add([Taken { key: key(1), nanos: 7 * second }], now);
-    other.empty_to([Taken { key: key(1), nanos: 3 * second }], now);
+    other.add(
+        [Taken {
+            key: key(1),
+            nanos: 7 * second,
+        }],
+        now,
+    );
+    other.empty_to(
+        [Taken {
+            key: key(1),
+            nanos: 3 * second,
+        }],
+        now,
+    );
     assert_eq!(other.peek(key(1), rate, now).left, 3);
-    other.empty_to([Taken { key: key(1), nanos: 12 * second }], now);
+    other.empty_to(
+        [Taken {
+            key: key(1),
+            nanos: 12 * second,
+        }],
+        now,
+    );
     let verdict = other.peek(key(1), rate, now);
-    assert_eq!((verdict.passes, verdict.next_within), (false, 3 * SECOND), "what passed too much is paid back");
+    assert_eq!(
+        (verdict.passes, verdict.next_within),
+        (false, 3 * SECOND),
+        "what passed too much is paid back"
+    );
 }
 
 #[test]
 fn a_node_that_is_cut_off_gives_its_part() {
     let (rate, now) = (Rate::new(90, SECOND, 90), Instant::now());
-    for (members, heard, passes) in [(3, 3, 90), (3, 2, 90), (3, 1, 30), (2, 1, 45), (5, 2, 36), (1, 1, 90)] {
+    for (members, heard, passes) in [
+        (3, 3, 90),
+        (3, 2, 90),
+        (3, 1, 30),
+        (2, 1, 45),
+        (5, 2, 36),
+        (1, 1, 90),
+    ] {
         let limits = Limits::default();
         limits.set_members(members, heard);
-        assert_eq!((0..200).filter(|_| limits.take(key(1), rate, now).passes).count(), passes, "{heard} of {members}");
+        assert_eq!(
+            (0..200)
+                .filter(|_| limits.take(key(1), rate, now).passes)
+                .count(),
+            passes,
+            "{heard} of {members}"
+        );
     }
     let limits = Limits::default();
     limits.set_members(3, 1);
     let (one, now) = (Rate::new(1, SECOND, 1), Instant::now());
-    assert!(limits.take(key(2), one, now).passes, "nobody gets a part of a request");
-    assert!(!limits.take(key(2), one, now + 2 * SECOND).passes && limits.take(key(2), one, now + 3 * SECOND).passes);
+    assert!(
+        limits.take(key(2), one, now).passes,
+        "nobody gets a part of a request"
+    );
+    assert!(
+        !limits.take(key(2), one, now + 2 * SECOND).passes
+            && limits.take(key(2), one, now + 3 * SECOND).passes
+    );
 }
 
 /// Random traffic at three nodes that exchange counts within 10 ms: what passes stays under the bound of the module page, and whoever keeps to the
@@ -117,8 +197,16 @@ fn several_nodes_keep_one_limit() {
         let mut at = 0;
         for milli in 0..5000_u64 {
             let now = began + Duration::from_millis(milli);
-            at = if random.u8(..) == 0 { random.usize(0..3) } else { at };
-            let asked = if random.u8(..) < 20 { random.u64(0..30) } else { random.u64(0..3) };
+            at = if random.u8(..) == 0 {
+                random.usize(0..3)
+            } else {
+                at
+            };
+            let asked = if random.u8(..) < 20 {
+                random.u64(0..30)
+            } else {
+                random.u64(0..3)
+            };
             for _ in 0..asked {
                 if is_polite && !own.take(1, polite, now).passes {
                     break;
@@ -131,14 +219,20 @@ fn several_nodes_keep_one_limit() {
             if milli % 5 == 0 {
                 for (index, node) in nodes.iter().enumerate() {
                     let taken = node.collect(milli % 300 != 0);
-                    let others = nodes.iter().enumerate().filter(|(other, _)| *other != index);
+                    let others = nodes
+                        .iter()
+                        .enumerate()
+                        .filter(|(other, _)| *other != index);
                     others.for_each(|(_, other)| other.add(taken.iter().copied(), now));
                 }
             }
         }
         let bound = requests * 5 + (NODES * 5 + 1) * burst / 5 + 2 * requests / 100;
         assert!(passed <= bound, "run {run}: {passed} of {bound}");
-        assert!(is_polite || passed > requests * 5, "run {run}: only {passed}");
+        assert!(
+            is_polite || passed > requests * 5,
+            "run {run}: only {passed}"
+        );
     }
 }
 
@@ -148,7 +242,13 @@ fn only_overdrawn_levels_are_adopted() {
     let (rate, now) = (Rate::new(10, 10 * SECOND, 10), Instant::now());
     limits.take(key(1), rate, now);
     for (seconds, left) in [(10, 9), (11, 0)] {
-        limits.adopt_overdrawn([Taken { key: key(1), nanos: seconds * 1_000_000_000 }], now);
+        limits.adopt_overdrawn(
+            [Taken {
+                key: key(1),
+                nanos: seconds * 1_000_000_000,
+            }],
+            now,
+        );
         assert_eq!(limits.peek(key(1), rate, now).left, left);
     }
 }

@@ -28,14 +28,24 @@ struct Effects<'o> {
 
 impl State {
     /// Applies operations, each on another resource, and counts what they change.
-    pub(super) fn apply_many(&mut self, operations: &[&Operation], next: Revision, at: Timestamp) -> ChangeCounts {
+    pub(super) fn apply_many(
+        &mut self,
+        operations: &[&Operation],
+        next: Revision,
+        at: Timestamp,
+    ) -> ChangeCounts {
         let cores = thread::available_parallelism().map_or(1, NonZero::get);
         let part_length = operations.len().div_ceil(cores).max(1);
         let state = &*self;
         let parts: Vec<Effects<'_>> = thread::scope(|scope| {
-            let parts = operations.chunks(part_length).map(|part| scope.spawn(move || state.effects(part, next, at)));
+            let parts = operations
+                .chunks(part_length)
+                .map(|part| scope.spawn(move || state.effects(part, next, at)));
             let parts: Vec<_> = parts.collect();
-            parts.into_iter().map(|part| part.join().unwrap_or_else(|panic| resume_unwind(panic))).collect()
+            parts
+                .into_iter()
+                .map(|part| part.join().unwrap_or_else(|panic| resume_unwind(panic)))
+                .collect()
         });
         let mut counts = ChangeCounts::default();
         for part in parts {
@@ -43,18 +53,31 @@ impl State {
             // The hash of a set is the sum of those of its members.
             self.hash_mut().insert(part.added.digest());
             self.hash_mut().remove(part.removed.digest());
-            part.changed.into_iter().for_each(|(key, resource)| self.set(key, resource));
+            part.changed
+                .into_iter()
+                .for_each(|(key, resource)| self.set(key, resource));
         }
         counts
     }
 
-    fn effects<'o>(&self, operations: &[&'o Operation], next: Revision, at: Timestamp) -> Effects<'o> {
+    fn effects<'o>(
+        &self,
+        operations: &[&'o Operation],
+        next: Revision,
+        at: Timestamp,
+    ) -> Effects<'o> {
         let mut effects = Effects::default();
         for operation in operations {
-            let Some(Effect { before, after }) = self.effect(operation, next, at) else { continue };
+            let Some(Effect { before, after }) = self.effect(operation, next, at) else {
+                continue;
+            };
             effects.counts.count(before.is_some(), after.is_some());
-            before.iter().for_each(|resource| effects.removed.insert(digest_of_resource(resource)));
-            after.iter().for_each(|resource| effects.added.insert(digest_of_resource(resource)));
+            before
+                .iter()
+                .for_each(|resource| effects.removed.insert(digest_of_resource(resource)));
+            after
+                .iter()
+                .for_each(|resource| effects.added.insert(digest_of_resource(resource)));
             effects.changed.push((operation.key(), after));
         }
         effects

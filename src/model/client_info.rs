@@ -39,11 +39,17 @@ pub struct ClientInfo<'a> {
 /// Whether `peer` belongs to one of `networks`, each an address and the length of its prefix.
 pub fn belongs_to(networks: &[(IpAddr, u8)], peer: IpAddr) -> bool {
     let peer = peer.to_canonical();
-    networks.iter().any(|&(network, prefix)| match (network.to_canonical(), peer) {
-        (IpAddr::V4(network), IpAddr::V4(peer)) => has_prefix(network.to_bits().into(), peer.to_bits().into(), 32, prefix),
-        (IpAddr::V6(network), IpAddr::V6(peer)) => has_prefix(network.to_bits(), peer.to_bits(), 128, prefix),
-        _ => false,
-    })
+    networks
+        .iter()
+        .any(|&(network, prefix)| match (network.to_canonical(), peer) {
+            (IpAddr::V4(network), IpAddr::V4(peer)) => {
+                has_prefix(network.to_bits().into(), peer.to_bits().into(), 32, prefix)
+            }
+            (IpAddr::V6(network), IpAddr::V6(peer)) => {
+                has_prefix(network.to_bits(), peer.to_bits(), 128, prefix)
+            }
+            _ => false,
+        })
 }
 
 fn has_prefix(network: u128, peer: u128, bits: u32, prefix: u8) -> bool {
@@ -67,15 +73,29 @@ pub fn is_claim(name: &str) -> bool {
 pub fn is_spelled_like(name: &HeaderName, other: &HeaderName) -> bool {
     let plain = |name: &HeaderName| {
         let bytes = name.as_str().as_bytes().to_vec();
-        bytes.into_iter().map(|byte| if byte.is_ascii_alphanumeric() { byte } else { b'-' })
+        bytes.into_iter().map(|byte| {
+            if byte.is_ascii_alphanumeric() {
+                byte
+            } else {
+                b'-'
+            }
+        })
     };
     name.as_str().len() == other.as_str().len() && plain(name).eq(plain(other))
 }
 
 /// Whether a field, named in lower case, says which consumer asks, in any spelling that a backend may take for that one.
 pub fn is_consumer_claim(name: &str) -> bool {
-    let mut rest = name.bytes().map(|byte| if byte.is_ascii_alphanumeric() { byte } else { b'-' });
-    let begins = b"x-consumer".iter().all(|expected| rest.next() == Some(*expected));
+    let mut rest = name.bytes().map(|byte| {
+        if byte.is_ascii_alphanumeric() {
+            byte
+        } else {
+            b'-'
+        }
+    });
+    let begins = b"x-consumer"
+        .iter()
+        .all(|expected| rest.next() == Some(*expected));
     begins && matches!(rest.next(), None | Some(b'-'))
 }
 
@@ -95,7 +115,11 @@ pub fn scheme(is_secured: bool) -> &'static str {
 
 /// Sets `X-Forwarded-Client-Cert` to what the handshake told of the client. What a client says there itself never counts; what a trusted
 /// proxy says of its own client does, and comes first.
-pub fn set_client_certificate(headers: &mut HeaderMap, client: Option<&HeaderValue>, is_trusted: bool) {
+pub fn set_client_certificate(
+    headers: &mut HeaderMap,
+    client: Option<&HeaderValue>,
+    is_trusted: bool,
+) {
     if !is_trusted {
         headers.remove(X_FORWARDED_CLIENT_CERT);
     }
@@ -106,9 +130,18 @@ pub fn set_client_certificate(headers: &mut HeaderMap, client: Option<&HeaderVal
 
 /// Sets `Host`, `X-Forwarded-*` and `Via`: to what is true, and to what a trusted proxy says. `authority` is the host and port that are meant.
 /// The client's certificate is told already.
-pub fn set_forwarded(headers: &mut HeaderMap, authority: &HeaderValue, is_host: bool, sender: ClientInfo<'_>) {
+pub fn set_forwarded(
+    headers: &mut HeaderMap,
+    authority: &HeaderValue,
+    is_host: bool,
+    sender: ClientInfo<'_>,
+) {
     if !sender.is_trusted && sender.makes_claims {
-        let names: Vec<HeaderName> = headers.keys().filter(|name| is_claim(name.as_str())).cloned().collect();
+        let names: Vec<HeaderName> = headers
+            .keys()
+            .filter(|name| is_claim(name.as_str()))
+            .cloned()
+            .collect();
         for name in names {
             headers.remove(name);
         }
@@ -120,7 +153,9 @@ pub fn set_forwarded(headers: &mut HeaderMap, authority: &HeaderValue, is_host: 
             set_by_forwarded(headers);
         }
         headers.entry(X_FORWARDED_PROTO).or_insert(scheme);
-        headers.entry(X_FORWARDED_HOST).or_insert_with(|| authority.clone());
+        headers
+            .entry(X_FORWARDED_HOST)
+            .or_insert_with(|| authority.clone());
         extend_via(headers, sender.version);
     } else {
         headers.insert(X_FORWARDED_FOR, sender.address.clone());
@@ -136,7 +171,9 @@ pub fn set_forwarded(headers: &mut HeaderMap, authority: &HeaderValue, is_host: 
 /// Sets `X-Forwarded-Proto` and `X-Forwarded-Host` to what `Forwarded` tells. Called if the proxy has not set the first: one that does so may pass on a
 /// `Forwarded` of its client's.
 fn set_by_forwarded(headers: &mut HeaderMap) {
-    if let Some(scheme) = told_by_forwarded(headers, "proto").filter(|told| *told == "http" || *told == "https") {
+    if let Some(scheme) =
+        told_by_forwarded(headers, "proto").filter(|told| *told == "http" || *told == "https")
+    {
         headers.insert(X_FORWARDED_PROTO, scheme);
     }
     let is_host = |told: &HeaderValue| told.to_str().is_ok_and(|told| host_of(told).is_some());
@@ -177,14 +214,19 @@ fn via(version: Version) -> HeaderValue {
 
 /// Makes one line of a list that may stand in several, with `value` at its end: not every reader looks further than one line.
 fn append_to_list(headers: &mut HeaderMap, name: HeaderName, value: &HeaderValue) {
-    let mut lines: Vec<&[u8]> =
-        headers.get_all(&name).iter().map(HeaderValue::as_bytes).filter(|line| !line.is_empty()).collect();
+    let mut lines: Vec<&[u8]> = headers
+        .get_all(&name)
+        .iter()
+        .map(HeaderValue::as_bytes)
+        .filter(|line| !line.is_empty())
+        .collect();
     if lines.is_empty() {
         headers.insert(name, value.clone());
         return;
     }
     lines.push(value.as_bytes());
-    let list = HeaderValue::from_bytes(&lines.join(&b", "[..])).expect("valid values joined by a comma are a valid value");
+    let list = HeaderValue::from_bytes(&lines.join(&b", "[..]))
+        .expect("valid values joined by a comma are a valid value");
     headers.insert(name, list);
 }
 
@@ -194,13 +236,24 @@ pub(crate) mod tests {
 
     /// Fields as they stand on lines.
     pub(crate) fn map(text: &str) -> HeaderMap {
-        let lines = text.lines().map(|line| line.trim().split_once(": ").unwrap());
-        lines.map(|(name, value)| (HeaderName::try_from(name).unwrap(), HeaderValue::from_str(value).unwrap())).collect()
+        let lines = text
+            .lines()
+            .map(|line| line.trim().split_once(": ").unwrap());
+        lines
+            .map(|(name, value)| {
+                (
+                    HeaderName::try_from(name).unwrap(),
+                    HeaderValue::from_str(value).unwrap(),
+                )
+            })
+            .collect()
     }
 
     /// The same back, in order.
     pub(crate) fn text(headers: &HeaderMap) -> String {
-        let lines = headers.iter().map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()));
+        let lines = headers
+            .iter()
+            .map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()));
         let mut lines: Vec<String> = lines.collect();
         lines.sort();
         lines.join("\n")
@@ -219,9 +272,16 @@ pub(crate) mod tests {
             ("192.0.2.7", true),
             ("192.0.2.6", false),
         ] {
-            assert_eq!(belongs_to(&networks, peer.parse().unwrap()), expected, "{peer}");
+            assert_eq!(
+                belongs_to(&networks, peer.parse().unwrap()),
+                expected,
+                "{peer}"
+            );
         }
-        assert!(belongs_to(&[("0.0.0.0".parse().unwrap(), 0)], "203.0.113.1".parse().unwrap()));
+        assert!(belongs_to(
+            &[("0.0.0.0".parse().unwrap(), 0)],
+            "203.0.113.1".parse().unwrap()
+        ));
     }
 
     #[test]
@@ -229,43 +289,88 @@ pub(crate) mod tests {
         let claims = "Forwarded: for=9.9.9.9\nX-Forwarded-For: 8.8.8.8\nX-Forwarded-For: 9.9.9.9\nX-Forwarded-Proto: https\nX-Forwarded-Port: 1\nVia: 1.0 a\nX-Real-IP: 9.9.9.9";
         let authority = HeaderValue::from_static("a.example:81");
         let address = HeaderValue::from_static("192.0.2.1");
-        let sender =
-            ClientInfo { address: &address, is_trusted: false, is_secured: false, makes_claims: true, version: Version::HTTP_2 };
+        let sender = ClientInfo {
+            address: &address,
+            is_trusted: false,
+            is_secured: false,
+            makes_claims: true,
+            version: Version::HTTP_2,
+        };
         let mut headers = map(claims);
         set_forwarded(&mut headers, &authority, false, sender);
         let expected = "host: a.example:81\nvia: 2 raftgate\nx-forwarded-for: 192.0.2.1\nx-forwarded-host: a.example:81\nx-forwarded-proto: http";
         assert_eq!(text(&headers), expected);
 
         let mut headers = map(claims);
-        set_forwarded(&mut headers, &authority, false, ClientInfo { is_trusted: true, ..sender });
+        set_forwarded(
+            &mut headers,
+            &authority,
+            false,
+            ClientInfo {
+                is_trusted: true,
+                ..sender
+            },
+        );
         let text = text(&headers);
-        assert!(text.contains("x-forwarded-for: 8.8.8.8, 9.9.9.9, 192.0.2.1"), "{text}");
-        assert!(text.contains("x-forwarded-proto: https") && text.contains("forwarded: for=9.9.9.9"), "{text}");
+        assert!(
+            text.contains("x-forwarded-for: 8.8.8.8, 9.9.9.9, 192.0.2.1"),
+            "{text}"
+        );
+        assert!(
+            text.contains("x-forwarded-proto: https") && text.contains("forwarded: for=9.9.9.9"),
+            "{text}"
+        );
         assert!(text.contains("via: 1.0 a, 2 raftgate"), "{text}");
     }
 
     #[test]
     fn forwarded_tells_what_the_other_fields_leave_out() {
         let table = [
-            ("Forwarded: for=9.9.9.9;Proto=https;host=b.example", "https", "b.example"),
+            (
+                "Forwarded: for=9.9.9.9;Proto=https;host=b.example",
+                "https",
+                "b.example",
+            ),
             (
                 "Forwarded: for=\"[2001:db8::1]:4711\";host=\"[::1]:8443\" ; proto=https, for=8.8.8.8;proto=http",
                 "https",
                 "[::1]:8443",
             ),
-            ("Forwarded: for=9.9.9.9, proto=https", "http", "a.example:81"),
+            (
+                "Forwarded: for=9.9.9.9, proto=https",
+                "http",
+                "a.example:81",
+            ),
             ("Forwarded: proto=gopher;host=a/b", "http", "a.example:81"),
             ("Forwarded: proto", "http", "a.example:81"),
-            ("Forwarded: proto=https;host=b.example\nX-Forwarded-Host: c.example", "https", "c.example"),
+            (
+                "Forwarded: proto=https;host=b.example\nX-Forwarded-Host: c.example",
+                "https",
+                "c.example",
+            ),
             // A client's own, behind a proxy that tells in the other way.
-            ("Forwarded: proto=https;host=b.example\nX-Forwarded-Proto: http", "http", "a.example:81"),
+            (
+                "Forwarded: proto=https;host=b.example\nX-Forwarded-Proto: http",
+                "http",
+                "a.example:81",
+            ),
         ];
         let address = HeaderValue::from_static("192.0.2.1");
-        let sender =
-            ClientInfo { address: &address, is_trusted: true, is_secured: false, makes_claims: true, version: Version::HTTP_11 };
+        let sender = ClientInfo {
+            address: &address,
+            is_trusted: true,
+            is_secured: false,
+            makes_claims: true,
+            version: Version::HTTP_11,
+        };
         for (claims, scheme, host) in table {
             let mut headers = map(claims);
-            set_forwarded(&mut headers, &HeaderValue::from_static("a.example:81"), true, sender);
+            set_forwarded(
+                &mut headers,
+                &HeaderValue::from_static("a.example:81"),
+                true,
+                sender,
+            );
             assert_eq!(
                 (&headers[X_FORWARDED_PROTO], &headers[X_FORWARDED_HOST]),
                 (&scheme.parse().unwrap(), &host.parse().unwrap()),
@@ -276,12 +381,37 @@ pub(crate) mod tests {
 
     #[test]
     fn claims_are_known_in_every_spelling_that_a_backend_may_take_for_one() {
-        let claims =
-            ["via", "forwarded", "x-real-ip", "x-forwarded-for", "x-forwarded-anything", "x_forwarded_for", "x-forwarded_for"];
-        let certificates =
-            ["x_forwarded_client_cert", "x-forwarded-client_cert", "x_real_ip", "x.forwarded.for", "x-forwarded~for"];
-        assert_eq!(claims.iter().chain(&certificates).find(|name| !is_claim(name)), None);
-        let others = ["x-forwarded-client-cert", "x-forwarded", "x_request_id", "a_b", "viable", "host"];
+        let claims = [
+            "via",
+            "forwarded",
+            "x-real-ip",
+            "x-forwarded-for",
+            "x-forwarded-anything",
+            "x_forwarded_for",
+            "x-forwarded_for",
+        ];
+        let certificates = [
+            "x_forwarded_client_cert",
+            "x-forwarded-client_cert",
+            "x_real_ip",
+            "x.forwarded.for",
+            "x-forwarded~for",
+        ];
+        assert_eq!(
+            claims
+                .iter()
+                .chain(&certificates)
+                .find(|name| !is_claim(name)),
+            None
+        );
+        let others = [
+            "x-forwarded-client-cert",
+            "x-forwarded",
+            "x_request_id",
+            "a_b",
+            "viable",
+            "host",
+        ];
         assert_eq!(others.iter().find(|name| is_claim(name)), None);
     }
 
@@ -293,14 +423,23 @@ pub(crate) mod tests {
         let both = format!("{kept}, {ours}");
         let table = [
             ("", Some(ours), false, "x-forwarded-client-cert: Hash=1"),
-            (&claims, Some(ours), false, "x-forwarded-client-cert: Hash=1"),
+            (
+                &claims,
+                Some(ours),
+                false,
+                "x-forwarded-client-cert: Hash=1",
+            ),
             (&claims, None, false, ""),
             (&claims, None, true, &kept),
             (&claims, Some(ours), true, &both),
         ];
         for (before, client, is_trusted, after) in table {
             let mut headers = map(before);
-            set_client_certificate(&mut headers, client.map(HeaderValue::from_static).as_ref(), is_trusted);
+            set_client_certificate(
+                &mut headers,
+                client.map(HeaderValue::from_static).as_ref(),
+                is_trusted,
+            );
             assert_eq!(text(&headers), after, "{before} {client:?} {is_trusted}");
         }
     }

@@ -99,7 +99,11 @@ pub struct Transaction {
 
 /// The feature level of what `operations` change.
 fn level_of(operations: &[Operation]) -> u32 {
-    operations.iter().map(Operation::feature_level).max().unwrap_or(0)
+    operations
+        .iter()
+        .map(Operation::feature_level)
+        .max()
+        .unwrap_or(0)
 }
 
 /// What must hold for a transaction to be applied.
@@ -154,7 +158,9 @@ impl Operation {
     /// The resource that it changes.
     pub fn key(&self) -> &ResourceKey {
         match self {
-            Operation::Put { key, .. } | Operation::Delete { key } | Operation::Restore { key, .. } => key,
+            Operation::Put { key, .. }
+            | Operation::Delete { key }
+            | Operation::Restore { key, .. } => key,
         }
     }
 
@@ -171,7 +177,9 @@ impl Operation {
         match self {
             Operation::Put { key, spec } => spec::feature_level(key.kind, spec),
             Operation::Delete { key } => key.kind.feature_level(),
-            Operation::Restore { key, spec, .. } => spec::feature_level(key.kind, spec).max(RESTORE_LEVEL),
+            Operation::Restore { key, spec, .. } => {
+                spec::feature_level(key.kind, spec).max(RESTORE_LEVEL)
+            }
         }
     }
 

@@ -105,7 +105,9 @@ mod tests {
 
     #[test]
     fn a_set_hash_forgets_order_and_undoes_itself() {
-        let members: Vec<Digest> = (0u32..100).map(|n| Digest::of_parts([n.to_le_bytes().as_slice()])).collect();
+        let members: Vec<Digest> = (0u32..100)
+            .map(|n| Digest::of_parts([n.to_le_bytes().as_slice()]))
+            .collect();
         let mut forward = SetHash::default();
         let mut backward = SetHash::default();
         members.iter().for_each(|&m| forward.insert(m));
@@ -121,6 +123,9 @@ mod tests {
 
     #[test]
     fn parts_do_not_run_together() {
-        assert_ne!(Digest::of_parts([b"ab".as_slice(), b"c"]), Digest::of_parts([b"a".as_slice(), b"bc"]));
+        assert_ne!(
+            Digest::of_parts([b"ab".as_slice(), b"c"]),
+            Digest::of_parts([b"a".as_slice(), b"bc"])
+        );
     }
 }

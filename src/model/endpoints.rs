@@ -47,7 +47,11 @@ pub enum EndpointSource {
 impl EndpointSource {
     /// Where the names of all services of a registry stand: no service's name is empty.
     pub fn names(discovery: Name, created_revision: Revision) -> EndpointSource {
-        EndpointSource::Discovery { discovery, created_revision, service: String::new() }
+        EndpointSource::Discovery {
+            discovery,
+            created_revision,
+            service: String::new(),
+        }
     }
 }
 
@@ -83,7 +87,11 @@ impl EndpointChanges {
             EndpointSource::Registration { .. } => ENDPOINTS_LEVEL,
             EndpointSource::Discovery { .. } => DISCOVERY_LEVEL,
         };
-        self.changes.iter().map(of_source).max().unwrap_or(ENDPOINTS_LEVEL)
+        self.changes
+            .iter()
+            .map(of_source)
+            .max()
+            .unwrap_or(ENDPOINTS_LEVEL)
     }
 }
 
@@ -132,7 +140,9 @@ impl Endpoints {
 
     /// How many endpoints a source has.
     pub fn count_of(&self, source: &EndpointSource) -> usize {
-        self.sources.get(source).map_or(0, |(count, _)| *count as usize)
+        self.sources
+            .get(source)
+            .map_or(0, |(count, _)| *count as usize)
     }
 
     /// The sources that have endpoints.
@@ -151,9 +161,15 @@ impl Endpoints {
     }
 
     /// Id and document of each endpoint of a source, by id.
-    pub fn of<'a>(&'a self, source: &'a EndpointSource) -> impl Iterator<Item = (&'a str, &'a Bytes)> {
+    pub fn of<'a>(
+        &'a self,
+        source: &'a EndpointSource,
+    ) -> impl Iterator<Item = (&'a str, &'a Bytes)> {
         let first = (source.clone(), String::new());
-        let of_source = self.documents.range(first..).take_while(move |((owner, _), _)| owner == source);
+        let of_source = self
+            .documents
+            .range(first..)
+            .take_while(move |((owner, _), _)| owner == source);
         of_source.map(|((_, id), document)| (id.as_str(), document))
     }
 
@@ -163,9 +179,16 @@ impl Endpoints {
     }
 
     /// The endpoints that are not as in `old`, with their documents if they are there. Costs O(changes) if one came from the other.
-    pub fn changes_since<'a>(&'a self, old: &'a Endpoints) -> impl Iterator<Item = (&'a EndpointKey, Option<&'a Bytes>)> {
+    pub fn changes_since<'a>(
+        &'a self,
+        old: &'a Endpoints,
+    ) -> impl Iterator<Item = (&'a EndpointKey, Option<&'a Bytes>)> {
         old.documents.diff(&self.documents).map(|item| match item {
-            DiffItem::Add(key, document) | DiffItem::Update { new: (key, document), .. } => (key, Some(document)),
+            DiffItem::Add(key, document)
+            | DiffItem::Update {
+                new: (key, document),
+                ..
+            } => (key, Some(document)),
             DiffItem::Remove(key, _) => (key, None),
         })
     }
@@ -200,7 +223,11 @@ impl Endpoints {
                 is_source_changed |= self.set(&(change.source.clone(), id.clone()), Some(document));
             }
             if is_source_changed {
-                self.set_source(&change.source, self.count_of(&change.source) as u64, version + 1);
+                self.set_source(
+                    &change.source,
+                    self.count_of(&change.source) as u64,
+                    version + 1,
+                );
                 is_changed = true;
             }
         }
@@ -216,9 +243,11 @@ impl Endpoints {
         }
         if let Some(document) = document {
             let bytes = key.1.len() + document.len();
-            let is_full =
-                present.is_none() && (self.documents.len() >= ENDPOINTS_MAX || self.count_of(&key.0) >= ENDPOINTS_PER_SOURCE_MAX);
-            let is_large = key.1.len() > ENDPOINT_ID_BYTES_MAX || document.len() > DOCUMENT_BYTES_MAX;
+            let is_full = present.is_none()
+                && (self.documents.len() >= ENDPOINTS_MAX
+                    || self.count_of(&key.0) >= ENDPOINTS_PER_SOURCE_MAX);
+            let is_large =
+                key.1.len() > ENDPOINT_ID_BYTES_MAX || document.len() > DOCUMENT_BYTES_MAX;
             if is_full || is_large || self.byte_count + bytes > ENDPOINTS_BYTES_MAX {
                 return false;
             }
@@ -244,7 +273,9 @@ impl Endpoints {
 
     /// Notes count and version of a source; one without endpoints is forgotten.
     fn set_source(&mut self, source: &EndpointSource, count: u64, version: u64) {
-        let digest = |version: u64| Digest::of_parts([source_bytes(source).as_slice(), &version.to_le_bytes()]);
+        let digest = |version: u64| {
+            Digest::of_parts([source_bytes(source).as_slice(), &version.to_le_bytes()])
+        };
         if let Some((_, present)) = self.sources.remove(source) {
             self.source_hash.remove(digest(present));
         }
@@ -256,11 +287,19 @@ impl Endpoints {
 
     /// Their header in a snapshot: version, term, and the version of each source.
     pub(super) fn header(&self) -> (u64, u64, Vec<(EndpointSource, u64)>) {
-        let versions = self.sources.iter().map(|(source, (_, version))| (source.clone(), *version));
+        let versions = self
+            .sources
+            .iter()
+            .map(|(source, (_, version))| (source.clone(), *version));
         (self.version, self.term, versions.collect())
     }
 
-    pub(super) fn restore_header(&mut self, version: u64, term: u64, versions: Vec<(EndpointSource, u64)>) {
+    pub(super) fn restore_header(
+        &mut self,
+        version: u64,
+        term: u64,
+        versions: Vec<(EndpointSource, u64)>,
+    ) {
         (self.version, self.term) = (version, term);
         self.restoring = versions.into_iter().collect();
     }
@@ -275,12 +314,30 @@ impl Endpoints {
 
 fn source_bytes(source: &EndpointSource) -> Vec<u8> {
     match source {
-        EndpointSource::Registration { service, created_revision } => {
-            [b"registration\0".as_slice(), service.as_str().as_bytes(), b"\0", &created_revision.0.to_le_bytes()].concat()
-        }
-        EndpointSource::Discovery { discovery, created_revision, service } => {
+        EndpointSource::Registration {
+            service,
+            created_revision,
+        } => [
+            b"registration\0".as_slice(),
+            service.as_str().as_bytes(),
+            b"\0",
+            &created_revision.0.to_le_bytes(),
+        ]
+        .concat(),
+        EndpointSource::Discovery {
+            discovery,
+            created_revision,
+            service,
+        } => {
             let name = discovery.as_str().as_bytes();
-            [b"discovery\0".as_slice(), name, b"\0", &created_revision.0.to_le_bytes(), service.as_bytes()].concat()
+            [
+                b"discovery\0".as_slice(),
+                name,
+                b"\0",
+                &created_revision.0.to_le_bytes(),
+                service.as_bytes(),
+            ]
+            .concat()
         }
     }
 }
@@ -294,45 +351,103 @@ mod tests {
     use super::*;
 
     fn source(created: u64) -> EndpointSource {
-        EndpointSource::Registration { service: Name::new("s").unwrap(), created_revision: Revision(created) }
+        EndpointSource::Registration {
+            service: Name::new("s").unwrap(),
+            created_revision: Revision(created),
+        }
     }
 
     fn change(base: Option<u64>, put: &[(&str, &'static str)], remove: &[&str]) -> EndpointChange {
-        let put = put.iter().map(|(id, text)| ((*id).to_owned(), Bytes::from_static(text.as_bytes()))).collect();
-        EndpointChange { source: source(1), base, put, remove: remove.iter().map(|id| (*id).to_owned()).collect() }
+        let put = put
+            .iter()
+            .map(|(id, text)| ((*id).to_owned(), Bytes::from_static(text.as_bytes())))
+            .collect();
+        EndpointChange {
+            source: source(1),
+            base,
+            put,
+            remove: remove.iter().map(|id| (*id).to_owned()).collect(),
+        }
     }
 
     #[test]
     fn what_is_outdated_changes_nothing() {
         let mut endpoints = Endpoints::default();
-        let mut apply = |term, change| endpoints.apply(&EndpointChanges { term, changes: vec![change] });
+        let mut apply = |term, change| {
+            endpoints.apply(&EndpointChanges {
+                term,
+                changes: vec![change],
+            })
+        };
         assert!(apply(None, change(None, &[("a", "1"), ("b", "1")], &[])));
-        assert!(!apply(None, change(None, &[("a", "1")], &["c"])), "nothing is new");
+        assert!(
+            !apply(None, change(None, &[("a", "1")], &["c"])),
+            "nothing is new"
+        );
         assert!(apply(Some(5), change(Some(1), &[("a", "2")], &["b"])));
-        assert!(!apply(Some(5), change(Some(1), &[("c", "1")], &[])), "the source has moved on");
-        assert!(!apply(Some(4), change(None, &[("c", "1")], &[])), "a later leader has spoken");
+        assert!(
+            !apply(Some(5), change(Some(1), &[("c", "1")], &[])),
+            "the source has moved on"
+        );
+        assert!(
+            !apply(Some(4), change(None, &[("c", "1")], &[])),
+            "a later leader has spoken"
+        );
         assert!(apply(None, change(None, &[("c", "1")], &[])));
         let source = source(1);
-        let found: Vec<_> = endpoints.of(&source).map(|(id, document)| (id, document.as_ref())).collect();
+        let found: Vec<_> = endpoints
+            .of(&source)
+            .map(|(id, document)| (id, document.as_ref()))
+            .collect();
         assert_eq!(found, [("a", b"2".as_slice()), ("c", b"1")]);
-        assert_eq!((endpoints.version(), endpoints.source_version(&source), endpoints.count_of(&source)), (3, 3, 2));
+        assert_eq!(
+            (
+                endpoints.version(),
+                endpoints.source_version(&source),
+                endpoints.count_of(&source)
+            ),
+            (3, 3, 2)
+        );
     }
 
     #[test]
     fn limits_hold_and_a_copy_from_records_is_the_same() {
         let mut endpoints = Endpoints::default();
-        let put = (0..ENDPOINTS_PER_SOURCE_MAX + 5).map(|number| (format!("{number:05}"), Bytes::from_static(b"{}"))).collect();
-        let many = EndpointChange { source: source(1), base: None, put, remove: Vec::new() };
-        assert!(endpoints.apply(&EndpointChanges { term: Some(1), changes: vec![many] }));
+        let put = (0..ENDPOINTS_PER_SOURCE_MAX + 5)
+            .map(|number| (format!("{number:05}"), Bytes::from_static(b"{}")))
+            .collect();
+        let many = EndpointChange {
+            source: source(1),
+            base: None,
+            put,
+            remove: Vec::new(),
+        };
+        assert!(endpoints.apply(&EndpointChanges {
+            term: Some(1),
+            changes: vec![many]
+        }));
         assert_eq!(endpoints.count_of(&source(1)), ENDPOINTS_PER_SOURCE_MAX);
         let large = Bytes::from(vec![b'x'; DOCUMENT_BYTES_MAX + 1]);
-        let large = EndpointChange { source: source(2), base: None, put: vec![("a".to_owned(), large)], remove: Vec::new() };
-        assert!(!endpoints.apply(&EndpointChanges { term: None, changes: vec![large] }));
+        let large = EndpointChange {
+            source: source(2),
+            base: None,
+            put: vec![("a".to_owned(), large)],
+            remove: Vec::new(),
+        };
+        assert!(!endpoints.apply(&EndpointChanges {
+            term: None,
+            changes: vec![large]
+        }));
         let (version, term, versions) = endpoints.header();
         let mut copy = Endpoints::default();
         copy.restore_header(version, term, versions);
-        endpoints.iter().for_each(|(key, document)| copy.restore(key, document));
-        assert_eq!((copy.digest(), copy.version(), copy.byte_count), (endpoints.digest(), 1, endpoints.byte_count));
+        endpoints
+            .iter()
+            .for_each(|(key, document)| copy.restore(key, document));
+        assert_eq!(
+            (copy.digest(), copy.version(), copy.byte_count),
+            (endpoints.digest(), 1, endpoints.byte_count)
+        );
         assert_eq!(copy.changes_since(&endpoints).count(), 0);
     }
 }

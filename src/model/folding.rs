@@ -74,13 +74,18 @@ pub struct Reading<'p> {
 ///
 /// Returns `None` if there are more than [`READINGS_MAX`].
 pub fn readings(path: &str) -> Option<Vec<Reading<'_>>> {
-    let mut readings = vec![Reading { folding: Folding::NONE, path: Cow::Borrowed(path) }];
+    let mut readings = vec![Reading {
+        folding: Folding::NONE,
+        path: Cow::Borrowed(path),
+    }];
     if has_one_reading(path) {
         return Some(readings);
     }
     for (index, step) in STEPS.iter().enumerate() {
         for earlier in 0..readings.len() {
-            let Some(changed) = step(&readings[earlier].path) else { continue };
+            let Some(changed) = step(&readings[earlier].path) else {
+                continue;
+            };
             if readings.iter().any(|reading| reading.path == changed) {
                 continue;
             }
@@ -88,7 +93,10 @@ pub fn readings(path: &str) -> Option<Vec<Reading<'_>>> {
                 return None;
             }
             let folding = Folding(readings[earlier].folding.0 | (1 << index));
-            readings.push(Reading { folding, path: Cow::Owned(changed) });
+            readings.push(Reading {
+                folding,
+                path: Cow::Owned(changed),
+            });
         }
     }
     Some(readings)
@@ -114,7 +122,9 @@ pub fn lower_case(path: &str) -> Cow<'_, str> {
     while let Some(start) = rest.find('%') {
         lower.push_str(&rest[..start].to_ascii_lowercase());
         let escapes = rest.as_bytes()[start..].chunks_exact(3);
-        let count = escapes.take_while(|chunk| chunk[0] == b'%' && chunk.is_ascii()).count();
+        let count = escapes
+            .take_while(|chunk| chunk[0] == b'%' && chunk.is_ascii())
+            .count();
         let (run, after) = rest[start..].split_at((3 * count).max(1));
         push_lower_case_escapes(&mut lower, run);
         rest = after;
@@ -127,7 +137,11 @@ fn push_lower_case_escapes(lower: &mut String, escapes: &str) {
     let bytes: Vec<u8> = percent_decode_str(escapes).collect();
     for chunk in bytes.utf8_chunks() {
         // Upper case first, because some letters such as `ſ` equal an ASCII letter only there.
-        let letters = chunk.valid().chars().flat_map(char::to_uppercase).flat_map(char::to_lowercase);
+        let letters = chunk
+            .valid()
+            .chars()
+            .flat_map(char::to_uppercase)
+            .flat_map(char::to_lowercase);
         let text: String = letters.collect();
         for byte in text.bytes().chain(chunk.invalid().iter().copied()) {
             match byte {
@@ -148,8 +162,11 @@ pub fn toggle_last_slash(path: &str) -> Option<String> {
 }
 
 fn drop_parameters(path: &str) -> Option<String> {
-    let elements = path.split('/').map(|element| element.split_once(';').map_or(element, |(name, _)| name));
-    path.contains(';').then(|| elements.collect::<Vec<_>>().join("/"))
+    let elements = path
+        .split('/')
+        .map(|element| element.split_once(';').map_or(element, |(name, _)| name));
+    path.contains(';')
+        .then(|| elements.collect::<Vec<_>>().join("/"))
 }
 
 /// Decodes the characters that a normalised path may contain both escaped and unescaped.
@@ -157,7 +174,9 @@ fn decode_reserved(path: &str) -> Option<String> {
     let mut parts = path.split('%');
     let mut decoded = parts.next()?.to_owned();
     for part in parts {
-        let byte = part.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
+        let byte = part
+            .get(..2)
+            .and_then(|digits| u8::from_str_radix(digits, 16).ok());
         match byte.filter(|byte| b"!$&'()*+,;=:@".contains(byte)) {
             Some(byte) => {
                 decoded.push(char::from(byte));
@@ -225,8 +244,15 @@ mod tests {
             ("/jobs%3Acancel%20", "/jobs:cancel%20"),
         ] {
             let readings = readings(path).unwrap();
-            assert!(readings.iter().any(|reading| reading.path == expected), "{path}: {readings:?}");
-            assert!(readings.iter().all(|reading| reading.folding.apply(path) == reading.path));
+            assert!(
+                readings.iter().any(|reading| reading.path == expected),
+                "{path}: {readings:?}"
+            );
+            assert!(
+                readings
+                    .iter()
+                    .all(|reading| reading.folding.apply(path) == reading.path)
+            );
         }
         assert_eq!(readings("/Plain/path/").unwrap().len(), 1);
         assert_eq!(readings("/a%3A//b%2F..;c/%5C..%3Bd//..;/e"), None);

@@ -78,14 +78,21 @@ impl Change {
     /// Whether a resource is there that was not, or the other way round, or is another one, or has another content: what a revision changed
     /// and a later one changed back is none.
     fn is_effective(&self) -> bool {
-        let content =
-            |version: &Option<Version>| version.as_ref().map(|version| (version.created_revision, version.spec.clone()));
+        let content = |version: &Option<Version>| {
+            version
+                .as_ref()
+                .map(|version| (version.created_revision, version.spec.clone()))
+        };
         content(&self.before) != content(&self.after)
     }
 
     /// The same, seen from its end.
     pub fn reversed(self) -> Change {
-        Change { key: self.key, before: self.after, after: self.before }
+        Change {
+            key: self.key,
+            before: self.after,
+            after: self.before,
+        }
     }
 }
 
@@ -107,7 +114,9 @@ impl HistoryEntry {
     pub fn counts(&self) -> ChangeCounts {
         self.omitted.unwrap_or_else(|| {
             let mut counts = ChangeCounts::default();
-            self.changes.iter().for_each(|change| counts.count(change.before.is_some(), change.after.is_some()));
+            self.changes
+                .iter()
+                .for_each(|change| counts.count(change.before.is_some(), change.after.is_some()));
             counts
         })
     }
@@ -115,8 +124,11 @@ impl HistoryEntry {
     /// Bytes that count against [`HISTORY_BYTES_MAX`].
     pub fn byte_count(&self) -> usize {
         let version = |version: &Option<Version>| version.as_ref().map_or(0, |v| v.spec.len() + 24);
-        let changes: usize =
-            self.changes.iter().map(|c| c.key.name.as_str().len() + version(&c.before) + version(&c.after) + 16).sum();
+        let changes: usize = self
+            .changes
+            .iter()
+            .map(|c| c.key.name.as_str().len() + version(&c.before) + version(&c.after) + 16)
+            .sum();
         changes + self.actor.len() + 64
     }
 
@@ -128,15 +140,27 @@ impl HistoryEntry {
         parts.add(&self.at.0.to_le_bytes());
         parts.add(self.actor.as_bytes());
         parts.add(&self.digest.0);
-        let revision = |version: &Option<Version>| version.as_ref().map_or(0, |version| version.revision.0).to_le_bytes();
+        let revision = |version: &Option<Version>| {
+            version
+                .as_ref()
+                .map_or(0, |version| version.revision.0)
+                .to_le_bytes()
+        };
         for change in &self.changes {
             parts.add(&u16::from(change.key.kind).to_le_bytes());
             parts.add(change.key.name.as_str().as_bytes());
             parts.add(&revision(&change.before));
             parts.add(&revision(&change.after));
         }
-        if let Some(ChangeCounts { created, updated, deleted }) = self.omitted {
-            [created, updated, deleted].iter().for_each(|count| parts.add(&count.to_le_bytes()));
+        if let Some(ChangeCounts {
+            created,
+            updated,
+            deleted,
+        }) = self.omitted
+        {
+            [created, updated, deleted]
+                .iter()
+                .for_each(|count| parts.add(&count.to_le_bytes()));
         }
         parts.digest()
     }
@@ -155,9 +179,14 @@ impl History {
     pub(super) fn push(&mut self, entry: HistoryEntry) {
         self.byte_count += entry.byte_count();
         self.hash.insert(entry.digest_of_entry());
-        self.entries.insert(entry.revision, std::sync::Arc::new(entry));
-        while self.entries.len() > 1 && (self.entries.len() > HISTORY_REVISIONS_MAX || self.byte_count > HISTORY_BYTES_MAX) {
-            let Some((oldest, entry)) = self.entries.get_min().cloned() else { break };
+        self.entries
+            .insert(entry.revision, std::sync::Arc::new(entry));
+        while self.entries.len() > 1
+            && (self.entries.len() > HISTORY_REVISIONS_MAX || self.byte_count > HISTORY_BYTES_MAX)
+        {
+            let Some((oldest, entry)) = self.entries.get_min().cloned() else {
+                break;
+            };
             self.entries.remove(&oldest);
             self.byte_count -= entry.byte_count();
             self.hash.remove(entry.digest_of_entry());
@@ -169,8 +198,13 @@ impl History {
     }
 
     /// Those before `end`, or all.
-    pub(super) fn before(&self, end: Option<Revision>) -> impl DoubleEndedIterator<Item = &HistoryEntry> {
-        self.entries.range(..end.unwrap_or(Revision(u64::MAX))).map(|(_, entry)| entry.as_ref())
+    pub(super) fn before(
+        &self,
+        end: Option<Revision>,
+    ) -> impl DoubleEndedIterator<Item = &HistoryEntry> {
+        self.entries
+            .range(..end.unwrap_or(Revision(u64::MAX)))
+            .map(|(_, entry)| entry.as_ref())
     }
 
     /// What the revisions after `from` up to `to` changed all in all, by resource; `None` where not all of them are kept with their changes.

@@ -20,8 +20,13 @@ pub fn host_of(text: &str) -> Option<&str> {
             &text[..address.len() + 2]
         }
         None => {
-            let in_name = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~');
-            &text[..text.bytes().position(|byte| !in_name(byte)).unwrap_or(text.len())]
+            let in_name = |byte: u8| {
+                byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~')
+            };
+            &text[..text
+                .bytes()
+                .position(|byte| !in_name(byte))
+                .unwrap_or(text.len())]
         }
     };
     let is_port = |port: &[u8]| {
@@ -47,17 +52,27 @@ pub fn without_dot(host: &str) -> &str {
 /// How well the hostname `pattern` of a listener fits `host` (lower case, without a port): the greater, the more specific. `None`: not at
 /// all. A listener without a hostname fits every host, and worse than any that has one.
 fn fit(pattern: Option<&str>, host: &str) -> Option<(bool, usize)> {
-    let Some(pattern) = pattern else { return Some((false, 0)) };
+    let Some(pattern) = pattern else {
+        return Some((false, 0));
+    };
     match pattern.strip_prefix('*') {
         None => (pattern == host).then_some((true, pattern.len())),
-        Some(suffix) => (host.len() > suffix.len() && host.ends_with(suffix)).then_some((false, pattern.len())),
+        Some(suffix) => {
+            (host.len() > suffix.len() && host.ends_with(suffix)).then_some((false, pattern.len()))
+        }
     }
 }
 
 /// The listener that takes `host`, by the hostname of each: the one that fits best. `None`: none fits.
-pub fn taking<'l, L>(listeners: impl Iterator<Item = &'l L>, hostname: impl Fn(&L) -> Option<&str>, host: &str) -> Option<&'l L> {
+pub fn taking<'l, L>(
+    listeners: impl Iterator<Item = &'l L>,
+    hostname: impl Fn(&L) -> Option<&str>,
+    host: &str,
+) -> Option<&'l L> {
     let fitting = listeners.filter_map(|listener| Some((fit(hostname(listener), host)?, listener)));
-    fitting.max_by_key(|(fit, _)| *fit).map(|(_, listener)| listener)
+    fitting
+        .max_by_key(|(fit, _)| *fit)
+        .map(|(_, listener)| listener)
 }
 
 /// Whether some host matches both hostnames, each of which may be a wildcard (lower case).
@@ -87,13 +102,22 @@ mod tests {
             ("*.a.com", "*.xa.com", false),
             ("*.com", "*.a.com", true),
         ] {
-            assert_eq!((intersect(one, other), intersect(other, one)), (expected, expected), "{one} and {other}");
+            assert_eq!(
+                (intersect(one, other), intersect(other, one)),
+                (expected, expected),
+                "{one} and {other}"
+            );
         }
     }
 
     #[test]
     fn exact_before_the_longer_wildcard_before_none() {
-        let patterns = [None, Some("*.example.com"), Some("*.a.example.com"), Some("b.a.example.com")];
+        let patterns = [
+            None,
+            Some("*.example.com"),
+            Some("*.a.example.com"),
+            Some("b.a.example.com"),
+        ];
         let best = |host: &str| {
             let found = taking(patterns.iter(), |pattern| *pattern, host)?;
             patterns.iter().position(|pattern| pattern == found)

@@ -27,7 +27,10 @@ pub struct Remembered {
 impl Remembered {
     fn byte_count(&self) -> usize {
         let outcome = match &self.outcome {
-            Outcome::Applied { results, .. } => results.iter().map(|item| item.key.name.as_str().len() + 32).sum(),
+            Outcome::Applied { results, .. } => results
+                .iter()
+                .map(|item| item.key.name.as_str().len() + 32)
+                .sum(),
             Outcome::Refused { .. } => 512,
         };
         self.key.scoped_key.len() + outcome + 96
@@ -68,7 +71,9 @@ impl IdempotencyMemory {
     pub(super) fn look_up(&self, key: &IdempotencyKey) -> Lookup {
         match self.by_key.get(key.scoped_key.as_str()) {
             None => Lookup::New,
-            Some(known) if known.key.request_sha256 == key.request_sha256 => Lookup::Same(known.outcome.clone()),
+            Some(known) if known.key.request_sha256 == key.request_sha256 => {
+                Lookup::Same(known.outcome.clone())
+            }
             Some(_) => Lookup::Other,
         }
     }
@@ -95,16 +100,24 @@ impl IdempotencyMemory {
 
     pub(super) fn remember(&mut self, key: IdempotencyKey, outcome: Outcome, at: Timestamp) {
         let sequence = self.next_sequence;
-        self.restore(Remembered { key, outcome, at, sequence });
+        self.restore(Remembered {
+            key,
+            outcome,
+            at,
+            sequence,
+        });
     }
 
     /// Puts back what a snapshot holds.
     pub(super) fn restore(&mut self, remembered: Remembered) {
         let key: Arc<str> = Arc::from(remembered.key.scoped_key.as_str());
-        self.next_sequence = self.next_sequence.max(remembered.sequence.saturating_add(1));
+        self.next_sequence = self
+            .next_sequence
+            .max(remembered.sequence.saturating_add(1));
         self.byte_count += remembered.byte_count();
         self.hash.insert(remembered.digest());
-        self.by_age.insert((remembered.at, remembered.sequence), Arc::clone(&key));
+        self.by_age
+            .insert((remembered.at, remembered.sequence), Arc::clone(&key));
         self.by_key.insert(key, Arc::new(remembered));
     }
 

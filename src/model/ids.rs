@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 pub type NodeId = u64;
 
 /// Counts the transactions that changed something: 1, 2, 3 ... without gaps. Zero is the empty State.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+)]
 #[serde(transparent)]
 pub struct Revision(pub u64);
 
@@ -30,7 +32,9 @@ impl fmt::Display for Revision {
 }
 
 /// Milliseconds since the Unix epoch, as a proposer's wall clock gave them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+)]
 #[serde(transparent)]
 pub struct Timestamp(pub u64);
 

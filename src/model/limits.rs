@@ -20,7 +20,11 @@ use std::time::Duration;
 /// | 11 | `tls` and a key for a `Discovery` of type DNS |
 /// | 12 | `tls` and `queryParam` of a token issuer; `exemptPreflights` of `authentication` |
 /// | 13 | `priority` of endpoints; `headers` and `statuses` of health checks; `records`, `routes.tags` and `routes.metadata` of a `Discovery` |
-pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") { 14 } else { 13 };
+pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
+    14
+} else {
+    13
+};
 
 /// The feature level of endpoint priorities, of `headers` and `statuses` of health checks, and of
 /// `records`, `routes.tags` and `routes.metadata` of a `Discovery`.

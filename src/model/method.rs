@@ -84,7 +84,9 @@ impl MethodRefusal {
     }
 
     fn of_unregistered(method: &str) -> Option<MethodRefusal> {
-        let is_plain = method.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'-'));
+        let is_plain = method
+            .bytes()
+            .all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'-'));
         if method == PREFACE {
             return Some(MethodRefusal::Preface);
         }
@@ -103,7 +105,9 @@ impl MethodRefusal {
     pub fn detail(self) -> &'static str {
         match self {
             MethodRefusal::Connect => "CONNECT is not allowed",
-            MethodRefusal::Unknown => "a method consists of at most 32 capital letters, digits and hyphens",
+            MethodRefusal::Unknown => {
+                "a method consists of at most 32 capital letters, digits and hyphens"
+            }
             MethodRefusal::Preface => "PRI is reserved for the preface of HTTP/2",
         }
     }
@@ -115,8 +119,22 @@ mod tests {
 
     #[test]
     fn methods_pass_that_are_written_as_methods_are() {
-        let (longest, longer) = ("X".repeat(METHOD_CHARS_MAX), "X".repeat(METHOD_CHARS_MAX + 1));
-        let passed = ["GET", "PROPFIND", "VERSION-CONTROL", "PURGE", "BAN", "LIST", "NOTIFY", "M-SEARCH", "X2", &longest];
+        let (longest, longer) = (
+            "X".repeat(METHOD_CHARS_MAX),
+            "X".repeat(METHOD_CHARS_MAX + 1),
+        );
+        let passed = [
+            "GET",
+            "PROPFIND",
+            "VERSION-CONTROL",
+            "PURGE",
+            "BAN",
+            "LIST",
+            "NOTIFY",
+            "M-SEARCH",
+            "X2",
+            &longest,
+        ];
         let refused = [
             ("CONNECT", MethodRefusal::Connect),
             ("PRI", MethodRefusal::Preface),
@@ -126,15 +144,25 @@ mod tests {
             ("PURGE!", MethodRefusal::Unknown),
             (&longer, MethodRefusal::Unknown),
         ];
-        let expected = passed.map(|method| (method, None)).into_iter().chain(refused.map(|(method, why)| (method, Some(why))));
+        let expected = passed
+            .map(|method| (method, None))
+            .into_iter()
+            .chain(refused.map(|(method, why)| (method, Some(why))));
         for (method, refusal) in expected {
-            assert_eq!(MethodRefusal::of(&method.parse().unwrap()), refusal, "{method}");
+            assert_eq!(
+                MethodRefusal::of(&method.parse().unwrap()),
+                refusal,
+                "{method}"
+            );
         }
     }
 
     #[test]
     fn nothing_is_assumed_of_what_is_not_registered() {
         let purge: Method = "PURGE".parse().unwrap();
-        assert_eq!((known_method(&purge), purge.is_idempotent(), purge.is_safe()), (None, false, false));
+        assert_eq!(
+            (known_method(&purge), purge.is_idempotent(), purge.is_safe()),
+            (None, false, false)
+        );
     }
 }

@@ -38,8 +38,8 @@ mod tests;
 pub use command::{Command, CommandBody, IdempotencyKey, Operation, Precondition, Transaction};
 pub use digest::{Digest, SetHash};
 pub use endpoints::{
-    ENDPOINT_ID_BYTES_MAX, ENDPOINTS_MAX, ENDPOINTS_PER_SOURCE_MAX, EndpointChange, EndpointChanges, EndpointKey, EndpointSource,
-    Endpoints,
+    ENDPOINT_ID_BYTES_MAX, ENDPOINTS_MAX, ENDPOINTS_PER_SOURCE_MAX, EndpointChange,
+    EndpointChanges, EndpointKey, EndpointSource, Endpoints,
 };
 pub use history::{Change, ChangeCounts, HistoryEntry, Version};
 pub use ids::{NodeId, Revision, Timestamp};

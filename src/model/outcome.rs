@@ -101,6 +101,10 @@ pub enum Refusal {
 
 impl Refusal {
     pub(super) fn too_large(what: &str, count: usize, limit: usize) -> Refusal {
-        Refusal::TooLarge { what: what.to_owned(), count: count as u64, limit: limit as u64 }
+        Refusal::TooLarge {
+            what: what.to_owned(),
+            count: count as u64,
+            limit: limit as u64,
+        }
     }
 }

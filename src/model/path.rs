@@ -57,7 +57,11 @@ pub fn is_escaped_for_clients(byte: u8, is_query: bool) -> bool {
 /// `byte` as an escape (RFC 3986 2.1).
 pub fn escape(byte: u8) -> [u8; 3] {
     const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
-    [b'%', DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]
+    [
+        b'%',
+        DIGITS[usize::from(byte >> 4)],
+        DIGITS[usize::from(byte & 15)],
+    ]
 }
 
 /// `url` with everything escaped that a client may send unescaped ([`is_escaped_for_clients`]).
@@ -84,7 +88,9 @@ pub fn is_whole_server(method: &Method, path: &str) -> bool {
 
 /// The normal form of `path` (without its query). Borrows where `path` is normal already. Normalising twice changes nothing.
 pub fn normalize(path: &str, slashes: EscapedSlashes) -> Result<Cow<'_, str>, PathError> {
-    let Some(rest) = path.strip_prefix('/') else { return Err(PathError::NotAbsolute) };
+    let Some(rest) = path.strip_prefix('/') else {
+        return Err(PathError::NotAbsolute);
+    };
     if is_normal(path) {
         return Ok(Cow::Borrowed(path));
     }
@@ -120,11 +126,19 @@ fn is_normal(path: &str) -> bool {
     })
 }
 
-fn push_element(normal: &mut String, element: &str, slashes: EscapedSlashes) -> Result<(), PathError> {
+fn push_element(
+    normal: &mut String,
+    element: &str,
+    slashes: EscapedSlashes,
+) -> Result<(), PathError> {
     let mut bytes = element.bytes();
     while let Some(byte) = bytes.next() {
         match byte {
-            b'%' => push_decoded(normal, hex_digit(bytes.next())? * 16 + hex_digit(bytes.next())?, slashes)?,
+            b'%' => push_decoded(
+                normal,
+                hex_digit(bytes.next())? * 16 + hex_digit(bytes.next())?,
+                slashes,
+            )?,
             b'\\' => push_decoded(normal, byte, slashes)?,
             byte if is_plain(byte) => normal.push(char::from(byte)),
             b'?' | b'#' | 0..=b' ' | 0x7f.. => return Err(PathError::Byte(byte)),
@@ -176,7 +190,21 @@ const fn is_unreserved(byte: u8) -> bool {
 /// What an element holds in the clear: `pchar` of RFC 3986 3.3 without the escapes.
 const fn is_plain(byte: u8) -> bool {
     is_unreserved(byte)
-        || matches!(byte, b'!' | b'$' | b'&' | b'\'' | b'(' | b')' | b'*' | b'+' | b',' | b';' | b'=' | b':' | b'@')
+        || matches!(
+            byte,
+            b'!' | b'$'
+                | b'&'
+                | b'\''
+                | b'('
+                | b')'
+                | b'*'
+                | b'+'
+                | b','
+                | b';'
+                | b'='
+                | b':'
+                | b'@'
+        )
 }
 
 #[cfg(test)]
@@ -210,9 +238,16 @@ mod tests {
             ("/a;v=1,2@:", "/a;v=1,2@:"),
         ];
         for (path, normal) in table {
-            assert_eq!(normalize(path, EscapedSlashes::Refuse).as_deref(), Ok(normal), "{path}");
+            assert_eq!(
+                normalize(path, EscapedSlashes::Refuse).as_deref(),
+                Ok(normal),
+                "{path}"
+            );
         }
-        assert!(matches!(normalize("/a//b.c", EscapedSlashes::Refuse), Ok(Cow::Borrowed(_))));
+        assert!(matches!(
+            normalize("/a//b.c", EscapedSlashes::Refuse),
+            Ok(Cow::Borrowed(_))
+        ));
     }
 
     #[test]
@@ -236,13 +271,20 @@ mod tests {
             ("/\u{7f}", PathError::Byte(0x7f)),
         ];
         for (path, error) in table {
-            assert_eq!(normalize(path, EscapedSlashes::Refuse), Err(error), "{path}");
+            assert_eq!(
+                normalize(path, EscapedSlashes::Refuse),
+                Err(error),
+                "{path}"
+            );
         }
     }
 
     #[test]
     fn kept_escaped_slashes_do_not_separate() {
-        assert_eq!(normalize("/a/..%2f..\\b", EscapedSlashes::Keep).as_deref(), Ok("/a/..%2F..%5Cb"));
+        assert_eq!(
+            normalize("/a/..%2f..\\b", EscapedSlashes::Keep).as_deref(),
+            Ok("/a/..%2F..%5Cb")
+        );
         assert_eq!(normalize("/%00", EscapedSlashes::Keep), Err(PathError::Nul));
     }
 

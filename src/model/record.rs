@@ -143,25 +143,47 @@ impl StateBuilder {
             return Err(RecordError::Header);
         }
         match record {
-            StateRecord::Header { revision, clock, feature_level, idempotency_sequence } => {
+            StateRecord::Header {
+                revision,
+                clock,
+                feature_level,
+                idempotency_sequence,
+            } => {
                 self.has_header = true;
-                self.state.restore_header(revision, clock, feature_level, idempotency_sequence);
+                self.state
+                    .restore_header(revision, clock, feature_level, idempotency_sequence);
             }
             StateRecord::Resource(resource) => self.state.restore_resource(resource, digest),
             StateRecord::History(entry) => self.state.restore_history(entry),
             StateRecord::LargeRevision { entry, omitted } => {
-                self.state.restore_history(HistoryEntry { omitted: Some(omitted), ..entry });
+                self.state.restore_history(HistoryEntry {
+                    omitted: Some(omitted),
+                    ..entry
+                });
             }
             StateRecord::StagedChunk { upload, chunk } => self.state.restore_staged(upload, chunk),
             StateRecord::Remembered(remembered) => self.state.restore_remembered(remembered),
-            StateRecord::RemovedMember { id, incarnation } => self.state.remember_removed_member(id, incarnation),
-            StateRecord::EndpointsHeader { version, term, versions } => {
-                self.state.endpoints_mut().restore_header(version, term, versions);
+            StateRecord::RemovedMember { id, incarnation } => {
+                self.state.remember_removed_member(id, incarnation)
             }
-            StateRecord::Endpoint { key, document } => self.state.endpoints_mut().restore(&key, &document),
+            StateRecord::EndpointsHeader {
+                version,
+                term,
+                versions,
+            } => {
+                self.state
+                    .endpoints_mut()
+                    .restore_header(version, term, versions);
+            }
+            StateRecord::Endpoint { key, document } => {
+                self.state.endpoints_mut().restore(&key, &document)
+            }
             #[cfg(feature = "next-format")]
             StateRecord::Note(note) => self.state.restore_note(note),
-            StateRecord::Footer { digest, state_digest } => self.footer = Some((digest, state_digest)),
+            StateRecord::Footer {
+                digest,
+                state_digest,
+            } => self.footer = Some((digest, state_digest)),
         }
         Ok(())
     }
@@ -169,7 +191,10 @@ impl StateBuilder {
     /// The State, once the footer came and agrees.
     pub fn finish(self) -> Result<State, RecordError> {
         let (digest, state_digest) = self.footer.ok_or(RecordError::Footer)?;
-        for (expected, found) in [(digest, self.state.digest()), (state_digest, self.state.state_digest())] {
+        for (expected, found) in [
+            (digest, self.state.digest()),
+            (state_digest, self.state.state_digest()),
+        ] {
             if expected != found {
                 return Err(RecordError::Digest { expected, found });
             }

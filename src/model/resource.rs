@@ -36,8 +36,15 @@ pub enum Kind {
 
 impl Kind {
     /// The kinds that this version serves.
-    pub const SERVED: [Kind; 7] =
-        [Kind::Route, Kind::Service, Kind::GrpcRoute, Kind::Certificate, Kind::Discovery, Kind::Policy, Kind::Consumer];
+    pub const SERVED: [Kind; 7] = [
+        Kind::Route,
+        Kind::Service,
+        Kind::GrpcRoute,
+        Kind::Certificate,
+        Kind::Discovery,
+        Kind::Policy,
+        Kind::Consumer,
+    ];
 
     /// The name in documents: `Route`, `Service`.
     pub fn as_str(self) -> &'static str {
@@ -92,7 +99,9 @@ impl Kind {
 
     /// The kind with this path segment, if this version serves it.
     pub fn from_plural(plural: &str) -> Option<Kind> {
-        Kind::SERVED.into_iter().find(|kind| kind.plural() == plural)
+        Kind::SERVED
+            .into_iter()
+            .find(|kind| kind.plural() == plural)
     }
 }
 
@@ -130,7 +139,10 @@ impl FromStr for Kind {
     type Err = ();
 
     fn from_str(name: &str) -> Result<Kind, ()> {
-        Kind::SERVED.into_iter().find(|kind| kind.as_str() == name).ok_or(())
+        Kind::SERVED
+            .into_iter()
+            .find(|kind| kind.as_str() == name)
+            .ok_or(())
     }
 }
 
@@ -195,7 +207,9 @@ impl Name {
     /// As [`Name::new`], with the names of what was [`generated`](Name::generated).
     pub fn in_effect(text: &str) -> Result<Name, NameError> {
         match text.split_once(':') {
-            Some((discovery, service)) => Name::new(discovery).map(|discovery| Name::generated(&discovery, service)),
+            Some((discovery, service)) => {
+                Name::new(discovery).map(|discovery| Name::generated(&discovery, service))
+            }
             None => Name::new(text),
         }
     }

@@ -31,7 +31,8 @@ const PLACEHOLDERS: [&str; 11] = [
 
 /// Returns true if `text` is a variable, a template or a hint such as `<your-key>`.
 pub fn is_placeholder(text: &str) -> bool {
-    static PATTERNS: LazyLock<RegexSet> = LazyLock::new(|| RegexSet::new(PLACEHOLDERS).expect("valid patterns"));
+    static PATTERNS: LazyLock<RegexSet> =
+        LazyLock::new(|| RegexSet::new(PLACEHOLDERS).expect("valid patterns"));
     PATTERNS.is_match(text.trim())
 }
 
@@ -74,10 +75,19 @@ mod tests {
         let body = "A".repeat(43);
         for (message, expected) in [
             (format!("no \"rg_{body}\" here"), "no \"[hidden]\" here"),
-            (format!("file -----BEGIN PRIVATE KEY-----\n{body}\n: missing"), "file [hidden]: missing"),
+            (
+                format!("file -----BEGIN PRIVATE KEY-----\n{body}\n: missing"),
+                "file [hidden]: missing",
+            ),
             ("got eyJhbGc.eyJzdWI.c2ln".to_owned(), "got [hidden]"),
-            ("http://ada:engine@host:1/".to_owned(), "http://[hidden]@host:1/"),
-            ("route rg_shop at http://host:1/a@b".to_owned(), "route rg_shop at http://host:1/a@b"),
+            (
+                "http://ada:engine@host:1/".to_owned(),
+                "http://[hidden]@host:1/",
+            ),
+            (
+                "route rg_shop at http://host:1/a@b".to_owned(),
+                "route rg_shop at http://host:1/a@b",
+            ),
         ] {
             assert_eq!(masked(&message), expected);
         }

@@ -13,16 +13,28 @@ const NAME_BYTES_MAX: usize = 64;
 pub fn suggestion<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
     known
         .take(COMPARED_MAX)
-        .filter(|candidate| *candidate != name && candidate.len().abs_diff(name.len()) <= DISTANCE_MAX)
+        .filter(|candidate| {
+            *candidate != name && candidate.len().abs_diff(name.len()) <= DISTANCE_MAX
+        })
         .map(|candidate| (distance(name, candidate), candidate))
-        .filter(|(distance, candidate)| *distance <= candidate.len().div_ceil(3).min(DISTANCE_MAX) && *distance < candidate.len())
+        .filter(|(distance, candidate)| {
+            *distance <= candidate.len().div_ceil(3).min(DISTANCE_MAX)
+                && *distance < candidate.len()
+        })
         .min()
-        .map_or_else(String::new, |(_, candidate)| format!("; did you mean {candidate:?}?"))
+        .map_or_else(String::new, |(_, candidate)| {
+            format!("; did you mean {candidate:?}?")
+        })
 }
 
 /// The same among the resources of one kind.
 pub fn suggested_resource(name: &Name, kind: Kind, state: &State) -> String {
-    suggestion(name.as_str(), state.resources_after(kind, None).map(|resource| resource.key.name.as_str()))
+    suggestion(
+        name.as_str(),
+        state
+            .resources_after(kind, None)
+            .map(|resource| resource.key.name.as_str()),
+    )
 }
 
 /// Levenshtein's distance without case; infinite for names that are too long to be a slip.

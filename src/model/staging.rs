@@ -14,8 +14,8 @@ use super::command::{IdempotencyKey, Operation, Precondition};
 use super::digest::Digest;
 use super::ids::Timestamp;
 use super::limits::{
-    DOCUMENT_BYTES_MAX, STAGED_BYTES_MAX, STAGED_OPERATIONS_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
-    UPLOAD_RETENTION, UPLOADS_MAX,
+    DOCUMENT_BYTES_MAX, STAGED_BYTES_MAX, STAGED_OPERATIONS_MAX, TRANSACTION_BYTES_MAX,
+    TRANSACTION_OPERATIONS_MAX, UPLOAD_RETENTION, UPLOADS_MAX,
 };
 use super::outcome::Refusal;
 
@@ -91,7 +91,11 @@ impl Upload {
         self.byte_count += byte_count(&chunk.operations);
         self.last_digest = digest_of(&chunk.operations);
         let at = chunk.at.0.to_le_bytes();
-        self.digest = Digest::of_parts([self.digest.0.as_slice(), self.last_digest.0.as_slice(), at.as_slice()]);
+        self.digest = Digest::of_parts([
+            self.digest.0.as_slice(),
+            self.last_digest.0.as_slice(),
+            at.as_slice(),
+        ]);
         self.touched = chunk.at;
         self.chunks.push_back(Arc::new(chunk));
     }
@@ -111,30 +115,52 @@ impl Staging {
     /// Takes a chunk, or says why not.
     pub(super) fn stage(&mut self, chunk: &Chunk, clock: Timestamp) -> Result<(), Refusal> {
         let present = self.uploads.get(&chunk.upload);
-        let (count, last) = present.map_or((0, None), |upload| (upload.chunks.len(), Some(upload.last_digest)));
+        let (count, last) = present.map_or((0, None), |upload| {
+            (upload.chunks.len(), Some(upload.last_digest))
+        });
         let sequence = chunk.sequence as usize;
         if sequence + 1 == count && last == Some(digest_of(&chunk.operations)) {
             return Ok(());
         }
         if sequence != count {
-            return Err(Refusal::Upload { chunks: present.map(|upload| upload.chunks.len() as u32) });
+            return Err(Refusal::Upload {
+                chunks: present.map(|upload| upload.chunks.len() as u32),
+            });
         }
         if let Some(refusal) = self.over_limit(chunk, present.is_none()) {
             return Err(refusal);
         }
-        self.restore(chunk.upload, StagedChunk { at: clock, operations: chunk.operations.clone() });
+        self.restore(
+            chunk.upload,
+            StagedChunk {
+                at: clock,
+                operations: chunk.operations.clone(),
+            },
+        );
         Ok(())
     }
 
     fn over_limit(&self, chunk: &Chunk, is_new: bool) -> Option<Refusal> {
         let (operations, bytes) = (chunk.operations.len(), byte_count(&chunk.operations));
-        let longest = chunk.operations.iter().filter_map(Operation::spec).map(Bytes::len).max().unwrap_or(0);
+        let longest = chunk
+            .operations
+            .iter()
+            .filter_map(Operation::spec)
+            .map(Bytes::len)
+            .max()
+            .unwrap_or(0);
         let limits = [
-            ("operations in the chunk", operations, TRANSACTION_OPERATIONS_MAX),
+            (
+                "operations in the chunk",
+                operations,
+                TRANSACTION_OPERATIONS_MAX,
+            ),
             ("bytes of the chunk", bytes, TRANSACTION_BYTES_MAX),
             ("bytes of one document", longest, DOCUMENT_BYTES_MAX),
         ];
-        if let Some((what, count, limit)) = limits.into_iter().find(|(_, count, limit)| count > limit) {
+        if let Some((what, count, limit)) =
+            limits.into_iter().find(|(_, count, limit)| count > limit)
+        {
             return Some(Refusal::too_large(what, count, limit));
         }
         let is_full = is_new && self.uploads.len() >= UPLOADS_MAX
@@ -164,7 +190,9 @@ impl Staging {
     /// Drops the uploads that got no chunk for longer than [`UPLOAD_RETENTION`].
     pub(super) fn expire(&mut self, clock: Timestamp) {
         let retention = UPLOAD_RETENTION.as_millis() as u64;
-        let is_left = |(id, upload): (&UploadId, &Upload)| (upload.touched.plus_millis(retention) < clock).then_some(*id);
+        let is_left = |(id, upload): (&UploadId, &Upload)| {
+            (upload.touched.plus_millis(retention) < clock).then_some(*id)
+        };
         let left: Vec<UploadId> = self.uploads.iter().filter_map(is_left).collect();
         left.into_iter().for_each(|id| self.remove(id));
     }
@@ -178,11 +206,17 @@ impl Staging {
     }
 
     pub(super) fn chunks(&self) -> impl Iterator<Item = (UploadId, &StagedChunk)> {
-        self.uploads.iter().flat_map(|(id, upload)| upload.chunks.iter().map(|chunk| (*id, chunk.as_ref())))
+        self.uploads
+            .iter()
+            .flat_map(|(id, upload)| upload.chunks.iter().map(|chunk| (*id, chunk.as_ref())))
     }
 
     pub(super) fn digest(&self) -> Digest {
-        Digest::of_parts(self.uploads.iter().flat_map(|(id, upload)| [id.0.as_slice(), upload.digest.0.as_slice()]))
+        Digest::of_parts(
+            self.uploads
+                .iter()
+                .flat_map(|(id, upload)| [id.0.as_slice(), upload.digest.0.as_slice()]),
+        )
     }
 }
 
@@ -196,11 +230,26 @@ fn digest_of(operations: &[Operation]) -> Digest {
         let spec = match operation {
             Operation::Put { spec, .. } => Digest::of_parts([b"put".as_slice(), spec]),
             Operation::Delete { .. } => Digest::default(),
-            Operation::Restore { spec, created_revision, .. } => {
-                Digest::of_parts([b"restore".as_slice(), created_revision.0.to_le_bytes().as_slice(), spec])
-            }
+            Operation::Restore {
+                spec,
+                created_revision,
+                ..
+            } => Digest::of_parts([
+                b"restore".as_slice(),
+                created_revision.0.to_le_bytes().as_slice(),
+                spec,
+            ]),
         };
-        Digest::of_parts([u16::from(key.kind).to_le_bytes().as_slice(), key.name.as_str().as_bytes(), spec.0.as_slice()])
+        Digest::of_parts([
+            u16::from(key.kind).to_le_bytes().as_slice(),
+            key.name.as_str().as_bytes(),
+            spec.0.as_slice(),
+        ])
     });
-    Digest::of_parts(parts.collect::<Vec<_>>().iter().map(|digest| digest.0.as_slice()))
+    Digest::of_parts(
+        parts
+            .collect::<Vec<_>>()
+            .iter()
+            .map(|digest| digest.0.as_slice()),
+    )
 }

@@ -14,7 +14,8 @@ use super::history::{Change, ChangeCounts, History, HistoryEntry, Version};
 use super::idempotency::{IdempotencyMemory, Lookup, Remembered};
 use super::ids::{NodeId, Revision, Timestamp};
 use super::limits::{
-    CLOCK_STEP_MAX, DOCUMENT_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
+    CLOCK_STEP_MAX, DOCUMENT_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, TRANSACTION_BYTES_MAX,
+    TRANSACTION_OPERATIONS_MAX,
 };
 use super::outcome::{Outcome, Refusal, ResultItem};
 use super::record::StateRecord;
@@ -146,18 +147,30 @@ impl State {
     }
 
     /// The resources behind `after`, or all, by kind, then name. Costs O(log n) to start.
-    pub fn resources_from(&self, after: Option<&ResourceKey>) -> impl Iterator<Item = &Arc<Resource>> {
+    pub fn resources_from(
+        &self,
+        after: Option<&ResourceKey>,
+    ) -> impl Iterator<Item = &Arc<Resource>> {
         let start = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.clone()));
-        self.resources.range((start, Bound::Unbounded)).map(|(_, resource)| resource)
+        self.resources
+            .range((start, Bound::Unbounded))
+            .map(|(_, resource)| resource)
     }
 
     /// The resources of one kind whose names come after `after`, by name. Costs O(log n) to start.
-    pub fn resources_after(&self, kind: Kind, after: Option<&Name>) -> impl Iterator<Item = &Arc<Resource>> {
+    pub fn resources_after(
+        &self,
+        kind: Kind,
+        after: Option<&Name>,
+    ) -> impl Iterator<Item = &Arc<Resource>> {
         let start = match after {
             Some(name) => Bound::Excluded(ResourceKey::new(kind, name.clone())),
             None => first_key(kind).map_or(Bound::Unbounded, Bound::Included),
         };
-        self.resources.range((start, Bound::Unbounded)).map(|(_, resource)| resource).take_while(move |r| r.key.kind == kind)
+        self.resources
+            .range((start, Bound::Unbounded))
+            .map(|(_, resource)| resource)
+            .take_while(move |r| r.key.kind == kind)
     }
 
     /// Operations of uploads that are not live yet.
@@ -176,7 +189,10 @@ impl State {
     }
 
     /// Kept revisions before `end`, or all, oldest first.
-    pub fn history_before(&self, end: Option<Revision>) -> impl DoubleEndedIterator<Item = &HistoryEntry> {
+    pub fn history_before(
+        &self,
+        end: Option<Revision>,
+    ) -> impl DoubleEndedIterator<Item = &HistoryEntry> {
         self.history.before(end)
     }
 
@@ -201,9 +217,19 @@ impl State {
     /// The resources as they were at `revision`, with that revision and nothing else; `None` where history no longer holds all that came
     /// after (a staged upload that became live leaves no changes behind), or where `revision` is yet to come. Costs O(changes since).
     pub fn at(&self, revision: Revision) -> Option<State> {
-        let mut past = State { revision, resources: self.resources.clone(), hash: self.hash, ..State::default() };
+        let mut past = State {
+            revision,
+            resources: self.resources.clone(),
+            hash: self.hash,
+            ..State::default()
+        };
         let mut present = self.revision;
-        for entry in self.history.iter().rev().take_while(|entry| entry.revision > revision) {
+        for entry in self
+            .history
+            .iter()
+            .rev()
+            .take_while(|entry| entry.revision > revision)
+        {
             if entry.omitted.is_some() {
                 return None;
             }
@@ -237,7 +263,10 @@ impl State {
     ) -> impl Iterator<Item = (Option<&'a Arc<Resource>>, Option<&'a Arc<Resource>>)> {
         old.resources.diff(&self.resources).map(|item| match item {
             DiffItem::Add(_, new) => (None, Some(new)),
-            DiffItem::Update { old: (_, old), new: (_, new) } => (Some(old), Some(new)),
+            DiffItem::Update {
+                old: (_, old),
+                new: (_, new),
+            } => (Some(old), Some(new)),
             DiffItem::Remove(_, old) => (Some(old), None),
         })
     }
@@ -248,15 +277,18 @@ impl State {
         self.idempotency.expire(self.clock);
         self.staging.expire(self.clock);
         match &command.body {
-            CommandBody::Transaction(transaction) => {
-                self.once(transaction.idempotency.as_ref(), |state| state.apply_transaction(command, transaction))
-            }
+            CommandBody::Transaction(transaction) => self
+                .once(transaction.idempotency.as_ref(), |state| {
+                    state.apply_transaction(command, transaction)
+                }),
             CommandBody::Stage(chunk) => match self.staging.stage(chunk, self.clock) {
                 Ok(()) => self.unchanged(Vec::new()),
                 Err(refusal) => self.refused(refusal),
             },
             CommandBody::Activate(activation) => {
-                let outcome = self.once(activation.idempotency.as_ref(), |state| state.activate(command, activation));
+                let outcome = self.once(activation.idempotency.as_ref(), |state| {
+                    state.activate(command, activation)
+                });
                 if matches!(outcome, Outcome::Applied { .. }) {
                     self.staging.remove(activation.upload);
                 }
@@ -272,7 +304,11 @@ impl State {
             }
             CommandBody::ChangeEndpoints(changes) => {
                 let changed = self.endpoints.apply(changes);
-                Outcome::Applied { revision: self.revision, changed, results: Vec::new() }
+                Outcome::Applied {
+                    revision: self.revision,
+                    changed,
+                    results: Vec::new(),
+                }
             }
             #[cfg(feature = "next-format")]
             CommandBody::SetNote(note) => {
@@ -297,16 +333,41 @@ impl State {
             feature_level: self.feature_level,
             idempotency_sequence: self.idempotency.next_sequence(),
         };
-        let footer = StateRecord::Footer { digest: self.digest(), state_digest: self.state_digest() };
+        let footer = StateRecord::Footer {
+            digest: self.digest(),
+            state_digest: self.state_digest(),
+        };
         std::iter::once(header)
-            .chain(self.resources.values().map(|resource| StateRecord::Resource(resource.as_ref().clone())))
+            .chain(
+                self.resources
+                    .values()
+                    .map(|resource| StateRecord::Resource(resource.as_ref().clone())),
+            )
             .chain(self.history.iter().map(|entry| match entry.omitted {
                 None => StateRecord::History(entry.clone()),
-                Some(omitted) => StateRecord::LargeRevision { entry: entry.clone(), omitted },
+                Some(omitted) => StateRecord::LargeRevision {
+                    entry: entry.clone(),
+                    omitted,
+                },
             }))
-            .chain(self.idempotency.iter().map(|remembered| StateRecord::Remembered(remembered.clone())))
-            .chain(self.removed_members.iter().map(|(&id, &incarnation)| StateRecord::RemovedMember { id, incarnation }))
-            .chain(self.staging.chunks().map(|(upload, chunk)| StateRecord::StagedChunk { upload, chunk: chunk.clone() }))
+            .chain(
+                self.idempotency
+                    .iter()
+                    .map(|remembered| StateRecord::Remembered(remembered.clone())),
+            )
+            .chain(
+                self.removed_members
+                    .iter()
+                    .map(|(&id, &incarnation)| StateRecord::RemovedMember { id, incarnation }),
+            )
+            .chain(
+                self.staging
+                    .chunks()
+                    .map(|(upload, chunk)| StateRecord::StagedChunk {
+                        upload,
+                        chunk: chunk.clone(),
+                    }),
+            )
             .chain(self.endpoint_records())
             .chain(self.later_records())
             .chain(std::iter::once(footer))
@@ -316,25 +377,38 @@ impl State {
     /// jumped does not expire what others still rely on; the first command sets it.
     fn advance_clock(&mut self, proposed_at: Timestamp) {
         let bound = self.clock.plus_millis(CLOCK_STEP_MAX.as_millis() as u64);
-        let proposed = if self.clock == Timestamp::default() { proposed_at } else { proposed_at.min(bound) };
+        let proposed = if self.clock == Timestamp::default() {
+            proposed_at
+        } else {
+            proposed_at.min(bound)
+        };
         self.clock = self.clock.max(proposed);
     }
 
     fn endpoint_records(&self) -> impl Iterator<Item = StateRecord> + '_ {
         let header = (!self.endpoints.is_untouched()).then(|| {
             let (version, term, versions) = self.endpoints.header();
-            StateRecord::EndpointsHeader { version, term, versions }
+            StateRecord::EndpointsHeader {
+                version,
+                term,
+                versions,
+            }
         });
         let endpoints = self.endpoints.iter();
         header
             .into_iter()
-            .chain(endpoints.map(|(key, document)| StateRecord::Endpoint { key: key.clone(), document: document.clone() }))
+            .chain(endpoints.map(|(key, document)| StateRecord::Endpoint {
+                key: key.clone(),
+                document: document.clone(),
+            }))
     }
 
     /// Records of later feature levels.
     fn later_records(&self) -> impl Iterator<Item = StateRecord> + '_ {
         #[cfg(feature = "next-format")]
-        return (!self.note.is_empty()).then(|| StateRecord::Note(self.note.clone())).into_iter();
+        return (!self.note.is_empty())
+            .then(|| StateRecord::Note(self.note.clone()))
+            .into_iter();
         #[cfg(not(feature = "next-format"))]
         std::iter::empty()
     }
@@ -351,25 +425,39 @@ impl State {
     }
 
     fn removed_members_digest(&self) -> Digest {
-        let parts = self.removed_members.iter().map(|(id, incarnation)| [id.to_le_bytes().as_slice(), incarnation].concat());
+        let parts = self
+            .removed_members
+            .iter()
+            .map(|(id, incarnation)| [id.to_le_bytes().as_slice(), incarnation].concat());
         Digest::of_parts(parts.collect::<Vec<_>>().iter().map(Vec::as_slice))
     }
 
     /// Does `work`, unless a request with this key was done before.
-    fn once(&mut self, key: Option<&IdempotencyKey>, work: impl FnOnce(&mut State) -> Outcome) -> Outcome {
+    fn once(
+        &mut self,
+        key: Option<&IdempotencyKey>,
+        work: impl FnOnce(&mut State) -> Outcome,
+    ) -> Outcome {
         let Some(key) = key else { return work(self) };
         if key.scoped_key.len() > IDEMPOTENCY_KEY_BYTES_MAX {
             let count = key.scoped_key.len();
-            return self.refused(Refusal::too_large("bytes of the idempotency key", count, IDEMPOTENCY_KEY_BYTES_MAX));
+            return self.refused(Refusal::too_large(
+                "bytes of the idempotency key",
+                count,
+                IDEMPOTENCY_KEY_BYTES_MAX,
+            ));
         }
         match self.idempotency.look_up(key) {
             Lookup::Same(outcome) => return outcome,
             Lookup::Other => return self.refused(Refusal::IdempotencyKeyReused),
-            Lookup::New if !self.idempotency.has_room() => return self.refused(Refusal::IdempotencyMemoryFull),
+            Lookup::New if !self.idempotency.has_room() => {
+                return self.refused(Refusal::IdempotencyMemoryFull);
+            }
             Lookup::New => {}
         }
         let outcome = work(self);
-        self.idempotency.remember(key.clone(), outcome.clone(), self.clock);
+        self.idempotency
+            .remember(key.clone(), outcome.clone(), self.clock);
         outcome
     }
 
@@ -389,13 +477,34 @@ impl State {
             return self.unchanged(results);
         }
         self.make_revision(command, changes, None);
-        Outcome::Applied { revision: next, changed: true, results }
+        Outcome::Applied {
+            revision: next,
+            changed: true,
+            results,
+        }
     }
 
-    fn make_revision(&mut self, command: &Command, changes: Vec<Change>, omitted: Option<ChangeCounts>) {
+    fn make_revision(
+        &mut self,
+        command: &Command,
+        changes: Vec<Change>,
+        omitted: Option<ChangeCounts>,
+    ) {
         self.revision = self.revision.next();
-        let (revision, at, actor, digest) = (self.revision, command.proposed_at, command.actor.clone(), self.digest());
-        self.history.push(HistoryEntry { revision, at, actor, changes, digest, omitted });
+        let (revision, at, actor, digest) = (
+            self.revision,
+            command.proposed_at,
+            command.actor.clone(),
+            self.digest(),
+        );
+        self.history.push(HistoryEntry {
+            revision,
+            at,
+            actor,
+            changes,
+            digest,
+            omitted,
+        });
     }
 
     /// Applies a staged upload as one transaction. It answers no results, and history keeps its changes only where it is not larger than
@@ -405,109 +514,216 @@ impl State {
             return self.refused(Refusal::Upload { chunks: None });
         };
         if upload.chunk_count() != activation.chunk_count as usize {
-            return self.refused(Refusal::Upload { chunks: Some(upload.chunk_count() as u32) });
+            return self.refused(Refusal::Upload {
+                chunks: Some(upload.chunk_count() as u32),
+            });
         }
         let mut seen = HashSet::new();
-        let mut first_repeated =
-            || upload.operations().zip(0..).find_map(|(operation, index)| repeated(&mut seen, operation, index));
-        if let Some(refusal) = self.first_broken(&activation.preconditions).or_else(&mut first_repeated) {
+        let mut first_repeated = || {
+            upload
+                .operations()
+                .zip(0..)
+                .find_map(|(operation, index)| repeated(&mut seen, operation, index))
+        };
+        if let Some(refusal) = self
+            .first_broken(&activation.preconditions)
+            .or_else(&mut first_repeated)
+        {
             return self.refused(refusal);
         }
         let (next, at) = (self.revision.next(), command.proposed_at);
-        let keeps = upload.operation_count() <= TRANSACTION_OPERATIONS_MAX && upload.byte_count() <= TRANSACTION_BYTES_MAX;
+        let keeps = upload.operation_count() <= TRANSACTION_OPERATIONS_MAX
+            && upload.byte_count() <= TRANSACTION_BYTES_MAX;
         let (changes, omitted) = match keeps {
-            true => (upload.operations().filter_map(|operation| self.apply_operation(operation, next, at).1).collect(), None),
-            false => (Vec::new(), Some(self.apply_many(&upload.operations().collect::<Vec<_>>(), next, at))),
+            true => (
+                upload
+                    .operations()
+                    .filter_map(|operation| self.apply_operation(operation, next, at).1)
+                    .collect(),
+                None,
+            ),
+            false => (
+                Vec::new(),
+                Some(self.apply_many(&upload.operations().collect::<Vec<_>>(), next, at)),
+            ),
         };
         if changes.is_empty() && omitted.unwrap_or_default().sum() == 0 {
             return self.unchanged(Vec::new());
         }
         self.make_revision(command, changes, omitted);
-        Outcome::Applied { revision: self.revision, changed: true, results: Vec::new() }
+        Outcome::Applied {
+            revision: self.revision,
+            changed: true,
+            results: Vec::new(),
+        }
     }
 
     /// The first rule that `transaction` breaks. All are checked before anything is changed.
     fn refusal(&self, transaction: &Transaction) -> Option<Refusal> {
         let operations = transaction.operations.len();
         if operations > TRANSACTION_OPERATIONS_MAX {
-            return Some(Refusal::too_large("operations in the transaction", operations, TRANSACTION_OPERATIONS_MAX));
+            return Some(Refusal::too_large(
+                "operations in the transaction",
+                operations,
+                TRANSACTION_OPERATIONS_MAX,
+            ));
         }
-        let bytes: usize = transaction.operations.iter().map(Operation::byte_count).sum();
+        let bytes: usize = transaction
+            .operations
+            .iter()
+            .map(Operation::byte_count)
+            .sum();
         if bytes > TRANSACTION_BYTES_MAX {
-            return Some(Refusal::too_large("bytes of the transaction", bytes, TRANSACTION_BYTES_MAX));
+            return Some(Refusal::too_large(
+                "bytes of the transaction",
+                bytes,
+                TRANSACTION_BYTES_MAX,
+            ));
         }
         let mut seen = HashSet::new();
-        let refused =
-            |(operation, index)| repeated(&mut seen, operation, index).or_else(|| self.refused_operation(operation, index));
-        self.first_broken(&transaction.preconditions).or_else(|| transaction.operations.iter().zip(0..).find_map(refused))
+        let refused = |(operation, index)| {
+            repeated(&mut seen, operation, index)
+                .or_else(|| self.refused_operation(operation, index))
+        };
+        self.first_broken(&transaction.preconditions)
+            .or_else(|| transaction.operations.iter().zip(0..).find_map(refused))
     }
 
     fn refused_operation(&self, operation: &Operation, index: u32) -> Option<Refusal> {
         let key = operation.key();
         match operation.spec() {
-            Some(spec) if spec.len() > DOCUMENT_BYTES_MAX => {
-                Some(Refusal::too_large("bytes of one document", spec.len(), DOCUMENT_BYTES_MAX))
-            }
-            None if !self.resources.contains_key(key) => Some(Refusal::NotFound { index, key: key.clone() }),
+            Some(spec) if spec.len() > DOCUMENT_BYTES_MAX => Some(Refusal::too_large(
+                "bytes of one document",
+                spec.len(),
+                DOCUMENT_BYTES_MAX,
+            )),
+            None if !self.resources.contains_key(key) => Some(Refusal::NotFound {
+                index,
+                key: key.clone(),
+            }),
             _ => None,
         }
     }
 
     fn first_broken(&self, preconditions: &[Precondition]) -> Option<Refusal> {
-        preconditions.iter().enumerate().find_map(|(index, precondition)| self.broken_precondition(index, precondition))
+        preconditions
+            .iter()
+            .enumerate()
+            .find_map(|(index, precondition)| self.broken_precondition(index, precondition))
     }
 
     fn broken_precondition(&self, index: usize, precondition: &Precondition) -> Option<Refusal> {
         let (key, holds) = match precondition {
             Precondition::State { revision } => {
-                return (*revision != self.revision).then_some(Refusal::StateRevision { present: self.revision });
+                return (*revision != self.revision).then_some(Refusal::StateRevision {
+                    present: self.revision,
+                });
             }
             Precondition::Exists { key } => (key, self.resources.contains_key(key)),
-            Precondition::Revision { key, revision } => {
-                (key, self.resources.get(key).map_or(Revision::ZERO, |resource| resource.revision) == *revision)
-            }
+            Precondition::Revision { key, revision } => (
+                key,
+                self.resources
+                    .get(key)
+                    .map_or(Revision::ZERO, |resource| resource.revision)
+                    == *revision,
+            ),
         };
         let present = self.resources.get(key).map(|resource| resource.revision);
-        (!holds).then(|| Refusal::Precondition { index: index as u32, key: key.clone(), present })
+        (!holds).then(|| Refusal::Precondition {
+            index: index as u32,
+            key: key.clone(),
+            present,
+        })
     }
 
-    fn apply_operation(&mut self, operation: &Operation, next: Revision, at: Timestamp) -> (ResultItem, Option<Change>) {
+    fn apply_operation(
+        &mut self,
+        operation: &Operation,
+        next: Revision,
+        at: Timestamp,
+    ) -> (ResultItem, Option<Change>) {
         let key = operation.key();
         let Some(Effect { before, after }) = self.effect(operation, next, at) else {
-            let revision = self.resources.get(key).map_or(self.revision, |present| present.revision);
-            return (ResultItem { key: key.clone(), revision, created: false }, None);
+            let revision = self
+                .resources
+                .get(key)
+                .map_or(self.revision, |present| present.revision);
+            return (
+                ResultItem {
+                    key: key.clone(),
+                    revision,
+                    created: false,
+                },
+                None,
+            );
         };
-        before.iter().for_each(|present| self.hash.remove(digest_of_resource(present)));
-        after.iter().for_each(|resource| self.hash.insert(digest_of_resource(resource)));
+        before
+            .iter()
+            .for_each(|present| self.hash.remove(digest_of_resource(present)));
+        after
+            .iter()
+            .for_each(|resource| self.hash.insert(digest_of_resource(resource)));
         self.set(key, after.clone());
-        let result = ResultItem { key: key.clone(), revision: next, created: before.is_none() };
+        let result = ResultItem {
+            key: key.clone(),
+            revision: next,
+            created: before.is_none(),
+        };
         let version = |resource: Arc<Resource>| Version {
             created_revision: resource.created_revision,
             revision: resource.revision,
             updated_at: resource.updated_at,
             spec: resource.spec.clone(),
         };
-        (result, Some(Change { key: key.clone(), before: before.map(version), after: after.map(version) }))
+        (
+            result,
+            Some(Change {
+                key: key.clone(),
+                before: before.map(version),
+                after: after.map(version),
+            }),
+        )
     }
 
     /// What an operation makes of its resource, if it changes anything. A spec identical to the present one does not, nor does the deletion of
     /// what is not there. To restore another `created_revision` does, even with an identical spec: it decides which of two routes comes first.
-    pub(super) fn effect(&self, operation: &Operation, next: Revision, at: Timestamp) -> Option<Effect> {
+    pub(super) fn effect(
+        &self,
+        operation: &Operation,
+        next: Revision,
+        at: Timestamp,
+    ) -> Option<Effect> {
         let before = self.resources.get(operation.key());
         let present = before.map(|present| (present.created_revision, &present.spec));
         let wanted = match operation {
-            Operation::Put { spec, .. } => Some((present.map_or(next, |(created_revision, _)| created_revision), spec)),
+            Operation::Put { spec, .. } => Some((
+                present.map_or(next, |(created_revision, _)| created_revision),
+                spec,
+            )),
             Operation::Delete { .. } => None,
-            Operation::Restore { spec, created_revision, .. } => Some((*created_revision, spec)),
+            Operation::Restore {
+                spec,
+                created_revision,
+                ..
+            } => Some((*created_revision, spec)),
         };
         if wanted == present {
             return None;
         }
         let after = wanted.map(|(created_revision, spec)| {
             let (key, spec) = (operation.key().clone(), spec.clone());
-            Arc::new(Resource { key, created_revision, revision: next, updated_at: at, spec })
+            Arc::new(Resource {
+                key,
+                created_revision,
+                revision: next,
+                updated_at: at,
+                spec,
+            })
         });
-        Some(Effect { before: before.cloned(), after })
+        Some(Effect {
+            before: before.cloned(),
+            after,
+        })
     }
 
     /// Puts a resource in its place, or takes it out. The hash is the caller's.
@@ -523,11 +739,18 @@ impl State {
     }
 
     fn unchanged(&self, results: Vec<ResultItem>) -> Outcome {
-        Outcome::Applied { revision: self.revision, changed: false, results }
+        Outcome::Applied {
+            revision: self.revision,
+            changed: false,
+            results,
+        }
     }
 
     fn refused(&self, refusal: Refusal) -> Outcome {
-        Outcome::Refused { revision: self.revision, refusal }
+        Outcome::Refused {
+            revision: self.revision,
+            refusal,
+        }
     }
 
     /// Does what no command did, as a fault would.
@@ -537,7 +760,13 @@ impl State {
         self.apply_operation(&Operation::Put { key, spec }, self.revision, self.clock);
     }
 
-    pub(super) fn restore_header(&mut self, revision: Revision, clock: Timestamp, feature_level: u32, sequence: u64) {
+    pub(super) fn restore_header(
+        &mut self,
+        revision: Revision,
+        clock: Timestamp,
+        feature_level: u32,
+        sequence: u64,
+    ) {
         self.revision = revision;
         self.clock = clock;
         self.feature_level = feature_level;
@@ -546,8 +775,10 @@ impl State {
 
     /// `digest` is that of the resource, where it is known.
     pub(super) fn restore_resource(&mut self, resource: Resource, digest: Option<Digest>) {
-        self.hash.insert(digest.unwrap_or_else(|| digest_of_resource(&resource)));
-        self.resources.insert(resource.key.clone(), Arc::new(resource));
+        self.hash
+            .insert(digest.unwrap_or_else(|| digest_of_resource(&resource)));
+        self.resources
+            .insert(resource.key.clone(), Arc::new(resource));
     }
 
     pub(super) fn restore_history(&mut self, entry: HistoryEntry) {
@@ -564,9 +795,16 @@ impl State {
 }
 
 /// Refuses an operation on a resource that one before it is on.
-fn repeated<'a>(seen: &mut HashSet<&'a ResourceKey>, operation: &'a Operation, index: u32) -> Option<Refusal> {
+fn repeated<'a>(
+    seen: &mut HashSet<&'a ResourceKey>,
+    operation: &'a Operation,
+    index: u32,
+) -> Option<Refusal> {
     let key = operation.key();
-    (!seen.insert(key)).then(|| Refusal::DuplicateOperation { index, key: key.clone() })
+    (!seen.insert(key)).then(|| Refusal::DuplicateOperation {
+        index,
+        key: key.clone(),
+    })
 }
 
 fn first_key(kind: Kind) -> Option<ResourceKey> {

@@ -30,24 +30,36 @@ pub enum Segment {
 impl Template {
     /// Reads a template. Errors: a sentence that names the fault.
     pub fn parse(text: &str) -> Result<Template, String> {
-        let Some(rest) = text.strip_prefix('/') else { return Err("a path template starts with `/`".to_owned()) };
+        let Some(rest) = text.strip_prefix('/') else {
+            return Err("a path template starts with `/`".to_owned());
+        };
         let count = rest.split('/').count();
         if count > TEMPLATE_ELEMENTS_MAX {
-            return Err(format!("a path template has at most {TEMPLATE_ELEMENTS_MAX} elements, this one has {count}"));
+            return Err(format!(
+                "a path template has at most {TEMPLATE_ELEMENTS_MAX} elements, this one has {count}"
+            ));
         }
-        let mut template = Template { segments: Vec::with_capacity(count) };
+        let mut template = Template {
+            segments: Vec::with_capacity(count),
+        };
         for (index, element) in rest.split('/').enumerate() {
             let is_last = index + 1 == count;
             let segment = Segment::parse(element)?;
             match &segment {
-                Segment::Rest(name) if !is_last => return Err(format!("`{{*{name}}}` must be the last element")),
+                Segment::Rest(name) if !is_last => {
+                    return Err(format!("`{{*{name}}}` must be the last element"));
+                }
                 Segment::Literal(literal) if literal.is_empty() && !is_last => {
                     return Err("a path template must not contain `//`".to_owned());
                 }
-                Segment::Parameter(name) | Segment::Rest(name) if template.parameters().any(|known| known == name) => {
+                Segment::Parameter(name) | Segment::Rest(name)
+                    if template.parameters().any(|known| known == name) =>
+                {
                     return Err(format!("parameter `{name}` occurs twice"));
                 }
-                Segment::Literal(_) | Segment::Parameter(_) | Segment::Rest(_) => template.segments.push(segment),
+                Segment::Literal(_) | Segment::Parameter(_) | Segment::Rest(_) => {
+                    template.segments.push(segment)
+                }
             }
         }
         Ok(template)
@@ -80,19 +92,27 @@ impl fmt::Display for Template {
 
 impl Segment {
     fn parse(element: &str) -> Result<Segment, String> {
-        if let Some(inner) = element.strip_prefix('{').and_then(|inner| inner.strip_suffix('}')) {
+        if let Some(inner) = element
+            .strip_prefix('{')
+            .and_then(|inner| inner.strip_suffix('}'))
+        {
             return match inner.strip_prefix('*') {
                 Some(name) => parameter_name(name).map(Segment::Rest),
                 None => parameter_name(inner).map(Segment::Parameter),
             };
         }
         if element.contains(['{', '}']) {
-            return Err(format!("a parameter is one whole element, as in `/{{id}}/`; {element:?} mixes it with text"));
+            return Err(format!(
+                "a parameter is one whole element, as in `/{{id}}/`; {element:?} mixes it with text"
+            ));
         }
         let alone = format!("/{element}");
-        let normal = path::normalize(&alone, EscapedSlashes::Keep).map_err(|error| error.to_string())?;
+        let normal =
+            path::normalize(&alone, EscapedSlashes::Keep).map_err(|error| error.to_string())?;
         match normal.strip_prefix('/') {
-            Some(literal) if literal.is_empty() == element.is_empty() => Ok(Segment::Literal(literal.to_owned())),
+            Some(literal) if literal.is_empty() == element.is_empty() => {
+                Ok(Segment::Literal(literal.to_owned()))
+            }
             _ => Err("a path template must not contain `.` or `..` as an element".to_owned()),
         }
     }
@@ -101,8 +121,13 @@ impl Segment {
 /// Checks the name of a parameter: `[a-zA-Z_][a-zA-Z0-9_]*`.
 pub(super) fn parameter_name(name: &str) -> Result<String, String> {
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    if name.is_empty() || name.starts_with(|c: char| c.is_ascii_digit()) || !name.chars().all(is_word) {
-        return Err(format!("a parameter's name is letters, digits and `_`, and does not start with a digit; {name:?} is not"));
+    if name.is_empty()
+        || name.starts_with(|c: char| c.is_ascii_digit())
+        || !name.chars().all(is_word)
+    {
+        return Err(format!(
+            "a parameter's name is letters, digits and `_`, and does not start with a digit; {name:?} is not"
+        ));
     }
     Ok(name.to_owned())
 }
@@ -160,6 +185,10 @@ mod tests {
         }
         let longest = "/a".repeat(TEMPLATE_ELEMENTS_MAX);
         assert!(Template::parse(&longest).is_ok());
-        assert!(Template::parse(&(longest + "/a")).expect_err("a fault").contains("at most 64"));
+        assert!(
+            Template::parse(&(longest + "/a"))
+                .expect_err("a fault")
+                .contains("at most 64")
+        );
     }
 }

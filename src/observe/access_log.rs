@@ -91,10 +91,14 @@ impl AccessLog {
             None => WholeLines::to_stream(io::stdout())?,
         };
         let path = path.map(Path::to_owned);
-        AccessLog::to(target, dropped, move |target| match path.as_deref().map(open) {
-            Some(Ok(reopened)) => *target = reopened,
-            Some(Err(error)) => tracing::error!(%error, "access log not reopened: entries go on into the file that was open"),
-            None => {}
+        AccessLog::to(target, dropped, move |target| {
+            match path.as_deref().map(open) {
+                Some(Ok(reopened)) => *target = reopened,
+                Some(Err(error)) => {
+                    tracing::error!(%error, "access log not reopened: entries go on into the file that was open")
+                }
+                None => {}
+            }
         })
     }
 
@@ -104,7 +108,11 @@ impl AccessLog {
         reopen: impl Fn(&mut WholeLines<W>) + Send + 'static,
     ) -> io::Result<(AccessLog, JoinHandle<()>)> {
         let (entries, waiting) = sync_channel(WAITING_MAX);
-        let log = AccessLog { entries, is_rotated: Arc::default(), dropped: dropped.clone() };
+        let log = AccessLog {
+            entries,
+            is_rotated: Arc::default(),
+            dropped: dropped.clone(),
+        };
         let is_rotated = Arc::clone(&log.is_rotated);
         let prepare = move |target: &mut WholeLines<W>| {
             if is_rotated.swap(false, Ordering::SeqCst) {
@@ -112,7 +120,12 @@ impl AccessLog {
             }
         };
         let write = move || write_all(&waiting, target, prepare, &dropped);
-        Ok((log, std::thread::Builder::new().name("access-log".into()).spawn(write)?))
+        Ok((
+            log,
+            std::thread::Builder::new()
+                .name("access-log".into())
+                .spawn(write)?,
+        ))
     }
 
     /// Has the file opened again by its path, because it may have been renamed.
@@ -135,16 +148,24 @@ fn open(path: &Path) -> io::Result<WholeLines<File>> {
     let file_type = path.metadata().map(|metadata| metadata.file_type()).ok();
     if !file_type.is_some_and(|file_type| file_type.is_fifo()) {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
-        return WholeLines::to_file(file, file_type.is_some_and(|file_type| file_type.is_file()) && ends_within_line(path));
+        return WholeLines::to_file(
+            file,
+            file_type.is_some_and(|file_type| file_type.is_file()) && ends_within_line(path),
+        );
     }
     // Opened for reading too, it has a reader from the start, and what is written waits in it for others. Whoever may only write needs a
     // reader now, and drops what does not fit.
-    let file = OpenOptions::new().read(true).append(true).open(path).or_else(|error| match error.kind() {
-        io::ErrorKind::PermissionDenied => {
-            OpenOptions::new().append(true).custom_flags(OFlags::NONBLOCK.bits().cast_signed()).open(path)
-        }
-        _ => Err(error),
-    });
+    let file = OpenOptions::new()
+        .read(true)
+        .append(true)
+        .open(path)
+        .or_else(|error| match error.kind() {
+            io::ErrorKind::PermissionDenied => OpenOptions::new()
+                .append(true)
+                .custom_flags(OFlags::NONBLOCK.bits().cast_signed())
+                .open(path),
+            _ => Err(error),
+        });
     WholeLines::to_file(file?, false)
 }
 
@@ -223,20 +244,31 @@ mod tests {
     fn writes_one_object_a_line_and_ends_flushed() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("access.log");
-        let (log, thread) = AccessLog::open(Some(&path), Metrics::new().access_log_dropped).unwrap();
-        log.record(AccessEntry { captures: BTreeMap::from([("id".into(), "4\n\"2".into())]), ..entry("/a\n\"b") });
+        let (log, thread) =
+            AccessLog::open(Some(&path), Metrics::new().access_log_dropped).unwrap();
+        log.record(AccessEntry {
+            captures: BTreeMap::from([("id".into(), "4\n\"2".into())]),
+            ..entry("/a\n\"b")
+        });
         log.record(entry("/c"));
         drop(log);
         thread.join().unwrap();
         let text = std::fs::read_to_string(&path).unwrap();
-        let lines: Vec<serde_json::Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        let lines: Vec<serde_json::Value> = text
+            .lines()
+            .map(|line| serde_json::from_str(line).unwrap())
+            .collect();
         assert_eq!(lines.len(), 2, "{text}");
         assert_eq!(lines[0]["path"], "/a\n\"b");
         assert_eq!(lines[0]["captures"], serde_json::json!({"id": "4\n\"2"}));
         assert_eq!(lines[1]["upstreamDuration"], 0.125);
         assert!(lines[1].get("captures").is_none());
         assert!(lines[0].get("error").is_none());
-        assert!(lines[0].get("traceId").is_some_and(serde_json::Value::is_null));
+        assert!(
+            lines[0]
+                .get("traceId")
+                .is_some_and(serde_json::Value::is_null)
+        );
     }
 
     #[test]
@@ -253,7 +285,8 @@ mod tests {
         }
         let (release, stuck) = std::sync::mpsc::channel();
         let dropped = Metrics::new().access_log_dropped;
-        let (log, thread) = AccessLog::to(WholeLines::new(Stuck(stuck)), dropped.clone(), |_| {}).unwrap();
+        let (log, thread) =
+            AccessLog::to(WholeLines::new(Stuck(stuck)), dropped.clone(), |_| {}).unwrap();
         for _ in 0..2 * WAITING_MAX + 2000 {
             log.record(entry("/"));
         }

@@ -46,18 +46,28 @@ impl Background {
     pub fn start(stream: impl AsFd) -> io::Result<Background> {
         let target = WholeLines::to_stream(stream)?;
         let (lines, waiting) = channel();
-        let background = Background { lines, shared: Arc::default() };
+        let background = Background {
+            lines,
+            shared: Arc::default(),
+        };
         let shared = Arc::clone(&background.shared);
-        thread::Builder::new().name("log".into()).spawn(move || write_all(&waiting, target, &shared))?;
+        thread::Builder::new()
+            .name("log".into())
+            .spawn(move || write_all(&waiting, target, &shared))?;
         Ok(background)
     }
 
     /// Hands over whole lines, or counts one as dropped. Never blocks.
     pub fn push(&self, lines: Vec<u8>) {
         let bytes = lines.len();
-        let waiting = self.shared.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let waiting = self
+            .shared
+            .waiting_bytes
+            .fetch_add(bytes, Ordering::Relaxed);
         if waiting + bytes > WAITING_BYTES_MAX || self.lines.send(lines).is_err() {
-            self.shared.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            self.shared
+                .waiting_bytes
+                .fetch_sub(bytes, Ordering::Relaxed);
             self.shared.drop_lines(1);
         }
     }
@@ -92,7 +102,9 @@ fn write_all(waiting: &Receiver<Vec<u8>>, mut target: WholeLines<File>, shared: 
         if let Err(dropped) = target.write(&lines) {
             shared.drop_lines(dropped.lines);
         }
-        shared.waiting_bytes.fetch_sub(lines.len(), Ordering::Release);
+        shared
+            .waiting_bytes
+            .fetch_sub(lines.len(), Ordering::Release);
     }
 }
 
@@ -123,7 +135,11 @@ mod tests {
         (0..6000).for_each(|number| background.push(line(number)));
         background.count_dropped(&metrics.log_dropped);
         (6000..8000).for_each(|number| background.push(line(number)));
-        assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
+        assert!(
+            begun.elapsed() < Duration::from_secs(5),
+            "{:?}",
+            begun.elapsed()
+        );
         let dropped = metrics.log_dropped.get();
         assert!((3000..4000).contains(&dropped), "{dropped}");
         let reading = thread::spawn(move || {
@@ -137,7 +153,16 @@ mod tests {
         drop(background);
         let text = reading.join().unwrap();
         let lines: Vec<&str> = text.lines().collect();
-        assert!(lines.iter().rev().skip(1).all(|line| line.len() > 990 && line.ends_with('x')));
-        assert_eq!((lines.last(), lines.len() as u64), (Some(&"last"), 8001 - dropped));
+        assert!(
+            lines
+                .iter()
+                .rev()
+                .skip(1)
+                .all(|line| line.len() > 990 && line.ends_with('x'))
+        );
+        assert_eq!(
+            (lines.last(), lines.len() as u64),
+            (Some(&"last"), 8001 - dropped)
+        );
     }
 }

@@ -35,7 +35,10 @@ impl Default for CountedRoutes {
 impl CountedRoutes {
     /// As many as `max`.
     pub(super) fn with_names(max: usize) -> CountedRoutes {
-        CountedRoutes(Arc::new(Inner { max, names: RwLock::default() }))
+        CountedRoutes(Arc::new(Inner {
+            max,
+            names: RwLock::default(),
+        }))
     }
 
     /// Returns the label of the route `name`: its name, or [`OTHER_ROUTES`] if all labels are taken.

@@ -71,10 +71,14 @@ mod tests {
             let path = entry.unwrap().path();
             if path.is_dir() {
                 collect(&path, found);
-            } else if path.extension().is_some_and(|extension| extension == "rs") && !path.ends_with("crash_points.rs") {
+            } else if path.extension().is_some_and(|extension| extension == "rs")
+                && !path.ends_with("crash_points.rs")
+            {
                 let text = std::fs::read_to_string(&path).unwrap();
                 let calls = text.split("crash_point(\"").skip(1);
-                found.extend(calls.filter_map(|rest| rest.split_once('"').map(|(name, _)| name.to_owned())));
+                found.extend(
+                    calls.filter_map(|rest| rest.split_once('"').map(|(name, _)| name.to_owned())),
+                );
             }
         }
     }
@@ -82,7 +86,10 @@ mod tests {
     #[test]
     fn every_point_is_passed_somewhere_and_once() {
         let mut found = Vec::new();
-        collect(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut found);
+        collect(
+            &Path::new(env!("CARGO_MANIFEST_DIR")).join("src"),
+            &mut found,
+        );
         let names: BTreeSet<&str> = found.iter().map(String::as_str).collect();
         assert_eq!(names, BTreeSet::from(CRASH_POINTS));
         assert_eq!(found.len(), names.len(), "{found:?}");

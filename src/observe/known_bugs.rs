@@ -64,7 +64,10 @@ impl KnownBug {
         static NAME: std::sync::OnceLock<String> = std::sync::OnceLock::new();
         let name = NAME.get_or_init(|| {
             let name = std::env::var("RAFTGATE_KNOWN_BUG").unwrap_or_default();
-            tracing::warn!(name, "this program was built with known bugs, for tests alone");
+            tracing::warn!(
+                name,
+                "this program was built with known bugs, for tests alone"
+            );
             name
         });
         name == self.name()
@@ -82,7 +85,12 @@ impl KnownBug {
 #[cfg(feature = "known-bugs")]
 pub fn delay_sync() {
     static MOST: std::sync::OnceLock<u64> = std::sync::OnceLock::new();
-    let most = *MOST.get_or_init(|| std::env::var("RAFTGATE_SYNC_DELAY_MS").ok().and_then(|text| text.parse().ok()).unwrap_or(0));
+    let most = *MOST.get_or_init(|| {
+        std::env::var("RAFTGATE_SYNC_DELAY_MS")
+            .ok()
+            .and_then(|text| text.parse().ok())
+            .unwrap_or(0)
+    });
     if most > 0 {
         std::thread::sleep(std::time::Duration::from_millis(fastrand::u64(..=most)));
     }

@@ -33,7 +33,9 @@ struct LastLogged {
 
 impl<K> Default for LogThrottle<K> {
     fn default() -> LogThrottle<K> {
-        LogThrottle { known: Mutex::default() }
+        LogThrottle {
+            known: Mutex::default(),
+        }
     }
 }
 
@@ -81,7 +83,9 @@ pub(super) struct LibraryWarnings {
 impl LibraryWarnings {
     fn is_meant(metadata: &Metadata<'_>) -> bool {
         let level = *metadata.level();
-        let is_of_library = ["openraft", "h2::"].iter().any(|library| metadata.target().starts_with(library));
+        let is_of_library = ["openraft", "h2::"]
+            .iter()
+            .any(|library| metadata.target().starts_with(library));
         is_of_library && level == tracing::Level::WARN
     }
 }
@@ -92,12 +96,20 @@ impl<S: Subscriber> Filter<S> for LibraryWarnings {
     }
 
     fn callsite_enabled(&self, metadata: &'static Metadata<'static>) -> Interest {
-        if LibraryWarnings::is_meant(metadata) { Interest::sometimes() } else { Interest::always() }
+        if LibraryWarnings::is_meant(metadata) {
+            Interest::sometimes()
+        } else {
+            Interest::always()
+        }
     }
 
     fn event_enabled(&self, event: &Event<'_>, _context: &Context<'_, S>) -> bool {
         let metadata = event.metadata();
-        !LibraryWarnings::is_meant(metadata) || self.told.note(metadata.callsite(), Instant::now()).is_some()
+        !LibraryWarnings::is_meant(metadata)
+            || self
+                .told
+                .note(metadata.callsite(), Instant::now())
+                .is_some()
     }
 }
 
@@ -112,7 +124,11 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         assert_eq!(refrain.note("away", at(0)), Some(1));
         assert!((1..60).all(|second| refrain.note("away", at(second)).is_none()));
-        assert_eq!(refrain.note("other", at(30)), Some(1), "one thing does not hide another");
+        assert_eq!(
+            refrain.note("other", at(30)),
+            Some(1),
+            "one thing does not hide another"
+        );
         assert_eq!(refrain.note("away", at(60)), Some(60));
         assert_eq!(refrain.note("away", at(61)), None);
         assert!(refrain.end(&"away"));
@@ -124,8 +140,14 @@ mod tests {
     fn what_is_known_is_bounded() {
         let refrain = LogThrottle::default();
         let start = Instant::now();
-        let told = (0..10 * KNOWN_MAX).filter(|&number| refrain.note(number, start).is_some()).count();
+        let told = (0..10 * KNOWN_MAX)
+            .filter(|&number| refrain.note(number, start).is_some())
+            .count();
         assert_eq!((told, refrain.known().len()), (KNOWN_MAX, KNOWN_MAX));
-        assert_eq!(refrain.note(usize::MAX, start + TELL_INTERVAL), Some(1), "room again");
+        assert_eq!(
+            refrain.note(usize::MAX, start + TELL_INTERVAL),
+            Some(1),
+            "room again"
+        );
     }
 }

@@ -60,7 +60,9 @@ pub fn init_in_background(filter: &str) -> Result<(), LoggingError> {
     let log = subscriber(filter, move || Line(lines.clone()), is_coloured());
     log.try_init().map_err(|_| LoggingError::Twice)?;
     let _ = BACKGROUND.set(background.clone());
-    panic::set_hook(Box::new(move |panic| background.push(describe(panic).into_bytes())));
+    panic::set_hook(Box::new(move |panic| {
+        background.push(describe(panic).into_bytes())
+    }));
     Ok(())
 }
 
@@ -104,9 +106,16 @@ impl Write for Line {
 /// What the standard library would print.
 fn describe(panic: &PanicHookInfo<'_>) -> String {
     let backtrace = Backtrace::capture();
-    let backtrace = if backtrace.status() == BacktraceStatus::Captured { format!("{backtrace}\n") } else { String::new() };
+    let backtrace = if backtrace.status() == BacktraceStatus::Captured {
+        format!("{backtrace}\n")
+    } else {
+        String::new()
+    };
     let thread = thread::current();
-    format!("thread '{}' {panic}\n{backtrace}", thread.name().unwrap_or("<unnamed>"))
+    format!(
+        "thread '{}' {panic}\n{backtrace}",
+        thread.name().unwrap_or("<unnamed>")
+    )
 }
 
 fn subscriber(
@@ -114,14 +123,20 @@ fn subscriber(
     writer: impl for<'w> MakeWriter<'w> + Send + Sync + 'static,
     is_coloured: bool,
 ) -> impl Subscriber + Send + Sync {
-    let lines = fmt::layer().with_writer(writer).with_ansi(is_coloured).with_filter(LibraryWarnings::default());
+    let lines = fmt::layer()
+        .with_writer(writer)
+        .with_ansi(is_coloured)
+        .with_filter(LibraryWarnings::default());
     registry().with(lines).with(filter)
 }
 
 fn parse(filter: &str) -> Result<EnvFilter, LoggingError> {
     EnvFilter::builder()
         .parse(filter)
-        .map_err(|error| LoggingError::Filter { filter: filter.to_owned(), reason: error.to_string() })
+        .map_err(|error| LoggingError::Filter {
+            filter: filter.to_owned(),
+            reason: error.to_string(),
+        })
 }
 
 #[cfg(test)]
@@ -132,7 +147,10 @@ mod tests {
     fn a_bad_filter_is_named() {
         assert!(parse("info,raftgate::raft=debug").is_ok());
         let message = parse("raftgate=loud").unwrap_err().to_string();
-        assert!(message.contains("`log`") && message.contains("raftgate=loud"), "{message}");
+        assert!(
+            message.contains("`log`") && message.contains("raftgate=loud"),
+            "{message}"
+        );
     }
 
     #[test]
@@ -151,7 +169,14 @@ mod tests {
         });
         let text = std::fs::read_to_string(file.path()).unwrap();
         let count = |part: &str| text.lines().filter(|line| line.contains(part)).count();
-        let counts = ["heartbeat failed", "not warned of", "own", "another", "stopped"].map(count);
+        let counts = [
+            "heartbeat failed",
+            "not warned of",
+            "own",
+            "another",
+            "stopped",
+        ]
+        .map(count);
         assert_eq!(counts, [1, 0, 50, 1, 1], "{text}");
     }
 }

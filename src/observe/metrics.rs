@@ -6,7 +6,8 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use prometheus::{
-    Encoder, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder, core::Collector,
+    Encoder, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
+    TextEncoder, core::Collector,
 };
 
 use super::counted_routes::CountedRoutes;
@@ -26,11 +27,15 @@ pub type Histogram = prometheus::Histogram;
 pub type HistogramVec = prometheus::HistogramVec;
 
 /// From 100 microseconds to 10 seconds.
-const SECONDS_BUCKETS: [f64; 16] =
-    [0.0001, 0.000_25, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+const SECONDS_BUCKETS: [f64; 16] = [
+    0.0001, 0.000_25, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
+    5.0, 10.0,
+];
 
 /// Of families with many histograms: from a millisecond to 10 seconds.
-const COARSE_BUCKETS: [f64; 11] = [0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
+const COARSE_BUCKETS: [f64; 11] = [
+    0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0,
+];
 
 /// Routes whose latency is told by name.
 const TIMED_ROUTES_MAX: usize = 1_000;
@@ -227,9 +232,12 @@ impl Metrics {
     pub fn render_sampled(&self, sample: impl FnOnce(&Metrics)) -> String {
         // Of two that render at one time, one would have a part of the other's.
         let _one_at_a_time = self.sampling.lock().unwrap_or_else(PoisonError::into_inner);
-        for family in
-            [&self.endpoint_excluded, &self.rate_limit_keys, &self.rate_limit_exhausted_keys, &self.rate_limit_remaining_min]
-        {
+        for family in [
+            &self.endpoint_excluded,
+            &self.rate_limit_keys,
+            &self.rate_limit_exhausted_keys,
+            &self.rate_limit_remaining_min,
+        ] {
             family.reset();
         }
         sample(self);
@@ -269,26 +277,48 @@ mod make {
         register(registry, IntCounter::new(name, help).expect(VALID))
     }
 
-    pub(super) fn CounterVec(registry: &Registry, name: &str, help: &str, labels: &[&str]) -> CounterVec {
-        register(registry, IntCounterVec::new(Opts::new(name, help), labels).expect(VALID))
+    pub(super) fn CounterVec(
+        registry: &Registry,
+        name: &str,
+        help: &str,
+        labels: &[&str],
+    ) -> CounterVec {
+        register(
+            registry,
+            IntCounterVec::new(Opts::new(name, help), labels).expect(VALID),
+        )
     }
 
     pub(super) fn Gauge(registry: &Registry, name: &str, help: &str, _: &[&str]) -> Gauge {
         register(registry, IntGauge::new(name, help).expect(VALID))
     }
 
-    pub(super) fn GaugeVec(registry: &Registry, name: &str, help: &str, labels: &[&str]) -> GaugeVec {
-        register(registry, IntGaugeVec::new(Opts::new(name, help), labels).expect(VALID))
+    pub(super) fn GaugeVec(
+        registry: &Registry,
+        name: &str,
+        help: &str,
+        labels: &[&str],
+    ) -> GaugeVec {
+        register(
+            registry,
+            IntGaugeVec::new(Opts::new(name, help), labels).expect(VALID),
+        )
     }
 
-    pub(super) fn HistogramVec(registry: &Registry, name: &str, help: &str, labels: &[&str]) -> HistogramVec {
+    pub(super) fn HistogramVec(
+        registry: &Registry,
+        name: &str,
+        help: &str,
+        labels: &[&str],
+    ) -> HistogramVec {
         let options = HistogramOpts::new(name, help).buckets(COARSE_BUCKETS.to_vec());
         register(registry, HistogramVec::new(options, labels).expect(VALID))
     }
 
     pub(super) fn Histogram(registry: &Registry, name: &str, help: &str, _: &[&str]) -> Histogram {
         let options = HistogramOpts::new(name, help).buckets(SECONDS_BUCKETS.to_vec());
-        register(registry, HistogramVec::new(options, &[]).expect(VALID)).with_label_values::<&str>(&[])
+        register(registry, HistogramVec::new(options, &[]).expect(VALID))
+            .with_label_values::<&str>(&[])
     }
 }
 
@@ -299,9 +329,15 @@ mod tests {
     #[test]
     fn every_family_is_valid_and_distinct() {
         let metrics = Metrics::new();
-        metrics.proxy_errors.with_label_values(&["connection_refused"]).inc();
+        metrics
+            .proxy_errors
+            .with_label_values(&["connection_refused"])
+            .inc();
         let text = metrics.render();
         assert!(text.contains("raftgate_table_revision 0"), "{text}");
-        assert!(text.contains("raftgate_proxy_errors_total{error=\"connection_refused\"} 1"), "{text}");
+        assert!(
+            text.contains("raftgate_proxy_errors_total{error=\"connection_refused\"} 1"),
+            "{text}"
+        );
     }
 }

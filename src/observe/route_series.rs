@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 
 use prometheus::core::Collector as _;
 
-use super::{CountedRoutes, Counter, CounterVec, HistogramVec, Metrics, OTHER_ROUTES, RequestMetrics};
+use super::{
+    CountedRoutes, Counter, CounterVec, HistogramVec, Metrics, OTHER_ROUTES, RequestMetrics,
+};
 
 /// The time without requests after which a route loses its label, if all labels are taken.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -47,9 +49,15 @@ impl Lease {
     /// Records a request of a handle whose series were freed.
     #[cold]
     pub(super) fn record_anew(&self, duration: f64) {
-        let mut successor = self.successor.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut successor = self
+            .successor
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         successor.take_if(|handle| handle.is_freed());
-        let create = || self.series.handle(self.labels.each_ref().map(|label| &**label));
+        let create = || {
+            self.series
+                .handle(self.labels.each_ref().map(|label| &**label))
+        };
         successor.get_or_insert_with(create).record(duration);
     }
 }
@@ -76,15 +84,26 @@ impl RouteSeries {
     }
 
     /// Returns a handle for the values of `kind`, `route`, `service`, `method` and `code`.
-    pub(crate) fn handle(self: &Arc<Self>, [kind, route, service, method, code]: [&str; 5]) -> RequestMetrics {
+    pub(crate) fn handle(
+        self: &Arc<Self>,
+        [kind, route, service, method, code]: [&str; 5],
+    ) -> RequestMetrics {
         // The lock keeps a sweep from freeing the label before the series is registered.
         let mut named = self.named.lock().unwrap_or_else(PoisonError::into_inner);
         let is_shared = |route: &str| route.is_empty() || route == OTHER_ROUTES;
-        let route = if is_shared(route) { route } else { self.counted.label(route) };
+        let route = if is_shared(route) {
+            route
+        } else {
+            self.counted.label(route)
+        };
         let labels = [kind, route, service, method, code];
         let count = self.requests.with_label_values(&labels);
         let duration = (!service.is_empty()).then(|| {
-            let timed = if is_shared(route) { route } else { self.timed.label(route) };
+            let timed = if is_shared(route) {
+                route
+            } else {
+                self.timed.label(route)
+            };
             self.durations.with_label_values(&[timed, service])
         });
         let lease = (!is_shared(route)).then(|| {
@@ -92,12 +111,21 @@ impl RouteSeries {
             let entry = named.entry(route.into()).or_default();
             entry.counters.insert(labels.clone(), count.clone());
             let series = Arc::clone(self);
-            let lease = Arc::new(Lease { is_revoked: AtomicBool::new(false), series, labels, successor: Mutex::default() });
+            let lease = Arc::new(Lease {
+                is_revoked: AtomicBool::new(false),
+                series,
+                labels,
+                successor: Mutex::default(),
+            });
             entry.leases.retain(|lease| lease.strong_count() > 0);
             entry.leases.push(Arc::downgrade(&lease));
             lease
         });
-        RequestMetrics { count, duration, lease }
+        RequestMetrics {
+            count,
+            duration,
+            lease,
+        }
     }
 }
 
@@ -105,7 +133,10 @@ impl NamedRoute {
     /// Notes the number of requests, and returns the time since it last changed.
     fn idle_time(&mut self, now: Instant) -> Duration {
         let total = self.counters.values().map(Counter::get).sum();
-        let since = self.activity.filter(|(seen, _)| *seen == total).map_or(now, |(_, since)| since);
+        let since = self
+            .activity
+            .filter(|(seen, _)| *seen == total)
+            .map_or(now, |(_, since)| since);
         self.activity = Some((total, since));
         now.saturating_duration_since(since)
     }
@@ -119,7 +150,10 @@ impl Metrics {
         // The lock is taken for each route, so that workers never wait for a whole sweep.
         for name in self.counted_routes.names() {
             let is_deleted = !exists(&name);
-            let mut named = self.named_routes.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut named = self
+                .named_routes
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
             let route = named.entry(name.clone()).or_default();
             let is_idle = route.idle_time(now) >= IDLE_TIMEOUT;
             let frees_all = is_deleted || (is_idle && lacks_counters);
@@ -134,7 +168,9 @@ impl Metrics {
             }
             // Removal fails only for a series that does not exist.
             for labels in route.counters.keys() {
-                let _ = self.route_duration.remove_label_values(&[&*name, &*labels[2]]);
+                let _ = self
+                    .route_duration
+                    .remove_label_values(&[&*name, &*labels[2]]);
                 if frees_all {
                     let _ = self.requests.remove_label_values(labels);
                 }
@@ -148,7 +184,12 @@ impl Metrics {
 
     /// Frees the series of deleted consumers.
     pub(crate) fn free_consumers(&self, exists: impl Fn(&str) -> bool) {
-        let deleted: HashSet<Box<str>> = self.counted_consumers.names().into_iter().filter(|name| !exists(name)).collect();
+        let deleted: HashSet<Box<str>> = self
+            .counted_consumers
+            .names()
+            .into_iter()
+            .filter(|name| !exists(name))
+            .collect();
         if deleted.is_empty() {
             return;
         }
@@ -157,8 +198,15 @@ impl Metrics {
         }
         let families = self.policy_refusals.collect();
         for series in families.iter().flat_map(|family| family.get_metric()) {
-            let labels: HashMap<&str, &str> = series.get_label().iter().map(|label| (label.name(), label.value())).collect();
-            if labels.get("consumer").is_some_and(|name| deleted.contains(*name)) {
+            let labels: HashMap<&str, &str> = series
+                .get_label()
+                .iter()
+                .map(|label| (label.name(), label.value()))
+                .collect();
+            if labels
+                .get("consumer")
+                .is_some_and(|name| deleted.contains(*name))
+            {
                 let _ = self.policy_refusals.remove(&labels);
             }
         }
@@ -185,9 +233,17 @@ mod tests {
     /// Returns `route=count` for each series of a family.
     fn series(metrics: &Metrics, family: &str) -> String {
         let text = metrics.render();
-        let lines = text.lines().filter(|line| line.starts_with(&format!("raftgate_{family}{{")));
+        let lines = text
+            .lines()
+            .filter(|line| line.starts_with(&format!("raftgate_{family}{{")));
         let entry = |line: &str| {
-            let route = line.split("route=\"").nth(1).unwrap().split('"').next().unwrap();
+            let route = line
+                .split("route=\"")
+                .nth(1)
+                .unwrap()
+                .split('"')
+                .next()
+                .unwrap();
             format!("{route}={}", line.rsplit(' ').next().unwrap())
         };
         lines.map(entry).collect::<Vec<_>>().join(" ")
@@ -202,14 +258,19 @@ mod tests {
         metrics.free_routes(Instant::now(), |name| name != "a");
         request(&metrics, "d");
         assert_eq!(series(&metrics, "requests_total"), "*=1 b=1 d=1");
-        assert_eq!(series(&metrics, "route_duration_seconds_count"), "*=1 b=1 d=1");
+        assert_eq!(
+            series(&metrics, "route_duration_seconds_count"),
+            "*=1 b=1 d=1"
+        );
     }
 
     #[test]
     fn an_idle_route_is_freed_only_if_all_labels_are_taken() {
-        for (counted, timed, requests, durations) in
-            [(3, 3, "busy=2 idle=1", "busy=2 idle=1"), (3, 2, "busy=2 idle=1", "busy=2"), (2, 2, "busy=2", "busy=2")]
-        {
+        for (counted, timed, requests, durations) in [
+            (3, 3, "busy=2 idle=1", "busy=2 idle=1"),
+            (3, 2, "busy=2 idle=1", "busy=2"),
+            (2, 2, "busy=2", "busy=2"),
+        ] {
             let metrics = limited(counted, timed);
             let start = Instant::now();
             let busy = request(&metrics, "busy");
@@ -225,7 +286,11 @@ mod tests {
             // A cached handle keeps counting visibly.
             idle.record(0.0);
             idle.record(0.0);
-            let expected = if counted == 2 { "busy=2 idle=2" } else { "busy=2 idle=3" };
+            let expected = if counted == 2 {
+                "busy=2 idle=2"
+            } else {
+                "busy=2 idle=3"
+            };
             assert_eq!(series(&metrics, "requests_total"), expected);
         }
     }
@@ -234,10 +299,16 @@ mod tests {
     fn a_deleted_consumer_loses_its_series() {
         let metrics = Metrics::new();
         for name in ["kept", "gone"] {
-            metrics.policy_refusals.with_label_values(&["p", "access", metrics.counted_consumers.label(name)]).inc();
+            metrics
+                .policy_refusals
+                .with_label_values(&["p", "access", metrics.counted_consumers.label(name)])
+                .inc();
         }
         metrics.free_consumers(|name| name == "kept");
         let text = metrics.render();
-        assert!(text.contains("consumer=\"kept\"") && !text.contains("consumer=\"gone\""), "{text}");
+        assert!(
+            text.contains("consumer=\"kept\"") && !text.contains("consumer=\"gone\""),
+            "{text}"
+        );
     }
 }

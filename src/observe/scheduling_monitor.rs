@@ -32,12 +32,16 @@ struct Shared {
 impl SchedulingGap {
     /// The worst gap of the last one to two seconds.
     pub fn worst(&self) -> Duration {
-        let [present, previous] = [&self.shared.present, &self.shared.previous].map(|gap| gap.load(Ordering::Relaxed));
+        let [present, previous] =
+            [&self.shared.present, &self.shared.previous].map(|gap| gap.load(Ordering::Relaxed));
         Duration::from_nanos(present.max(previous))
     }
 
     fn note(&self, gap: Duration) {
-        self.shared.present.fetch_max(u64::try_from(gap.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.shared.present.fetch_max(
+            u64::try_from(gap.as_nanos()).unwrap_or(u64::MAX),
+            Ordering::Relaxed,
+        );
     }
 
     fn turn(&self) {
@@ -58,22 +62,32 @@ impl SchedulingMonitor {
     /// Starts it.
     pub fn start(metrics: &Metrics) -> io::Result<SchedulingMonitor> {
         let (gap, stop) = (SchedulingGap::default(), Arc::new(AtomicBool::new(false)));
-        let (noted, stopped, histogram) = (gap.clone(), Arc::clone(&stop), metrics.scheduling_gap.clone());
-        let thread = thread::Builder::new().name("canary".to_owned()).spawn(move || {
-            let mut window = Instant::now();
-            while !stopped.load(Ordering::Relaxed) {
-                let slept = Instant::now();
-                thread::sleep(INTERVAL);
-                let late = slept.elapsed().saturating_sub(INTERVAL);
-                noted.note(late);
-                histogram.observe(late.as_secs_f64());
-                if window.elapsed() >= WINDOW {
-                    noted.turn();
-                    window = Instant::now();
+        let (noted, stopped, histogram) = (
+            gap.clone(),
+            Arc::clone(&stop),
+            metrics.scheduling_gap.clone(),
+        );
+        let thread = thread::Builder::new()
+            .name("canary".to_owned())
+            .spawn(move || {
+                let mut window = Instant::now();
+                while !stopped.load(Ordering::Relaxed) {
+                    let slept = Instant::now();
+                    thread::sleep(INTERVAL);
+                    let late = slept.elapsed().saturating_sub(INTERVAL);
+                    noted.note(late);
+                    histogram.observe(late.as_secs_f64());
+                    if window.elapsed() >= WINDOW {
+                        noted.turn();
+                        window = Instant::now();
+                    }
                 }
-            }
-        })?;
-        Ok(SchedulingMonitor { gap, stop, thread: Some(thread) })
+            })?;
+        Ok(SchedulingMonitor {
+            gap,
+            stop,
+            thread: Some(thread),
+        })
     }
 
     /// What it measures.

@@ -5,7 +5,10 @@ pub mod etcd;
 pub mod nacos;
 
 /// What nodes of one cluster say to each other (`proto/peer.proto`).
-#[expect(missing_docs, reason = "generated; the documentation stands in the proto file")]
+#[expect(
+    missing_docs,
+    reason = "generated; the documentation stands in the proto file"
+)]
 #[allow(clippy::all, reason = "generated")]
 pub mod peer {
     tonic::include_proto!("raftgate.peer.v1");
@@ -40,7 +43,10 @@ pub mod health {
 
     /// The message that asks for `service`.
     pub fn request(service: &str) -> Vec<u8> {
-        HealthCheckRequest { service: service.to_owned() }.encode_to_vec()
+        HealthCheckRequest {
+            service: service.to_owned(),
+        }
+        .encode_to_vec()
     }
 
     /// Reads the message that answers it.

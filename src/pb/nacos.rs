@@ -36,10 +36,23 @@ struct Body {
 impl Payload {
     /// The message `name` with this content, sent by the owner of `token`.
     pub fn new(name: &str, content: &Value, token: Option<&str>) -> Payload {
-        let headers = token.map(|token| ("accessToken".to_owned(), token.to_owned())).into_iter().collect();
-        let metadata = Metadata { name: name.to_owned(), headers, client_ip: String::new() };
-        let body = Body { type_url: String::new(), value: content.to_string().into_bytes() };
-        Payload { metadata: Some(metadata), body: Some(body) }
+        let headers = token
+            .map(|token| ("accessToken".to_owned(), token.to_owned()))
+            .into_iter()
+            .collect();
+        let metadata = Metadata {
+            name: name.to_owned(),
+            headers,
+            client_ip: String::new(),
+        };
+        let body = Body {
+            type_url: String::new(),
+            value: content.to_string().into_bytes(),
+        };
+        Payload {
+            metadata: Some(metadata),
+            body: Some(body),
+        }
     }
 
     /// What it is called.

@@ -39,7 +39,10 @@ fn address(text: &str) -> Option<IpAddr> {
     let alone = text.parse::<IpAddr>().ok();
     let with_port = || text.parse::<SocketAddr>().ok().map(|address| address.ip());
     let in_brackets = || text.strip_prefix('[')?.strip_suffix(']')?.parse().ok();
-    alone.or_else(with_port).or_else(in_brackets).map(|address| address.to_canonical())
+    alone
+        .or_else(with_port)
+        .or_else(in_brackets)
+        .map(|address| address.to_canonical())
 }
 
 #[cfg(test)]
@@ -48,11 +51,17 @@ mod tests {
 
     #[test]
     fn the_client_is_the_last_that_no_trusted_proxy_is() {
-        let trusted = [("10.0.0.0".parse().unwrap(), 8), ("fd00::".parse().unwrap(), 8)];
+        let trusted = [
+            ("10.0.0.0".parse().unwrap(), 8),
+            ("fd00::".parse().unwrap(), 8),
+        ];
         for (told, expected) in [
             ("192.0.2.1", Some("192.0.2.1")),
             ("9.9.9.9, 192.0.2.1, 10.0.0.1", Some("192.0.2.1")),
-            ("9.9.9.9, 192.0.2.1:4711, 10.0.0.2, 10.0.0.1", Some("192.0.2.1")),
+            (
+                "9.9.9.9, 192.0.2.1:4711, 10.0.0.2, 10.0.0.1",
+                Some("192.0.2.1"),
+            ),
             ("[2001:db8::1]:80, fd00::1", Some("2001:db8::1")),
             ("[2001:db8::1], fd00::1", Some("2001:db8::1")),
             ("::ffff:192.0.2.1, 10.0.0.1", Some("192.0.2.1")),
@@ -62,7 +71,11 @@ mod tests {
             ("", None),
         ] {
             let headers = HeaderMap::from_iter([(X_FORWARDED_FOR, told.parse().unwrap())]);
-            assert_eq!(client_address(&headers, &trusted), expected.map(|text| text.parse().unwrap()), "{told}");
+            assert_eq!(
+                client_address(&headers, &trusted),
+                expected.map(|text| text.parse().unwrap()),
+                "{told}"
+            );
         }
         assert_eq!(client_address(&HeaderMap::new(), &trusted), None);
     }

@@ -15,13 +15,17 @@ pub(super) type Lookup<'a> = Result<Option<Cow<'a, str>>, &'static str>;
 /// Returns the value of a header. In `Authorization` it must follow `scheme` (RFC 9110 11.6.2).
 pub(super) fn in_header<'a>(headers: &'a HeaderMap, name: &HeaderName, scheme: &str) -> Lookup<'a> {
     let mut values = headers.get_all(name).iter();
-    let Some(value) = values.next() else { return Ok(None) };
+    let Some(value) = values.next() else {
+        return Ok(None);
+    };
     if values.next().is_some() {
         return Err("the header with the credential occurs several times");
     }
     let mut credential = value.as_bytes();
     if name == AUTHORIZATION {
-        let Some(end) = credential.iter().position(u8::is_ascii_whitespace) else { return Ok(None) };
+        let Some(end) = credential.iter().position(u8::is_ascii_whitespace) else {
+            return Ok(None);
+        };
         if !credential[..end].eq_ignore_ascii_case(scheme.as_bytes()) {
             return Ok(None);
         }
@@ -32,11 +36,18 @@ pub(super) fn in_header<'a>(headers: &'a HeaderMap, name: &HeaderName, scheme: &
 
 /// Returns the value of a cookie, without its quotes (RFC 6265 4.1.1).
 pub(super) fn in_cookie<'a>(headers: &'a HeaderMap, name: &str) -> Lookup<'a> {
-    let cookies = headers.get_all(COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    let values = cookies.filter_map(|cookie| cookie_value(cookie, name)).map(|value| {
-        let unquoted = value.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\""));
-        String::from_utf8_lossy(unquoted.unwrap_or(value))
-    });
+    let cookies = headers
+        .get_all(COOKIE)
+        .iter()
+        .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let values = cookies
+        .filter_map(|cookie| cookie_value(cookie, name))
+        .map(|value| {
+            let unquoted = value
+                .strip_prefix(b"\"")
+                .and_then(|rest| rest.strip_suffix(b"\""));
+            String::from_utf8_lossy(unquoted.unwrap_or(value))
+        });
     single(values, "the cookie with the credential has several values")
 }
 
@@ -45,13 +56,18 @@ pub(super) fn in_query<'a>(query: Option<&'a str>, name: &str) -> Lookup<'a> {
     let parameters = query.into_iter().flat_map(|query| query.split('&'));
     let values = parameters.filter_map(|parameter| parameter_value(parameter, name));
     let decoded = values.map(|value| percent_decode_str(value).decode_utf8_lossy());
-    single(decoded, "the query parameter with the credential has several values")
+    single(
+        decoded,
+        "the query parameter with the credential has several values",
+    )
 }
 
 /// Returns the value of one cookie if it has this name. Like backends, it ignores spaces at `=`.
 pub(crate) fn cookie_value<'a>(cookie: &'a [u8], name: &str) -> Option<&'a [u8]> {
     let rest = cookie.trim_ascii().strip_prefix(name.as_bytes())?;
-    rest.trim_ascii_start().strip_prefix(b"=").map(<[u8]>::trim_ascii_start)
+    rest.trim_ascii_start()
+        .strip_prefix(b"=")
+        .map(<[u8]>::trim_ascii_start)
 }
 
 /// Returns the encoded value of one query parameter if it has this name.
@@ -60,7 +76,16 @@ pub(crate) fn parameter_value<'a>(parameter: &'a str, name: &str) -> Option<&'a 
     percent_decode_str(found).eq(name.bytes()).then_some(value)
 }
 
-fn single<'a>(mut values: impl Iterator<Item = Cow<'a, str>>, ambiguous: &'static str) -> Lookup<'a> {
-    let Some(first) = values.next() else { return Ok(None) };
-    if values.all(|other| other == first) { Ok(Some(first)) } else { Err(ambiguous) }
+fn single<'a>(
+    mut values: impl Iterator<Item = Cow<'a, str>>,
+    ambiguous: &'static str,
+) -> Lookup<'a> {
+    let Some(first) = values.next() else {
+        return Ok(None);
+    };
+    if values.all(|other| other == first) {
+        Ok(Some(first))
+    } else {
+        Err(ambiguous)
+    }
 }

@@ -86,7 +86,9 @@ impl Guesses {
     /// Returns the record that counts the guesses of `client`.
     pub(super) fn source(&mut self, client: Option<IpAddr>, now: Instant) -> Source {
         let own = Source::Network(client.map(client_network));
-        if self.records.len() >= ADDRESSES_MAX && self.swept_at.is_none_or(|at| now >= at + SWEEP_INTERVAL) {
+        if self.records.len() >= ADDRESSES_MAX
+            && self.swept_at.is_none_or(|at| now >= at + SWEEP_INTERVAL)
+        {
             self.swept_at = Some(now);
             self.records.retain(|_, record| {
                 record.expire(now);
@@ -101,10 +103,15 @@ impl Guesses {
 
     /// Decides whether `guess` may be checked now.
     pub(super) fn admit(&mut self, source: Source, guess: Guess, now: Instant) -> Admission {
-        let Some(record) = self.records.get_mut(&source) else { return Admission::Allowed };
+        let Some(record) = self.records.get_mut(&source) else {
+            return Admission::Allowed;
+        };
         record.expire(now);
         let mut behind = None;
-        for (user, limit) in [(Some(guess.user), USER_FAILURES_MAX), (None, ADDRESS_FAILURES_MAX)] {
+        for (user, limit) in [
+            (Some(guess.user), USER_FAILURES_MAX),
+            (None, ADDRESS_FAILURES_MAX),
+        ] {
             let counts = |other: &Guess| user.is_none_or(|user| user == other.user);
             let failures = || record.failures.iter().filter(|(other, _)| counts(other));
             let in_flight = || record.in_flight.iter().filter(|(other, _)| counts(other));
@@ -121,12 +128,18 @@ impl Guesses {
         if let Some((_, outcome)) = record.in_flight.iter().find(|(other, _)| *other == guess) {
             return Admission::InFlight(outcome.clone());
         }
-        behind.map_or(Admission::Allowed, |(_, outcome)| Admission::Behind(outcome.clone()))
+        behind.map_or(Admission::Allowed, |(_, outcome)| {
+            Admission::Behind(outcome.clone())
+        })
     }
 
     /// Reserves a place for a guess that is being checked.
     pub(super) fn begin(&mut self, source: Source, guess: Guess, outcome: Outcome) {
-        self.records.entry(source).or_default().in_flight.push((guess, outcome));
+        self.records
+            .entry(source)
+            .or_default()
+            .in_flight
+            .push((guess, outcome));
     }
 
     /// Records the result of a guess and releases its place.
@@ -149,8 +162,17 @@ mod tests {
     use super::*;
 
     /// Tries a wrong password, and returns true if it was checked.
-    fn fail(guesses: &mut Guesses, address: usize, user: usize, password: usize, now: Instant) -> bool {
-        let guess = Guess { user: (user as u128).to_le_bytes(), password: (password as u128).to_le_bytes() };
+    fn fail(
+        guesses: &mut Guesses,
+        address: usize,
+        user: usize,
+        password: usize,
+        now: Instant,
+    ) -> bool {
+        let guess = Guess {
+            user: (user as u128).to_le_bytes(),
+            password: (password as u128).to_le_bytes(),
+        };
         let source = guesses.source(Some(Ipv4Addr::from_bits(address as u32).into()), now);
         let is_allowed = matches!(guesses.admit(source, guess, now), Admission::Allowed);
         if is_allowed {
@@ -164,7 +186,12 @@ mod tests {
         let mut guesses = Guesses::default();
         let now = Instant::now();
         for now in [now, now + WINDOW] {
-            assert_eq!((0..1000).filter(|user| fail(&mut guesses, 1, *user, 0, now)).count(), ADDRESS_FAILURES_MAX);
+            assert_eq!(
+                (0..1000)
+                    .filter(|user| fail(&mut guesses, 1, *user, 0, now))
+                    .count(),
+                ADDRESS_FAILURES_MAX
+            );
         }
     }
 
@@ -173,7 +200,9 @@ mod tests {
         let mut guesses = Guesses::default();
         let now = Instant::now();
         let allowed = |guesses: &mut Guesses, address, passwords: std::ops::Range<usize>| {
-            passwords.filter(|password| fail(guesses, address, 0, *password, now)).count()
+            passwords
+                .filter(|password| fail(guesses, address, 0, *password, now))
+                .count()
         };
         assert_eq!(allowed(&mut guesses, 0, 0..20), USER_FAILURES_MAX);
         for address in 2..3 * ADDRESSES_MAX {
@@ -181,7 +210,11 @@ mod tests {
         }
         assert!(guesses.records.len() <= ADDRESSES_MAX + SHARED_RECORDS as usize);
         assert_eq!(allowed(&mut guesses, 0, 20..40), 0);
-        assert_eq!(allowed(&mut guesses, 1, 0..20), USER_FAILURES_MAX, "a new address is counted too");
+        assert_eq!(
+            allowed(&mut guesses, 1, 0..20),
+            USER_FAILURES_MAX,
+            "a new address is counted too"
+        );
         assert!(fail(&mut guesses, 0, 0, 0, now + WINDOW));
         assert_eq!(guesses.records.len(), 1);
     }

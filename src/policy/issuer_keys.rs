@@ -55,57 +55,97 @@ impl KeySet {
     ///
     /// It is none, or has no key that can verify a token.
     pub fn parse(text: &[u8], fetched_at: SystemTime) -> Result<KeySet, String> {
-        let document: Value = serde_json::from_slice(text).map_err(|error| format!("the JWKS is not JSON: {error}"))?;
-        let listed = document.get("keys").and_then(Value::as_array).ok_or("the JWKS has no list `keys`")?;
-        let keys: Vec<IssuerKey> = listed.iter().filter_map(issuer_key).take(KEYS_MAX).collect();
+        let document: Value = serde_json::from_slice(text)
+            .map_err(|error| format!("the JWKS is not JSON: {error}"))?;
+        let listed = document
+            .get("keys")
+            .and_then(Value::as_array)
+            .ok_or("the JWKS has no list `keys`")?;
+        let keys: Vec<IssuerKey> = listed
+            .iter()
+            .filter_map(issuer_key)
+            .take(KEYS_MAX)
+            .collect();
         match keys.is_empty() {
-            true => Err(format!("of {} keys in the JWKS none can verify a token", listed.len())),
+            true => Err(format!(
+                "of {} keys in the JWKS none can verify a token",
+                listed.len()
+            )),
             false => Ok(KeySet { keys, fetched_at }),
         }
     }
 
     /// The keys that a token with this `kid` may be signed with; without one all that suit.
-    pub(super) fn find(&self, id: Option<&str>, algorithm: Algorithm) -> impl Iterator<Item = &IssuerKey> {
+    pub(super) fn find(
+        &self,
+        id: Option<&str>,
+        algorithm: Algorithm,
+    ) -> impl Iterator<Item = &IssuerKey> {
         let is_meant = move |key: &&IssuerKey| id.is_none_or(|id| key.id.as_deref() == Some(id));
-        self.keys.iter().filter(is_meant).filter(move |key| key.algorithms.contains(&algorithm))
+        self.keys
+            .iter()
+            .filter(is_meant)
+            .filter(move |key| key.algorithms.contains(&algorithm))
     }
 }
 
 fn issuer_key(document: &Value) -> Option<IssuerKey> {
     let jwk = Jwk::read(document).ok()?;
     let key = match &jwk.material {
-        KeyMaterial::Rsa { modulus, exponent } => DecodingKey::from_rsa_raw_components(modulus, exponent),
+        KeyMaterial::Rsa { modulus, exponent } => {
+            DecodingKey::from_rsa_raw_components(modulus, exponent)
+        }
         KeyMaterial::EllipticCurve(point) => DecodingKey::from_ec_der(point),
         KeyMaterial::Ed25519(point) => DecodingKey::from_ed_der(point),
     };
-    Some(IssuerKey { id: jwk.id, key, algorithms: jwk.algorithms.into_iter().map(library_algorithm).collect() })
+    Some(IssuerKey {
+        id: jwk.id,
+        key,
+        algorithms: jwk.algorithms.into_iter().map(library_algorithm).collect(),
+    })
 }
 
 impl IssuerKeys {
     /// The keys of a source, unless they are too old.
     pub fn get(&self, source: &KeySource) -> Option<Arc<KeySet>> {
-        let present = self.sets.read().unwrap_or_else(PoisonError::into_inner).get(source).cloned();
+        let present = self
+            .sets
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(source)
+            .cloned();
         if let (None, KeySource::Inline(text)) = (&present, source) {
             // Checked when it was written.
             let set = KeySet::parse(text.as_bytes(), SystemTime::now()).ok()?;
             self.set(source.clone(), set);
             return self.get(source);
         }
-        let is_good =
-            |set: &Arc<KeySet>| matches!(source, KeySource::Inline(_)) || set.fetched_at.elapsed().is_ok_and(|age| age < KEPT);
+        let is_good = |set: &Arc<KeySet>| {
+            matches!(source, KeySource::Inline(_))
+                || set.fetched_at.elapsed().is_ok_and(|age| age < KEPT)
+        };
         present.filter(is_good)
     }
 
     /// Keys were fetched.
     pub fn set(&self, source: KeySource, set: KeySet) {
-        self.sets.write().unwrap_or_else(PoisonError::into_inner).insert(source, Arc::new(set));
+        self.sets
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(source, Arc::new(set));
         self.changes.send_replace(());
     }
 
     /// Forgets the keys that nobody needs any more.
     pub fn retain(&self, is_wanted: impl Fn(&KeySource) -> bool) {
-        self.sets.write().unwrap_or_else(PoisonError::into_inner).retain(|source, _| is_wanted(source));
-        self.asked_at.lock().unwrap_or_else(PoisonError::into_inner).retain(|(source, _), _| is_wanted(source));
+        self.sets
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .retain(|source, _| is_wanted(source));
+        self.asked_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .retain(|(source, _), _| is_wanted(source));
     }
 
     /// Tells when keys are asked for.
@@ -119,17 +159,32 @@ impl IssuerKeys {
     }
 
     fn ask(&self, reason: (KeySource, bool)) {
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner).insert(reason.0.clone());
-        self.asked_at.lock().unwrap_or_else(PoisonError::into_inner).insert(reason, Instant::now());
+        self.asked
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(reason.0.clone());
+        self.asked_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(reason, Instant::now());
         self.asking.send_replace(());
     }
 
     /// Has the keys of a source fetched again, and waits for them for a moment. `known` are those that do not suffice.
-    pub(super) async fn newer(&self, source: &KeySource, known: Option<&Arc<KeySet>>) -> Option<Arc<KeySet>> {
+    pub(super) async fn newer(
+        &self,
+        source: &KeySource,
+        known: Option<&Arc<KeySet>>,
+    ) -> Option<Arc<KeySet>> {
         source.url()?;
         let mut changes = self.changes.subscribe();
         let reason = (source.clone(), known.is_some());
-        let last = self.asked_at.lock().unwrap_or_else(PoisonError::into_inner).get(&reason).map(Instant::elapsed);
+        let last = self
+            .asked_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&reason)
+            .map(Instant::elapsed);
         match last {
             // Somebody else has just asked.
             Some(since) if since < PATIENCE => {}

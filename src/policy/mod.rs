@@ -45,7 +45,9 @@ pub use self::refusal::{Reason, Refusal};
 pub use self::tokens::Claims;
 use self::tokens::Tokens;
 use crate::limits::Limits;
-use crate::model::spec::{AccessRule, AddressRules, Authentication, ClaimRule, ExternalAuth, FixedResponse, PolicySpec};
+use crate::model::spec::{
+    AccessRule, AddressRules, Authentication, ClaimRule, ExternalAuth, FixedResponse, PolicySpec,
+};
 use crate::table::{AttachedPolicy, Consumer, Consumers, Matched};
 
 /// A part of a policy that may refuse a request, in the order in which they are asked.
@@ -94,8 +96,14 @@ impl Section {
         match self {
             Section::Addresses => spec.addresses.is_some(),
             Section::Respond => spec.respond.is_some(),
-            Section::RateLimit => spec.rate_limit.as_ref().is_some_and(|limit| !limit.needs_caller()),
-            Section::CallerRateLimit => spec.rate_limit.as_ref().is_some_and(|limit| limit.needs_caller()),
+            Section::RateLimit => spec
+                .rate_limit
+                .as_ref()
+                .is_some_and(|limit| !limit.needs_caller()),
+            Section::CallerRateLimit => spec
+                .rate_limit
+                .as_ref()
+                .is_some_and(|limit| limit.needs_caller()),
             Section::Authentication => spec.authentication.is_some(),
             Section::ExternalAuth => spec.external_auth.is_some(),
             Section::Access => spec.access.is_some(),
@@ -164,7 +172,10 @@ pub struct Passed {
 }
 
 /// Of two policies that set a header, the later one counts, with all its values.
-fn replace_headers(present: &mut Vec<(HeaderName, HeaderValue)>, new: Vec<(HeaderName, HeaderValue)>) {
+fn replace_headers(
+    present: &mut Vec<(HeaderName, HeaderValue)>,
+    new: Vec<(HeaderName, HeaderValue)>,
+) {
     present.retain(|(name, _)| new.iter().all(|(other, _)| other != name));
     present.extend(new);
 }
@@ -215,7 +226,11 @@ pub struct Checks {
 impl Checks {
     /// With the keys of these issuers, and these counts.
     pub fn new(issuers: Arc<IssuerKeys>, limits: Arc<Limits>) -> Checks {
-        Checks { issuers, limits, ..Checks::default() }
+        Checks {
+            issuers,
+            limits,
+            ..Checks::default()
+        }
     }
 }
 
@@ -236,10 +251,17 @@ const EXEMPT_PREFLIGHT: Verdict = Verdict::Exempt("CORS preflights are exempt");
 
 /// The sections that may refuse, with the place of their policy in the chain, in the order in which they are asked.
 fn steps(chain: &[AttachedPolicy]) -> impl Iterator<Item = (usize, &AttachedPolicy, Section)> {
-    let has =
-        |attached: &AttachedPolicy, section: Section| attached.policy.as_ref().is_some_and(|policy| section.is_in(&policy.spec));
+    let has = |attached: &AttachedPolicy, section: Section| {
+        attached
+            .policy
+            .as_ref()
+            .is_some_and(|policy| section.is_in(&policy.spec))
+    };
     Section::ALL.into_iter().flat_map(move |section| {
-        let policies = chain.iter().enumerate().filter(move |(_, attached)| has(attached, section));
+        let policies = chain
+            .iter()
+            .enumerate()
+            .filter(move |(_, attached)| has(attached, section));
         policies.map(move |(index, attached)| (index, attached, section))
     })
 }
@@ -278,7 +300,13 @@ pub async fn decide(
         if let Verdict::Refuses(reason) = judge.ask(attached, section).await {
             let caller = judge.passed.callers.pop();
             let limits = judge.passed.limits;
-            return Err(Refusal { policy: attached.name.clone(), section: Some(section), reason, caller, limits });
+            return Err(Refusal {
+                policy: attached.name.clone(),
+                section: Some(section),
+                reason,
+                caller,
+                limits,
+            });
         }
     }
     Ok(judge.passed)
@@ -296,11 +324,23 @@ pub struct Step {
 }
 
 /// Does what [`decide`] does, and tells of each step, those behind a refusal too.
-pub async fn explain(chain: &[AttachedPolicy], question: &Question<'_>, checks: &Checks) -> Vec<Step> {
+pub async fn explain(
+    chain: &[AttachedPolicy],
+    question: &Question<'_>,
+    checks: &Checks,
+) -> Vec<Step> {
     let refuses = |reason: &Reason| format!("refuses: {}", reason.detail());
-    let missing = chain.iter().enumerate().filter(|(_, attached)| attached.is_missing());
-    let mut told: Vec<Step> =
-        missing.map(|(policy, _)| Step { policy, section: None, verdict: refuses(&Reason::Missing) }).collect();
+    let missing = chain
+        .iter()
+        .enumerate()
+        .filter(|(_, attached)| attached.is_missing());
+    let mut told: Vec<Step> = missing
+        .map(|(policy, _)| Step {
+            policy,
+            section: None,
+            verdict: refuses(&Reason::Missing),
+        })
+        .collect();
     let mut is_refused = !told.is_empty();
     let mut judge = Judge {
         chain,
@@ -321,7 +361,9 @@ pub async fn explain(chain: &[AttachedPolicy], question: &Question<'_>, checks: 
                     None => "switched off by `enabled: false` of the policy".to_owned(),
                 },
                 Verdict::Exempt(why) => format!("passes: {why}"),
-                Verdict::NotAsked => "not asked: an authorization service decides on each request".to_owned(),
+                Verdict::NotAsked => {
+                    "not asked: an authorization service decides on each request".to_owned()
+                }
                 Verdict::Passes => judge.passes(section, attached),
                 Verdict::Refuses(reason) => {
                     is_refused = true;
@@ -329,7 +371,11 @@ pub async fn explain(chain: &[AttachedPolicy], question: &Question<'_>, checks: 
                 }
             },
         };
-        told.push(Step { policy, section: Some(section), verdict });
+        told.push(Step {
+            policy,
+            section: Some(section),
+            verdict,
+        });
     }
     told
 }
@@ -351,10 +397,18 @@ struct Judge<'a, S> {
 
 impl<S: AuthService> Judge<'_, S> {
     async fn ask(&mut self, attached: &AttachedPolicy, section: Section) -> Verdict {
-        let Some(spec) = attached.spec() else { return Verdict::SwitchedOff };
+        let Some(spec) = attached.spec() else {
+            return Verdict::SwitchedOff;
+        };
         match section {
-            Section::Addresses => spec.addresses.as_ref().map_or(Verdict::Passes, |rules| self.address(rules)),
-            Section::Respond => spec.respond.as_ref().map_or(Verdict::Passes, |response| self.respond(response)),
+            Section::Addresses => spec
+                .addresses
+                .as_ref()
+                .map_or(Verdict::Passes, |rules| self.address(rules)),
+            Section::Respond => spec
+                .respond
+                .as_ref()
+                .map_or(Verdict::Passes, |response| self.respond(response)),
             Section::CallerRateLimit if self.preflight.is_some() => EXEMPT_PREFLIGHT,
             Section::RateLimit | Section::CallerRateLimit => self.rate_limit(attached),
             Section::Authentication => match &spec.authentication {
@@ -365,7 +419,10 @@ impl<S: AuthService> Judge<'_, S> {
                 None => Verdict::Passes,
                 Some(settings) => self.external(settings).await,
             },
-            Section::Access => spec.access.as_ref().map_or(Verdict::Passes, |rules| self.access(rules)),
+            Section::Access => spec
+                .access
+                .as_ref()
+                .map_or(Verdict::Passes, |rules| self.access(rules)),
         }
     }
 
@@ -381,34 +438,71 @@ impl<S: AuthService> Judge<'_, S> {
     }
 
     fn respond(&self, response: &Arc<FixedResponse>) -> Verdict {
-        match self.question.client.is_some_and(|address| response.exempt_addresses.contains(address)) {
+        match self
+            .question
+            .client
+            .is_some_and(|address| response.exempt_addresses.contains(address))
+        {
             true => Verdict::Exempt("the address is exempt"),
             false => Verdict::Refuses(Reason::Responds(Arc::clone(response))),
         }
     }
 
     fn rate_limit(&mut self, attached: &AttachedPolicy) -> Verdict {
-        let Some(policy) = &attached.policy else { return Verdict::Passes };
-        let Some(settings) = &policy.spec.rate_limit else { return Verdict::Passes };
-        let (callers, now) =
-            (&self.passed.callers, *self.counted_at[usize::from(settings.needs_caller())].get_or_insert_with(Instant::now));
+        let Some(policy) = &attached.policy else {
+            return Verdict::Passes;
+        };
+        let Some(settings) = &policy.spec.rate_limit else {
+            return Verdict::Passes;
+        };
+        let (callers, now) = (
+            &self.passed.callers,
+            *self.counted_at[usize::from(settings.needs_caller())].get_or_insert_with(Instant::now),
+        );
         let ask = |policy, settings, counts| {
-            rate_limits::ask(&self.checks.limits, policy, settings, self.question, callers, counts, now)
+            rate_limits::ask(
+                &self.checks.limits,
+                policy,
+                settings,
+                self.question,
+                callers,
+                counts,
+                now,
+            )
         };
         // What a later limit of this step refuses must not use up this one: retries would spend an hour's quota on a second's 429s.
-        let later = self.chain.iter().skip_while(|other| !std::ptr::eq(*other, attached)).skip(1);
+        let later = self
+            .chain
+            .iter()
+            .skip_while(|other| !std::ptr::eq(*other, attached))
+            .skip(1);
         let waits = later.filter_map(|other| {
-            let limit = other.spec()?.rate_limit.as_deref().filter(|limit| limit.needs_caller() == settings.needs_caller())?;
+            let limit = other
+                .spec()?
+                .rate_limit
+                .as_deref()
+                .filter(|limit| limit.needs_caller() == settings.needs_caller())?;
             let (state, passes) = ask(other.policy.as_deref()?, limit, false);
             (!passes).then_some(state.next_within)
         });
         let later_wait = waits.max();
         let (state, passes) = ask(policy, settings, self.counts && later_wait.is_none());
         let refusal = || {
-            let of = if self.counts { String::new() } else { rate_limits::described(settings, self.question, callers) };
-            Reason::TooMany { wait: state.next_within.max(later_wait.unwrap_or_default()), of }
+            let of = if self.counts {
+                String::new()
+            } else {
+                rate_limits::described(settings, self.question, callers)
+            };
+            Reason::TooMany {
+                wait: state.next_within.max(later_wait.unwrap_or_default()),
+                of,
+            }
         };
-        let verdict = if passes { Verdict::Passes } else { Verdict::Refuses(refusal()) };
+        let verdict = if passes {
+            Verdict::Passes
+        } else {
+            Verdict::Refuses(refusal())
+        };
         self.passed.limits.push(state);
         verdict
     }
@@ -427,8 +521,13 @@ impl<S: AuthService> Judge<'_, S> {
     }
 
     fn address(&self, rules: &AddressRules) -> Verdict {
-        let is_allowed =
-            |address| !rules.deny.contains(address) && rules.allow.as_ref().is_none_or(|allow| allow.contains(address));
+        let is_allowed = |address| {
+            !rules.deny.contains(address)
+                && rules
+                    .allow
+                    .as_ref()
+                    .is_none_or(|allow| allow.contains(address))
+        };
         match self.question.client.is_some_and(is_allowed) {
             true => Verdict::Passes,
             false => Verdict::Refuses(Reason::Address(self.question.client)),
@@ -437,26 +536,41 @@ impl<S: AuthService> Judge<'_, S> {
 
     fn access(&self, rules: &[AccessRule]) -> Verdict {
         if let Some(announced) = &self.preflight
-            && rules.iter().any(|rule| rule.needs_caller() || rule.methods.contains(announced))
+            && rules
+                .iter()
+                .any(|rule| rule.needs_caller() || rule.methods.contains(announced))
         {
             return EXEMPT_PREFLIGHT;
         }
         let holds = |rule: &AccessRule| {
             let is_method = rule.methods.is_empty() || rule.methods.contains(self.question.method);
             let is_meant = |caller: &Caller| {
-                let is_consumer = |consumer: &Arc<Consumer>| rule.consumers.contains(&consumer.name);
+                let is_consumer =
+                    |consumer: &Arc<Consumer>| rule.consumers.contains(&consumer.name);
                 let has_claim = |rule: &ClaimRule| {
                     let claims = caller.claims.as_ref();
-                    claims.is_some_and(|claims| rule.values.iter().any(|value| rule.claim.has(&claims.0, value)))
+                    claims.is_some_and(|claims| {
+                        rule.values
+                            .iter()
+                            .any(|value| rule.claim.has(&claims.0, value))
+                    })
                 };
                 (rule.consumers.is_empty() || caller.consumer.as_ref().is_some_and(is_consumer))
-                    && (rule.groups.is_empty() || caller.groups.iter().any(|group| rule.groups.contains(group)))
+                    && (rule.groups.is_empty()
+                        || caller
+                            .groups
+                            .iter()
+                            .any(|group| rule.groups.contains(group)))
                     && rule.claims.iter().all(has_claim)
             };
             is_method && (!rule.needs_caller() || self.passed.callers.iter().any(is_meant))
         };
         let is_nobody = self.passed.callers.is_empty();
-        if rules.iter().any(holds) { Verdict::Passes } else { Verdict::Refuses(Reason::Forbidden { is_nobody }) }
+        if rules.iter().any(holds) {
+            Verdict::Passes
+        } else {
+            Verdict::Refuses(Reason::Forbidden { is_nobody })
+        }
     }
 
     /// What a step that lets the request pass goes by.
@@ -466,11 +580,16 @@ impl<S: AuthService> Judge<'_, S> {
             (section, self.passed.limits.last(), limit)
         {
             let whose = rate_limits::described(limit, self.question, &self.passed.callers);
-            return format!("passes: {} of {} left for {whose}", state.left, state.quota.burst);
+            return format!(
+                "passes: {} of {} left for {whose}",
+                state.left, state.quota.burst
+            );
         }
         match (section, self.question.client, self.passed.callers.last()) {
             (Section::Addresses, Some(address), _) => format!("passes: address {address}"),
-            (Section::Authentication | Section::Access, _, Some(caller)) => format!("passes: {}", caller.described()),
+            (Section::Authentication | Section::Access, _, Some(caller)) => {
+                format!("passes: {}", caller.described())
+            }
             _ => "passes".to_owned(),
         }
     }

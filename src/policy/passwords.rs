@@ -89,8 +89,16 @@ impl fmt::Debug for Passwords {
 
 impl Default for Passwords {
     fn default() -> Passwords {
-        let key = [(); 2].map(|()| uuid::Uuid::new_v4().into_bytes()).concat().try_into().unwrap_or([0; 32]);
-        Passwords { key, jobs: OnceLock::new(), seen: Arc::default() }
+        let key = [(); 2]
+            .map(|()| uuid::Uuid::new_v4().into_bytes())
+            .concat()
+            .try_into()
+            .unwrap_or([0; 32]);
+        Passwords {
+            key,
+            jobs: OnceLock::new(),
+            seen: Arc::default(),
+        }
     }
 }
 
@@ -102,9 +110,16 @@ impl Passwords {
     /// The password was not checked.
     pub(super) async fn check(&self, login: Login<'_>) -> Result<bool, PasswordError> {
         // Neither the hash nor the length can run into the text that follows it.
-        let user = Sha256::new().chain_update(self.key).chain_update(login.hash.unwrap_or(NOBODY));
-        let user = user.chain_update(login.username.len().to_le_bytes()).chain_update(login.username);
-        let guess = Guess { user: shortened(user.clone()), password: shortened(user.chain_update(login.password)) };
+        let user = Sha256::new()
+            .chain_update(self.key)
+            .chain_update(login.hash.unwrap_or(NOBODY));
+        let user = user
+            .chain_update(login.username.len().to_le_bytes())
+            .chain_update(login.username);
+        let guess = Guess {
+            user: shortened(user.clone()),
+            password: shortened(user.chain_update(login.password)),
+        };
         loop {
             match self.begin(login, guess)? {
                 Progress::Done(is_correct) => return Ok(is_correct),
@@ -126,14 +141,29 @@ impl Passwords {
             Admission::Behind(outcome) => return Ok(Progress::Behind(outcome)),
             Admission::Allowed => {}
         }
-        let remembered = seen.correct.get(&guess.user).filter(|(_, until)| *until > now).map(|(password, _)| *password);
+        let remembered = seen
+            .correct
+            .get(&guess.user)
+            .filter(|(_, until)| *until > now)
+            .map(|(password, _)| *password);
         if remembered == Some(guess.password) {
             return Ok(Progress::Done(true));
         }
         let (done, outcome) = watch::channel(None);
         let password = Zeroizing::new(login.password.to_owned());
-        let job = Job { source, guess, hash: login.hash.map(str::to_owned), password, done };
-        if self.jobs.get_or_init(|| start(&self.seen)).try_send(job).is_err() {
+        let job = Job {
+            source,
+            guess,
+            hash: login.hash.map(str::to_owned),
+            password,
+            done,
+        };
+        if self
+            .jobs
+            .get_or_init(|| start(&self.seen))
+            .try_send(job)
+            .is_err()
+        {
             // The correct password would have passed, so the client has learned that this is wrong.
             if remembered.is_some() {
                 seen.guesses.finish(source, guess, false, now);
@@ -156,7 +186,8 @@ impl Seen {
             if self.correct.len() >= USERS_MAX {
                 self.correct.clear();
             }
-            self.correct.insert(job.guess.user, (job.guess.password, now + REMEMBERED));
+            self.correct
+                .insert(job.guess.user, (job.guess.password, now + REMEMBERED));
         }
         job.done.send_replace(Some(is_correct));
     }
@@ -168,7 +199,10 @@ fn shortened(hasher: Sha256) -> Digest {
 }
 
 async fn finished(mut outcome: Outcome) -> Result<bool, PasswordError> {
-    let found = outcome.wait_for(Option::is_some).await.map_err(|_| PasswordError::Busy)?;
+    let found = outcome
+        .wait_for(Option::is_some)
+        .await
+        .map_err(|_| PasswordError::Busy)?;
     Ok(*found == Some(true))
 }
 
@@ -183,7 +217,9 @@ fn start(seen: &Arc<Mutex<Seen>>) -> SyncSender<Job> {
     for index in 0..THREADS {
         let jobs = Arc::clone(&jobs);
         let seen = Arc::clone(seen);
-        let spawned = std::thread::Builder::new().name(format!("passwords-{index}")).spawn(move || work(&jobs, &seen));
+        let spawned = std::thread::Builder::new()
+            .name(format!("passwords-{index}"))
+            .spawn(move || work(&jobs, &seen));
         if let Err(error) = spawned {
             tracing::error!(%error, "no thread to check passwords");
         }
@@ -196,7 +232,11 @@ fn work(jobs: &Mutex<Receiver<Job>>, seen: &Mutex<Seen>) {
     let _ = rustix::process::nice(NICENESS);
     loop {
         let Ok(job) = lock(jobs).recv() else { return };
-        let matches = bcrypt::verify(job.password.as_bytes(), job.hash.as_deref().unwrap_or(NOBODY)).unwrap_or(false);
+        let matches = bcrypt::verify(
+            job.password.as_bytes(),
+            job.hash.as_deref().unwrap_or(NOBODY),
+        )
+        .unwrap_or(false);
         lock(seen).finish(&job, matches && job.hash.is_some());
     }
 }
@@ -211,7 +251,12 @@ mod tests {
     const OFFICE: Option<IpAddr> = Some(IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1)));
 
     fn login<'a>(username: &'a str, password: &'a str, hash: &'a str) -> Login<'a> {
-        Login { client: OFFICE, username, password, hash: Some(hash) }
+        Login {
+            client: OFFICE,
+            username,
+            password,
+            hash: Some(hash),
+        }
     }
 
     #[tokio::test]
@@ -220,7 +265,11 @@ mod tests {
         let hash = bcrypt::hash("secret", 4).unwrap();
         let names: Vec<String> = (0..16).map(|number| format!("user{number}")).collect();
         // A page sends the same password with each of its requests.
-        let checks = names.iter().cycle().take(320).map(|name| passwords.check(login(name, "secret", &hash)));
+        let checks = names
+            .iter()
+            .cycle()
+            .take(320)
+            .map(|name| passwords.check(login(name, "secret", &hash)));
         assert_eq!(join_all(checks).await, [Ok(true); 320]);
         assert_eq!(lock(&passwords.seen).correct.len(), 16);
     }
@@ -230,9 +279,15 @@ mod tests {
         let passwords = Passwords::default();
         let hash = bcrypt::hash("secret", 4).unwrap();
         for _ in 0..200 {
-            assert_eq!(passwords.check(login("team", "old", &hash)).await, Ok(false));
+            assert_eq!(
+                passwords.check(login("team", "old", &hash)).await,
+                Ok(false)
+            );
         }
-        assert_eq!(passwords.check(login("team", "secret", &hash)).await, Ok(true));
+        assert_eq!(
+            passwords.check(login("team", "secret", &hash)).await,
+            Ok(true)
+        );
     }
 
     #[tokio::test]
@@ -240,16 +295,37 @@ mod tests {
         let hash = bcrypt::hash("secret", 4).unwrap();
         for client in [OFFICE, None] {
             let passwords = Passwords::default();
-            let check = |username, password| passwords.check(Login { client, ..login(username, password, &hash) });
+            let check = |username, password| {
+                passwords.check(Login {
+                    client,
+                    ..login(username, password, &hash)
+                })
+            };
             assert_eq!(check("ada", "secret").await, Ok(true));
-            let guesses: Vec<String> = (0..25).map(|number| format!("guess{number}")).chain(["secret".to_owned()]).collect();
-            let results = join_all(guesses.iter().map(|guess| passwords.check(Login { client, ..login("ada", guess, &hash) })));
+            let guesses: Vec<String> = (0..25)
+                .map(|number| format!("guess{number}"))
+                .chain(["secret".to_owned()])
+                .collect();
+            let results = join_all(guesses.iter().map(|guess| {
+                passwords.check(Login {
+                    client,
+                    ..login("ada", guess, &hash)
+                })
+            }));
             let results = results.await;
             let (checked, refused) = results.split_at(USER_FAILURES_MAX);
             assert_eq!(checked, [Ok(false); USER_FAILURES_MAX]);
-            assert!(refused.iter().all(|result| matches!(result, Err(PasswordError::TooManyWrong(_)))), "{refused:?}");
+            assert!(
+                refused
+                    .iter()
+                    .all(|result| matches!(result, Err(PasswordError::TooManyWrong(_)))),
+                "{refused:?}"
+            );
             assert_eq!(check("grace", "secret").await, Ok(true));
-            let elsewhere = Login { client: "192.0.2.2".parse().ok(), ..login("ada", "secret", &hash) };
+            let elsewhere = Login {
+                client: "192.0.2.2".parse().ok(),
+                ..login("ada", "secret", &hash)
+            };
             assert_eq!(passwords.check(elsewhere).await, Ok(true));
         }
     }
@@ -260,20 +336,40 @@ mod tests {
         let hash = bcrypt::hash("secret", 4).unwrap();
         let idle = Passwords::default();
         assert_eq!(idle.check(login("ada", "secret", &hash)).await, Ok(true));
-        let busy = Passwords { jobs: OnceLock::from(sender), ..idle };
+        let busy = Passwords {
+            jobs: OnceLock::from(sender),
+            ..idle
+        };
         assert_eq!(busy.check(login("ada", "secret", &hash)).await, Ok(true));
         for number in 0..USER_FAILURES_MAX {
             for user in ["ada", "grace"] {
-                assert_eq!(busy.check(login(user, &number.to_string(), &hash)).await, Err(PasswordError::Busy));
+                assert_eq!(
+                    busy.check(login(user, &number.to_string(), &hash)).await,
+                    Err(PasswordError::Busy)
+                );
             }
         }
-        assert!(matches!(busy.check(login("ada", "secret", &hash)).await, Err(PasswordError::TooManyWrong(_))));
-        assert_eq!(busy.check(login("grace", "secret", &hash)).await, Err(PasswordError::Busy));
+        assert!(matches!(
+            busy.check(login("ada", "secret", &hash)).await,
+            Err(PasswordError::TooManyWrong(_))
+        ));
+        assert_eq!(
+            busy.check(login("grace", "secret", &hash)).await,
+            Err(PasswordError::Busy)
+        );
     }
 
     #[tokio::test]
     async fn an_unknown_user_is_checked_like_any_other() {
         assert!(bcrypt::verify("x", NOBODY).is_ok());
-        assert_eq!(Passwords::default().check(Login { hash: None, ..login("ada", "secret", "") }).await, Ok(false));
+        assert_eq!(
+            Passwords::default()
+                .check(Login {
+                    hash: None,
+                    ..login("ada", "secret", "")
+                })
+                .await,
+            Ok(false)
+        );
     }
 }

@@ -1,7 +1,8 @@
 //! Recognises the CORS preflights that `exemptPreflights` lets through.
 
 use http::header::{
-    ACCESS_CONTROL_REQUEST_METHOD, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, ORIGIN, TRANSFER_ENCODING, UPGRADE,
+    ACCESS_CONTROL_REQUEST_METHOD, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, ORIGIN,
+    TRANSFER_ENCODING, UPGRADE,
 };
 use http::{HeaderName, Method};
 
@@ -20,19 +21,34 @@ static METHOD_OVERRIDES: [HeaderName; 3] = [
 ///
 /// Any client can add the two headers of a preflight. A request that also has a body, a credential
 /// header or a method override is therefore authenticated like any other.
-pub(super) fn announced_method(methods: &Authentication, question: &Question<'_>) -> Option<Method> {
+pub(super) fn announced_method(
+    methods: &Authentication,
+    question: &Question<'_>,
+) -> Option<Method> {
     let headers = question.headers;
     let occurs_once = |name| headers.get_all(name).iter().count() == 1;
-    if question.method != Method::OPTIONS || !occurs_once(ORIGIN) || !occurs_once(ACCESS_CONTROL_REQUEST_METHOD) {
+    if question.method != Method::OPTIONS
+        || !occurs_once(ORIGIN)
+        || !occurs_once(ACCESS_CONTROL_REQUEST_METHOD)
+    {
         return None;
     }
     let key_header = methods.api_key.iter().map(|method| &method.header);
     let credential_headers = key_header.chain(methods.jwt.iter().map(|method| &method.header));
     let mut unexpected = credential_headers.chain(&METHOD_OVERRIDES);
-    let is_forged =
-        [AUTHORIZATION, COOKIE, CONTENT_TYPE, TRANSFER_ENCODING, UPGRADE].iter().any(|name| headers.contains_key(name))
-            || headers.get(CONTENT_LENGTH).is_some_and(|length| length != "0")
-            || unexpected.any(|other| headers.keys().any(|name| is_spelled_like(name, other)));
+    let is_forged = [
+        AUTHORIZATION,
+        COOKIE,
+        CONTENT_TYPE,
+        TRANSFER_ENCODING,
+        UPGRADE,
+    ]
+    .iter()
+    .any(|name| headers.contains_key(name))
+        || headers
+            .get(CONTENT_LENGTH)
+            .is_some_and(|length| length != "0")
+        || unexpected.any(|other| headers.keys().any(|name| is_spelled_like(name, other)));
     if is_forged {
         return None;
     }

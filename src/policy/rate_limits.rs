@@ -42,10 +42,30 @@ pub(super) fn ask(
 ) -> (LimitState, bool) {
     let quota = quota(settings, callers);
     let (mut key, rate) = identify(limits, policy, quota, settings.per);
-    settings.by.iter().for_each(|part| write(&mut key, part, question, callers));
-    let verdict = if counts { limits.take(key.finish(), rate, now) } else { limits.peek(key.finish(), rate, now) };
-    let Verdict { passes, left, next_within } = verdict;
-    (LimitState { policy: policy.name.clone(), quota, per: settings.per, left, next_within }, passes)
+    settings
+        .by
+        .iter()
+        .for_each(|part| write(&mut key, part, question, callers));
+    let verdict = if counts {
+        limits.take(key.finish(), rate, now)
+    } else {
+        limits.peek(key.finish(), rate, now)
+    };
+    let Verdict {
+        passes,
+        left,
+        next_within,
+    } = verdict;
+    (
+        LimitState {
+            policy: policy.name.clone(),
+            quota,
+            per: settings.per,
+            left,
+            next_within,
+        },
+        passes,
+    )
 }
 
 /// How the keys of one quota begin, and its rate. Other numbers make other buckets: a client that used up a day's quota would otherwise wait for a
@@ -53,7 +73,12 @@ pub(super) fn ask(
 fn identify(limits: &Limits, policy: &Policy, quota: Quota, per: Duration) -> (KeyHasher, Rate) {
     let mut key = limits.hasher();
     key.write(policy.name.as_str().as_bytes());
-    for number in [policy.created_revision.0, quota.requests, quota.burst, per.as_secs()] {
+    for number in [
+        policy.created_revision.0,
+        quota.requests,
+        quota.burst,
+        per.as_secs(),
+    ] {
         key.write_number(number);
     }
     let rate = Rate::new(quota.requests, per, quota.burst).of_limit(key.finish());
@@ -75,16 +100,34 @@ pub struct LimitUsage {
 pub fn limit_usage<'t>(limits: &Limits, table: &'t Snapshot) -> Vec<(&'t Name, LimitUsage)> {
     let (mut usages, mut rates, mut owners) = (Vec::new(), Vec::new(), Vec::new());
     for policy in table.all_policies() {
-        let Some(settings) = &policy.spec.rate_limit else { continue };
-        for quota in settings.groups.iter().map(|(_, quota)| *quota).chain([settings.quota]) {
+        let Some(settings) = &policy.spec.rate_limit else {
+            continue;
+        };
+        for quota in settings
+            .groups
+            .iter()
+            .map(|(_, quota)| *quota)
+            .chain([settings.quota])
+        {
             rates.push(identify(limits, policy, quota, settings.per).1);
             owners.push(usages.len());
         }
-        usages.push((&policy.name, LimitUsage { keys: 0, exhausted: 0, remaining_min: settings.quota.burst }));
+        usages.push((
+            &policy.name,
+            LimitUsage {
+                keys: 0,
+                exhausted: 0,
+                remaining_min: settings.quota.burst,
+            },
+        ));
     }
     for (rate, left) in limits.remaining(&rates, Instant::now()) {
         let (_, usage) = &mut usages[owners[rate]];
-        usage.remaining_min = if usage.keys == 0 { left } else { usage.remaining_min.min(left) };
+        usage.remaining_min = if usage.keys == 0 {
+            left
+        } else {
+            usage.remaining_min.min(left)
+        };
         usage.keys += 1;
         usage.exhausted += u64::from(left == 0);
     }
@@ -93,8 +136,16 @@ pub fn limit_usage<'t>(limits: &Limits, table: &'t Snapshot) -> Vec<(&'t Name, L
 
 /// The highest of the groups that the callers are in, or that of everybody.
 fn quota(settings: &RateLimit, callers: &[Caller]) -> Quota {
-    let is_in = |group: &str| callers.iter().any(|caller| caller.groups.iter().any(|own| **own == *group));
-    let of_groups = settings.groups.iter().filter(|(group, _)| is_in(group)).map(|(_, quota)| *quota);
+    let is_in = |group: &str| {
+        callers
+            .iter()
+            .any(|caller| caller.groups.iter().any(|own| **own == *group))
+    };
+    let of_groups = settings
+        .groups
+        .iter()
+        .filter(|(group, _)| is_in(group))
+        .map(|(_, quota)| *quota);
     of_groups.max().unwrap_or(settings.quota)
 }
 
@@ -103,7 +154,10 @@ fn write(key: &mut KeyHasher, part: &LimitKey, question: &Question<'_>, callers:
     let consumer = || callers.iter().find_map(|caller| caller.consumer.as_ref());
     let (kind, value): (u8, Option<&[u8]>) = match part {
         LimitKey::Address => (b'a', None),
-        LimitKey::Consumer => (b'c', consumer().map(|consumer| consumer.name.as_str().as_bytes())),
+        LimitKey::Consumer => (
+            b'c',
+            consumer().map(|consumer| consumer.name.as_str().as_bytes()),
+        ),
         LimitKey::Host => (b'h', Some(question.host.as_bytes())),
         LimitKey::Route => (b'r', Some(question.matched.rule.route.as_str().as_bytes())),
         LimitKey::Header(name) => (b'f', header_key(question, name)),
@@ -115,7 +169,9 @@ fn write(key: &mut KeyHasher, part: &LimitKey, question: &Question<'_>, callers:
             };
         }
         LimitKey::Claim(path) => {
-            let value = callers.iter().find_map(|caller| path.of(&caller.claims.as_ref()?.0));
+            let value = callers
+                .iter()
+                .find_map(|caller| path.of(&caller.claims.as_ref()?.0));
             return match value {
                 Some(Value::String(text)) => write_part(key, b'j', text.as_bytes()),
                 Some(value) => write_part(key, b'j', value.to_string().as_bytes()),
@@ -132,7 +188,10 @@ fn write(key: &mut KeyHasher, part: &LimitKey, question: &Question<'_>, callers:
 /// Returns the header's only value. With several, the backend may read another one than the limit.
 fn header_key<'q>(question: &Question<'q>, name: &HeaderName) -> Option<&'q [u8]> {
     let mut values = question.headers.get_all(name).iter();
-    values.next().filter(|_| values.next().is_none()).map(|value| value.as_bytes())
+    values
+        .next()
+        .filter(|_| values.next().is_none())
+        .map(|value| value.as_bytes())
 }
 
 fn write_part(key: &mut KeyHasher, kind: u8, value: &[u8]) {
@@ -150,7 +209,11 @@ fn write_address(key: &mut KeyHasher, address: Option<IpAddr>) {
 }
 
 /// What a bucket is for, for people.
-pub(super) fn described(settings: &RateLimit, question: &Question<'_>, callers: &[Caller]) -> String {
+pub(super) fn described(
+    settings: &RateLimit,
+    question: &Question<'_>,
+    callers: &[Caller],
+) -> String {
     let address = || match question.client {
         Some(IpAddr::V6(address)) => {
             let network = Ipv6Addr::from(u128::from(address) & !u128::from(u64::MAX));
@@ -163,20 +226,44 @@ pub(super) fn described(settings: &RateLimit, question: &Question<'_>, callers: 
     for part in &settings.by {
         let value = match part {
             LimitKey::Address => None,
-            LimitKey::Consumer => {
-                callers.iter().find_map(|caller| caller.consumer.as_ref()).map(|consumer| format!("consumer {}", consumer.name))
-            }
+            LimitKey::Consumer => callers
+                .iter()
+                .find_map(|caller| caller.consumer.as_ref())
+                .map(|consumer| format!("consumer {}", consumer.name)),
             LimitKey::Host => Some(format!("host {}", question.host)),
             LimitKey::Route => Some(format!("route {}", question.matched.rule.route)),
-            LimitKey::Header(name) => header_key(question, name).map(|_| format!("this value of header {name}")),
-            LimitKey::Capture(name) => question.matched.captures().get(name).map(|value| format!("{name} {value}")),
+            LimitKey::Header(name) => {
+                header_key(question, name).map(|_| format!("this value of header {name}"))
+            }
+            LimitKey::Capture(name) => question
+                .matched
+                .captures()
+                .get(name)
+                .map(|value| format!("{name} {value}")),
             LimitKey::Claim(path) => {
-                let has = |caller: &Caller| caller.claims.as_ref().is_some_and(|claims| path.of(&claims.0).is_some());
-                callers.iter().any(has).then(|| format!("this value of claim {}", path.0))
+                let has = |caller: &Caller| {
+                    caller
+                        .claims
+                        .as_ref()
+                        .is_some_and(|claims| path.of(&claims.0).is_some())
+                };
+                callers
+                    .iter()
+                    .any(has)
+                    .then(|| format!("this value of claim {}", path.0))
             }
         };
         // Writing to a string never fails.
-        let _ = write!(text, "{}{}", if text.is_empty() { "" } else { ", " }, value.unwrap_or_else(address));
+        let _ = write!(
+            text,
+            "{}{}",
+            if text.is_empty() { "" } else { ", " },
+            value.unwrap_or_else(address)
+        );
     }
-    if text.is_empty() { "all requests together".to_owned() } else { text }
+    if text.is_empty() {
+        "all requests together".to_owned()
+    } else {
+        text
+    }
 }

@@ -74,18 +74,28 @@ impl Reason {
             Reason::Missing => "the policy does not exist, or this node cannot read it".into(),
             Reason::Address(Some(address)) => format!("address {address} is not allowed").into(),
             Reason::Address(None) => "a proxy names no valid client address".into(),
-            Reason::Responds(response) => format!("responds with {}", response.status_code.as_u16()).into(),
+            Reason::Responds(response) => {
+                format!("responds with {}", response.status_code.as_u16()).into()
+            }
             Reason::Unauthenticated { detail, .. } => (*detail).into(),
             Reason::WrongPasswords(_) => "too many wrong passwords from this address".into(),
-            Reason::Denied(response) => format!("the authorization service responds with {}", response.status().as_u16()).into(),
+            Reason::Denied(response) => format!(
+                "the authorization service responds with {}",
+                response.status().as_u16()
+            )
+            .into(),
             Reason::NoAnswer(reason) => (*reason).into(),
             Reason::NoKeys => "the keys of the token's issuer cannot be fetched".into(),
             Reason::Busy => "too many passwords are being checked".into(),
             Reason::TooMany { of, .. } if of.is_empty() => "too many requests".into(),
-            Reason::TooMany { wait, of } => {
-                format!("none left for {of}; the next in {} s", wait.as_millis().div_ceil(1000)).into()
+            Reason::TooMany { wait, of } => format!(
+                "none left for {of}; the next in {} s",
+                wait.as_millis().div_ceil(1000)
+            )
+            .into(),
+            Reason::Forbidden { is_nobody: true } => {
+                "`access` asks for a caller, and nobody was authenticated".into()
             }
-            Reason::Forbidden { is_nobody: true } => "`access` asks for a caller, and nobody was authenticated".into(),
             Reason::Forbidden { is_nobody: false } => "`access` does not allow it".into(),
         }
     }

@@ -82,7 +82,12 @@ impl KnownTokens {
 
 impl Tokens {
     /// Whether `token` is a good one of this issuer.
-    pub(super) async fn verify(&self, token: &str, method: &Arc<JwtMethod>, issuers: &IssuerKeys) -> Result<Claims, TokenError> {
+    pub(super) async fn verify(
+        &self,
+        token: &str,
+        method: &Arc<JwtMethod>,
+        issuers: &IssuerKeys,
+    ) -> Result<Claims, TokenError> {
         let mut keys = issuers.get(&method.keys);
         if let Some(keys) = &keys
             && let Some(claims) = self.recall(token, method, keys)
@@ -95,7 +100,12 @@ impl Tokens {
         let present = keys.ok_or(TokenError::NoKeys)?;
         let header = decode_header(token).map_err(|_| TokenError::Refused("malformed token"))?;
         let algorithm = header.alg;
-        if !method.algorithms.is_empty() && !method.algorithms.iter().any(|allowed| library_algorithm(*allowed) == algorithm) {
+        if !method.algorithms.is_empty()
+            && !method
+                .algorithms
+                .iter()
+                .any(|allowed| library_algorithm(*allowed) == algorithm)
+        {
             return Err(TokenError::Refused("the token's algorithm is not allowed"));
         }
         let id = header.kid.as_deref();
@@ -103,9 +113,15 @@ impl Tokens {
         // A key that is not known may be a new one.
         let keys = match has_key(&present) {
             true => present,
-            false => issuers.newer(&method.keys, Some(&present)).await.filter(|newer| has_key(newer)).unwrap_or(present),
+            false => issuers
+                .newer(&method.keys, Some(&present))
+                .await
+                .filter(|newer| has_key(newer))
+                .unwrap_or(present),
         };
-        let mut outcome = Err(TokenError::Refused("the token is signed with an unknown key"));
+        let mut outcome = Err(TokenError::Refused(
+            "the token is signed with an unknown key",
+        ));
         for key in keys.find(id, algorithm) {
             outcome = verify_with(token, algorithm, &key.key, method);
             if outcome.is_ok() {
@@ -120,20 +136,35 @@ impl Tokens {
     fn recall(&self, token: &str, method: &Arc<JwtMethod>, keys: &Arc<KeySet>) -> Option<Claims> {
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let found = known.by_token.get(token)?;
-        let is_same = Arc::ptr_eq(&found.method, method) && Arc::ptr_eq(&found.keys, keys) && found.until > now();
+        let is_same = Arc::ptr_eq(&found.method, method)
+            && Arc::ptr_eq(&found.keys, keys)
+            && found.until > now();
         is_same.then(|| found.claims.clone())
     }
 
     fn remember(&self, token: &str, method: &Arc<JwtMethod>, keys: &Arc<KeySet>, claims: &Claims) {
-        let Some(expires) = claims.0.get("exp").and_then(Value::as_f64) else { return };
+        let Some(expires) = claims.0.get("exp").and_then(Value::as_f64) else {
+            return;
+        };
         let until = (expires as u64).saturating_add(method.leeway.as_secs());
-        let known = Known { method: Arc::clone(method), keys: Arc::clone(keys), until, claims: claims.clone() };
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).insert(token, known);
+        let known = Known {
+            method: Arc::clone(method),
+            keys: Arc::clone(keys),
+            until,
+            claims: claims.clone(),
+        };
+        self.known
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(token, known);
     }
 }
 
 fn now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs()
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or(Duration::ZERO)
+        .as_secs()
 }
 
 /// What a token says of its issuer, before anything of it is believed: it chooses who verifies it.
@@ -142,7 +173,12 @@ pub(super) fn claimed_issuer(token: &str) -> Option<String> {
     claims.get("iss")?.as_str().map(str::to_owned)
 }
 
-fn verify_with(token: &str, algorithm: Algorithm, key: &DecodingKey, method: &JwtMethod) -> Result<Claims, TokenError> {
+fn verify_with(
+    token: &str,
+    algorithm: Algorithm,
+    key: &DecodingKey,
+    method: &JwtMethod,
+) -> Result<Claims, TokenError> {
     static PROVIDER: Once = Once::new();
     PROVIDER.call_once(|| {
         // Nobody else has one.
@@ -200,7 +236,10 @@ static RING: CryptoProvider = CryptoProvider {
         if algorithm.family() != key.family() {
             return Err(new_error(ErrorKind::InvalidAlgorithm));
         }
-        Ok(Box::new(RingVerifier { algorithm: *algorithm, key: key.clone() }))
+        Ok(Box::new(RingVerifier {
+            algorithm: *algorithm,
+            key: key.clone(),
+        }))
     },
     key_utils: KeyUtils::new_unimplemented(),
 };
@@ -223,7 +262,8 @@ impl Verifier<Vec<u8>> for RingVerifier {
         };
         let verified = match (self.key.kind(), rsa) {
             (DecodingKeyKind::RsaModulusExponent { n, e }, Some(algorithm)) => {
-                ring_signature::RsaPublicKeyComponents { n, e }.verify(algorithm, message, signature)
+                ring_signature::RsaPublicKeyComponents { n, e }
+                    .verify(algorithm, message, signature)
             }
             (DecodingKeyKind::SecretOrDer(key), None) => {
                 let algorithm: &dyn ring_signature::VerificationAlgorithm = match self.algorithm {

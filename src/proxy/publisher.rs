@@ -59,7 +59,9 @@ impl Publisher {
         live: Arc<Live>,
         metrics: Metrics,
     ) -> io::Result<Publisher> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build()?;
         let (stop, stopped) = oneshot::channel();
         let run = move || {
             runtime.block_on(async {
@@ -69,17 +71,36 @@ impl Publisher {
                 }
             });
         };
-        let thread = std::thread::Builder::new().name("publisher".into()).spawn(run)?;
-        Ok(Publisher { stop: Some(stop), thread: Some(thread) })
+        let thread = std::thread::Builder::new()
+            .name("publisher".into())
+            .spawn(run)?;
+        Ok(Publisher {
+            stop: Some(stop),
+            thread: Some(thread),
+        })
     }
 
     /// What the thread does, for who brings a task of his own: a simulation.
-    pub async fn follow(states: watch::Receiver<State>, begin: oneshot::Receiver<()>, live: Arc<Live>, metrics: Metrics) {
+    pub async fn follow(
+        states: watch::Receiver<State>,
+        begin: oneshot::Receiver<()>,
+        live: Arc<Live>,
+        metrics: Metrics,
+    ) {
         let (published, prepared) = (State::default(), None);
         let local_endpoints = live.local_endpoints();
-        PublisherTask { states, local_endpoints, live, metrics, published, prepared, retired: Vec::new(), check: Check::new() }
-            .run(begin)
-            .await;
+        PublisherTask {
+            states,
+            local_endpoints,
+            live,
+            metrics,
+            published,
+            prepared,
+            retired: Vec::new(),
+            check: Check::new(),
+        }
+        .run(begin)
+        .await;
     }
 }
 
@@ -116,7 +137,10 @@ struct Check {
 
 impl Check {
     fn new() -> Check {
-        Check { after: None, due: tokio::time::Instant::now() + CHECK_PAUSE }
+        Check {
+            after: None,
+            due: tokio::time::Instant::now() + CHECK_PAUSE,
+        }
     }
 }
 
@@ -152,10 +176,13 @@ impl PublisherTask {
                 () = tokio::time::sleep_until(self.check.due) => {}
             }
             // After a slow start the check is due before the first table is published.
-            if self.check.due <= tokio::time::Instant::now() && self.live.load().published_at().is_some() {
+            if self.check.due <= tokio::time::Instant::now()
+                && self.live.load().published_at().is_some()
+            {
                 self.check();
             }
-            self.retired.retain(|snapshot| Arc::strong_count(snapshot) > 1);
+            self.retired
+                .retain(|snapshot| Arc::strong_count(snapshot) > 1);
         }
     }
 
@@ -196,7 +223,9 @@ impl PublisherTask {
         if live.published_at().is_some() {
             let next = live.rebuilt(&self.published);
             self.note_certificates(&live, &next);
-            self.metrics.table_not_compiled.set(next.counts().not_compiled as i64);
+            self.metrics
+                .table_not_compiled
+                .set(next.counts().not_compiled as i64);
             self.live.store(Arc::new(next));
             self.retired.push(live);
             self.check = Check::new();
@@ -208,8 +237,15 @@ impl PublisherTask {
         let live = self.live.load();
         match self.check_piece(&live) {
             Ok(after) => {
-                let pause = if after.is_some() { CHECK_INTERVAL } else { CHECK_PAUSE };
-                self.check = Check { after, due: tokio::time::Instant::now() + pause };
+                let pause = if after.is_some() {
+                    CHECK_INTERVAL
+                } else {
+                    CHECK_PAUSE
+                };
+                self.check = Check {
+                    after,
+                    due: tokio::time::Instant::now() + pause,
+                };
             }
             Err(what) => {
                 tracing::error!(what, revision = %live.revision, "DIVERGED: the routing table differs from the configuration; rebuilding it");
@@ -241,7 +277,11 @@ impl PublisherTask {
         let started = Instant::now();
         let state = self.states.borrow_and_update().clone();
         let has_local_endpoints = self.local_endpoints.borrow_and_update().is_some();
-        let state = if has_local_endpoints { self.live.with_local_endpoints(state) } else { state };
+        let state = if has_local_endpoints {
+            self.live.with_local_endpoints(state)
+        } else {
+            state
+        };
         let old = self.live.load();
         let is_first = old.published_at().is_none();
         let is_same = old.revision == state.revision()
@@ -266,8 +306,12 @@ impl PublisherTask {
         self.metrics.table_revision.set(revision.0 as i64);
         self.metrics.table_routes.set(counts.routes as i64);
         self.metrics.table_services.set(counts.services as i64);
-        self.metrics.table_not_compiled.set(counts.not_compiled as i64);
-        self.metrics.table_publish_duration.observe(started.elapsed().as_secs_f64());
+        self.metrics
+            .table_not_compiled
+            .set(counts.not_compiled as i64);
+        self.metrics
+            .table_publish_duration
+            .observe(started.elapsed().as_secs_f64());
         tracing::debug!(%revision, routes = counts.routes, services = counts.services, "table published");
         let revision_count = revision.0.saturating_sub(old.revision.0);
         self.retired.push(old);
@@ -280,9 +324,13 @@ impl PublisherTask {
         let expiry = &self.metrics.certificate_expiry;
         for (before, after) in next.certificate_changes(old) {
             match (before, after) {
-                (_, Some(certificate)) => expiry.with_label_values(&[certificate.name.as_str()]).set(certificate.not_after),
+                (_, Some(certificate)) => expiry
+                    .with_label_values(&[certificate.name.as_str()])
+                    .set(certificate.not_after),
                 // An error says that there was none.
-                (Some(certificate), None) => _ = expiry.remove_label_values(&[certificate.name.as_str()]),
+                (Some(certificate), None) => {
+                    _ = expiry.remove_label_values(&[certificate.name.as_str()])
+                }
                 (None, None) => {}
             }
         }

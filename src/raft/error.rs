@@ -114,12 +114,21 @@ pub enum MemberError {
 
 impl MemberError {
     pub(super) fn not_applied(kind: NotAppliedKind, reason: impl Into<String>) -> MemberError {
-        MemberError::NotApplied { kind, reason: reason.into() }
+        MemberError::NotApplied {
+            kind,
+            reason: reason.into(),
+        }
     }
 
     /// Whether another try inside the deadline can do no harm and may help.
     pub(super) fn may_be_tried_again(&self) -> bool {
-        matches!(self, MemberError::NotApplied { kind: NotAppliedKind::NoLeader | NotAppliedKind::NoQuorum, .. })
+        matches!(
+            self,
+            MemberError::NotApplied {
+                kind: NotAppliedKind::NoLeader | NotAppliedKind::NoQuorum,
+                ..
+            }
+        )
     }
 }
 
@@ -134,9 +143,14 @@ impl From<ProposeError> for MemberError {
 }
 
 pub(super) fn not_applied(kind: NotAppliedKind, reason: impl Into<String>) -> ProposeError {
-    ProposeError::NotApplied { kind, reason: reason.into() }
+    ProposeError::NotApplied {
+        kind,
+        reason: reason.into(),
+    }
 }
 
 pub(super) fn unknown(reason: impl Into<String>) -> ProposeError {
-    ProposeError::Unknown { reason: reason.into() }
+    ProposeError::Unknown {
+        reason: reason.into(),
+    }
 }

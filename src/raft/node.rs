@@ -35,7 +35,9 @@ use crate::limits::Limits;
 use crate::model::{Command, EndpointKey, NodeId, Outcome, Revision, State};
 use crate::observe::KnownBug;
 use crate::secrets::ClusterKeys;
-use crate::store::{self, AppliedState, ClusterId, Incarnation, LogCloser, LogStore, SnapshotTrigger, StateMachine};
+use crate::store::{
+    self, AppliedState, ClusterId, Incarnation, LogCloser, LogStore, SnapshotTrigger, StateMachine,
+};
 
 /// Entries of one append, before bytes cut it further.
 const APPEND_ENTRIES_MAX: u64 = 1024;
@@ -70,10 +72,23 @@ impl Node {
         if known.is_none() {
             check_empty(options.node_id, opened.is_empty, &options.initial_members)?;
         }
-        let node_id = known.as_ref().map(|known| known.node_id).or(options.node_id);
-        let invitation = options.join.map(|address| Invitation { address, node_id: None });
-        let incarnation = known.as_ref().map_or_else(Incarnation::random, |known| known.incarnation);
-        let identity = Arc::new(Identity::new(node_id, incarnation, opened.applied.clone(), options.metrics.clone()));
+        let node_id = known
+            .as_ref()
+            .map(|known| known.node_id)
+            .or(options.node_id);
+        let invitation = options.join.map(|address| Invitation {
+            address,
+            node_id: None,
+        });
+        let incarnation = known
+            .as_ref()
+            .map_or_else(Incarnation::random, |known| known.incarnation);
+        let identity = Arc::new(Identity::new(
+            node_id,
+            incarnation,
+            opened.applied.clone(),
+            options.metrics.clone(),
+        ));
         let (leader_rounds, leader_waiting) = Rounds::new();
         let (follower_rounds, follower_waiting) = Rounds::new();
         let shared = Arc::new(Shared {
@@ -117,36 +132,57 @@ impl Node {
             runtime: Handle::current(),
             tasks: TaskTracker::new(),
         });
-        let core = Core { config, log: opened.log, state_machine: opened.state_machine, advisor: opened.advisor };
+        let core = Core {
+            config,
+            log: opened.log,
+            state_machine: opened.state_machine,
+            advisor: opened.advisor,
+        };
         if let Some(known) = &known {
             // Before the first peer asks, or it would be refused.
             shared.identity.join(known.cluster_id, known.node_id);
         }
-        shared.tasks.spawn(server::run(options.transport, Arc::clone(&shared)));
+        shared
+            .tasks
+            .spawn(server::run(options.transport, Arc::clone(&shared)));
         match known {
             Some(known) => {
                 let raft = start_raft(&shared, core).await?;
                 spawn_form(&shared, raft, known.cluster_id);
             }
             None => {
-                shared.tasks.spawn(bootstrap(Arc::clone(&shared), core, opened.identity));
+                shared
+                    .tasks
+                    .spawn(bootstrap(Arc::clone(&shared), core, opened.identity));
             }
         }
         shared.tasks.spawn(member_status::run(Arc::clone(&shared)));
-        shared.tasks.spawn(divergence::stand_aside(Arc::clone(&shared)));
+        shared
+            .tasks
+            .spawn(divergence::stand_aside(Arc::clone(&shared)));
         shared.tasks.spawn(membership::run(Arc::clone(&shared)));
         shared.tasks.spawn(cluster_keys::run(Arc::clone(&shared)));
         shared.tasks.spawn(leases::run(Arc::clone(&shared)));
-        shared.tasks.spawn(stop_raft_on_storage_failure(Arc::clone(&shared)));
-        shared.tasks.spawn(stop_raft_on_removal(Arc::clone(&shared)));
+        shared
+            .tasks
+            .spawn(stop_raft_on_storage_failure(Arc::clone(&shared)));
+        shared
+            .tasks
+            .spawn(stop_raft_on_removal(Arc::clone(&shared)));
         spawn_rounds(&shared, leader_waiting, follower_waiting);
-        Ok(Node { shared, closer: opened.closer })
+        Ok(Node {
+            shared,
+            closer: opened.closer,
+        })
     }
 
     /// Shares `keys` with the other members from now on. `is_encrypted`: all that members say to each other goes over mutual TLS.
     pub fn share_keys(&self, keys: Arc<ClusterKeys>, is_encrypted: bool) {
         // A second time changes nothing.
-        let _ = self.shared.key_sharing.set(KeySharing { keys, is_encrypted });
+        let _ = self
+            .shared
+            .key_sharing
+            .set(KeySharing { keys, is_encrypted });
     }
 
     /// Shares what is counted in `limits` with the other members from now on.
@@ -154,7 +190,10 @@ impl Node {
         let sharing = Arc::new(CountSharing::new(limits));
         // A second time changes nothing.
         if self.shared.count_sharing.set(Arc::clone(&sharing)).is_ok() {
-            self.shared.tasks.spawn_on(rate_limits::run(Arc::clone(&self.shared), sharing), &self.shared.runtime);
+            self.shared.tasks.spawn_on(
+                rate_limits::run(Arc::clone(&self.shared), sharing),
+                &self.shared.runtime,
+            );
         }
     }
 
@@ -189,7 +228,11 @@ impl Node {
     /// # Errors
     ///
     /// [`ProposeError`] tells whether it may have happened. What certainly did not is tried again until the deadline first.
-    pub async fn propose(&self, command: Command, deadline: Instant) -> Result<Outcome, ProposeError> {
+    pub async fn propose(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<Outcome, ProposeError> {
         self.shared.propose(command, deadline).await
     }
 
@@ -237,7 +280,10 @@ impl Node {
         };
         let state = reads::wait_applied(shared.applied.clone(), read).await;
         if shared.divergence.aside().is_some() {
-            return Err("this node has isolated itself because its data differs from the majority".to_owned());
+            return Err(
+                "this node has isolated itself because its data differs from the majority"
+                    .to_owned(),
+            );
         }
         state.ok_or_else(|| "this node is stopping".to_owned())
     }
@@ -284,12 +330,28 @@ impl Node {
 
     /// Waits until every member has published `revision`, has not answered for a second, or `deadline` has passed.
     pub async fn wait_live(&self, revision: Revision, deadline: Instant) -> Vec<MemberLive> {
-        self.shared.wait_live(Awaited { revision, endpoints_version: 0 }, deadline).await
+        self.shared
+            .wait_live(
+                Awaited {
+                    revision,
+                    endpoints_version: 0,
+                },
+                deadline,
+            )
+            .await
     }
 
     /// The same until every member serves the endpoints of `version`.
     pub async fn wait_endpoints_live(&self, version: u64, deadline: Instant) -> Vec<MemberLive> {
-        self.shared.wait_live(Awaited { revision: Revision::ZERO, endpoints_version: version }, deadline).await
+        self.shared
+            .wait_live(
+                Awaited {
+                    revision: Revision::ZERO,
+                    endpoints_version: version,
+                },
+                deadline,
+            )
+            .await
     }
 
     /// Hands leadership to a voter that is caught up and has just answered, and waits for a new leader until `deadline`.
@@ -309,7 +371,9 @@ impl Node {
         node_id: Option<NodeId>,
         deadline: Instant,
     ) -> Result<NodeId, MemberError> {
-        self.shared.add_member(peer_address, node_id, deadline).await
+        self.shared
+            .add_member(peer_address, node_id, deadline)
+            .await
     }
 
     /// Changes one member, here or at the leader over one hop, and waits until this node shows it.
@@ -317,7 +381,11 @@ impl Node {
     /// # Errors
     ///
     /// [`MemberError`] tells whether it may have happened.
-    pub async fn change_member(&self, change: MemberChange, deadline: Instant) -> Result<(), MemberError> {
+    pub async fn change_member(
+        &self,
+        change: MemberChange,
+        deadline: Instant,
+    ) -> Result<(), MemberError> {
         self.shared.change_member(change, deadline).await
     }
 
@@ -326,7 +394,11 @@ impl Node {
     /// # Errors
     ///
     /// [`MemberError`] tells whether it may have happened.
-    pub async fn raise_feature_level(&self, level: u32, deadline: Instant) -> Result<(), MemberError> {
+    pub async fn raise_feature_level(
+        &self,
+        level: u32,
+        deadline: Instant,
+    ) -> Result<(), MemberError> {
         self.shared.raise_feature_level(level, deadline).await
     }
 
@@ -350,11 +422,17 @@ impl Node {
             stop_core(&raft).await;
         }
         shared.tasks.close();
-        if tokio::time::timeout(STOP_TIMEOUT, shared.tasks.wait()).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, shared.tasks.wait())
+            .await
+            .is_err()
+        {
             tracing::warn!("tasks of the node still run");
         }
         shared.raft.send_replace(None);
-        if tokio::time::timeout(STOP_TIMEOUT, self.closer.close()).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, self.closer.close())
+            .await
+            .is_err()
+        {
             tracing::warn!("the log is not closed yet");
         }
     }
@@ -366,12 +444,17 @@ fn check_empty(
     initial_members: &std::collections::BTreeMap<NodeId, String>,
 ) -> Result<(), StartError> {
     if !is_empty {
-        return Err(StartError::Identity(format!("it holds Raft data but no identity: {}", store::replace(node_id))));
+        return Err(StartError::Identity(format!(
+            "it holds Raft data but no identity: {}",
+            store::replace(node_id)
+        )));
     }
     let is_listed = node_id.is_some_and(|id| initial_members.contains_key(&id));
     if !initial_members.is_empty() && !is_listed {
         let id = node_id.map_or_else(|| "this node".to_owned(), |id| format!("node {id}"));
-        return Err(StartError::Members(format!("{id} is not in the list, and its data directory is empty")));
+        return Err(StartError::Members(format!(
+            "{id} is not in the list, and its data directory is empty"
+        )));
     }
     Ok(())
 }
@@ -395,18 +478,37 @@ fn raft_config(name: &str, settings: RaftSettings) -> Result<Arc<Config>, StartE
         quorum_loss_probe_interval: Some(millis(settings.election_timeout_max).saturating_mul(2)),
         ..Config::default()
     };
-    config.validate().map(Arc::new).map_err(|error| StartError::Timing(error.to_string()))
+    config
+        .validate()
+        .map(Arc::new)
+        .map_err(|error| StartError::Timing(error.to_string()))
 }
 
 async fn start_raft(shared: &Arc<Shared>, core: Core) -> Result<Raft, StartError> {
     let (identity, peers) = (Arc::clone(&shared.identity), Arc::clone(&shared.peers));
-    let network = NetworkFactory { identity, peers, blocking: shared.blocking };
-    let raft = Raft::new(shared.node_id(), core.config, network, core.log, core.state_machine)
-        .await
-        .map_err(|error| StartError::Raft(error.to_string()))?;
+    let network = NetworkFactory {
+        identity,
+        peers,
+        blocking: shared.blocking,
+    };
+    let raft = Raft::new(
+        shared.node_id(),
+        core.config,
+        network,
+        core.log,
+        core.state_machine,
+    )
+    .await
+    .map_err(|error| StartError::Raft(error.to_string()))?;
     shared.raft.send_replace(Some(raft.clone()));
-    shared.tasks.spawn(compaction::run(Arc::clone(shared), raft.clone(), core.advisor));
-    shared.tasks.spawn(watch_core(Arc::clone(shared), raft.clone()));
+    shared.tasks.spawn(compaction::run(
+        Arc::clone(shared),
+        raft.clone(),
+        core.advisor,
+    ));
+    shared
+        .tasks
+        .spawn(watch_core(Arc::clone(shared), raft.clone()));
     Ok(raft)
 }
 
@@ -417,7 +519,10 @@ fn spawn_form(shared: &Arc<Shared>, raft: Raft, cluster: ClusterId) {
     }
     let shared = Arc::clone(shared);
     shared.tasks.clone().spawn(async move {
-        shared.stopping.run_until_cancelled(form(&shared, &raft, cluster)).await;
+        shared
+            .stopping
+            .run_until_cancelled(form(&shared, &raft, cluster))
+            .await;
     });
 }
 
@@ -438,7 +543,9 @@ async fn bootstrap(shared: Arc<Shared>, core: Core, mut file: store::IdentityFil
         let written = shared.blocking.run(move || file.write(identity)).await;
         written.map_err(|error| format!("identity not written: {error}"))?;
         shared.identity.join(cluster_id, node_id);
-        let raft = start_raft(&shared, core).await.map_err(|error| error.to_string())?;
+        let raft = start_raft(&shared, core)
+            .await
+            .map_err(|error| error.to_string())?;
         spawn_form(&shared, raft, cluster_id);
         Ok::<(), String>(())
     };
@@ -448,14 +555,21 @@ async fn bootstrap(shared: Arc<Shared>, core: Core, mut file: store::IdentityFil
     }
 }
 
-fn spawn_rounds(shared: &Arc<Shared>, leader_waiting: reads::Waiting, follower_waiting: reads::Waiting) {
+fn spawn_rounds(
+    shared: &Arc<Shared>,
+    leader_waiting: reads::Waiting,
+    follower_waiting: reads::Waiting,
+) {
     let own = Arc::clone(shared);
     shared.tasks.spawn(async move {
         reads::run(leader_waiting, own.stopping.clone(), || own.leader_round()).await;
     });
     let own = Arc::clone(shared);
     shared.tasks.spawn(async move {
-        reads::run(follower_waiting, own.stopping.clone(), || own.follower_round()).await;
+        reads::run(follower_waiting, own.stopping.clone(), || {
+            own.follower_round()
+        })
+        .await;
     });
 }
 
@@ -492,7 +606,13 @@ async fn stop_core(raft: &Raft) {
 
 async fn stop_raft_on_removal(shared: Arc<Shared>) {
     let mut removed = shared.removed.subscribe();
-    let Some(Ok(_)) = shared.stopping.run_until_cancelled(removed.wait_for(Option::is_some)).await else { return };
+    let Some(Ok(_)) = shared
+        .stopping
+        .run_until_cancelled(removed.wait_for(Option::is_some))
+        .await
+    else {
+        return;
+    };
     shared.metrics.raft_is_leader.set(0);
     if let Some(raft) = shared.raft() {
         stop_core(&raft).await;
@@ -505,8 +625,13 @@ async fn stop_raft_on_storage_failure(shared: Arc<Shared>) {
         let reason = failed.wait_for(Option::is_some).await.ok()?;
         reason.clone()
     };
-    let Some(Some(reason)) = shared.stopping.run_until_cancelled(failure).await else { return };
-    tracing::error!(reason, "storage failed: the Raft part of this process stops permanently");
+    let Some(Some(reason)) = shared.stopping.run_until_cancelled(failure).await else {
+        return;
+    };
+    tracing::error!(
+        reason,
+        "storage failed: the Raft part of this process stops permanently"
+    );
     shared.metrics.storage_failed.set(1);
     shared.metrics.raft_is_leader.set(0);
     if let Some(raft) = shared.raft() {

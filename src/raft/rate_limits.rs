@@ -80,21 +80,36 @@ impl Member {
             return Some((Vec::new(), true));
         }
         if !std::mem::replace(&mut self.knows_levels, true) && !KnownBug::RestartForgets.is_on() {
-            self.levels = limits.levels(now).chunks(KEYS_MAX).map(<[Taken]>::to_vec).collect();
+            self.levels = limits
+                .levels(now)
+                .chunks(KEYS_MAX)
+                .map(<[Taken]>::to_vec)
+                .collect();
         }
         if let Some(levels) = self.levels.pop() {
             return Some((levels, true));
         }
         let keys: Vec<u64> = self.unsent.keys().take(KEYS_MAX).copied().collect();
-        let taken: Vec<Taken> =
-            keys.into_iter().filter_map(|key| Some(Taken { key, nanos: self.unsent.remove(&key)? })).collect();
+        let taken: Vec<Taken> = keys
+            .into_iter()
+            .filter_map(|key| {
+                Some(Taken {
+                    key,
+                    nanos: self.unsent.remove(&key)?,
+                })
+            })
+            .collect();
         (!taken.is_empty()).then_some((taken, false))
     }
 }
 
 impl CountSharing {
     pub(super) fn new(limits: Arc<Limits>) -> CountSharing {
-        CountSharing { limits, process: fastrand::u64(1..), members: Mutex::default() }
+        CountSharing {
+            limits,
+            process: fastrand::u64(1..),
+            members: Mutex::default(),
+        }
     }
 
     fn members(&self) -> MutexGuard<'_, BTreeMap<NodeId, Member>> {
@@ -102,9 +117,20 @@ impl CountSharing {
     }
 
     /// Takes what the member `sender` counted.
-    pub(super) fn take(&self, sender: NodeId, message: &pb::ShareCountsRequest) -> pb::ShareCountsResponse {
-        self.members().entry(sender).or_default().note_process(Some(message.process));
-        let taken = message.keys.iter().zip(&message.nanos).map(|(&key, &nanos)| Taken { key, nanos });
+    pub(super) fn take(
+        &self,
+        sender: NodeId,
+        message: &pb::ShareCountsRequest,
+    ) -> pb::ShareCountsResponse {
+        self.members()
+            .entry(sender)
+            .or_default()
+            .note_process(Some(message.process));
+        let taken = message
+            .keys
+            .iter()
+            .zip(&message.nanos)
+            .map(|(&key, &nanos)| Taken { key, nanos });
         match message.are_levels {
             _ if message.keys.is_empty() => {}
             true => self.limits.empty_to(taken, Instant::now()),
@@ -116,8 +142,15 @@ impl CountSharing {
             }
         }
         let now = Instant::now();
-        let levels = message.keys.iter().filter(|_| message.wants_levels).map(|&key| self.limits.level(key, now));
-        pb::ShareCountsResponse { process: self.process, levels: levels.collect() }
+        let levels = message
+            .keys
+            .iter()
+            .filter(|_| message.wants_levels)
+            .map(|&key| self.limits.level(key, now));
+        pb::ShareCountsResponse {
+            process: self.process,
+            levels: levels.collect(),
+        }
     }
 
     /// Queues `taken` for the members `others`.
@@ -145,7 +178,17 @@ impl CountSharing {
             member.is_called = true;
             let (keys, nanos) = taken.iter().map(|taken| (taken.key, taken.nanos)).unzip();
             let wants_levels = misses_some && !are_levels;
-            Some((*id, pb::ShareCountsRequest { header: None, process: self.process, are_levels, keys, nanos, wants_levels }))
+            Some((
+                *id,
+                pb::ShareCountsRequest {
+                    header: None,
+                    process: self.process,
+                    are_levels,
+                    keys,
+                    nanos,
+                    wants_levels,
+                },
+            ))
         });
         due.collect()
     }
@@ -153,13 +196,22 @@ impl CountSharing {
     /// Sends one of [`CountSharing::messages`], and notes what came of it.
     async fn send(&self, shared: &Shared, id: NodeId, mut request: pb::ShareCountsRequest) {
         request.header = Some(shared.identity.header(id));
-        let asked = if request.wants_levels { request.keys.clone() } else { Vec::new() };
+        let asked = if request.wants_levels {
+            request.keys.clone()
+        } else {
+            Vec::new()
+        };
         let response = match shared.member(id) {
-            Ok(peer) => call(CALL_TIMEOUT, peer.control().share_counts(request)).await.ok(),
+            Ok(peer) => call(CALL_TIMEOUT, peer.control().share_counts(request))
+                .await
+                .ok(),
             Err(_) => None,
         };
         if let Some(response) = &response {
-            let levels = asked.into_iter().zip(&response.levels).map(|(key, &nanos)| Taken { key, nanos });
+            let levels = asked
+                .into_iter()
+                .zip(&response.levels)
+                .map(|(key, &nanos)| Taken { key, nanos });
             self.limits.adopt_overdrawn(levels, Instant::now());
         }
         if let Some(member) = self.members().get_mut(&id) {
@@ -209,7 +261,9 @@ pub(super) async fn run(shared: Arc<Shared>, sharing: Arc<CountSharing>) {
             continue;
         }
         let others = shared.other_members();
-        let taken = only_urgent.map(|only_urgent| sharing.limits.collect(only_urgent)).unwrap_or_default();
+        let taken = only_urgent
+            .map(|only_urgent| sharing.limits.collect(only_urgent))
+            .unwrap_or_default();
         sharing.note(&others, &taken);
         for (id, request) in sharing.messages() {
             let (shared, sharing) = (Arc::clone(&shared), Arc::clone(&sharing));
@@ -225,8 +279,15 @@ impl Shared {
             limits.seed(u128::from_be_bytes(cluster.0));
         }
         let others = self.other_members();
-        let is_heard = |id: &&NodeId| self.board.silent_since(**id).is_none_or(|since| since.elapsed() <= HEARD_FOR);
-        let heard = others.iter().filter(|id| KnownBug::SilenceUnnoticed.is_on() || is_heard(id)).count();
+        let is_heard = |id: &&NodeId| {
+            self.board
+                .silent_since(**id)
+                .is_none_or(|since| since.elapsed() <= HEARD_FOR)
+        };
+        let heard = others
+            .iter()
+            .filter(|id| KnownBug::SilenceUnnoticed.is_on() || is_heard(id))
+            .count();
         let count = |others: usize| u32::try_from(others + 1).unwrap_or(u32::MAX);
         limits.set_members(count(others.len()), count(heard));
     }

@@ -43,7 +43,10 @@ impl RegistryReports {
     }
 
     pub(super) fn get(&self) -> Vec<RegistryStatus> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 }
 
@@ -54,7 +57,11 @@ impl Shared {
         let Some(leader) = self.leader_with_quorum() else {
             return (!own.is_empty()).then(|| (self.node_id(), own));
         };
-        let reports = if leader == self.node_id() { own } else { self.board.report(leader)?.registries };
+        let reports = if leader == self.node_id() {
+            own
+        } else {
+            self.board.report(leader)?.registries
+        };
         Some((leader, reports))
     }
 }
@@ -70,7 +77,12 @@ pub(super) fn message(status: RegistryStatus) -> pb::RegistryStatus {
         instances: number(status.instances),
         ready: number(status.ready),
         held: number(status.held),
-        problems: status.problems.into_iter().take(PROBLEMS_MAX).map(shortened).collect(),
+        problems: status
+            .problems
+            .into_iter()
+            .take(PROBLEMS_MAX)
+            .map(shortened)
+            .collect(),
     }
 }
 
@@ -85,5 +97,9 @@ pub(super) fn read(messages: Vec<pb::RegistryStatus>) -> Vec<RegistryStatus> {
         held: message.held as usize,
         problems: message.problems.into_iter().take(PROBLEMS_MAX).collect(),
     };
-    messages.into_iter().take(REGISTRIES_MAX).map(read).collect()
+    messages
+        .into_iter()
+        .take(REGISTRIES_MAX)
+        .map(read)
+        .collect()
 }

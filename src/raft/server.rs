@@ -57,9 +57,11 @@ async fn serve(
     incoming: impl Stream<Item = io::Result<Connection>>,
     shared: &Arc<Shared>,
 ) -> Result<(), tonic::transport::Error> {
-    let service = PeerServer::new(PeerService { shared: Arc::clone(shared) })
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let service = PeerServer::new(PeerService {
+        shared: Arc::clone(shared),
+    })
+    .max_decoding_message_size(MESSAGE_BYTES_MAX)
+    .max_encoding_message_size(MESSAGE_BYTES_MAX);
     Server::builder()
         .max_concurrent_streams(Some(STREAMS_MAX))
         .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
@@ -82,7 +84,11 @@ fn malformed(error: WireError) -> Status {
 
 /// A message, and the node that its sender has proved to be.
 fn opened<T>(request: Request<T>) -> (T, Proved) {
-    let sender = request.extensions().get::<Proved>().copied().unwrap_or_default();
+    let sender = request
+        .extensions()
+        .get::<Proved>()
+        .copied()
+        .unwrap_or_default();
     (request.into_inner(), sender)
 }
 
@@ -106,15 +112,25 @@ fn core_failed(error: impl std::fmt::Display) -> Status {
 /// response to an empty append waits for the sync.
 async fn install_durably(raft: &Raft, vote: Vote, snapshot: Snapshot) -> Result<Vote, Status> {
     let prev_log_id = snapshot.meta.last_log_id;
-    let installed = raft.install_full_snapshot(vote, snapshot).await.map_err(core_failed)?;
+    let installed = raft
+        .install_full_snapshot(vote, snapshot)
+        .await
+        .map_err(core_failed)?;
     if installed.vote != vote {
         return Ok(installed.vote);
     }
-    let request = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: prev_log_id };
+    let request = AppendEntriesRequest {
+        vote,
+        prev_log_id,
+        entries: Vec::new(),
+        leader_commit: prev_log_id,
+    };
     match raft.append_entries(request).await.map_err(core_failed)? {
         AppendEntriesResponse::Success => Ok(vote),
         AppendEntriesResponse::HigherVote(higher) => Ok(higher),
-        other => Err(core_failed(format!("the log does not match the installed snapshot: {other}"))),
+        other => Err(core_failed(format!(
+            "the log does not match the installed snapshot: {other}"
+        ))),
     }
 }
 
@@ -123,16 +139,29 @@ impl PeerService {
     fn admit(&self, header: Option<&pb::Header>, sender: Proved) -> Result<Raft, Status> {
         self.shared.identity.admit(header, sender)?;
         if let Some(reason) = self.shared.storage_failure() {
-            return Err(refused(format!("storage of node {} failed: {reason}", self.shared.node_id())));
+            return Err(refused(format!(
+                "storage of node {} failed: {reason}",
+                self.shared.node_id()
+            )));
         }
         if self.shared.removed.borrow().is_some() {
-            return Err(refused(format!("node {} was removed from the cluster", self.shared.node_id())));
+            return Err(refused(format!(
+                "node {} was removed from the cluster",
+                self.shared.node_id()
+            )));
         }
-        self.shared.raft().ok_or_else(|| refused(format!("node {} is starting", self.shared.node_id())))
+        self.shared
+            .raft()
+            .ok_or_else(|| refused(format!("node {} is starting", self.shared.node_id())))
     }
 
     /// The same for a message that carries its sender's vote.
-    fn admit_voter(&self, header: Option<&pb::Header>, vote: Option<&pb::VoteState>, sender: Proved) -> Result<Raft, Status> {
+    fn admit_voter(
+        &self,
+        header: Option<&pb::Header>,
+        vote: Option<&pb::VoteState>,
+        sender: Proved,
+    ) -> Result<Raft, Status> {
         let raft = self.admit(header, sender)?;
         self.shared.identity.check_vote(header, vote)?;
         Ok(raft)
@@ -141,7 +170,10 @@ impl PeerService {
 
 #[tonic::async_trait]
 impl Peer for PeerService {
-    async fn append(&self, request: Request<pb::AppendRequest>) -> Result<Response<pb::AppendResponse>, Status> {
+    async fn append(
+        &self,
+        request: Request<pb::AppendRequest>,
+    ) -> Result<Response<pb::AppendResponse>, Status> {
         let (request, sender) = opened(request);
         let raft = self.admit_voter(request.header.as_ref(), request.vote.as_ref(), sender)?;
         let request = wire::read_append_request(request).map_err(malformed)?;
@@ -149,7 +181,10 @@ impl Peer for PeerService {
         Ok(Response::new(wire::append_response(response)))
     }
 
-    async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
+    async fn vote(
+        &self,
+        request: Request<pb::VoteRequest>,
+    ) -> Result<Response<pb::VoteResponse>, Status> {
         let (request, sender) = opened(request);
         let raft = self.admit_voter(request.header.as_ref(), request.vote.as_ref(), sender)?;
         let request = wire::read_vote_request(&request).map_err(malformed)?;
@@ -157,7 +192,10 @@ impl Peer for PeerService {
         Ok(Response::new(wire::vote_response(&response)))
     }
 
-    async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
+    async fn pre_vote(
+        &self,
+        request: Request<pb::VoteRequest>,
+    ) -> Result<Response<pb::VoteResponse>, Status> {
         let (request, sender) = opened(request);
         let raft = self.admit_voter(request.header.as_ref(), request.vote.as_ref(), sender)?;
         let request = wire::read_vote_request(&request).map_err(malformed)?;
@@ -165,7 +203,10 @@ impl Peer for PeerService {
         Ok(Response::new(wire::vote_response(&response)))
     }
 
-    async fn snapshot(&self, request: Request<Streaming<pb::SnapshotRequest>>) -> Result<Response<pb::SnapshotResponse>, Status> {
+    async fn snapshot(
+        &self,
+        request: Request<Streaming<pb::SnapshotRequest>>,
+    ) -> Result<Response<pb::SnapshotResponse>, Status> {
         let (mut parts, sender) = opened(request);
         let Some(Part::Head(head)) = next_part(&mut parts).await? else {
             return Err(Status::invalid_argument("a snapshot begins with its head"));
@@ -173,13 +214,21 @@ impl Peer for PeerService {
         let raft = self.admit_voter(head.header.as_ref(), head.vote.as_ref(), sender)?;
         let vote = wire::read_vote(head.vote.as_ref()).map_err(malformed)?;
         let meta = wire::read_snapshot_meta(&head).map_err(malformed)?;
-        let _turn = self.shared.receiving.try_acquire().map_err(|_| refused("another snapshot is arriving"))?;
+        let _turn = self
+            .shared
+            .receiving
+            .try_acquire()
+            .map_err(|_| refused("another snapshot is arriving"))?;
         let snapshot = self.receive(parts, head.byte_count, head.crc32c).await?;
         if *snapshot.meta() != meta {
-            return Err(Status::invalid_argument("the snapshot covers something else than its sender says"));
+            return Err(Status::invalid_argument(
+                "the snapshot covers something else than its sender says",
+            ));
         }
         let vote = install_durably(&raft, vote, Snapshot { meta, snapshot }).await?;
-        Ok(Response::new(pb::SnapshotResponse { vote: Some(wire::vote(&vote)) }))
+        Ok(Response::new(pb::SnapshotResponse {
+            vote: Some(wire::vote(&vote)),
+        }))
     }
 
     async fn transfer_leader(
@@ -189,27 +238,64 @@ impl Peer for PeerService {
         let (request, sender) = opened(request);
         let raft = self.admit_voter(request.header.as_ref(), request.from.as_ref(), sender)?;
         let request = wire::read_transfer_request(&request).map_err(malformed)?;
-        if let Some(why) = self.shared.divergence.aside().filter(|_| *request.to_node_id() == self.shared.node_id()) {
-            return Ok(Response::new(pb::TransferLeaderResponse { refused: format!("it has diverged: {why}") }));
+        if let Some(why) = self
+            .shared
+            .divergence
+            .aside()
+            .filter(|_| *request.to_node_id() == self.shared.node_id())
+        {
+            return Ok(Response::new(pb::TransferLeaderResponse {
+                refused: format!("it has diverged: {why}"),
+            }));
         }
-        let taken = raft.handle_transfer_leader(request).await.map_err(core_failed)?;
-        let refused = taken.err().map(|error| error.to_string()).unwrap_or_default();
+        let taken = raft
+            .handle_transfer_leader(request)
+            .await
+            .map_err(core_failed)?;
+        let refused = taken
+            .err()
+            .map(|error| error.to_string())
+            .unwrap_or_default();
         Ok(Response::new(pb::TransferLeaderResponse { refused }))
     }
 
-    async fn propose(&self, request: Request<pb::ProposeRequest>) -> Result<Response<pb::ProposeResponse>, Status> {
+    async fn propose(
+        &self,
+        request: Request<pb::ProposeRequest>,
+    ) -> Result<Response<pb::ProposeResponse>, Status> {
         let (request, sender) = opened(request);
-        self.shared.identity.admit(request.header.as_ref(), sender)?;
+        self.shared
+            .identity
+            .admit(request.header.as_ref(), sender)?;
         if request.proposals.len() > BATCH_COUNT_MAX {
-            return Err(refused(format!("at most {BATCH_COUNT_MAX} proposals in one call, found {}", request.proposals.len())));
+            return Err(refused(format!(
+                "at most {BATCH_COUNT_MAX} proposals in one call, found {}",
+                request.proposals.len()
+            )));
         }
         let proposals = request.proposals.iter();
-        let proposals = proposals.map(|proposal| (wire::own(&proposal.command).0, deadline_of(proposal.wait_ms))).collect();
-        let results = self.shared.propose_for_peer(proposals).await.into_iter().map(wire_outcome::propose_result).collect();
+        let proposals = proposals
+            .map(|proposal| {
+                (
+                    wire::own(&proposal.command).0,
+                    deadline_of(proposal.wait_ms),
+                )
+            })
+            .collect();
+        let results = self
+            .shared
+            .propose_for_peer(proposals)
+            .await
+            .into_iter()
+            .map(wire_outcome::propose_result)
+            .collect();
         Ok(Response::new(pb::ProposeResponse { results }))
     }
 
-    async fn read_index(&self, request: Request<pb::ReadIndexRequest>) -> Result<Response<pb::ReadIndexResponse>, Status> {
+    async fn read_index(
+        &self,
+        request: Request<pb::ReadIndexRequest>,
+    ) -> Result<Response<pb::ReadIndexResponse>, Status> {
         use pb::read_index_response::Result;
         let (request, sender) = opened(request);
         self.admit(request.header.as_ref(), sender)?;
@@ -219,26 +305,45 @@ impl Peer for PeerService {
             Ok(Err(reason)) => Result::Unavailable(reason),
             Err(_) => Result::Unavailable("no quorum confirmed it in time".to_owned()),
         };
-        Ok(Response::new(pb::ReadIndexResponse { result: Some(result) }))
+        Ok(Response::new(pb::ReadIndexResponse {
+            result: Some(result),
+        }))
     }
 
-    async fn hello(&self, request: Request<pb::HelloRequest>) -> Result<Response<pb::HelloResponse>, Status> {
+    async fn hello(
+        &self,
+        request: Request<pb::HelloRequest>,
+    ) -> Result<Response<pb::HelloResponse>, Status> {
         let (request, sender) = opened(request);
         // One that has no id yet says 0.
-        self.shared.identity.check_claim(Some(request.sender).filter(|&id| id != 0), sender)?;
+        self.shared
+            .identity
+            .check_claim(Some(request.sender).filter(|&id| id != 0), sender)?;
         Ok(Response::new(self.shared.hello()))
     }
 
-    async fn join(&self, request: Request<pb::JoinRequest>) -> Result<Response<pb::JoinResponse>, Status> {
+    async fn join(
+        &self,
+        request: Request<pb::JoinRequest>,
+    ) -> Result<Response<pb::JoinResponse>, Status> {
         let (request, sender) = opened(request);
         // One that passes the question on speaks for another.
-        self.shared.identity.check_claim(Some(request.node_id).filter(|_| !request.forwarded), sender)?;
+        self.shared
+            .identity
+            .check_claim(Some(request.node_id).filter(|_| !request.forwarded), sender)?;
         let deadline = deadline_of(request.wait_ms);
-        Ok(Response::new(join::response(self.shared.admit(request, deadline).await)))
+        Ok(Response::new(join::response(
+            self.shared.admit(request, deadline).await,
+        )))
     }
 
-    async fn invite(&self, request: Request<pb::InviteRequest>) -> Result<Response<pb::InviteResponse>, Status> {
-        Ok(Response::new(self.shared.take_invitation(&request.into_inner())))
+    async fn invite(
+        &self,
+        request: Request<pb::InviteRequest>,
+    ) -> Result<Response<pb::InviteResponse>, Status> {
+        Ok(Response::new(
+            self.shared.take_invitation(&request.into_inner()),
+        ))
     }
 
     async fn change_member(
@@ -246,13 +351,22 @@ impl Peer for PeerService {
         request: Request<pb::ChangeMemberRequest>,
     ) -> Result<Response<pb::ChangeMemberResponse>, Status> {
         let (request, sender) = opened(request);
-        self.shared.identity.admit(request.header.as_ref(), sender)?;
-        let change = MemberChange::read(&request).ok_or_else(|| refused("a change that this version does not know"))?;
-        let changed = self.shared.change_here(change, deadline_of(request.wait_ms)).await;
+        self.shared
+            .identity
+            .admit(request.header.as_ref(), sender)?;
+        let change = MemberChange::read(&request)
+            .ok_or_else(|| refused("a change that this version does not know"))?;
+        let changed = self
+            .shared
+            .change_here(change, deadline_of(request.wait_ms))
+            .await;
         Ok(Response::new(wire_outcome::change_response(changed)))
     }
 
-    async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
+    async fn status(
+        &self,
+        request: Request<pb::StatusRequest>,
+    ) -> Result<Response<pb::StatusResponse>, Status> {
         let (request, sender) = opened(request);
         let raft = self.admit(request.header.as_ref(), sender)?;
         let (term, last_log_index) = {
@@ -262,7 +376,12 @@ impl Peer for PeerService {
         };
         let applied = self.shared.applied.borrow().clone();
         let published = *self.shared.published.borrow();
-        let keys = self.shared.key_sharing.get().map(KeySharing::report).unwrap_or_default();
+        let keys = self
+            .shared
+            .key_sharing
+            .get()
+            .map(KeySharing::report)
+            .unwrap_or_default();
         Ok(Response::new(pb::StatusResponse {
             term,
             leads: self.shared.leads_with_quorum(),
@@ -276,13 +395,25 @@ impl Peer for PeerService {
             version: VERSION.to_owned(),
             admin_address: self.shared.admin_address.clone(),
             feature_level_max: FEATURE_LEVEL_MAX,
-            samples: self.shared.samples.told().iter().map(wire::sample).collect(),
+            samples: self
+                .shared
+                .samples
+                .told()
+                .iter()
+                .map(wire::sample)
+                .collect(),
             stands_aside: self.shared.divergence.aside().unwrap_or_default(),
             takes_keys: keys.takes_keys,
             key_is_configured: keys.is_configured,
             keys: keys.keys,
             shared_keys: keys.shared_keys,
-            registries: self.shared.registries.get().into_iter().map(registries::message).collect(),
+            registries: self
+                .shared
+                .registries
+                .get()
+                .into_iter()
+                .map(registries::message)
+                .collect(),
         }))
     }
 
@@ -291,9 +422,15 @@ impl Peer for PeerService {
         request: Request<pb::AwaitPublishedRequest>,
     ) -> Result<Response<pb::AwaitPublishedResponse>, Status> {
         let (request, sender) = opened(request);
-        self.shared.identity.admit(request.header.as_ref(), sender)?;
-        let deadline = Instant::now() + Duration::from_millis(request.wait_ms).min(PUBLISHED_WAIT_MAX);
-        let awaited = Awaited { revision: Revision(request.revision), endpoints_version: request.endpoints_version };
+        self.shared
+            .identity
+            .admit(request.header.as_ref(), sender)?;
+        let deadline =
+            Instant::now() + Duration::from_millis(request.wait_ms).min(PUBLISHED_WAIT_MAX);
+        let awaited = Awaited {
+            revision: Revision(request.revision),
+            endpoints_version: request.endpoints_version,
+        };
         let published = self.shared.await_published(awaited, deadline).await;
         let digest = Bytes::copy_from_slice(&published.digest.0);
         Ok(Response::new(pb::AwaitPublishedResponse {
@@ -313,29 +450,53 @@ impl Peer for PeerService {
             return Err(refused("this node does not lead"));
         }
         if request.renewed.len() > RENEWALS_MAX {
-            return Err(refused(format!("at most {RENEWALS_MAX} renewals in one call")));
+            return Err(refused(format!(
+                "at most {RENEWALS_MAX} renewals in one call"
+            )));
         }
-        self.shared.leases.take(request.renewed.into_iter().filter_map(read_renewal));
+        self.shared
+            .leases
+            .take(request.renewed.into_iter().filter_map(read_renewal));
         Ok(Response::new(pb::RenewEndpointsResponse {}))
     }
 
-    async fn share_counts(&self, request: Request<pb::ShareCountsRequest>) -> Result<Response<pb::ShareCountsResponse>, Status> {
+    async fn share_counts(
+        &self,
+        request: Request<pb::ShareCountsRequest>,
+    ) -> Result<Response<pb::ShareCountsResponse>, Status> {
         let (request, sender) = opened(request);
-        self.shared.identity.admit(request.header.as_ref(), sender)?;
+        self.shared
+            .identity
+            .admit(request.header.as_ref(), sender)?;
         if request.keys.len() > KEYS_MAX {
             return Err(refused(format!("at most {KEYS_MAX} keys in one call")));
         }
-        let sharing = self.shared.count_sharing.get().ok_or_else(|| refused("this node counts nothing yet"))?;
+        let sharing = self
+            .shared
+            .count_sharing
+            .get()
+            .ok_or_else(|| refused("this node counts nothing yet"))?;
         let sender = request.header.as_ref().map_or(0, |header| header.sender);
         Ok(Response::new(sharing.take(sender, &request)))
     }
 
-    async fn share_key(&self, request: Request<pb::ShareKeyRequest>) -> Result<Response<pb::ShareKeyResponse>, Status> {
+    async fn share_key(
+        &self,
+        request: Request<pb::ShareKeyRequest>,
+    ) -> Result<Response<pb::ShareKeyResponse>, Status> {
         let (request, sender) = opened(request);
         self.admit(request.header.as_ref(), sender)?;
-        let sharing = self.shared.key_sharing.get().ok_or_else(|| refused("this node takes no keys yet"))?;
+        let sharing = self
+            .shared
+            .key_sharing
+            .get()
+            .ok_or_else(|| refused("this node takes no keys yet"))?;
         let keys = Arc::clone(&sharing.keys);
-        self.shared.blocking.run(move || keys.add(&request.key)).await.map_err(disk_failed)?;
+        self.shared
+            .blocking
+            .run(move || keys.add(&request.key))
+            .await
+            .map_err(disk_failed)?;
         Ok(Response::new(pb::ShareKeyResponse {}))
     }
 }
@@ -350,9 +511,14 @@ impl PeerService {
     ) -> Result<SnapshotFile, Status> {
         let directory = self.shared.snapshots.clone();
         let blocking = self.shared.blocking;
-        let mut incoming = blocking.run(move || directory.receive()).await.map_err(disk_failed)?;
+        let mut incoming = blocking
+            .run(move || directory.receive())
+            .await
+            .map_err(disk_failed)?;
         while let Some(part) = next_part(&mut parts).await? {
-            let Part::Data(data) = part else { return Err(Status::invalid_argument("a snapshot has one head")) };
+            let Part::Data(data) = part else {
+                return Err(Status::invalid_argument("a snapshot has one head"));
+            };
             if incoming.byte_count() + data.len() as u64 > byte_count {
                 return Err(Status::invalid_argument("more bytes than announced"));
             }
@@ -362,7 +528,10 @@ impl PeerService {
             });
             incoming = written.await.map_err(disk_failed)?;
         }
-        let finished = blocking.run(move || Ok(incoming.finish(byte_count, crc32c))).await.map_err(disk_failed)?;
+        let finished = blocking
+            .run(move || Ok(incoming.finish(byte_count, crc32c)))
+            .await
+            .map_err(disk_failed)?;
         finished.map_err(|error| Status::internal(error.to_string()))
     }
 }
@@ -374,6 +543,9 @@ async fn next_part(parts: &mut Streaming<pb::SnapshotRequest>) -> Result<Option<
         .map_err(|_| Status::deadline_exceeded("the snapshot transfer has stalled"))??;
     match message {
         None => Ok(None),
-        Some(message) => message.part.map(Some).ok_or_else(|| Status::invalid_argument("empty part")),
+        Some(message) => message
+            .part
+            .map(Some)
+            .ok_or_else(|| Status::invalid_argument("empty part")),
     }
 }

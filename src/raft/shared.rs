@@ -30,7 +30,9 @@ use super::registries::RegistryReports;
 use crate::model::{NodeId, Published, State};
 use crate::observe::{Metrics, SchedulingGap};
 use crate::pb::peer as pb;
-use crate::store::{AppliedState, Blocking, Failure, Samples, SnapshotDirectory, StateMachine, TypeConfig};
+use crate::store::{
+    AppliedState, Blocking, Failure, Samples, SnapshotDirectory, StateMachine, TypeConfig,
+};
 
 /// The Raft core.
 pub(super) type Raft = openraft::Raft<TypeConfig, StateMachine>;
@@ -121,38 +123,63 @@ impl Shared {
         if self.storage_failed.borrow().is_some() || self.removed.borrow().is_some() {
             return None;
         }
-        self.raft.borrow().as_ref().and_then(|raft| raft.server_metrics().borrow_watched().current_leader)
+        self.raft
+            .borrow()
+            .as_ref()
+            .and_then(|raft| raft.server_metrics().borrow_watched().current_leader)
     }
 
     /// Whether this node knows a membership: its cluster is formed.
     pub(super) fn is_formed(&self) -> bool {
-        let has_members = |raft: &Raft| raft.server_metrics().borrow_watched().membership_config.nodes().next().is_some();
+        let has_members = |raft: &Raft| {
+            raft.server_metrics()
+                .borrow_watched()
+                .membership_config
+                .nodes()
+                .next()
+                .is_some()
+        };
         self.was_formed || self.raft.borrow().as_ref().is_some_and(has_members)
     }
 
     /// Whether this node leads and a quorum has followed within the lease.
     pub(super) fn leads_with_quorum(&self) -> bool {
         let raft = self.raft.borrow();
-        let Some(raft) = raft.as_ref() else { return false };
+        let Some(raft) = raft.as_ref() else {
+            return false;
+        };
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         if metrics.current_leader != Some(self.node_id()) {
             return false;
         }
-        let alone = metrics.membership_config.voter_ids().all(|id| id == self.node_id());
-        alone || metrics.last_quorum_acked.as_ref().is_some_and(|acked| acked.elapsed() < self.settings.election_timeout_max)
+        let alone = metrics
+            .membership_config
+            .voter_ids()
+            .all(|id| id == self.node_id());
+        alone
+            || metrics
+                .last_quorum_acked
+                .as_ref()
+                .is_some_and(|acked| acked.elapsed() < self.settings.election_timeout_max)
     }
 
     /// The connections to a member.
     pub(super) fn member(&self, id: NodeId) -> Result<Arc<Peer>, CallError> {
         let address = {
             let raft = self.raft.borrow();
-            let raft = raft.as_ref().ok_or_else(|| CallError::NotSent("this node has not joined a cluster".to_owned()))?;
+            let raft = raft.as_ref().ok_or_else(|| {
+                CallError::NotSent("this node has not joined a cluster".to_owned())
+            })?;
             let metrics = raft.server_metrics();
             let metrics = metrics.borrow_watched();
-            metrics.membership_config.get_node(&id).map(|member| member.peer_address.clone())
+            metrics
+                .membership_config
+                .get_node(&id)
+                .map(|member| member.peer_address.clone())
         };
-        let address = address.ok_or_else(|| CallError::NotSent(format!("node {id} is no member")))?;
+        let address =
+            address.ok_or_else(|| CallError::NotSent(format!("node {id} is no member")))?;
         self.peers.get(id, &address)
     }
 
@@ -160,7 +187,11 @@ impl Shared {
     /// it is given up, and nobody could say whether it did.
     ///
     /// Errors: there is none within `limit`, and nothing was sent.
-    pub(super) async fn connected(&self, id: NodeId, limit: Duration) -> Result<Arc<Peer>, CallError> {
+    pub(super) async fn connected(
+        &self,
+        id: NodeId,
+        limit: Duration,
+    ) -> Result<Arc<Peer>, CallError> {
         let peer = self.member(id)?;
         if !peer.is_connected() {
             let greeted = self.say_hello(peer.bulk(), id, limit).await;
@@ -178,31 +209,51 @@ impl Shared {
 
     /// One round as the leader.
     pub(super) async fn leader_round(&self) -> RoundAnswer {
-        let raft = self.raft().ok_or_else(|| "this node has not joined a cluster".to_owned())?;
-        let (read_log_id, _) = raft.get_read_log_id(ReadPolicy::ReadIndex).await.map_err(|error| {
-            // openraft's own text prints the whole membership.
-            let reason = match error {
-                RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) => "the leader did not hear from a quorum",
-                RaftError::APIError(LinearizableReadError::ForwardToLeader(_)) => "this node does not lead any more",
-                RaftError::Fatal(_) => "the raft core of this node has stopped",
-            };
-            reason.to_owned()
-        })?;
+        let raft = self
+            .raft()
+            .ok_or_else(|| "this node has not joined a cluster".to_owned())?;
+        let (read_log_id, _) =
+            raft.get_read_log_id(ReadPolicy::ReadIndex)
+                .await
+                .map_err(|error| {
+                    // openraft's own text prints the whole membership.
+                    let reason = match error {
+                        RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) => {
+                            "the leader did not hear from a quorum"
+                        }
+                        RaftError::APIError(LinearizableReadError::ForwardToLeader(_)) => {
+                            "this node does not lead any more"
+                        }
+                        RaftError::Fatal(_) => "the raft core of this node has stopped",
+                    };
+                    reason.to_owned()
+                })?;
         Ok(*read_log_id.log_id())
     }
 
     /// One round as a follower: what the leader's round finds.
     pub(super) async fn follower_round(&self) -> RoundAnswer {
-        let leader = self.leader().filter(|&id| id != self.node_id()).ok_or_else(|| "no leader".to_owned())?;
+        let leader = self
+            .leader()
+            .filter(|&id| id != self.node_id())
+            .ok_or_else(|| "no leader".to_owned())?;
         let peer = self.member(leader).map_err(|error| error.to_string())?;
         let wait_ms = ROUND_TIMEOUT.as_millis() as u64;
-        let request = pb::ReadIndexRequest { header: Some(self.identity.header(leader)), wait_ms };
+        let request = pb::ReadIndexRequest {
+            header: Some(self.identity.header(leader)),
+            wait_ms,
+        };
         let mut client = peer.control();
-        let response =
-            call(ROUND_TIMEOUT, client.read_index(request)).await.map_err(|error| format!("leader {leader}: {error}"))?;
+        let response = call(ROUND_TIMEOUT, client.read_index(request))
+            .await
+            .map_err(|error| format!("leader {leader}: {error}"))?;
         match response.result {
-            Some(pb::read_index_response::Result::ReadLogId(id)) => wire::read_log_id(&id).map_err(|error| error.to_string()),
-            Some(pb::read_index_response::Result::Unavailable(reason)) => Err(format!("leader {leader}: {reason}")),
+            Some(pb::read_index_response::Result::ReadLogId(id)) => {
+                wire::read_log_id(&id).map_err(|error| error.to_string())
+            }
+            Some(pb::read_index_response::Result::Unavailable(reason)) => {
+                Err(format!("leader {leader}: {reason}"))
+            }
             None => Err(format!("leader {leader}: empty response")),
         }
     }

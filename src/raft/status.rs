@@ -125,27 +125,44 @@ impl Shared {
             applied_index: applied.log_id.map_or(0, |id| id.index),
             ..ClusterStatus::default()
         };
-        let Some(raft) = self.raft() else { return status };
+        let Some(raft) = self.raft() else {
+            return status;
+        };
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         status.term = metrics.current_term;
         status.last_log_index = metrics.last_log_index.unwrap_or(0);
-        let committed = metrics.cluster_committed.max(metrics.local_committed).map_or(0, |id| id.index);
+        let committed = metrics
+            .cluster_committed
+            .max(metrics.local_committed)
+            .map_or(0, |id| id.index);
         status.committed_index = committed.max(self.board.applied_elsewhere());
         status.snapshot_index = metrics.snapshot.map_or(0, |id| id.index);
         status.purged_index = metrics.purged.map_or(0, |id| id.index);
         let joint = metrics.membership_config.membership().get_joint_config();
         // A node that was removed hears no more of how a change ended.
         let is_under_way = joint.len() > 1 && status.removed.is_none();
-        status.joint = is_under_way.then(|| joint.iter().map(|voters| voters.iter().copied().collect()).collect());
+        status.joint = is_under_way.then(|| {
+            joint
+                .iter()
+                .map(|voters| voters.iter().copied().collect())
+                .collect()
+        });
         let voters: Vec<NodeId> = metrics.membership_config.voter_ids().collect();
         let reports = self.board.reports();
         // A node that was removed knows the membership from before.
-        let known = metrics.membership_config.nodes().filter(|(id, _)| status.removed.is_none() || **id != status.node_id);
+        let known = metrics
+            .membership_config
+            .nodes()
+            .filter(|(id, _)| status.removed.is_none() || **id != status.node_id);
         for (&id, member) in known {
             let mut shown = MemberStatus {
                 id,
-                role: if voters.contains(&id) { Role::Voter } else { Role::Learner },
+                role: if voters.contains(&id) {
+                    Role::Voter
+                } else {
+                    Role::Learner
+                },
                 peer_address: member.peer_address.clone(),
                 admin_address: member.admin_address.clone(),
                 version: String::new(),
@@ -162,7 +179,10 @@ impl Shared {
                 shown.revision = Some(applied.state.revision());
                 shown.digest = Some(applied.state.digest());
                 shown.published = Some(self.published.borrow().revision);
-                shown.lag_entries = status.last_log_index.max(status.committed_index).saturating_sub(status.applied_index);
+                shown.lag_entries = status
+                    .last_log_index
+                    .max(status.committed_index)
+                    .saturating_sub(status.applied_index);
                 shown.reachable = true;
             } else if let Some(report) = reports.get(&id) {
                 shown.fill(report, status.last_log_index);
@@ -183,7 +203,10 @@ impl MemberStatus {
         self.lag_entries = last_log_index.saturating_sub(report.applied.map_or(0, |id| id.index));
         self.reachable = report.is_fresh();
         if self.diverged.is_none() {
-            self.diverged = report.stands_aside.as_ref().map(|why| format!("it has isolated itself: {why}"));
+            self.diverged = report
+                .stands_aside
+                .as_ref()
+                .map(|why| format!("it has isolated itself: {why}"));
         }
     }
 }

@@ -86,11 +86,15 @@ impl ClusterKeys {
     /// Their file cannot be read.
     pub fn open(dir: &Path, keyring: Arc<Keyring>) -> Result<ClusterKeys, KeyFileError> {
         let path = dir.join(FILE_NAME);
-        let failed = |source| KeyFileError::File { path: path.clone(), source };
+        let failed = |source| KeyFileError::File {
+            path: path.clone(),
+            source,
+        };
         let stored = match fs::read(&path) {
             Ok(text) => {
                 let text = Zeroizing::new(text);
-                serde_json::from_slice(&text).map_err(|error| failed(io::Error::new(io::ErrorKind::InvalidData, error)))?
+                serde_json::from_slice(&text)
+                    .map_err(|error| failed(io::Error::new(io::ErrorKind::InvalidData, error)))?
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Stored::default(),
             Err(error) => return Err(failed(error)),
@@ -98,12 +102,28 @@ impl ClusterKeys {
         let mut keys = Vec::new();
         for stored in stored.keys {
             let key = stored.bytes().and_then(|bytes| Key::derive(&bytes).ok());
-            let key = key.ok_or_else(|| failed(io::Error::new(io::ErrorKind::InvalidData, "a key is damaged")))?;
-            keys.push((ClusterKey { id: key.id.clone(), is_shared: stored.shared }, stored));
+            let key = key.ok_or_else(|| {
+                failed(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "a key is damaged",
+                ))
+            })?;
+            keys.push((
+                ClusterKey {
+                    id: key.id.clone(),
+                    is_shared: stored.shared,
+                },
+                stored,
+            ));
             keyring.add(key);
         }
         keyring.activate();
-        let opened = ClusterKeys { path, keyring, keys: Mutex::new(Arc::new(keys)), writing: Mutex::new(()) };
+        let opened = ClusterKeys {
+            path,
+            keyring,
+            keys: Mutex::new(Arc::new(keys)),
+            writing: Mutex::new(()),
+        };
         opened.seal_with_first();
         Ok(opened)
     }
@@ -136,7 +156,11 @@ impl ClusterKeys {
 
     /// The bytes of one, for another member.
     pub fn bytes(&self, id: &str) -> Option<Zeroizing<[u8; KEY_BYTES]>> {
-        self.current().iter().find(|(key, _)| key.id == id)?.1.bytes()
+        self.current()
+            .iter()
+            .find(|(key, _)| key.id == id)?
+            .1
+            .bytes()
     }
 
     /// Makes one. It seals nothing yet. Blocks.
@@ -146,7 +170,9 @@ impl ClusterKeys {
     /// The file cannot be written.
     pub fn create(&self) -> io::Result<String> {
         let mut bytes = Zeroizing::new([0; KEY_BYTES]);
-        SystemRandom::new().fill(bytes.as_mut()).map_err(|_| io::Error::other("the system's cryptography failed"))?;
+        SystemRandom::new()
+            .fill(bytes.as_mut())
+            .map_err(|_| io::Error::other("the system's cryptography failed"))?;
         self.add(bytes.as_ref())
     }
 
@@ -157,7 +183,11 @@ impl ClusterKeys {
     /// It is no key, there are too many, or the file cannot be written.
     pub fn add(&self, bytes: &[u8]) -> io::Result<String> {
         let invalid = |what| io::Error::new(io::ErrorKind::InvalidInput, what);
-        let bytes: Zeroizing<[u8; KEY_BYTES]> = Zeroizing::new(bytes.try_into().map_err(|_| invalid("a key has 32 bytes"))?);
+        let bytes: Zeroizing<[u8; KEY_BYTES]> = Zeroizing::new(
+            bytes
+                .try_into()
+                .map_err(|_| invalid("a key has 32 bytes"))?,
+        );
         let key = Key::derive(&bytes).map_err(|_| invalid("the system's cryptography failed"))?;
         let id = key.id.clone();
         let _change = self.begin_change();
@@ -168,8 +198,17 @@ impl ClusterKeys {
         if keys.len() >= KEYS_MAX {
             return Err(invalid("this node has too many keys already"));
         }
-        let stored = StoredKey { key: STANDARD.encode(bytes.as_ref()), shared: false };
-        keys.push((ClusterKey { id: id.clone(), is_shared: false }, stored));
+        let stored = StoredKey {
+            key: STANDARD.encode(bytes.as_ref()),
+            shared: false,
+        };
+        keys.push((
+            ClusterKey {
+                id: id.clone(),
+                is_shared: false,
+            },
+            stored,
+        ));
         self.replace(keys)?;
         self.keyring.add(key);
         Ok(id)
@@ -183,7 +222,12 @@ impl ClusterKeys {
     pub fn confirm(&self, id: &str) -> io::Result<()> {
         let _change = self.begin_change();
         let mut keys = Keys::clone(&self.current());
-        let Some((key, stored)) = keys.iter_mut().find(|(key, _)| key.id == id && !key.is_shared) else { return Ok(()) };
+        let Some((key, stored)) = keys
+            .iter_mut()
+            .find(|(key, _)| key.id == id && !key.is_shared)
+        else {
+            return Ok(());
+        };
         (key.is_shared, stored.shared) = (true, true);
         self.replace(keys)?;
         self.seal_with_first();
@@ -193,19 +237,32 @@ impl ClusterKeys {
     /// All nodes choose the same one.
     fn seal_with_first(&self) {
         let keys = self.current();
-        let first = keys.iter().map(|(key, _)| key).filter(|key| key.is_shared).min();
+        let first = keys
+            .iter()
+            .map(|(key, _)| key)
+            .filter(|key| key.is_shared)
+            .min();
         self.keyring.seal_with(first.map(|key| key.id.as_str()));
     }
 
     fn write(&self, keys: &[(ClusterKey, StoredKey)]) -> io::Result<()> {
-        let stored = Stored { keys: keys.iter().map(|(_, stored)| stored.clone()).collect() };
+        let stored = Stored {
+            keys: keys.iter().map(|(_, stored)| stored.clone()).collect(),
+        };
         let text = Zeroizing::new(serde_json::to_vec_pretty(&stored)?);
         let partial = self.path.with_extension("tmp");
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial)?;
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&partial)?;
         file.write_all(&text)?;
         file.sync_all()?;
         fs::rename(&partial, &self.path)?;
-        self.path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+        self.path
+            .parent()
+            .map_or(Ok(()), |dir| File::open(dir)?.sync_all())
     }
 
     /// Writes the key that seals to a new file, as [`create_key_file`](super::create_key_file) does, and gives its id. `None`: there is none.
@@ -215,9 +272,16 @@ impl ClusterKeys {
     /// The file is there, or cannot be written.
     pub fn export(&self, path: &Path) -> Result<Option<String>, KeyFileError> {
         let keys = self.current();
-        let sealing = keys.iter().filter(|(key, _)| key.is_shared).min_by(|(one, _), (other, _)| one.cmp(other));
-        let Some((key, stored)) = sealing else { return Ok(None) };
-        let bytes = stored.bytes().ok_or_else(|| KeyFileError::Content { path: self.path.clone() })?;
+        let sealing = keys
+            .iter()
+            .filter(|(key, _)| key.is_shared)
+            .min_by(|(one, _), (other, _)| one.cmp(other));
+        let Some((key, stored)) = sealing else {
+            return Ok(None);
+        };
+        let bytes = stored.bytes().ok_or_else(|| KeyFileError::Content {
+            path: self.path.clone(),
+        })?;
         write_key(path, &bytes)?;
         Ok(Some(key.id.clone()))
     }
@@ -241,7 +305,10 @@ impl ClusterKeys {
     /// The directory's own file cannot be read or written.
     pub fn import(dir: &Path, keys: &[ImportedKey]) -> Result<(), KeyFileError> {
         let present = ClusterKeys::open(dir, Arc::default())?;
-        let failed = |source| KeyFileError::File { path: present.path.clone(), source };
+        let failed = |source| KeyFileError::File {
+            path: present.path.clone(),
+            source,
+        };
         for key in keys {
             let id = present.add(key.0.as_ref()).map_err(failed)?;
             present.confirm(&id).map_err(failed)?;
@@ -277,10 +344,17 @@ mod tests {
         let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let open = |dir: &tempfile::TempDir| {
             let keyring = Arc::new(Keyring::default());
-            (ClusterKeys::open(dir.path(), Arc::clone(&keyring)).unwrap(), keyring)
+            (
+                ClusterKeys::open(dir.path(), Arc::clone(&keyring)).unwrap(),
+                keyring,
+            )
         };
         let (name, plain) = (Name::new("a").unwrap(), "secret");
-        let place = SecretLocation { kind: Kind::Certificate, name: &name, field: "f" };
+        let place = SecretLocation {
+            kind: Kind::Certificate,
+            name: &name,
+            field: "f",
+        };
         let (one, keyring) = open(&dirs[0]);
         let id = one.create().unwrap();
         keyring.activate();
@@ -289,11 +363,23 @@ mod tests {
         assert_eq!(other.add(one.bytes(&id).unwrap().as_ref()).unwrap(), id);
         one.confirm(&id).unwrap();
         let sealed = keyring.seal(place, plain, None).unwrap();
-        assert!(others.open(place, &sealed).is_err(), "not before the table is made anew");
+        assert!(
+            others.open(place, &sealed).is_err(),
+            "not before the table is made anew"
+        );
         assert!(others.activate() && others.open(place, &sealed).is_ok() && !others.activate());
         assert!(open(&dirs[1]).1.open(place, &sealed).is_ok());
-        assert_eq!(open(&dirs[0]).0.keys(), [ClusterKey { id: id.clone(), is_shared: true }]);
-        let mode = fs::metadata(dirs[0].path().join(FILE_NAME)).unwrap().permissions().mode();
+        assert_eq!(
+            open(&dirs[0]).0.keys(),
+            [ClusterKey {
+                id: id.clone(),
+                is_shared: true
+            }]
+        );
+        let mode = fs::metadata(dirs[0].path().join(FILE_NAME))
+            .unwrap()
+            .permissions()
+            .mode();
         assert_eq!(mode & 0o777, 0o600);
 
         // Out of the one cluster and into another.
@@ -306,6 +392,11 @@ mod tests {
         assert!(open(&third).1.open(place, &sealed).is_ok());
         assert!(one.add(b"short").is_err());
         fs::write(third.path().join(FILE_NAME), "{").unwrap();
-        assert!(ClusterKeys::open(third.path(), Arc::default()).unwrap_err().to_string().contains(FILE_NAME));
+        assert!(
+            ClusterKeys::open(third.path(), Arc::default())
+                .unwrap_err()
+                .to_string()
+                .contains(FILE_NAME)
+        );
     }
 }

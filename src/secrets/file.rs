@@ -59,18 +59,34 @@ pub enum KeyFileError {
 /// The file is there, or cannot be written.
 pub fn create_key_file(path: &Path) -> Result<String, KeyFileError> {
     let mut bytes = Zeroizing::new([0; KEY_BYTES]);
-    SystemRandom::new().fill(bytes.as_mut()).map_err(|_| KeyFileError::Cryptography { path: path.to_owned() })?;
+    SystemRandom::new()
+        .fill(bytes.as_mut())
+        .map_err(|_| KeyFileError::Cryptography {
+            path: path.to_owned(),
+        })?;
     write_key(path, &bytes)
 }
 
 /// Writes a key to a file that must not exist yet.
 pub(super) fn write_key(path: &Path, bytes: &[u8; KEY_BYTES]) -> Result<String, KeyFileError> {
-    let failed = |source| KeyFileError::File { path: path.to_owned(), source };
-    let key = Key::derive(bytes).map_err(|_| KeyFileError::Cryptography { path: path.to_owned() })?;
+    let failed = |source| KeyFileError::File {
+        path: path.to_owned(),
+        source,
+    };
+    let key = Key::derive(bytes).map_err(|_| KeyFileError::Cryptography {
+        path: path.to_owned(),
+    })?;
     let mut text = Zeroizing::new(STANDARD.encode(bytes));
     text.push('\n');
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(MODE).open(path).map_err(failed)?;
-    let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(MODE)
+        .open(path)
+        .map_err(failed)?;
+    let written = file
+        .write_all(text.as_bytes())
+        .and_then(|()| file.sync_all());
     written.map_err(|source| {
         // Half a key must not stay: the next attempt would refuse to overwrite it.
         let _ = fs::remove_file(path);
@@ -82,12 +98,17 @@ pub(super) fn write_key(path: &Path, bytes: &[u8; KEY_BYTES]) -> Result<String, 
 /// Reads the key of a file. Warns where others can read it too.
 pub(super) fn read_key(path: &Path) -> Result<Key, KeyFileError> {
     let bytes = read_key_bytes(path)?;
-    Key::derive(&bytes).map_err(|_| KeyFileError::Cryptography { path: path.to_owned() })
+    Key::derive(&bytes).map_err(|_| KeyFileError::Cryptography {
+        path: path.to_owned(),
+    })
 }
 
 /// The same as it stands there.
 pub(super) fn read_key_bytes(path: &Path) -> Result<Zeroizing<[u8; KEY_BYTES]>, KeyFileError> {
-    let failed = |source| KeyFileError::File { path: path.to_owned(), source };
+    let failed = |source| KeyFileError::File {
+        path: path.to_owned(),
+        source,
+    };
     let file = File::open(path).map_err(failed)?;
     let mode = file.metadata().map_err(failed)?.mode();
     if mode & READABLE_BY_OTHERS != 0 && mode & 0o777 != MOUNTED_MODE {
@@ -95,12 +116,18 @@ pub(super) fn read_key_bytes(path: &Path) -> Result<Zeroizing<[u8; KEY_BYTES]>, 
         tracing::warn!(path = %path.display(), mode, "the key file is readable by others than its owner: chmod 600 it");
     }
     let mut text = Zeroizing::new(String::with_capacity(FILE_BYTES_MAX as usize + 1));
-    let content = || KeyFileError::Content { path: path.to_owned() };
-    file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text).map_err(|error| match error.kind() {
-        io::ErrorKind::InvalidData => content(),
-        _ => failed(error),
-    })?;
-    decode(text.trim()).filter(|_| text.len() as u64 <= FILE_BYTES_MAX).ok_or_else(content)
+    let content = || KeyFileError::Content {
+        path: path.to_owned(),
+    };
+    file.take(FILE_BYTES_MAX + 1)
+        .read_to_string(&mut text)
+        .map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData => content(),
+            _ => failed(error),
+        })?;
+    decode(text.trim())
+        .filter(|_| text.len() as u64 <= FILE_BYTES_MAX)
+        .ok_or_else(content)
 }
 
 /// 32 bytes of 64 hexadecimal digits, or of base64 with or without padding.
@@ -108,9 +135,14 @@ fn decode(text: &str) -> Option<Zeroizing<[u8; KEY_BYTES]>> {
     let bytes = match text.len() == 2 * KEY_BYTES && text.is_ascii() {
         true => {
             let digits = (0..KEY_BYTES).map(|index| text.get(2 * index..2 * index + 2));
-            digits.map(|pair| u8::from_str_radix(pair?, 16).ok()).collect::<Option<Vec<u8>>>()?
+            digits
+                .map(|pair| u8::from_str_radix(pair?, 16).ok())
+                .collect::<Option<Vec<u8>>>()?
         }
-        false => STANDARD.decode(text).or_else(|_| STANDARD_NO_PAD.decode(text)).ok()?,
+        false => STANDARD
+            .decode(text)
+            .or_else(|_| STANDARD_NO_PAD.decode(text))
+            .ok()?,
     };
     let bytes = Zeroizing::new(bytes);
     let key: [u8; KEY_BYTES] = bytes.as_slice().try_into().ok()?;
@@ -128,7 +160,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
         let id = create_key_file(&path).unwrap();
-        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
         assert_eq!(read_key(&path).unwrap().id, id);
         let before = fs::read(&path).unwrap();
         let error = create_key_file(&path).unwrap_err().to_string();
@@ -146,16 +181,36 @@ mod tests {
         };
         let base64 = STANDARD.encode([7; KEY_BYTES]);
         let id = read(base64.as_bytes()).unwrap();
-        for text in [format!("  {base64}\r\n"), base64.trim_end_matches('=').to_owned(), "07".repeat(32), "07".repeat(32) + "\n"]
-        {
+        for text in [
+            format!("  {base64}\r\n"),
+            base64.trim_end_matches('=').to_owned(),
+            "07".repeat(32),
+            "07".repeat(32) + "\n",
+        ] {
             assert_eq!(read(text.as_bytes()).unwrap(), id, "{text}");
         }
         let long = format!("{base64}{}", " ".repeat(300));
-        for text in ["", "AAAA", "not a key", &"0x".repeat(32), &STANDARD.encode([7; 31]), &STANDARD.encode([7; 33]), &long] {
+        for text in [
+            "",
+            "AAAA",
+            "not a key",
+            &"0x".repeat(32),
+            &STANDARD.encode([7; 31]),
+            &STANDARD.encode([7; 33]),
+            &long,
+        ] {
             let error = read(text.as_bytes()).unwrap_err().to_string();
             assert!(error.contains("expected 32 bytes"), "{text}: {error}");
         }
-        assert!(read(&[0xff; 44]).unwrap_err().to_string().contains("expected 32 bytes"));
-        assert!(matches!(read_key(&dir.path().join("none")), Err(KeyFileError::File { .. })));
+        assert!(
+            read(&[0xff; 44])
+                .unwrap_err()
+                .to_string()
+                .contains("expected 32 bytes")
+        );
+        assert!(matches!(
+            read_key(&dir.path().join("none")),
+            Err(KeyFileError::File { .. })
+        ));
     }
 }

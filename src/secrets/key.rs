@@ -46,7 +46,9 @@ impl Key {
     /// Derives everything from the bytes of a key file.
     pub(super) fn derive(bytes: &[u8; KEY_BYTES]) -> Result<Key, Failed> {
         let root = Salt::new(HKDF_SHA256, SALT).extract(bytes);
-        let derived = |purpose: &[u8], output: &mut [u8]| root.expand(&[purpose], Length(output.len()))?.fill(output);
+        let derived = |purpose: &[u8], output: &mut [u8]| {
+            root.expand(&[purpose], Length(output.len()))?.fill(output)
+        };
         let mut id = [0; ID_BYTES];
         derived(b"id", &mut id)?;
         let mut material = Zeroizing::new([0; KEY_BYTES]);
@@ -54,7 +56,11 @@ impl Key {
         let cipher = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, material.as_ref())?);
         derived(b"digest", material.as_mut())?;
         let digest = hmac::Key::new(hmac::HMAC_SHA256, material.as_ref());
-        Ok(Key { id: hex(&id), cipher, digest })
+        Ok(Key {
+            id: hex(&id),
+            cipher,
+            digest,
+        })
     }
 
     /// The digest of `plain` at a place.
@@ -67,13 +73,22 @@ impl Key {
     }
 
     /// Nonce, cipher text and tag of `plain`.
-    pub(super) fn seal(&self, random: &dyn SecureRandom, about: &[u8], plain: &[u8]) -> Result<Vec<u8>, Failed> {
+    pub(super) fn seal(
+        &self,
+        random: &dyn SecureRandom,
+        about: &[u8],
+        plain: &[u8],
+    ) -> Result<Vec<u8>, Failed> {
         let mut nonce = [0; NONCE_LEN];
         random.fill(&mut nonce)?;
         // Room for all of it at once: a buffer that grew would leave plain text behind.
         let mut text = Vec::with_capacity(plain.len() + AES_256_GCM.tag_len());
         text.extend_from_slice(plain);
-        self.cipher.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(about), &mut text)?;
+        self.cipher.seal_in_place_append_tag(
+            Nonce::assume_unique_for_key(nonce),
+            Aad::from(about),
+            &mut text,
+        )?;
         Ok([&nonce[..], &text].concat())
     }
 
@@ -81,7 +96,14 @@ impl Key {
     pub(super) fn open(&self, about: &[u8], sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>, Failed> {
         let (nonce, text) = sealed.split_first_chunk::<NONCE_LEN>().ok_or(Failed)?;
         let mut text = Zeroizing::new(text.to_vec());
-        let length = self.cipher.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(about), &mut text)?.len();
+        let length = self
+            .cipher
+            .open_in_place(
+                Nonce::assume_unique_for_key(*nonce),
+                Aad::from(about),
+                &mut text,
+            )?
+            .len();
         text.truncate(length);
         Ok(text)
     }

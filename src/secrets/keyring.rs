@@ -30,7 +30,9 @@ pub struct SecretLocation<'a> {
 impl SecretLocation<'_> {
     /// Neither kinds, names nor fields hold a zero byte, so that no two places run together.
     fn bytes(&self) -> Vec<u8> {
-        [self.kind.as_str(), self.name.as_str(), self.field].join("\0").into_bytes()
+        [self.kind.as_str(), self.name.as_str(), self.field]
+            .join("\0")
+            .into_bytes()
     }
 }
 
@@ -61,7 +63,9 @@ pub enum OpenError {
         key_id: String,
     },
     /// It was changed, or belongs to another resource.
-    #[error("it is not what the key {key_id} sealed here: it was changed, or comes from another resource")]
+    #[error(
+        "it is not what the key {key_id} sealed here: it was changed, or comes from another resource"
+    )]
     Tampered {
         /// Which key.
         key_id: String,
@@ -102,21 +106,38 @@ impl Keyring {
     ///
     /// A file cannot be read, or holds no key.
     pub fn load(key_file: Option<&Path>, previous: &[PathBuf]) -> Result<Keyring, KeyFileError> {
-        let files = key_file.into_iter().chain(previous.iter().map(PathBuf::as_path));
-        let keys = files.map(|file| read_key(file).map(Arc::new)).collect::<Result<_, _>>()?;
-        Ok(Keyring { keys, ..Keyring::default() })
+        let files = key_file
+            .into_iter()
+            .chain(previous.iter().map(PathBuf::as_path));
+        let keys = files
+            .map(|file| read_key(file).map(Arc::new))
+            .collect::<Result<_, _>>()?;
+        Ok(Keyring {
+            keys,
+            ..Keyring::default()
+        })
     }
 
     /// A keyring with a key that is no secret, for checks whose result is thrown away.
     pub(crate) fn for_dry_runs() -> Keyring {
-        Keyring { keys: Key::derive(&[0; super::key::KEY_BYTES]).into_iter().map(Arc::new).collect(), ..Keyring::default() }
+        Keyring {
+            keys: Key::derive(&[0; super::key::KEY_BYTES])
+                .into_iter()
+                .map(Arc::new)
+                .collect(),
+            ..Keyring::default()
+        }
     }
 
     /// A keyring whose keys are made of one byte each, for tests.
     #[cfg(test)]
     pub(crate) fn of_bytes(bytes: &[u8]) -> Keyring {
-        let key = |byte: &u8| Arc::new(Key::derive(&[*byte; super::key::KEY_BYTES]).expect("a key"));
-        Keyring { keys: bytes.iter().map(key).collect(), ..Keyring::default() }
+        let key =
+            |byte: &u8| Arc::new(Key::derive(&[*byte; super::key::KEY_BYTES]).expect("a key"));
+        Keyring {
+            keys: bytes.iter().map(key).collect(),
+            ..Keyring::default()
+        }
     }
 
     /// Whether it can seal.
@@ -126,7 +147,12 @@ impl Keyring {
 
     /// The ids of its keys; the first one seals.
     pub fn key_ids(&self) -> impl Iterator<Item = String> {
-        self.keys.iter().chain(&self.cluster().active).map(|key| key.id.clone()).collect::<Vec<_>>().into_iter()
+        self.keys
+            .iter()
+            .chain(&self.cluster().active)
+            .map(|key| key.id.clone())
+            .collect::<Vec<_>>()
+            .into_iter()
     }
 
     fn cluster(&self) -> RwLockReadGuard<'_, KeysOfCluster> {
@@ -175,7 +201,12 @@ impl Keyring {
         }
         let cluster = self.cluster();
         let id = cluster.sealing.as_ref()?;
-        cluster.active.iter().chain(&cluster.waiting).find(|key| key.id == *id).cloned()
+        cluster
+            .active
+            .iter()
+            .chain(&cluster.waiting)
+            .find(|key| key.id == *id)
+            .cloned()
     }
 
     /// Seals `plain` for `place`. Where `stored` is this very secret, sealed with the key that seals now, it stays as it is: a write that
@@ -184,7 +215,12 @@ impl Keyring {
     /// # Errors
     ///
     /// There is no key.
-    pub fn seal(&self, place: SecretLocation<'_>, plain: &str, stored: Option<&SealedSecret>) -> Result<SealedSecret, SealError> {
+    pub fn seal(
+        &self,
+        place: SecretLocation<'_>,
+        plain: &str,
+        stored: Option<&SealedSecret>,
+    ) -> Result<SealedSecret, SealError> {
         let key = self.sealing().ok_or(SealError::NoKey)?;
         let at = place.bytes();
         let digest = key.digest(&at, plain.as_bytes());
@@ -197,7 +233,11 @@ impl Keyring {
         }
         let sealed = key.seal(&SystemRandom::new(), &about(&at, &digest), plain.as_bytes());
         let sealed = sealed.map_err(|_| SealError::Cryptography)?;
-        Ok(SealedSecret { sealed: STANDARD.encode(sealed), key_id: key.id.clone(), digest })
+        Ok(SealedSecret {
+            sealed: STANDARD.encode(sealed),
+            key_id: key.id.clone(),
+            digest,
+        })
     }
 
     /// Opens what was sealed for `place`.
@@ -205,12 +245,24 @@ impl Keyring {
     /// # Errors
     ///
     /// The key is not here, or it is not what was sealed.
-    pub fn open(&self, place: SecretLocation<'_>, sealed: &SealedSecret) -> Result<Zeroizing<Vec<u8>>, OpenError> {
+    pub fn open(
+        &self,
+        place: SecretLocation<'_>,
+        sealed: &SealedSecret,
+    ) -> Result<Zeroizing<Vec<u8>>, OpenError> {
         let key_id = || sealed.key_id.clone();
-        let key = self.keys.iter().chain(&self.cluster().active).find(|key| key.id == sealed.key_id).cloned();
+        let key = self
+            .keys
+            .iter()
+            .chain(&self.cluster().active)
+            .find(|key| key.id == sealed.key_id)
+            .cloned();
         let key = key.ok_or_else(|| OpenError::UnknownKey { key_id: key_id() })?;
-        let text = STANDARD.decode(&sealed.sealed).map_err(|_| OpenError::Tampered { key_id: key_id() })?;
-        key.open(&about(&place.bytes(), &sealed.digest), &text).map_err(|_| OpenError::Tampered { key_id: key_id() })
+        let text = STANDARD
+            .decode(&sealed.sealed)
+            .map_err(|_| OpenError::Tampered { key_id: key_id() })?;
+        key.open(&about(&place.bytes(), &sealed.digest), &text)
+            .map_err(|_| OpenError::Tampered { key_id: key_id() })
     }
 
     /// A digest of `bytes` that nobody without the key that seals can try guesses on; `None`: there is no key.
@@ -231,7 +283,11 @@ mod tests {
     const PLAIN: &str = "-----BEGIN PRIVATE KEY-----";
 
     fn place<'a>(name: &'a Name, field: &'a str) -> SecretLocation<'a> {
-        SecretLocation { kind: Kind::Certificate, name, field }
+        SecretLocation {
+            kind: Kind::Certificate,
+            name,
+            field,
+        }
     }
 
     #[test]
@@ -239,27 +295,60 @@ mod tests {
         let (a, b) = (Name::new("a").unwrap(), Name::new("b").unwrap());
         let ring = Keyring::of_bytes(&[1, 2]);
         let sealed = ring.seal(place(&a, "f"), PLAIN, None).unwrap();
-        assert_eq!(ring.open(place(&a, "f"), &sealed).unwrap().as_slice(), PLAIN.as_bytes());
+        assert_eq!(
+            ring.open(place(&a, "f"), &sealed).unwrap().as_slice(),
+            PLAIN.as_bytes()
+        );
         let tampered = |place, sealed: &SealedSecret| {
-            assert!(matches!(ring.open(place, sealed), Err(OpenError::Tampered { .. })), "{place:?} {sealed:?}");
+            assert!(
+                matches!(ring.open(place, sealed), Err(OpenError::Tampered { .. })),
+                "{place:?} {sealed:?}"
+            );
         };
         tampered(place(&b, "f"), &sealed);
         tampered(place(&a, "g"), &sealed);
-        tampered(SecretLocation { kind: Kind::Service, ..place(&a, "f") }, &sealed);
+        tampered(
+            SecretLocation {
+                kind: Kind::Service,
+                ..place(&a, "f")
+            },
+            &sealed,
+        );
         tampered(
             place(&a, "f"),
-            &SealedSecret { digest: ring.seal(place(&a, "f"), "x", None).unwrap().digest, ..sealed.clone() },
+            &SealedSecret {
+                digest: ring.seal(place(&a, "f"), "x", None).unwrap().digest,
+                ..sealed.clone()
+            },
         );
         let other = ring.key_ids().nth(1).unwrap().to_owned();
-        tampered(place(&a, "f"), &SealedSecret { key_id: other, ..sealed.clone() });
+        tampered(
+            place(&a, "f"),
+            &SealedSecret {
+                key_id: other,
+                ..sealed.clone()
+            },
+        );
         for text in ["", "AA==", "not base64"] {
-            tampered(place(&a, "f"), &SealedSecret { sealed: text.to_owned(), ..sealed.clone() });
+            tampered(
+                place(&a, "f"),
+                &SealedSecret {
+                    sealed: text.to_owned(),
+                    ..sealed.clone()
+                },
+            );
         }
         let bytes = STANDARD.decode(&sealed.sealed).unwrap();
         for index in 0..bytes.len() {
             let mut changed = bytes.clone();
             changed[index] ^= 1;
-            tampered(place(&a, "f"), &SealedSecret { sealed: STANDARD.encode(changed), ..sealed.clone() });
+            tampered(
+                place(&a, "f"),
+                &SealedSecret {
+                    sealed: STANDARD.encode(changed),
+                    ..sealed.clone()
+                },
+            );
         }
     }
 
@@ -270,16 +359,38 @@ mod tests {
         let (old, both) = (Keyring::of_bytes(&[1]), Keyring::of_bytes(&[2, 1]));
         let sealed = old.seal(at, PLAIN, None).unwrap();
         assert_eq!(old.seal(at, PLAIN, Some(&sealed)).unwrap(), sealed);
-        assert_ne!(old.seal(at, PLAIN, None).unwrap().sealed, sealed.sealed, "each nonce is another one");
+        assert_ne!(
+            old.seal(at, PLAIN, None).unwrap().sealed,
+            sealed.sealed,
+            "each nonce is another one"
+        );
         let changed = old.seal(at, "other", Some(&sealed)).unwrap();
         assert_ne!(changed.digest, sealed.digest);
         assert_eq!(both.open(at, &sealed).unwrap().as_slice(), PLAIN.as_bytes());
         let again = both.seal(at, PLAIN, Some(&sealed)).unwrap();
-        assert_ne!((&again.key_id, &again.digest), (&sealed.key_id, &sealed.digest));
-        assert_eq!(old.open(at, &again), Err(OpenError::UnknownKey { key_id: again.key_id.clone() }));
-        assert_eq!(Keyring::default().seal(at, PLAIN, None), Err(SealError::NoKey));
-        let damaged = SealedSecret { sealed: "AAAA".to_owned(), ..sealed };
-        assert_ne!(old.seal(at, PLAIN, Some(&damaged)).unwrap().sealed, damaged.sealed, "what does not open is not kept");
+        assert_ne!(
+            (&again.key_id, &again.digest),
+            (&sealed.key_id, &sealed.digest)
+        );
+        assert_eq!(
+            old.open(at, &again),
+            Err(OpenError::UnknownKey {
+                key_id: again.key_id.clone()
+            })
+        );
+        assert_eq!(
+            Keyring::default().seal(at, PLAIN, None),
+            Err(SealError::NoKey)
+        );
+        let damaged = SealedSecret {
+            sealed: "AAAA".to_owned(),
+            ..sealed
+        };
+        assert_ne!(
+            old.seal(at, PLAIN, Some(&damaged)).unwrap().sealed,
+            damaged.sealed,
+            "what does not open is not kept"
+        );
     }
 
     #[test]

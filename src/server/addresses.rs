@@ -34,13 +34,23 @@ impl Bound {
             sites.push(site);
             listeners.push(bound);
         }
-        Ok(Bound { peer, admin, sites, listeners })
+        Ok(Bound {
+            peer,
+            admin,
+            sites,
+            listeners,
+        })
     }
 
     /// Where they are, ports resolved.
     pub(super) fn addresses(&self) -> Result<Addresses, ServerError> {
-        let local = |listener: &TcpListener| listener.local_addr().map_err(system("a bound address"));
-        Ok(Addresses { peer: local(&self.peer)?, admin: local(&self.admin)?, listeners: by_name(&self.sites) })
+        let local =
+            |listener: &TcpListener| listener.local_addr().map_err(system("a bound address"));
+        Ok(Addresses {
+            peer: local(&self.peer)?,
+            admin: local(&self.admin)?,
+            listeners: by_name(&self.sites),
+        })
     }
 }
 
@@ -58,10 +68,18 @@ impl Group {
     /// Listeners by their address. Those of port 0 each get a port of their own.
     pub(super) fn all(listeners: &[ListenerConfig]) -> Vec<Group> {
         let mut groups: Vec<Group> = Vec::new();
-        let has_ipv4 = |port| listeners.iter().any(|other| other.address == SocketAddr::from(([0; 4], port)));
-        let is_ipv6_only = |address: SocketAddr| address.is_ipv6() && address.port() != 0 && has_ipv4(address.port());
+        let has_ipv4 = |port| {
+            listeners
+                .iter()
+                .any(|other| other.address == SocketAddr::from(([0; 4], port)))
+        };
+        let is_ipv6_only = |address: SocketAddr| {
+            address.is_ipv6() && address.port() != 0 && has_ipv4(address.port())
+        };
         for (index, listener) in listeners.iter().enumerate() {
-            let is_shared = |group: &&mut Group| listener.address.port() != 0 && group.address() == listener.address;
+            let is_shared = |group: &&mut Group| {
+                listener.address.port() != 0 && group.address() == listener.address
+            };
             match groups.iter_mut().find(is_shared) {
                 Some(group) => {
                     group.places.push(index);
@@ -95,7 +113,9 @@ impl Group {
     pub(super) fn options(&self) -> Result<(ListenerOptions, Vec<ListenerOptions>), ServerError> {
         let first = options(self.places[0], &self.listeners[0])?;
         let rest = self.places.iter().zip(&self.listeners).skip(1);
-        let sharing = rest.map(|(place, listener)| options(*place, listener)).collect::<Result<_, _>>()?;
+        let sharing = rest
+            .map(|(place, listener)| options(*place, listener))
+            .collect::<Result<_, _>>()?;
         Ok((first, sharing))
     }
 
@@ -106,14 +126,36 @@ impl Group {
     /// It cannot be had, or a listener cannot speak TLS as it is told.
     pub(super) fn bind(self, workers: usize) -> Result<(Site, BoundListener), ServerError> {
         let options = self.options()?;
-        let bind = if self.is_ipv6_only { proxy::bind_ipv6_only } else { proxy::bind };
-        let bound = bind(options.0.clone(), self.address(), workers).map_err(|BindError { address, source, .. }| {
-            let key = format!("listener[{}].address", self.places[0]);
-            ServerError::Bind { key, address, source }
-        });
+        let bind = if self.is_ipv6_only {
+            proxy::bind_ipv6_only
+        } else {
+            proxy::bind
+        };
+        let bound = bind(options.0.clone(), self.address(), workers).map_err(
+            |BindError {
+                 address, source, ..
+             }| {
+                let key = format!("listener[{}].address", self.places[0]);
+                ServerError::Bind {
+                    key,
+                    address,
+                    source,
+                }
+            },
+        );
         let mut bound = bound?;
-        options.1.iter().for_each(|options| bound.share(options.clone()));
-        Ok((Site { address: bound.address(), listeners: self.listeners, options }, bound))
+        options
+            .1
+            .iter()
+            .for_each(|options| bound.share(options.clone()));
+        Ok((
+            Site {
+                address: bound.address(),
+                listeners: self.listeners,
+                options,
+            },
+            bound,
+        ))
     }
 }
 
@@ -131,7 +173,10 @@ pub(super) struct Site {
 pub(super) fn by_name(sites: &[Site]) -> BTreeMap<String, SocketAddr> {
     let named = |site: &Site| {
         let address = site.address;
-        site.listeners.iter().map(|listener| (listener.name.clone(), address)).collect::<Vec<_>>()
+        site.listeners
+            .iter()
+            .map(|listener| (listener.name.clone(), address))
+            .collect::<Vec<_>>()
     };
     sites.iter().flat_map(named).collect()
 }
@@ -149,24 +194,42 @@ impl Addresses {
     /// Writes `addresses.json` into `dir`: whole or not at all, so that a reader never sees half of it.
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
         let (path, temporary) = (dir.join("addresses.json"), dir.join("addresses.json.new"));
-        fs::write(&temporary, format!("{}\n", serde_json::to_string_pretty(self)?))?;
+        fs::write(
+            &temporary,
+            format!("{}\n", serde_json::to_string_pretty(self)?),
+        )?;
         fs::rename(temporary, path)
     }
 }
 
 async fn listen(key: &str, address: SocketAddr) -> Result<TcpListener, ServerError> {
     let bound = TcpListener::bind(address).await;
-    bound.map_err(|source| ServerError::Bind { key: key.to_owned(), address, source })
+    bound.map_err(|source| ServerError::Bind {
+        key: key.to_owned(),
+        address,
+        source,
+    })
 }
 
 /// Networks by their first address and the length of their prefix.
 pub(super) fn trusted_proxies(config: &ListenerConfig) -> Vec<(IpAddr, u8)> {
-    config.trusted_proxies.iter().map(|network| (network.network(), network.prefix_len())).collect()
+    config
+        .trusted_proxies
+        .iter()
+        .map(|network| (network.network(), network.prefix_len()))
+        .collect()
 }
 
 fn options(index: usize, config: &ListenerConfig) -> Result<ListenerOptions, ServerError> {
-    let tls = config.tls.as_ref().map(|tls| Tls::new(tls, config.http2)).transpose();
-    let tls = tls.map_err(|source| ServerError::Tls { key: format!("listener[{index}].tls.{}", source.key()), source })?;
+    let tls = config
+        .tls
+        .as_ref()
+        .map(|tls| Tls::new(tls, config.http2))
+        .transpose();
+    let tls = tls.map_err(|source| ServerError::Tls {
+        key: format!("listener[{index}].tls.{}", source.key()),
+        source,
+    })?;
     Ok(ListenerOptions {
         tls,
         name: config.name.clone(),

@@ -28,9 +28,17 @@ pub(super) struct AdminThreads {
 
 impl AdminThreads {
     /// Serves the API of `state` on `listener`.
-    pub(super) fn start(listener: TcpListener, secured: Option<Secured>, state: AdminState) -> io::Result<AdminThreads> {
+    pub(super) fn start(
+        listener: TcpListener,
+        secured: Option<Secured>,
+        state: AdminState,
+    ) -> io::Result<AdminThreads> {
         let mut builder = Builder::new_multi_thread();
-        builder.worker_threads(ADMIN_THREADS).max_blocking_threads(BLOCKING_THREADS_MAX).thread_name("admin").enable_all();
+        builder
+            .worker_threads(ADMIN_THREADS)
+            .max_blocking_threads(BLOCKING_THREADS_MAX)
+            .thread_name("admin")
+            .enable_all();
         let runtime = builder.build()?;
         let listener = listener.into_std()?;
         let stopping = CancellationToken::new();
@@ -39,10 +47,21 @@ impl AdminThreads {
             // Its new connections must wake these threads and not those that bound it.
             let listener = TcpListener::from_std(listener)?;
             let dismissed = state.metrics.admin_connections_dismissed.clone();
-            admin::serve(listener, secured, admin::router(state), dismissed, stopped.cancelled_owned()).await;
+            admin::serve(
+                listener,
+                secured,
+                admin::router(state),
+                dismissed,
+                stopped.cancelled_owned(),
+            )
+            .await;
             Ok(())
         });
-        Ok(AdminThreads { runtime: Some(runtime), serving, stopping })
+        Ok(AdminThreads {
+            runtime: Some(runtime),
+            serving,
+            stopping,
+        })
     }
 
     /// Takes no more calls and finishes those under way.

@@ -36,27 +36,48 @@ pub(super) struct Certificates {
 
 impl Certificates {
     /// Reads what the configuration names.
-    pub(super) async fn load(config: &NodeConfig, metrics: &Metrics) -> Result<Certificates, ServerError> {
+    pub(super) async fn load(
+        config: &NodeConfig,
+        metrics: &Metrics,
+    ) -> Result<Certificates, ServerError> {
         let (peer, admin) = (config.cluster.tls.clone(), config.admin.tls.clone());
         let cluster = config.cluster.name.clone();
         let read = task::spawn_blocking(move || {
             let peer = peer.map(|files| read_peer(files, &cluster)).transpose();
-            let peer = peer.map_err(|source| ServerError::Certificates { section: PEER, source })?;
+            let peer = peer.map_err(|source| ServerError::Certificates {
+                section: PEER,
+                source,
+            })?;
             let admin = admin.map(read_admin).transpose();
-            let admin = admin.map_err(|source| ServerError::Certificates { section: ADMIN, source })?;
+            let admin = admin.map_err(|source| ServerError::Certificates {
+                section: ADMIN,
+                source,
+            })?;
             Ok::<_, ServerError>((peer, admin))
         });
-        let (peer, admin) = read.await.map_err(|panic| system("reading certificates")(std::io::Error::other(panic)))??;
-        let certificates = Certificates { peer, admin, metrics: metrics.clone() };
+        let (peer, admin) = read
+            .await
+            .map_err(|panic| system("reading certificates")(std::io::Error::other(panic)))??;
+        let certificates = Certificates {
+            peer,
+            admin,
+            metrics: metrics.clone(),
+        };
         certificates.tell();
         Ok(certificates)
     }
 
     /// This node's id: what the configuration says, or else the certificate. Both must agree.
-    pub(super) fn node_id(&self, configured: Option<NodeId>) -> Result<Option<NodeId>, ServerError> {
+    pub(super) fn node_id(
+        &self,
+        configured: Option<NodeId>,
+    ) -> Result<Option<NodeId>, ServerError> {
         match (configured, self.peer.as_ref().map(|peer| peer.node_id())) {
             (Some(configured), Some(certified)) if configured != certified => {
-                Err(ServerError::OtherNode { configured, certified })
+                Err(ServerError::OtherNode {
+                    configured,
+                    certified,
+                })
             }
             (configured, certified) => Ok(configured.or(certified)),
         }
@@ -105,9 +126,20 @@ impl Certificates {
 
     /// Says until when the certificates hold.
     fn tell(&self) {
-        let peer = self.peer.as_ref().map(|peer| (PEER, peer.validity(), &self.metrics.peer_certificate_expiry));
-        let admin = self.admin.as_ref().map(|admin| (ADMIN, admin.validity(), &self.metrics.admin_certificate_expiry));
-        peer.into_iter().chain(admin).for_each(|(section, validity, gauge)| tell_of(section, validity, gauge));
+        let peer = self
+            .peer
+            .as_ref()
+            .map(|peer| (PEER, peer.validity(), &self.metrics.peer_certificate_expiry));
+        let admin = self.admin.as_ref().map(|admin| {
+            (
+                ADMIN,
+                admin.validity(),
+                &self.metrics.admin_certificate_expiry,
+            )
+        });
+        peer.into_iter()
+            .chain(admin)
+            .for_each(|(section, validity, gauge)| tell_of(section, validity, gauge));
     }
 }
 
@@ -119,20 +151,37 @@ fn tell_of(section: &'static str, validity: Validity, gauge: &Gauge) {
     }
 }
 
-fn read_peer(PeerTlsConfig { ca, cert, key }: PeerTlsConfig, cluster: &str) -> Result<Arc<PeerTls>, FileError> {
+fn read_peer(
+    PeerTlsConfig { ca, cert, key }: PeerTlsConfig,
+    cluster: &str,
+) -> Result<Arc<PeerTls>, FileError> {
     warn_of_readers(PEER, &key);
     PeerTls::load(PeerFiles { ca, cert, key }, cluster).map(Arc::new)
 }
 
-fn read_admin(AdminTlsConfig { cert, key, client_ca }: AdminTlsConfig) -> Result<Arc<AdminTls>, FileError> {
+fn read_admin(
+    AdminTlsConfig {
+        cert,
+        key,
+        client_ca,
+    }: AdminTlsConfig,
+) -> Result<Arc<AdminTls>, FileError> {
     warn_of_readers(ADMIN, &key);
-    AdminTls::load(AdminFiles { cert, key, client_ca }).map(Arc::new)
+    AdminTls::load(AdminFiles {
+        cert,
+        key,
+        client_ca,
+    })
+    .map(Arc::new)
 }
 
 /// A key that everybody on the machine can read is none. One that cannot be looked at is an error of its reader.
 fn warn_of_readers(section: &'static str, key: &Path) {
     let mode = key.metadata().map(|found| found.permissions().mode());
     if mode.is_ok_and(|mode| mode & 0o004 != 0) {
-        warn!("configuration key `{section}.key`: every user of this host can read {}: chmod 600", key.display());
+        warn!(
+            "configuration key `{section}.key`: every user of this host can read {}: chmod 600",
+            key.display()
+        );
     }
 }

@@ -43,14 +43,22 @@ async fn up_to_date(node: &Node) {
 async fn from_disk(node: &Node, deadline: Instant) {
     sleep_until(deadline).await;
     if node.status().removed.is_some() {
-        warn!("no table: this node was removed from the cluster, and its listeners refuse connections");
+        warn!(
+            "no table: this node was removed from the cluster, and its listeners refuse connections"
+        );
         return std::future::pending().await;
     }
     let mut applied = node.applied();
     if !has_member(&applied.borrow(), node.node_id()) {
-        info!("no table yet: the listeners refuse connections until this node is a member of a cluster");
+        info!(
+            "no table yet: the listeners refuse connections until this node is a member of a cluster"
+        );
     }
-    if applied.wait_for(|applied| has_member(applied, node.node_id())).await.is_err() {
+    if applied
+        .wait_for(|applied| has_member(applied, node.node_id()))
+        .await
+        .is_err()
+    {
         std::future::pending::<()>().await;
     }
 }
@@ -70,8 +78,14 @@ mod tests {
     fn history_from_before_a_node_was_let_in_is_not_served() {
         let members = BTreeMap::from([(1, Member::default()), (2, Member::default())]);
         let membership = Membership::new(vec![[1].into()], members).unwrap();
-        let applied = AppliedState { membership: StoredMembership::new(None, membership), ..AppliedState::default() };
-        assert!([1, 2].into_iter().all(|id| has_member(&applied, id)), "voters and learners");
+        let applied = AppliedState {
+            membership: StoredMembership::new(None, membership),
+            ..AppliedState::default()
+        };
+        assert!(
+            [1, 2].into_iter().all(|id| has_member(&applied, id)),
+            "voters and learners"
+        );
         assert!(!has_member(&applied, 3));
         assert!(!has_member(&AppliedState::default(), 1));
     }

@@ -19,14 +19,18 @@ static IS_DISABLED_HERE: AtomicBool = AtomicBool::new(false);
 /// Goes without huge pages until there is a large table. To be called before the process has allocated much.
 pub fn disable_huge_pages() {
     // Who started the process may have decided it already, also for a large table.
-    if matches!(transparent_huge_pages_are_disabled(), Ok(false)) && disable_transparent_huge_pages(true).is_ok() {
+    if matches!(transparent_huge_pages_are_disabled(), Ok(false))
+        && disable_transparent_huge_pages(true).is_ok()
+    {
         IS_DISABLED_HERE.store(true, Ordering::Relaxed);
     }
 }
 
 /// Takes that back once the state is large.
 pub(super) async fn enable_for_large_table(mut states: watch::Receiver<State>) {
-    if !IS_DISABLED_HERE.load(Ordering::Relaxed) || states.wait_for(|state| state.len() >= LARGE).await.is_err() {
+    if !IS_DISABLED_HERE.load(Ordering::Relaxed)
+        || states.wait_for(|state| state.len() >= LARGE).await.is_err()
+    {
         return;
     }
     let enabled = disable_transparent_huge_pages(false);

@@ -48,7 +48,9 @@ use self::certificates::Certificates;
 use self::error::system;
 use self::sinks::Sinks;
 use crate::admin::{self, AdminState, Callers, Phase, Secured};
-use crate::config::{AdminToken, ClusterConfig, ConfigError, ListenerConfig, NodeConfig, OnStorageFailure};
+use crate::config::{
+    AdminToken, ClusterConfig, ConfigError, ListenerConfig, NodeConfig, OnStorageFailure,
+};
 use crate::descriptors;
 use crate::discovery::{self, Discovery};
 use crate::issuers::Issuers;
@@ -86,7 +88,11 @@ const HAND_OVER_DEADLINE: Duration = Duration::from_secs(1);
 /// The system gives no threads.
 pub fn runtime() -> Result<Runtime, ServerError> {
     let mut builder = Builder::new_multi_thread();
-    builder.worker_threads(CONTROL_THREADS).thread_name("control").on_thread_start(priorities()).enable_all();
+    builder
+        .worker_threads(CONTROL_THREADS)
+        .thread_name("control")
+        .on_thread_start(priorities())
+        .enable_all();
     builder.build().map_err(system("the control runtime"))
 }
 
@@ -100,7 +106,11 @@ fn priorities() -> impl Fn() + Send + Sync + 'static {
     move || {
         // The runtime starts its workers before any other thread.
         let is_control = started.fetch_add(1, Ordering::Relaxed) < CONTROL_THREADS;
-        let wanted = if is_control { own - CONTROL_PRECEDENCE } else { own };
+        let wanted = if is_control {
+            own - CONTROL_PRECEDENCE
+        } else {
+            own
+        };
         if let Err(error) = rustix::process::setpriority_process(None, wanted) {
             tracing::debug!(%error, "control threads run at the priority of everything else");
         }
@@ -115,7 +125,11 @@ pub type Reread = Arc<dyn Fn() -> Result<NodeConfig, ConfigError> + Send + Sync>
 /// # Errors
 ///
 /// The node cannot start, can never belong to its cluster, or its disk failed and the configuration says to exit then.
-pub async fn run(config: NodeConfig, reread: Reread, shutdown: impl Future<Output = ()>) -> Result<(), ServerError> {
+pub async fn run(
+    config: NodeConfig,
+    reread: Reread,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), ServerError> {
     run_announced(config, reread, shutdown, |_| {}).await
 }
 
@@ -145,7 +159,11 @@ pub async fn run_announced(
 /// Lets the process open as many files as it may, and says where these are too few for the connections that its listeners take.
 fn limit_files(config: &NodeConfig) -> Result<(), ServerError> {
     let allowed = descriptors::raise_limit().map_err(system("the limit of open files"))?;
-    let wanted: usize = config.listeners.iter().map(|listener| listener.connections_max).sum();
+    let wanted: usize = config
+        .listeners
+        .iter()
+        .map(|listener| listener.connections_max)
+        .sum();
     if wanted > allowed {
         tracing::warn!(
             allowed,
@@ -199,7 +217,9 @@ impl Server {
             info!(data_dir = %preflight::absolute(&config.data_dir).display(), "forming a new cluster: the data directory is empty");
         }
         let opened = open_store(&config, node_id, &metrics).await?;
-        addresses.write(&config.data_dir).map_err(system("addresses.json in the data directory"))?;
+        addresses
+            .write(&config.data_dir)
+            .map_err(system("addresses.json in the data directory"))?;
         let cluster_keys = Arc::new(ClusterKeys::open(&config.data_dir, Arc::clone(&keyring))?);
         let sinks = Sinks::open(&config, &metrics)?;
         let mut tasks = JoinSet::new();
@@ -208,18 +228,30 @@ impl Server {
         let live = Arc::new(Live::with_keyring(keyring));
         // Before the node, which reads the log first: meanwhile the table is made of what the snapshot holds.
         let (gate, begin) = oneshot::channel();
-        let publisher = Publisher::start(opened.states.clone(), begin, Arc::clone(&live), metrics.clone());
+        let publisher = Publisher::start(
+            opened.states.clone(),
+            begin,
+            Arc::clone(&live),
+            metrics.clone(),
+        );
         let publisher = publisher.map_err(system("the publisher's thread"))?;
         let transport = match certificates.peer.clone() {
             None => Transport::Tcp(bound.peer),
-            Some(identity) => Transport::Tls { listener: bound.peer, identity },
+            Some(identity) => Transport::Tls {
+                listener: bound.peer,
+                identity,
+            },
         };
         let node = Node::start(NodeOptions {
             node_id,
             cluster_name: config.cluster.name.clone(),
             initial_members: config.cluster.initial_members.clone(),
             join: config.cluster.join.clone(),
-            peer_address: config.cluster.advertise.clone().unwrap_or_else(|| addresses.peer.to_string()),
+            peer_address: config
+                .cluster
+                .advertise
+                .clone()
+                .unwrap_or_else(|| addresses.peer.to_string()),
             settings: raft_settings(&config),
             opened,
             admin_address: advertised_admin(&config, &addresses),
@@ -230,15 +262,28 @@ impl Server {
         })
         .await?;
         node.share_keys(cluster_keys, certificates.peer.is_some());
-        let options = discovery::Options { node: node.clone(), live: Arc::clone(&live), metrics: metrics.clone() };
-        let discovery = Discovery::start(options).map_err(system("the thread that follows registries"))?;
-        tasks.spawn(series::free_unused(node.clone(), Arc::clone(&live), metrics.clone()));
+        let options = discovery::Options {
+            node: node.clone(),
+            live: Arc::clone(&live),
+            metrics: metrics.clone(),
+        };
+        let discovery =
+            Discovery::start(options).map_err(system("the thread that follows registries"))?;
+        tasks.spawn(series::free_unused(
+            node.clone(),
+            Arc::clone(&live),
+            metrics.clone(),
+        ));
         let phase = watch::Sender::new(Phase::Starting);
         let endpoints = Arc::new(EndpointRegistry::new());
         let issuer_keys = Arc::new(IssuerKeys::default());
         let limits = Arc::new(Limits::default());
         node.share_limits(Arc::clone(&limits));
-        let issuers = Issuers { live: Arc::clone(&live), keys: Arc::clone(&issuer_keys), metrics: metrics.clone() };
+        let issuers = Issuers {
+            live: Arc::clone(&live),
+            keys: Arc::clone(&issuer_keys),
+            metrics: metrics.clone(),
+        };
         tasks.spawn(issuers.follow(config.data_dir.join("issuer-keys.json")));
         let explained = watch::Sender::new(config.listeners.iter().map(explain).collect());
         let state = AdminState {
@@ -252,8 +297,12 @@ impl Server {
             listeners: explained.subscribe(),
             phase: phase.subscribe(),
         };
-        let secured = certificates.admin.clone().map(|tls| Secured { tls, failures: metrics.node_tls_failures.clone() });
-        let admin = AdminThreads::start(bound.admin, secured, state).map_err(system("the admin API's threads"))?;
+        let secured = certificates.admin.clone().map(|tls| Secured {
+            tls,
+            failures: metrics.node_tls_failures.clone(),
+        });
+        let admin = AdminThreads::start(bound.admin, secured, state)
+            .map_err(system("the admin API's threads"))?;
         let (gate, listeners, sites, proxy) = (Some(gate), bound.listeners, bound.sites, None);
         Ok(Server {
             config,
@@ -329,7 +378,9 @@ impl Server {
     }
 
     fn start_proxy(&mut self) -> Result<(), ServerError> {
-        let sinks = self.sinks.start(&self.config, self.node.node_id(), &self.metrics)?;
+        let sinks = self
+            .sinks
+            .start(&self.config, self.node.node_id(), &self.metrics)?;
         let options = ProxyOptions {
             listeners: std::mem::take(&mut self.listeners),
             live: Arc::clone(&self.live),
@@ -344,13 +395,21 @@ impl Server {
         self.phase.send_replace(Phase::Serving);
         let revision = self.live.load().revision;
         let addresses = &self.addresses;
-        let proxy = addresses.listeners.values().map(ToString::to_string).collect::<Vec<_>>().join(",");
+        let proxy = addresses
+            .listeners
+            .values()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(",");
         info!(node = self.node.node_id(), %proxy, admin = %addresses.admin, peer = %addresses.peer, %revision, "ready");
         Ok(())
     }
 
     fn storage_failed(&self, reason: String) -> Result<(), ServerError> {
-        error!(reason, "storage failed: this node does not take part in Raft until it is restarted");
+        error!(
+            reason,
+            "storage failed: this node does not take part in Raft until it is restarted"
+        );
         match self.config.on_storage_failure {
             OnStorageFailure::Exit => Err(ServerError::StorageFailed(reason)),
             OnStorageFailure::Serve => Ok(()),
@@ -362,9 +421,16 @@ impl Server {
         info!(node = self.node.node_id(), "stopping");
         self.phase.send_replace(Phase::Draining);
         // Load balancers need a moment to see that the node is not ready.
-        let drain_timeouts = self.config.listeners.iter().map(|listener| listener.drain_timeout);
-        let accept_until = Instant::now() + drain_timeouts.fold(self.config.shutdown_delay, Duration::min);
-        self.node.hand_over(Instant::now() + HAND_OVER_DEADLINE).await;
+        let drain_timeouts = self
+            .config
+            .listeners
+            .iter()
+            .map(|listener| listener.drain_timeout);
+        let accept_until =
+            Instant::now() + drain_timeouts.fold(self.config.shutdown_delay, Duration::min);
+        self.node
+            .hand_over(Instant::now() + HAND_OVER_DEADLINE)
+            .await;
         if let Some(proxy) = self.proxy {
             tokio::time::sleep_until(accept_until).await;
             proxy.drain().await;
@@ -398,7 +464,11 @@ async fn reason_of(reasons: &mut watch::Receiver<Option<String>>) -> String {
     }
 }
 
-async fn open_store(config: &NodeConfig, node_id: Option<NodeId>, metrics: &Metrics) -> Result<store::Opened, ServerError> {
+async fn open_store(
+    config: &NodeConfig,
+    node_id: Option<NodeId>,
+    metrics: &Metrics,
+) -> Result<store::Opened, ServerError> {
     let options = StoreOptions {
         dir: config.data_dir.clone(),
         node_id,
@@ -413,7 +483,10 @@ async fn open_store(config: &NodeConfig, node_id: Option<NodeId>, metrics: &Metr
 
 /// Small files, read before anything else is opened: a key that is missing is told at once.
 fn keyring(config: &NodeConfig) -> Result<Arc<Keyring>, ServerError> {
-    let keyring = Keyring::load(config.secrets.key_file.as_deref(), &config.secrets.previous_key_files)?;
+    let keyring = Keyring::load(
+        config.secrets.key_file.as_deref(),
+        &config.secrets.previous_key_files,
+    )?;
     if let [sealing, opening @ ..] = keyring.key_ids().collect::<Vec<_>>().as_slice() {
         info!(sealing, ?opening, "keys for secrets loaded");
     }
@@ -427,13 +500,23 @@ fn advertised_admin(config: &NodeConfig, addresses: &addresses::Addresses) -> St
     let host = peers_host(config).filter(|_| own.ip().is_unspecified());
     let bound = host.map_or_else(|| own.to_string(), |host| format!("{host}:{}", own.port()));
     let address = config.admin.advertise.clone().unwrap_or(bound);
-    if config.admin.tls.is_some() { format!("https://{address}") } else { address }
+    if config.admin.tls.is_some() {
+        format!("https://{address}")
+    } else {
+        address
+    }
 }
 
 /// The host under which peers reach this node, where it is configured; an IPv6 address with its brackets.
 fn peers_host(config: &NodeConfig) -> Option<&str> {
-    let ClusterConfig { advertise, initial_members, .. } = &config.cluster;
-    let address = advertise.as_ref().or_else(|| initial_members.get(&config.node_id?))?;
+    let ClusterConfig {
+        advertise,
+        initial_members,
+        ..
+    } = &config.cluster;
+    let address = advertise
+        .as_ref()
+        .or_else(|| initial_members.get(&config.node_id?))?;
     address.rsplit_once(':').map(|(host, _)| host)
 }
 
@@ -441,14 +524,32 @@ fn callers(config: &NodeConfig) -> Callers {
     for error in config.admin.placeholder_errors() {
         error!(%error, "an admin token is rejected until the node restarts with a real one");
     }
-    let tokens = config.admin.tokens.iter().map(|caller| (caller.name.clone(), caller.token.clone()));
-    let mut callers = Callers::new(tokens, config.admin.tls.as_ref().is_some_and(|tls| tls.client_ca.is_some()));
-    for AdminToken { name, endpoints_of, .. } in &config.admin.tokens {
+    let tokens = config
+        .admin
+        .tokens
+        .iter()
+        .map(|caller| (caller.name.clone(), caller.token.clone()));
+    let mut callers = Callers::new(
+        tokens,
+        config
+            .admin
+            .tls
+            .as_ref()
+            .is_some_and(|tls| tls.client_ca.is_some()),
+    );
+    for AdminToken {
+        name, endpoints_of, ..
+    } in &config.admin.tokens
+    {
         if let Some(services) = endpoints_of {
             callers = callers.restrict(name, services.clone());
         }
     }
-    if config.admin.address.ip().is_loopback() { callers.on_loopback() } else { callers }
+    if config.admin.address.ip().is_loopback() {
+        callers.on_loopback()
+    } else {
+        callers
+    }
 }
 
 fn raft_settings(config: &NodeConfig) -> RaftSettings {

@@ -15,9 +15,13 @@ use crate::store::IdentityFile;
 ///
 /// The first that cannot be used.
 pub async fn check_files(config: &NodeConfig) -> Result<(), ServerError> {
-    Certificates::load(config, &Metrics::new()).await?.node_id(config.node_id)?;
+    Certificates::load(config, &Metrics::new())
+        .await?
+        .node_id(config.node_id)?;
     keyring(config)?;
-    Group::all(&config.listeners).iter().try_for_each(|group| group.options().map(drop))
+    Group::all(&config.listeners)
+        .iter()
+        .try_for_each(|group| group.options().map(drop))
 }
 
 /// Keeps a node that was started from the wrong working directory from forming a new, empty cluster. `file` is where `config` was read.
@@ -28,7 +32,10 @@ pub async fn check_files(config: &NodeConfig) -> Result<(), ServerError> {
 pub fn check_data_dir(config: &NodeConfig, file: &Path) -> Result<(), ServerError> {
     let beside = file.parent().unwrap_or(file).join(&config.data_dir);
     if forms_cluster(config) && IdentityFile::exists_in(&beside) {
-        return Err(ServerError::DataElsewhere { empty: absolute(&config.data_dir), existing: absolute(&beside) });
+        return Err(ServerError::DataElsewhere {
+            empty: absolute(&config.data_dir),
+            existing: absolute(&beside),
+        });
     }
     Ok(())
 }
@@ -38,5 +45,7 @@ pub(super) fn forms_cluster(config: &NodeConfig) -> bool {
 }
 
 pub(super) fn absolute(path: &Path) -> PathBuf {
-    path.canonicalize().or_else(|_| std::path::absolute(path)).unwrap_or_else(|_| path.to_owned())
+    path.canonicalize()
+        .or_else(|_| std::path::absolute(path))
+        .unwrap_or_else(|_| path.to_owned())
 }

@@ -11,7 +11,10 @@ use crate::config::NodeConfig;
 use crate::model::spec::{Secret, parse_discovery};
 use crate::model::{Kind, Resource, Revision};
 use crate::secrets::{ClusterKeys, ImportedKey, KeyFileError, Keyring, SecretLocation};
-use crate::store::{self, Backup, BackupError, ClusterId, LogId, Member, Recovered, RecoveryError, Survivor, SurvivorReport};
+use crate::store::{
+    self, Backup, BackupError, ClusterId, LogId, Member, Recovered, RecoveryError, Survivor,
+    SurvivorReport,
+};
 use crate::table::Snapshot;
 
 /// What became of a recovery.
@@ -29,11 +32,18 @@ impl fmt::Display for Recovery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Recovery::Done(Recovered { cluster_id, kept }) => {
-                writeln!(f, "recovered as cluster {cluster_id}; the old data is kept as {}", kept.display())?;
+                writeln!(
+                    f,
+                    "recovered as cluster {cluster_id}; the old data is kept as {}",
+                    kept.display()
+                )?;
             }
             Recovery::Finished(Recovered { cluster_id, kept }) => {
                 let kept = kept.display();
-                writeln!(f, "a recovery that was interrupted is finished: cluster {cluster_id}; the old data is kept as {kept}")?;
+                writeln!(
+                    f,
+                    "a recovery that was interrupted is finished: cluster {cluster_id}; the old data is kept as {kept}"
+                )?;
             }
             Recovery::Declined => return f.write_str("not confirmed: nothing was changed"),
         }
@@ -46,7 +56,10 @@ impl fmt::Display for Recovery {
 /// # Errors
 ///
 /// The data directory is in use, damaged or of no use, or `agree` failed. Nothing is ever removed; running it again goes on.
-pub fn recover<E>(config: &NodeConfig, agree: impl FnOnce(&str) -> Result<bool, E>) -> Result<Recovery, E>
+pub fn recover<E>(
+    config: &NodeConfig,
+    agree: impl FnOnce(&str) -> Result<bool, E>,
+) -> Result<Recovery, E>
 where
     E: From<RecoveryError>,
 {
@@ -58,7 +71,8 @@ where
     if !agree(&describe(survivor.report()))? {
         return Ok(Recovery::Declined);
     }
-    let (peer_address, admin_address) = addresses(config, survivor.report().identity.node_id, survivor.own());
+    let (peer_address, admin_address) =
+        addresses(config, survivor.report().identity.node_id, survivor.own());
     let recovered = survivor.found_cluster(peer_address, admin_address)?;
     keep_keys(config, &recovered);
     Ok(Recovery::Done(recovered))
@@ -102,15 +116,26 @@ pub struct Restored {
 
 impl fmt::Display for Restored {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Restored { cluster_id, revision, resource_count, unopened } = self;
-        writeln!(f, "restored as cluster {cluster_id}, at revision {revision} with {resource_count} resources")?;
-        unopened.iter().try_for_each(|line| writeln!(f, "warning: {line}"))?;
+        let Restored {
+            cluster_id,
+            revision,
+            resource_count,
+            unopened,
+        } = self;
+        writeln!(
+            f,
+            "restored as cluster {cluster_id}, at revision {revision} with {resource_count} resources"
+        )?;
+        unopened
+            .iter()
+            .try_for_each(|line| writeln!(f, "warning: {line}"))?;
         f.write_str(NEXT_STEP)
     }
 }
 
 /// What follows once there is a cluster of one node.
-const NEXT_STEP: &str = "start the node with `raftgate serve`, and other nodes, empty, with `raftgate serve --join`";
+const NEXT_STEP: &str =
+    "start the node with `raftgate serve`, and other nodes, empty, with `raftgate serve --join`";
 
 /// Makes a new cluster, whose only member is the node of `config`, of the backup at `backup`. `key_files` have the keys of the secrets in it. Blocks.
 ///
@@ -118,37 +143,84 @@ const NEXT_STEP: &str = "start the node with `raftgate serve`, and other nodes, 
 ///
 /// A backup that is damaged or of a later version, a data directory that is not empty, or a configuration without `node_id` or with a port
 /// that is taken anew at each start.
-pub fn restore(config: &NodeConfig, backup: &Path, key_files: &[PathBuf]) -> Result<Restored, RestoreError> {
+pub fn restore(
+    config: &NodeConfig,
+    backup: &Path,
+    key_files: &[PathBuf],
+) -> Result<Restored, RestoreError> {
     let fault = |key, message| RestoreError::Config { key, message };
-    let node_id = config.node_id.ok_or(fault("node_id", "is missing: it becomes the first member's id"))?;
+    let node_id = config.node_id.ok_or(fault(
+        "node_id",
+        "is missing: it becomes the first member's id",
+    ))?;
     let (peer_address, admin_address) = addresses(config, node_id, None);
     if peer_address.ends_with(":0") {
-        return Err(fault("cluster.peer_address", "port 0 is another one at each start, and other nodes are to join this one"));
+        return Err(fault(
+            "cluster.peer_address",
+            "port 0 is another one at each start, and other nodes are to join this one",
+        ));
     }
     // Read first: nothing is written if they are of no use.
-    let keys = key_files.iter().map(|file| ImportedKey::read(file)).collect::<Result<Vec<_>, _>>()?;
-    let keyring = Arc::new(Keyring::load(config.secrets.key_file.as_deref(), &config.secrets.previous_key_files)?);
+    let keys = key_files
+        .iter()
+        .map(|file| ImportedKey::read(file))
+        .collect::<Result<Vec<_>, _>>()?;
+    let keyring = Arc::new(Keyring::load(
+        config.secrets.key_file.as_deref(),
+        &config.secrets.previous_key_files,
+    )?);
     let backup = Backup::read(backup)?;
-    let cluster_id = backup.restore(&config.data_dir, node_id, &config.cluster.name, peer_address, admin_address)?;
+    let cluster_id = backup.restore(
+        &config.data_dir,
+        node_id,
+        &config.cluster.name,
+        peer_address,
+        admin_address,
+    )?;
     if !keys.is_empty() {
         ClusterKeys::import(&config.data_dir, &keys)?;
     }
     ClusterKeys::open(&config.data_dir, Arc::clone(&keyring))?;
     let table = Snapshot::with_keyring(Arc::clone(&keyring)).rebuilt(backup.state());
-    let unopened = table.not_compiled().filter(|(key, _)| key.kind == Kind::Certificate);
+    let unopened = table
+        .not_compiled()
+        .filter(|(key, _)| key.kind == Kind::Certificate);
     let unopened = unopened.map(|(key, reason)| format!("{key} will not be served: {reason}"));
     let registries = backup.state().resources_after(Kind::Discovery, None);
-    let unopened = unopened.chain(registries.filter_map(|discovery| unopened_secret(discovery, &keyring))).collect();
-    Ok(Restored { unopened, cluster_id, revision: backup.state().revision(), resource_count: backup.state().len() })
+    let unopened = unopened
+        .chain(registries.filter_map(|discovery| unopened_secret(discovery, &keyring)))
+        .collect();
+    Ok(Restored {
+        unopened,
+        cluster_id,
+        revision: backup.state().revision(),
+        resource_count: backup.state().len(),
+    })
 }
 
 /// A warning, if `keyring` does not open the credentials of a registry.
 fn unopened_secret(discovery: &Resource, keyring: &Keyring) -> Option<String> {
-    let spec = parse_discovery(&serde_json::from_slice(&discovery.spec).ok()?).ok()?.spec;
+    let spec = parse_discovery(&serde_json::from_slice(&discovery.spec).ok()?)
+        .ok()?
+        .spec;
     spec.registry.secrets().find_map(|(field, secret)| {
-        let Secret::Sealed(sealed) = secret else { return None };
-        let error = keyring.open(SecretLocation { kind: Kind::Discovery, name: &discovery.key.name, field }, sealed).err()?;
-        Some(format!("{} will give no endpoints: /{field}: {error}", discovery.key))
+        let Secret::Sealed(sealed) = secret else {
+            return None;
+        };
+        let error = keyring
+            .open(
+                SecretLocation {
+                    kind: Kind::Discovery,
+                    name: &discovery.key.name,
+                    field,
+                },
+                sealed,
+            )
+            .err()?;
+        Some(format!(
+            "{} will give no endpoints: /{field}: {error}",
+            discovery.key
+        ))
     })
 }
 
@@ -159,20 +231,33 @@ fn addresses(config: &NodeConfig, node_id: u64, own: Option<&Member>) -> (String
         _ => address.to_string(),
     };
     let cluster = &config.cluster;
-    let configured = cluster.advertise.as_ref().or_else(|| cluster.initial_members.get(&node_id)).cloned();
-    let peer = configured.unwrap_or_else(|| bound(cluster.peer_address, own.map(|own| &own.peer_address)));
+    let configured = cluster
+        .advertise
+        .as_ref()
+        .or_else(|| cluster.initial_members.get(&node_id))
+        .cloned();
+    let peer =
+        configured.unwrap_or_else(|| bound(cluster.peer_address, own.map(|own| &own.peer_address)));
     let admin = config.admin.advertise.clone();
-    let admin = admin.unwrap_or_else(|| bound(config.admin.address, own.map(|own| &own.admin_address)));
+    let admin =
+        admin.unwrap_or_else(|| bound(config.admin.address, own.map(|own| &own.admin_address)));
     (peer, admin)
 }
 
 /// What a person must know before agreeing.
 fn describe(report: &SurvivorReport) -> String {
     let show = |log_id: Option<LogId>| {
-        log_id.map_or_else(|| "none".to_owned(), |id| format!("term {}, index {}", id.leader_id.term, id.index))
+        log_id.map_or_else(
+            || "none".to_owned(),
+            |id| format!("term {}, index {}", id.leader_id.term, id.index),
+        )
     };
     let identity = &report.identity;
-    let voters: Vec<String> = report.voters.iter().map(|(id, member)| format!("{id} ({})", member.peer_address)).collect();
+    let voters: Vec<String> = report
+        .voters
+        .iter()
+        .map(|(id, member)| format!("{id} ({})", member.peer_address))
+        .collect();
     let mut lines = vec![
         format!("node {} of cluster {:?} ({})", identity.node_id, identity.cluster_name, identity.cluster_id),
         format!("  voters:          {}", voters.join(", ")),
@@ -223,7 +308,13 @@ mod tests {
         };
         let mut report = SurvivorReport {
             identity,
-            voters: BTreeMap::from([(3, Member { peer_address: "h:3".to_owned(), ..Member::default() })]),
+            voters: BTreeMap::from([(
+                3,
+                Member {
+                    peer_address: "h:3".to_owned(),
+                    ..Member::default()
+                },
+            )]),
             committed: log_id(4, 10),
             committed_revision: Revision(8),
             last: log_id(5, 12),

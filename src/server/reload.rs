@@ -42,24 +42,44 @@ impl Server {
         let result = match self.take_over(reread).await {
             Ok(()) => "applied",
             Err(error) => {
-                error!(error = &error as &dyn std::error::Error, "configuration refused: the listeners stay as they are");
+                error!(
+                    error = &error as &dyn std::error::Error,
+                    "configuration refused: the listeners stay as they are"
+                );
                 "refused"
             }
         };
-        self.metrics.config_reloads.with_label_values(&[result]).inc();
+        self.metrics
+            .config_reloads
+            .with_label_values(&[result])
+            .inc();
     }
 
     async fn take_over(&mut self, reread: &Reread) -> Result<(), ReloadError> {
         let read = Arc::clone(reread);
         let config = task::spawn_blocking(move || read()).await??;
-        config.admin.placeholder_errors().next().map_or(Ok(()), Err)?;
-        let Changes { sites, added, changed, gone } = Changes::of(&self.sites, &config)?;
+        config
+            .admin
+            .placeholder_errors()
+            .next()
+            .map_or(Ok(()), Err)?;
+        let Changes {
+            sites,
+            added,
+            changed,
+            gone,
+        } = Changes::of(&self.sites, &config)?;
         let counts = (added.len(), changed.len(), gone.len());
         match &mut self.proxy {
             Some(proxy) => {
                 listen(&added)?;
                 added.into_iter().for_each(|bound| proxy.listen(bound));
-                for Site { address, options: (first, sharing), .. } in &changed {
+                for Site {
+                    address,
+                    options: (first, sharing),
+                    ..
+                } in &changed
+                {
                     proxy.set(*address, first, sharing);
                 }
                 for site in gone {
@@ -67,22 +87,37 @@ impl Server {
                 }
             }
             None => {
-                self.listeners.retain(|bound| !gone.iter().any(|site| site.address == bound.address()));
-                for Site { address, options: (first, sharing), .. } in changed {
-                    let bound = self.listeners.iter_mut().find(|bound| bound.address() == address);
-                    bound.into_iter().for_each(|bound| bound.set(first.clone(), sharing.clone()));
+                self.listeners
+                    .retain(|bound| !gone.iter().any(|site| site.address == bound.address()));
+                for Site {
+                    address,
+                    options: (first, sharing),
+                    ..
+                } in changed
+                {
+                    let bound = self
+                        .listeners
+                        .iter_mut()
+                        .find(|bound| bound.address() == address);
+                    bound
+                        .into_iter()
+                        .for_each(|bound| bound.set(first.clone(), sharing.clone()));
                 }
                 self.listeners.extend(added);
             }
         }
         self.sites = sites;
         self.addresses.listeners = by_name(&self.sites);
-        self.explained.send_replace(config.listeners.iter().map(explain).collect());
+        self.explained
+            .send_replace(config.listeners.iter().map(explain).collect());
         if let Err(error) = self.addresses.write(&self.config.data_dir) {
             warn!(%error, "addresses.json in the data directory is not up to date");
         }
         for key in self.config.differences(&config) {
-            warn!(key, "configuration key changed: it takes effect after a restart");
+            warn!(
+                key,
+                "configuration key changed: it takes effect after a restart"
+            );
         }
         self.config.listeners = config.listeners;
         let (added, changed, gone) = counts;
@@ -103,7 +138,12 @@ struct Changes {
 impl Changes {
     /// Binds what is new, and reads what TLS needs.
     fn of(present: &[Site], config: &NodeConfig) -> Result<Changes, ServerError> {
-        let mut changes = Changes { sites: Vec::new(), added: Vec::new(), changed: Vec::new(), gone: Vec::new() };
+        let mut changes = Changes {
+            sites: Vec::new(),
+            added: Vec::new(),
+            changed: Vec::new(),
+            gone: Vec::new(),
+        };
         let groups = Group::all(&config.listeners);
         let is_gone = |site: &&Site| !groups.iter().any(|group| group.is_of(site));
         changes.gone = present.iter().filter(is_gone).cloned().collect();
@@ -114,7 +154,11 @@ impl Changes {
                 changes.sites.push(site);
                 continue;
             };
-            let new = Site { address: site.address, options: group.options()?, listeners: group.listeners };
+            let new = Site {
+                address: site.address,
+                options: group.options()?,
+                listeners: group.listeners,
+            };
             if new.options != site.options {
                 changes.changed.push(new.clone());
             }

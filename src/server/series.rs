@@ -30,8 +30,12 @@ fn sweep(state: &State, table: &Snapshot, metrics: &Metrics) {
     let registries = state.resources_after(Kind::Discovery, None);
     let generated = registries.flat_map(|registry| table.generated_routes(&registry.key.name));
     let generated: HashSet<&str> = generated.map(|(name, _)| name.as_str()).collect();
-    let exists = |kind, name: &str| Name::new(name).is_ok_and(|name| state.get(&ResourceKey::new(kind, name)).is_some());
-    let is_route = |name: &str| generated.contains(name) || exists(Kind::Route, name) || exists(Kind::GrpcRoute, name);
+    let exists = |kind, name: &str| {
+        Name::new(name).is_ok_and(|name| state.get(&ResourceKey::new(kind, name)).is_some())
+    };
+    let is_route = |name: &str| {
+        generated.contains(name) || exists(Kind::Route, name) || exists(Kind::GrpcRoute, name)
+    };
     metrics.free_routes(Instant::now(), is_route);
     metrics.free_consumers(|name| exists(Kind::Consumer, name));
 }

@@ -14,7 +14,8 @@ use super::{ServerError, system};
 ///
 /// The handlers cannot be installed.
 pub fn terminated() -> Result<impl Future<Output = ()>, ServerError> {
-    let mut terminate = signal(SignalKind::terminate()).map_err(system("the handler of SIGTERM"))?;
+    let mut terminate =
+        signal(SignalKind::terminate()).map_err(system("the handler of SIGTERM"))?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(system("the handler of SIGINT"))?;
     Ok(async move {
         let name = tokio::select! {
@@ -35,7 +36,10 @@ pub(super) struct Rotations([Signal; 2]);
 
 impl Rotations {
     pub(super) fn new() -> Result<Rotations, ServerError> {
-        Ok(Rotations([hangups()?, signal(SignalKind::user_defined1()).map_err(system("the handler of SIGUSR1"))?]))
+        Ok(Rotations([
+            hangups()?,
+            signal(SignalKind::user_defined1()).map_err(system("the handler of SIGUSR1"))?,
+        ]))
     }
 
     pub(super) async fn next(&mut self) -> Option<()> {
@@ -51,12 +55,14 @@ impl Rotations {
 pub fn stdin_closed() -> impl Future<Output = ()> {
     let (closed, wait) = oneshot::channel();
     // A thread of its own, never joined: a read of the standard input cannot be cancelled.
-    let reader = std::thread::Builder::new().name("stdin".into()).spawn(move || {
-        let mut buffer = [0; 64];
-        while !matches!(io::stdin().lock().read(&mut buffer), Ok(0) | Err(_)) {}
-        // Nobody waits any more when the node is stopping already.
-        let _ = closed.send(());
-    });
+    let reader = std::thread::Builder::new()
+        .name("stdin".into())
+        .spawn(move || {
+            let mut buffer = [0; 64];
+            while !matches!(io::stdin().lock().read(&mut buffer), Ok(0) | Err(_)) {}
+            // Nobody waits any more when the node is stopping already.
+            let _ = closed.send(());
+        });
     async move {
         match reader {
             Ok(_) => drop(wait.await),

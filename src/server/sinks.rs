@@ -36,13 +36,25 @@ impl Sinks {
             let file = (path.as_os_str() != "-").then_some(path.as_path());
             AccessLog::open(file, metrics.access_log_dropped.clone())
         };
-        let access_log = config.access_log.path.as_ref().map(open).transpose().map_err(ServerError::AccessLog)?;
-        Ok(Sinks { access_log, exporter: None, reopening: task::JoinSet::new() })
+        let access_log = config
+            .access_log
+            .path
+            .as_ref()
+            .map(open)
+            .transpose()
+            .map_err(ServerError::AccessLog)?;
+        Ok(Sinks {
+            access_log,
+            exporter: None,
+            reopening: task::JoinSet::new(),
+        })
     }
 
     /// Reopens the access log's file after each rotation.
     pub(super) fn reopen_on(&mut self, mut rotations: Rotations) {
-        let Some(log) = self.access_log.as_ref().map(|(log, _)| log.clone()) else { return };
+        let Some(log) = self.access_log.as_ref().map(|(log, _)| log.clone()) else {
+            return;
+        };
         self.reopening.spawn(async move {
             while rotations.next().await.is_some() {
                 log.reopen();
@@ -51,9 +63,19 @@ impl Sinks {
     }
 
     /// For the proxy, once the node knows its id.
-    pub(super) fn start(&mut self, config: &NodeConfig, node_id: NodeId, metrics: &Metrics) -> Result<RequestSinks, ServerError> {
+    pub(super) fn start(
+        &mut self,
+        config: &NodeConfig,
+        node_id: NodeId,
+        metrics: &Metrics,
+    ) -> Result<RequestSinks, ServerError> {
         let access_log = self.access_log.as_ref().map(|(log, _)| log.clone());
-        let Some(tracing) = &config.tracing else { return Ok(RequestSinks { access_log, traces: None }) };
+        let Some(tracing) = &config.tracing else {
+            return Ok(RequestSinks {
+                access_log,
+                traces: None,
+            });
+        };
         let options = TraceOptions {
             endpoint: tracing.otlp_endpoint.clone(),
             sampled_per_million: tracing.sampled_per_million,
@@ -62,7 +84,10 @@ impl Sinks {
         };
         let (traces, exporter) = Traces::start(options, metrics).map_err(ServerError::Traces)?;
         self.exporter = Some(exporter);
-        Ok(RequestSinks { access_log, traces: Some(traces) })
+        Ok(RequestSinks {
+            access_log,
+            traces: Some(traces),
+        })
     }
 
     /// Writes and sends what is left. The proxy is gone.
@@ -73,7 +98,9 @@ impl Sinks {
         {
             warn!("the collector does not accept the last spans");
         }
-        let Some((log, writer)) = self.access_log else { return };
+        let Some((log, writer)) = self.access_log else {
+            return;
+        };
         drop(log);
         let ended = async {
             while !writer.is_finished() {
@@ -83,7 +110,9 @@ impl Sinks {
         // A thread that waits for a reader cannot be stopped: it ends with the process.
         match timeout(WRITE_DEADLINE, ended).await {
             Err(_) => warn!("nobody reads the last entries of the access log"),
-            Ok(()) if writer.join().is_err() => error!("the access log's thread did not end in order"),
+            Ok(()) if writer.join().is_err() => {
+                error!("the access log's thread did not end in order")
+            }
             Ok(()) => {}
         }
     }

@@ -29,7 +29,9 @@ pub enum BackupError {
         source: io::Error,
     },
     /// A later version wrote it.
-    #[error("backup {path}: it is at feature level {found}, this version knows up to {known}: restore it with a later version")]
+    #[error(
+        "backup {path}: it is at feature level {found}, this version knows up to {known}: restore it with a later version"
+    )]
     FeatureLevel {
         /// The file.
         path: PathBuf,
@@ -78,13 +80,22 @@ impl Backup {
     /// No file, one that is no backup, that is cut short or damaged, or one of a later version.
     pub fn read(path: &Path) -> Result<Backup, BackupError> {
         let loaded = SnapshotFile::open(path).and_then(|file| file.load());
-        let state = loaded.map_err(|source| BackupError::Backup { path: path.to_path_buf(), source })?;
+        let state = loaded.map_err(|source| BackupError::Backup {
+            path: path.to_path_buf(),
+            source,
+        })?;
         let (found, known) = (state.feature_level(), FEATURE_LEVEL_MAX);
         if found > known {
-            return Err(BackupError::FeatureLevel { path: path.to_path_buf(), found, known });
+            return Err(BackupError::FeatureLevel {
+                path: path.to_path_buf(),
+                found,
+                known,
+            });
         }
         // A node's own snapshot is read as well: what it knows of members and calls belongs to its cluster.
-        Ok(Backup { state: state.backup() })
+        Ok(Backup {
+            state: state.backup(),
+        })
     }
 
     /// What a cluster that begins with it begins with.
@@ -110,7 +121,12 @@ impl Backup {
         let was_there = dir.exists();
         fs::create_dir_all(dir).map_err(failed)?;
         check_unused(dir)?;
-        let lock = DirectoryLock::take(dir).map_err(failed)?.ok_or_else(|| BackupError::Locked { path: dir.to_path_buf() })?;
+        let lock =
+            DirectoryLock::take(dir)
+                .map_err(failed)?
+                .ok_or_else(|| BackupError::Locked {
+                    path: dir.to_path_buf(),
+                })?;
         // Who had the lock until now may have used it.
         check_unused(dir)?;
         let identity = Identity {
@@ -120,7 +136,11 @@ impl Backup {
             incarnation: Incarnation::random(),
         };
         let cluster_id = identity.cluster_id;
-        let member = Member { peer_address, admin_address, incarnation: identity.incarnation };
+        let member = Member {
+            peer_address,
+            admin_address,
+            incarnation: identity.incarnation,
+        };
         let log_id = LogId::new(LeaderId { term: 1, node_id }, 0);
         let written = clear(dir).and_then(|()| found(dir, identity, member, &self.state, log_id));
         if let Err(source) = written {
@@ -146,8 +166,14 @@ fn check_unused(dir: &Path) -> Result<(), BackupError> {
     let failed = |source| PathError::of("data directory", dir)(source);
     for entry in fs::read_dir(dir).map_err(failed)? {
         let name = entry.map_err(failed)?.file_name();
-        if ![LOCK, "lost+found"].into_iter().chain(BEGINNINGS).any(|known| name == known) {
-            return Err(BackupError::NotEmpty { path: dir.to_path_buf() });
+        if ![LOCK, "lost+found"]
+            .into_iter()
+            .chain(BEGINNINGS)
+            .any(|known| name == known)
+        {
+            return Err(BackupError::NotEmpty {
+                path: dir.to_path_buf(),
+            });
         }
     }
     Ok(())
@@ -156,7 +182,11 @@ fn check_unused(dir: &Path) -> Result<(), BackupError> {
 /// Removes what a call left that did not come to its end.
 fn clear(dir: &Path) -> io::Result<()> {
     for path in BEGINNINGS.map(|name| dir.join(name)) {
-        let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+        let removed = if path.is_dir() {
+            fs::remove_dir_all(&path)
+        } else {
+            fs::remove_file(&path)
+        };
         match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}

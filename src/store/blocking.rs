@@ -15,9 +15,14 @@ pub enum Blocking {
 
 impl Blocking {
     /// Runs `work` and waits for it. A panic in it is an error.
-    pub(crate) async fn run<T: Send + 'static>(self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    pub(crate) async fn run<T: Send + 'static>(
+        self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
         match self {
-            Blocking::Threads => spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error))),
+            Blocking::Threads => spawn_blocking(work)
+                .await
+                .unwrap_or_else(|error| Err(io::Error::other(error))),
             Blocking::Here => work(),
         }
     }

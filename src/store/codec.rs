@@ -64,14 +64,21 @@ pub fn encode_command(command: &Command) -> Result<Bytes, CodecError> {
 pub fn decode_command(bytes: &[u8]) -> Result<Command, CodecError> {
     let (&version, body) = bytes.split_first().ok_or(CodecError::Short(0))?;
     if version != COMMAND_VERSION {
-        return Err(CodecError::Version { found: version, known: COMMAND_VERSION });
+        return Err(CodecError::Version {
+            found: version,
+            known: COMMAND_VERSION,
+        });
     }
     decode_body(body)
 }
 
 /// `value` with a version and checksum before it. `context` goes into the checksum and is not stored: a value that turns up in
 /// another place than it was written to does not pass.
-pub(crate) fn seal(version: u8, context: &[u8], value: &impl Serialize) -> Result<Vec<u8>, CodecError> {
+pub(crate) fn seal(
+    version: u8,
+    context: &[u8],
+    value: &impl Serialize,
+) -> Result<Vec<u8>, CodecError> {
     let mut body = Vec::new();
     encode_into(value, &mut body)?;
     Ok(seal_bytes(version, context, &body))
@@ -87,34 +94,55 @@ pub(crate) fn seal_bytes(version: u8, context: &[u8], body: &[u8]) -> Vec<u8> {
 }
 
 /// The value that [`seal`] wrote.
-pub(crate) fn unseal<T: DeserializeOwned>(version: u8, context: &[u8], bytes: &[u8]) -> Result<T, CodecError> {
+pub(crate) fn unseal<T: DeserializeOwned>(
+    version: u8,
+    context: &[u8],
+    bytes: &[u8],
+) -> Result<T, CodecError> {
     decode_body(unseal_bytes(version, context, bytes)?)
 }
 
 /// The bytes that [`seal_bytes`] wrote.
-pub(crate) fn unseal_bytes<'a>(version: u8, context: &[u8], bytes: &'a [u8]) -> Result<&'a [u8], CodecError> {
-    let ([found, stored @ ..], body) = bytes.split_first_chunk::<SEAL_BYTES>().ok_or(CodecError::Short(bytes.len()))?;
+pub(crate) fn unseal_bytes<'a>(
+    version: u8,
+    context: &[u8],
+    bytes: &'a [u8],
+) -> Result<&'a [u8], CodecError> {
+    let ([found, stored @ ..], body) = bytes
+        .split_first_chunk::<SEAL_BYTES>()
+        .ok_or(CodecError::Short(bytes.len()))?;
     let (expected, computed) = (u32::from_le_bytes(*stored), checksum(*found, context, body));
     if expected != computed {
-        return Err(CodecError::Checksum { found: computed, expected });
+        return Err(CodecError::Checksum {
+            found: computed,
+            expected,
+        });
     }
     if *found != version {
-        return Err(CodecError::Version { found: *found, known: version });
+        return Err(CodecError::Version {
+            found: *found,
+            known: version,
+        });
     }
     Ok(body)
 }
 
 /// Appends bincode of `value`.
 pub(crate) fn encode_into(value: &impl Serialize, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
-    bincode::serde::encode_into_std_write(value, bytes, configuration()).map(|_| ()).map_err(|e| CodecError::Body(e.to_string()))
+    bincode::serde::encode_into_std_write(value, bytes, configuration())
+        .map(|_| ())
+        .map_err(|e| CodecError::Body(e.to_string()))
 }
 
 /// The value whose bincode is exactly `body`.
 pub(crate) fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, CodecError> {
-    let (value, used) =
-        bincode::serde::borrow_decode_from_slice(body, configuration()).map_err(|error| CodecError::Body(error.to_string()))?;
+    let (value, used) = bincode::serde::borrow_decode_from_slice(body, configuration())
+        .map_err(|error| CodecError::Body(error.to_string()))?;
     if used != body.len() {
-        return Err(CodecError::Body(format!("{} bytes are left over", body.len() - used)));
+        return Err(CodecError::Body(format!(
+            "{} bytes are left over",
+            body.len() - used
+        )));
     }
     Ok(value)
 }
@@ -132,10 +160,16 @@ fn checksum(version: u8, context: &[u8], body: &[u8]) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{CommandBody, Kind, Name, Operation, ResourceKey, Revision, Timestamp, Transaction};
+    use crate::model::{
+        CommandBody, Kind, Name, Operation, ResourceKey, Revision, Timestamp, Transaction,
+    };
 
     fn command() -> Command {
-        Command { proposed_at: Timestamp(7), actor: "ops".to_owned(), body: CommandBody::RaiseFeatureLevel(3) }
+        Command {
+            proposed_at: Timestamp(7),
+            actor: "ops".to_owned(),
+            body: CommandBody::RaiseFeatureLevel(3),
+        }
     }
 
     #[test]
@@ -148,11 +182,21 @@ mod tests {
         let key = |name| ResourceKey::new(Kind::Route, Name::new(name).unwrap());
         let spec = Bytes::from_static(b"{}");
         let operations = vec![
-            Operation::Put { key: key("a"), spec: spec.clone() },
+            Operation::Put {
+                key: key("a"),
+                spec: spec.clone(),
+            },
             Operation::Delete { key: key("b") },
-            Operation::Restore { key: key("c"), spec, created_revision: Revision(9) },
+            Operation::Restore {
+                key: key("c"),
+                spec,
+                created_revision: Revision(9),
+            },
         ];
-        let body = CommandBody::Transaction(Transaction { operations, ..Transaction::default() });
+        let body = CommandBody::Transaction(Transaction {
+            operations,
+            ..Transaction::default()
+        });
         let bytes = encode_command(&Command { body, ..command() }).unwrap();
         assert_eq!(&bytes[..], b"\x01\x07\x03ops\x00\x00\x03\x00\x01\x01a\x02{}\x01\x01\x01b\x02\x01\x01c\x02{}\x09\x00");
     }
@@ -162,9 +206,15 @@ mod tests {
         let bytes = encode_command(&command()).unwrap();
         let mut later = bytes.to_vec();
         later[0] = 2;
-        assert!(matches!(decode_command(&later), Err(CodecError::Version { found: 2, known: 1 })));
+        assert!(matches!(
+            decode_command(&later),
+            Err(CodecError::Version { found: 2, known: 1 })
+        ));
         assert!(matches!(decode_command(b""), Err(CodecError::Short(0))));
-        assert!(matches!(decode_command(&bytes[..bytes.len() - 1]), Err(CodecError::Body(_))));
+        assert!(matches!(
+            decode_command(&bytes[..bytes.len() - 1]),
+            Err(CodecError::Body(_))
+        ));
         let mut longer = bytes.to_vec();
         longer.push(0);
         assert!(matches!(decode_command(&longer), Err(CodecError::Body(_))));

@@ -15,7 +15,10 @@ pub struct Failure {
 
 impl Failure {
     pub(crate) fn new(metrics: Metrics) -> Failure {
-        Failure { reason: Arc::new(watch::Sender::new(None)), metrics }
+        Failure {
+            reason: Arc::new(watch::Sender::new(None)),
+            metrics,
+        }
     }
 
     /// Publishes the reason; the first one stands. The log takes no more work from here on.

@@ -10,7 +10,9 @@ use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
 use super::codec::CodecError;
-use super::types::{Entry, Incarnation, LeaderId, LogId, Member, Membership, Proposal, StoredMembership, Vote};
+use super::types::{
+    Entry, Incarnation, LeaderId, LogId, Member, Membership, Proposal, StoredMembership, Vote,
+};
 use crate::model::NodeId;
 
 /// A log id.
@@ -23,13 +25,23 @@ pub(crate) struct DiskLogId {
 
 impl From<LogId> for DiskLogId {
     fn from(log_id: LogId) -> DiskLogId {
-        DiskLogId { term: log_id.leader_id.term, node_id: log_id.leader_id.node_id, index: log_id.index }
+        DiskLogId {
+            term: log_id.leader_id.term,
+            node_id: log_id.leader_id.node_id,
+            index: log_id.index,
+        }
     }
 }
 
 impl From<DiskLogId> for LogId {
     fn from(disk: DiskLogId) -> LogId {
-        LogId::new(LeaderId { term: disk.term, node_id: disk.node_id }, disk.index)
+        LogId::new(
+            LeaderId {
+                term: disk.term,
+                node_id: disk.node_id,
+            },
+            disk.index,
+        )
     }
 }
 
@@ -43,13 +55,23 @@ pub(crate) struct DiskVote {
 
 impl From<&Vote> for DiskVote {
     fn from(vote: &Vote) -> DiskVote {
-        DiskVote { term: vote.leader_id.term, node_id: vote.leader_id.node_id, committed: vote.committed }
+        DiskVote {
+            term: vote.leader_id.term,
+            node_id: vote.leader_id.node_id,
+            committed: vote.committed,
+        }
     }
 }
 
 impl From<DiskVote> for Vote {
     fn from(disk: DiskVote) -> Vote {
-        Vote { leader_id: LeaderId { term: disk.term, node_id: disk.node_id }, committed: disk.committed }
+        Vote {
+            leader_id: LeaderId {
+                term: disk.term,
+                node_id: disk.node_id,
+            },
+            committed: disk.committed,
+        }
     }
 }
 
@@ -98,13 +120,21 @@ impl TryFrom<DiskMembership> for Membership {
     fn try_from(disk: DiskMembership) -> Result<Membership, CodecError> {
         let member = |(id, disk): (NodeId, DiskMember)| {
             let incarnation = Incarnation(disk.incarnation);
-            (id, Member { peer_address: disk.peer_address, admin_address: disk.admin_address, incarnation })
+            (
+                id,
+                Member {
+                    peer_address: disk.peer_address,
+                    admin_address: disk.admin_address,
+                    incarnation,
+                },
+            )
         };
         let members: BTreeMap<NodeId, Member> = disk.members.into_iter().map(member).collect();
         if disk.configurations.is_empty() && members.is_empty() {
             return Ok(Membership::default());
         }
-        Membership::new(disk.configurations, members).map_err(|error| CodecError::Body(format!("membership: {error}")))
+        Membership::new(disk.configurations, members)
+            .map_err(|error| CodecError::Body(format!("membership: {error}")))
     }
 }
 
@@ -117,7 +147,10 @@ pub(crate) struct DiskStoredMembership {
 
 impl From<&StoredMembership> for DiskStoredMembership {
     fn from(stored: &StoredMembership) -> DiskStoredMembership {
-        DiskStoredMembership { log_id: stored.log_id().map(DiskLogId::from), membership: stored.membership().into() }
+        DiskStoredMembership {
+            log_id: stored.log_id().map(DiskLogId::from),
+            membership: stored.membership().into(),
+        }
     }
 }
 
@@ -125,7 +158,10 @@ impl TryFrom<DiskStoredMembership> for StoredMembership {
     type Error = CodecError;
 
     fn try_from(disk: DiskStoredMembership) -> Result<StoredMembership, CodecError> {
-        Ok(StoredMembership::new(disk.log_id.map(LogId::from), disk.membership.try_into()?))
+        Ok(StoredMembership::new(
+            disk.log_id.map(LogId::from),
+            disk.membership.try_into()?,
+        ))
     }
 }
 
@@ -151,7 +187,10 @@ impl From<&Entry> for DiskEntry {
             EntryPayload::Normal(proposal) => DiskPayload::Command(proposal.0.clone()),
             EntryPayload::Membership(membership) => DiskPayload::Membership(membership.into()),
         };
-        DiskEntry { log_id: entry.log_id.into(), payload }
+        DiskEntry {
+            log_id: entry.log_id.into(),
+            payload,
+        }
     }
 }
 
@@ -163,6 +202,9 @@ impl DiskEntry {
             DiskPayload::Command(bytes) => EntryPayload::Normal(Proposal(bytes)),
             DiskPayload::Membership(membership) => EntryPayload::Membership(membership.try_into()?),
         };
-        Ok(Entry { log_id: self.log_id.into(), payload })
+        Ok(Entry {
+            log_id: self.log_id.into(),
+            payload,
+        })
     }
 }

@@ -58,6 +58,6 @@ pub use snapshot::{IncomingSnapshot, ReceiveError, SnapshotDirectory, SnapshotFi
 pub(crate) use state_machine::Tamper;
 pub use state_machine::{AppliedState, SnapshotBuilder, StateMachine};
 pub use types::{
-    Answer, ClusterId, Entry, Incarnation, LeaderId, LogId, Member, Membership, Payload, Proposal, Snapshot, SnapshotMeta,
-    StoredMembership, TypeConfig, Vote,
+    Answer, ClusterId, Entry, Incarnation, LeaderId, LogId, Member, Membership, Payload, Proposal,
+    Snapshot, SnapshotMeta, StoredMembership, TypeConfig, Vote,
 };

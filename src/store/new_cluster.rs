@@ -15,17 +15,33 @@ use crate::model::State;
 
 /// Writes into the empty directory `dir`, whole and synced: the cluster of `identity` and `member`, whose log has `state` at `log_id`. The
 /// identity comes last: without it no node starts on the rest. Blocks.
-pub(super) fn found(dir: &Path, identity: Identity, member: Member, state: &State, log_id: LogId) -> io::Result<()> {
+pub(super) fn found(
+    dir: &Path,
+    identity: Identity,
+    member: Member,
+    state: &State,
+    log_id: LogId,
+) -> io::Result<()> {
     let node_id = identity.node_id;
-    let membership = Membership::new(vec![[node_id].into()], BTreeMap::from([(node_id, member)])).map_err(io::Error::other)?;
+    let membership = Membership::new(vec![[node_id].into()], BTreeMap::from([(node_id, member)]))
+        .map_err(io::Error::other)?;
     let membership = StoredMembership::new(Some(log_id), membership);
-    let applied = AppliedState { state: state.clone(), log_id: Some(log_id), membership };
+    let applied = AppliedState {
+        state: state.clone(),
+        log_id: Some(log_id),
+        membership,
+    };
     let snapshots = SnapshotDirectory::open(&dir.join("snapshots"))?;
     // A directory that was just made has no damaged snapshot.
-    let snapshots = snapshots.map_err(|damaged| io::Error::other(damaged.reasons.join("; ")))?.directory;
+    let snapshots = snapshots
+        .map_err(|damaged| io::Error::other(damaged.reasons.join("; ")))?
+        .directory;
     snapshots.write(&applied.meta(), &applied.state)?;
     let (mut vote, _) = Slots::<DiskVote>::open(&dir.join("vote"), b"vote")?;
-    vote.write_twice(&DiskVote::from(&Vote { leader_id: log_id.leader_id, committed: false }))?;
+    vote.write_twice(&DiskVote::from(&Vote {
+        leader_id: log_id.leader_id,
+        committed: false,
+    }))?;
     Slots::<DiskMark>::open(&dir.join("mark"), b"mark")?;
     IdentityFile::open(dir)?.write(identity)?;
     sync_directory(dir)

@@ -86,24 +86,45 @@ pub struct Opened {
 /// Opens the data directory, loads State from the newest good snapshot and starts the log's thread. Blocks.
 pub fn open(options: StoreOptions) -> Result<Opened, OpenError> {
     let dir = options.dir.as_path();
-    let file_error = |what: &'static str| move |source: io::Error| OpenError::File { path: dir.to_path_buf(), what, source };
+    let file_error = |what: &'static str| {
+        move |source: io::Error| OpenError::File {
+            path: dir.to_path_buf(),
+            what,
+            source,
+        }
+    };
     if recovery::is_interrupted(dir).map_err(file_error("directory"))? {
-        return Err(OpenError::Interrupted { path: dir.to_path_buf() });
+        return Err(OpenError::Interrupted {
+            path: dir.to_path_buf(),
+        });
     }
     make_directory(dir).map_err(file_error("directory"))?;
     let examined = examine(&options)?;
-    let (writer, opened) = assemble(options.metrics, options.feature_level_max, examined, Blocking::Threads, LOG_BYTES_MIN);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(file_error("thread"))?;
+    let (writer, opened) = assemble(
+        options.metrics,
+        options.feature_level_max,
+        examined,
+        Blocking::Threads,
+        LOG_BYTES_MIN,
+    );
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()
+        .map_err(file_error("thread"))?;
     let run = move || runtime.block_on(writer.run());
-    thread::Builder::new().name("raftgate-log".to_owned()).spawn(run).map_err(file_error("thread"))?;
+    thread::Builder::new()
+        .name("raftgate-log".to_owned())
+        .spawn(run)
+        .map_err(file_error("thread"))?;
     Ok(opened)
 }
 
 fn make_directory(dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir).map_err(|error| match dir.exists() && !dir.is_dir() {
-        true => {
-            io::Error::new(io::ErrorKind::NotADirectory, "it is a file; data_dir is a directory that belongs to this node alone")
-        }
+        true => io::Error::new(
+            io::ErrorKind::NotADirectory,
+            "it is a file; data_dir is a directory that belongs to this node alone",
+        ),
         false => error,
     })
 }
@@ -120,10 +141,19 @@ pub struct Simulated {
 /// As [`open`], for a simulation: everything happens in tasks of the present runtime.
 pub fn open_simulated(options: StoreOptions, simulated: Simulated) -> Result<Opened, OpenError> {
     let dir = options.dir.as_path();
-    make_directory(dir).map_err(|source| OpenError::File { path: dir.to_path_buf(), what: "directory", source })?;
+    make_directory(dir).map_err(|source| OpenError::File {
+        path: dir.to_path_buf(),
+        what: "directory",
+        source,
+    })?;
     let examined = examine_with(&options, Blocking::Here, || Ok(simulated.file))?;
-    let (writer, opened) =
-        assemble(options.metrics, options.feature_level_max, examined, Blocking::Here, simulated.snapshot_log_bytes);
+    let (writer, opened) = assemble(
+        options.metrics,
+        options.feature_level_max,
+        examined,
+        Blocking::Here,
+        simulated.snapshot_log_bytes,
+    );
     tokio::spawn(writer.run());
     Ok(opened)
 }
@@ -143,7 +173,9 @@ pub(super) struct Examined {
 
 /// Takes the directory's lock, reads and checks everything in it. Blocks.
 pub(super) fn examine(options: &StoreOptions) -> Result<Examined, OpenError> {
-    examine_with(options, Blocking::Threads, || Ok(Arc::new(SledFile::open(&options.dir.join("log"))?)))
+    examine_with(options, Blocking::Threads, || {
+        Ok(Arc::new(SledFile::open(&options.dir.join("log"))?))
+    })
 }
 
 /// Snapshot and log are read side by side, where there may be threads: at a million routes each takes a second.
@@ -153,15 +185,26 @@ fn examine_with(
     open_log: impl FnOnce() -> io::Result<Arc<dyn LogFile>> + Send,
 ) -> Result<Examined, OpenError> {
     let dir = options.dir.as_path();
-    let file_error = |what: &'static str| move |source: io::Error| OpenError::File { path: dir.to_path_buf(), what, source };
+    let file_error = |what: &'static str| {
+        move |source: io::Error| OpenError::File {
+            path: dir.to_path_buf(),
+            what,
+            source,
+        }
+    };
     let lock = DirectoryLock::take(dir).map_err(file_error("lock"))?;
-    let lock = lock.ok_or_else(|| OpenError::Locked { path: dir.to_path_buf() })?;
+    let lock = lock.ok_or_else(|| OpenError::Locked {
+        path: dir.to_path_buf(),
+    })?;
     let identity = open_identity(options)?;
-    let node_id = identity.get().map(|known| known.node_id).or(options.node_id);
-    let (vote_file, vote) =
-        Slots::<DiskVote>::open(&dir.join("vote"), b"vote").map_err(small_file_error(dir, node_id, "vote"))?;
-    let (mark_file, mark) =
-        Slots::<DiskMark>::open(&dir.join("mark"), b"mark").map_err(small_file_error(dir, node_id, "mark"))?;
+    let node_id = identity
+        .get()
+        .map(|known| known.node_id)
+        .or(options.node_id);
+    let (vote_file, vote) = Slots::<DiskVote>::open(&dir.join("vote"), b"vote")
+        .map_err(small_file_error(dir, node_id, "vote"))?;
+    let (mark_file, mark) = Slots::<DiskMark>::open(&dir.join("mark"), b"mark")
+        .map_err(small_file_error(dir, node_id, "mark"))?;
     let vote = vote.map(Vote::from);
     let mark = mark.unwrap_or_default();
     let open_snapshots = || SnapshotDirectory::open(&dir.join("snapshots"));
@@ -169,12 +212,20 @@ fn examine_with(
         Blocking::Here => (open_snapshots(), read_log(open_log, vote)),
         Blocking::Threads => thread::scope(|scope| {
             let log = scope.spawn(|| read_log(open_log, vote));
-            (open_snapshots(), log.join().unwrap_or_else(|panic| resume_unwind(panic)))
+            (
+                open_snapshots(),
+                log.join().unwrap_or_else(|panic| resume_unwind(panic)),
+            )
         }),
     };
-    let Loaded { directory, newest } = snapshots
-        .map_err(file_error("snapshots"))?
-        .map_err(|AllDamaged { reasons }| OpenError::Snapshots { path: dir.to_path_buf(), node_id, reasons })?;
+    let Loaded { directory, newest } =
+        snapshots
+            .map_err(file_error("snapshots"))?
+            .map_err(|AllDamaged { reasons }| OpenError::Snapshots {
+                path: dir.to_path_buf(),
+                node_id,
+                reasons,
+            })?;
     let current = newest.map_or_else(AppliedState::default, |(file, state)| AppliedState {
         state,
         log_id: file.meta().last_log_id,
@@ -182,46 +233,101 @@ fn examine_with(
     });
     let level = current.state.feature_level();
     if level > options.feature_level_max {
-        return Err(OpenError::FeatureLevel { path: dir.to_path_buf(), found: level, known: options.feature_level_max });
+        return Err(OpenError::FeatureLevel {
+            path: dir.to_path_buf(),
+            found: level,
+            known: options.feature_level_max,
+        });
     }
-    let log_error = |reason: String| OpenError::Log { path: dir.to_path_buf(), node_id, reason };
+    let log_error = |reason: String| OpenError::Log {
+        path: dir.to_path_buf(),
+        node_id,
+        reason,
+    };
     let (database, log) = log.map_err(|(what, error)| match is_passing(&error) {
         true => file_error("log")(error),
         false => log_error(format!("{what}{error}")),
     })?;
     check(&log, vote, mark, current.log_id).map_err(log_error)?;
     sync_directory(dir).map_err(file_error("directory"))?;
-    sync_directory(dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new(".")))
-        .map_err(file_error("parent directory"))?;
+    sync_directory(
+        dir.parent()
+            .filter(|parent| !parent.as_os_str().is_empty())
+            .unwrap_or(Path::new(".")),
+    )
+    .map_err(file_error("parent directory"))?;
     info!(path = %dir.display(), first = ?log.tail.first_index(), last = ?log.tail.last(), snapshot = ?current.log_id, "store opened");
-    let files = Files { vote: vote_file, mark: mark_file, lock };
-    Ok(Examined { identity, vote, current, database, log, files, directory, mark })
+    let files = Files {
+        vote: vote_file,
+        mark: mark_file,
+        lock,
+    };
+    Ok(Examined {
+        identity,
+        vote,
+        current,
+        database,
+        log,
+        files,
+        directory,
+        mark,
+    })
 }
 
 /// A small file that is damaged is as good as lost: what it said is not known any more.
-fn small_file_error(dir: &Path, node_id: Option<NodeId>, what: &'static str) -> impl FnOnce(io::Error) -> OpenError {
+fn small_file_error(
+    dir: &Path,
+    node_id: Option<NodeId>,
+    what: &'static str,
+) -> impl FnOnce(io::Error) -> OpenError {
     let path = dir.to_path_buf();
     move |source| match source.kind() {
-        io::ErrorKind::InvalidData => OpenError::Log { path, node_id, reason: format!("the file {what:?} is damaged: {source}") },
+        io::ErrorKind::InvalidData => OpenError::Log {
+            path,
+            node_id,
+            reason: format!("the file {what:?} is damaged: {source}"),
+        },
         _ => OpenError::File { path, what, source },
     }
 }
 
 fn open_identity(options: &StoreOptions) -> Result<IdentityFile, OpenError> {
     let path = options.dir.clone();
-    let identity = IdentityFile::open(&options.dir).map_err(small_file_error(&options.dir, options.node_id, "identity"))?;
+    let identity = IdentityFile::open(&options.dir).map_err(small_file_error(
+        &options.dir,
+        options.node_id,
+        "identity",
+    ))?;
     if let Some(present) = identity.get() {
-        if let Some(configured) = options.node_id.filter(|configured| *configured != present.node_id) {
-            return Err(OpenError::OtherNode { path, found: present.node_id, configured });
+        if let Some(configured) = options
+            .node_id
+            .filter(|configured| *configured != present.node_id)
+        {
+            return Err(OpenError::OtherNode {
+                path,
+                found: present.node_id,
+                configured,
+            });
         }
         if present.cluster_name != options.cluster_name {
             let (found, configured) = (present.cluster_name.clone(), options.cluster_name.clone());
-            return Err(OpenError::OtherCluster { path, found, configured });
+            return Err(OpenError::OtherCluster {
+                path,
+                found,
+                configured,
+            });
         }
         // They are made before the identity is written: without them the directory forgot what it promised.
-        if let Some(missing) = ["vote", "mark"].iter().find(|name| !path.join(name).exists()) {
+        if let Some(missing) = ["vote", "mark"]
+            .iter()
+            .find(|name| !path.join(name).exists())
+        {
             let reason = format!("the file {missing:?} is missing");
-            return Err(OpenError::Log { path, node_id: Some(present.node_id), reason });
+            return Err(OpenError::Log {
+                path,
+                node_id: Some(present.node_id),
+                reason,
+            });
         }
     }
     Ok(identity)
@@ -241,7 +347,10 @@ impl LoadedLog {
     fn bytes_after(&self, last: Option<LogId>) -> u64 {
         let first = self.tail.first_index().unwrap_or_default();
         let covered = last.map_or(0, |last| (last.index + 1).saturating_sub(first));
-        self.byte_counts.iter().skip(usize::try_from(covered).unwrap_or(usize::MAX)).sum()
+        self.byte_counts
+            .iter()
+            .skip(usize::try_from(covered).unwrap_or(usize::MAX))
+            .sum()
     }
 }
 
@@ -269,42 +378,77 @@ fn load_log(database: &Database, vote: Option<Vote>) -> io::Result<LoadedLog> {
         tail.push(entry, size).map_err(io::Error::other)?;
         tail.evict(u64::MAX);
         byte_counts.push(disk_bytes as u64);
-        if log_ids.last().is_none_or(|last| last.leader_id != log_id.leader_id) {
+        if log_ids
+            .last()
+            .is_none_or(|last| last.leader_id != log_id.leader_id)
+        {
             log_ids.push(log_id);
         }
     }
-    Ok(LoadedLog { tail, byte_counts, log_ids })
+    Ok(LoadedLog {
+        tail,
+        byte_counts,
+        log_ids,
+    })
 }
 
 /// Whether vote, mark, snapshot and log agree. What is missing was promised to others, so that any doubt ends the node.
-fn check(log: &LoadedLog, vote: Option<Vote>, mark: DiskMark, snapshot: Option<LogId>) -> Result<(), String> {
+fn check(
+    log: &LoadedLog,
+    vote: Option<Vote>,
+    mark: DiskMark,
+    snapshot: Option<LogId>,
+) -> Result<(), String> {
     let (first, last, purged) = (log.tail.first_index(), log.tail.last(), log.tail.purged());
-    let show = |log_id: Option<LogId>| log_id.map_or("nothing".to_owned(), |log_id| log_id.to_string());
+    let show =
+        |log_id: Option<LogId>| log_id.map_or("nothing".to_owned(), |log_id| log_id.to_string());
     let mark_purged = mark.purged.map(LogId::from);
     if mark_purged > purged {
-        return Err(format!("the log says that it was purged up to {}, its mark says {}", show(purged), show(mark_purged)));
+        return Err(format!(
+            "the log says that it was purged up to {}, its mark says {}",
+            show(purged),
+            show(mark_purged)
+        ));
     }
     if let Some(mark) = mark.last.map(LogId::from)
         && purged.is_none_or(|purged| purged.index < mark.index)
     {
         let first = first.unwrap_or(u64::MAX);
-        let holder = log.log_ids.iter().rev().find(|start| start.index <= mark.index);
+        let holder = log
+            .log_ids
+            .iter()
+            .rev()
+            .find(|start| start.index <= mark.index);
         let holds = last.is_some_and(|last| last.index >= mark.index) && first <= mark.index;
         if !holds || holder.is_none_or(|start| start.leader_id != mark.leader_id) {
-            return Err(format!("the log ends at {}, but its mark says that it held {mark}", show(last)));
+            return Err(format!(
+                "the log ends at {}, but its mark says that it held {mark}",
+                show(last)
+            ));
         }
     }
     if let (Some(purged), Some(first)) = (purged, first)
         && first != purged.index + 1
     {
-        return Err(format!("the log begins at {first}, it was purged up to {purged}"));
+        return Err(format!(
+            "the log begins at {first}, it was purged up to {purged}"
+        ));
     }
     if purged.map(|purged| purged.index) > snapshot.map(|snapshot| snapshot.index) {
-        return Err(format!("the log is purged up to {}, the snapshot covers {}", show(purged), show(snapshot)));
+        return Err(format!(
+            "the log is purged up to {}, the snapshot covers {}",
+            show(purged),
+            show(snapshot)
+        ));
     }
-    let (vote_term, last_term) = (vote.map_or(0, |vote| vote.leader_id.term), last.map_or(0, |last| last.leader_id.term));
+    let (vote_term, last_term) = (
+        vote.map_or(0, |vote| vote.leader_id.term),
+        last.map_or(0, |last| last.leader_id.term),
+    );
     if vote_term < last_term {
-        return Err(format!("the vote is of term {vote_term}, the log of term {last_term}"));
+        return Err(format!(
+            "the vote is of term {vote_term}, the log of term {last_term}"
+        ));
     }
     Ok(())
 }
@@ -316,17 +460,42 @@ fn assemble(
     blocking: Blocking,
     snapshot_log_bytes: u64,
 ) -> (Writer, Opened) {
-    let Examined { identity, vote, current, database, log, files, directory, mark } = examined;
+    let Examined {
+        identity,
+        vote,
+        current,
+        database,
+        log,
+        files,
+        directory,
+        mark,
+    } = examined;
     let is_formed = log.tail.last().is_some() || current.log_id.is_some();
     let is_empty = vote.is_none() && !is_formed;
     let failure = Failure::new(metrics.clone());
-    let advisor = SnapshotTrigger::new(log.bytes_after(current.log_id), snapshot_log_bytes, &directory, metrics.clone());
+    let advisor = SnapshotTrigger::new(
+        log.bytes_after(current.log_id),
+        snapshot_log_bytes,
+        &directory,
+        metrics.clone(),
+    );
     let database = Arc::new(database);
-    let shared = Arc::new(LogShared::new(log.tail, Arc::clone(&database), blocking, failure.clone(), metrics.clone()));
+    let shared = Arc::new(LogShared::new(
+        log.tail,
+        Arc::clone(&database),
+        blocking,
+        failure.clone(),
+        metrics.clone(),
+    ));
     let writer = Writer::new(Arc::clone(&shared), database, files, mark, advisor.clone());
     let failed = failure.subscribe();
-    let snapshots =
-        Snapshots { directory: directory.clone(), advisor: advisor.clone(), failure: failure.clone(), metrics, blocking };
+    let snapshots = Snapshots {
+        directory: directory.clone(),
+        advisor: advisor.clone(),
+        failure: failure.clone(),
+        metrics,
+        blocking,
+    };
     let state_machine = StateMachine::new(current, feature_level_max, snapshots);
     #[cfg(feature = "known-bugs")]
     shared.publish_early_to(state_machine.early());
@@ -369,13 +538,17 @@ mod tests {
             metrics: Metrics::new(),
         };
         let message = |kind| {
-            let error =
-                examine_with(&options, Blocking::Here, || Err(io::Error::from(kind))).err().expect("the log cannot be opened");
+            let error = examine_with(&options, Blocking::Here, || Err(io::Error::from(kind)))
+                .err()
+                .expect("the log cannot be opened");
             error.to_string()
         };
         for kind in [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded] {
             let text = message(kind);
-            assert!(text.contains("free space") && !text.contains("must not vote"), "{text}");
+            assert!(
+                text.contains("free space") && !text.contains("must not vote"),
+                "{text}"
+            );
         }
         assert!(message(io::ErrorKind::InvalidData).contains("must not vote again"));
     }

@@ -27,7 +27,9 @@ pub enum OpenError {
         configured: NodeId,
     },
     /// It belongs to a node of another cluster.
-    #[error("data directory {path}: it belongs to cluster {found:?}, cluster.name is {configured:?}")]
+    #[error(
+        "data directory {path}: it belongs to cluster {found:?}, cluster.name is {configured:?}"
+    )]
     OtherCluster {
         /// The data directory.
         path: PathBuf,
@@ -37,7 +39,9 @@ pub enum OpenError {
         configured: String,
     },
     /// A recovery was cut off while it replaced the content.
-    #[error("data directory {path}: its recovery was interrupted: run `raftgate recover` again, which finishes it")]
+    #[error(
+        "data directory {path}: its recovery was interrupted: run `raftgate recover` again, which finishes it"
+    )]
     Interrupted {
         /// The data directory.
         path: PathBuf,

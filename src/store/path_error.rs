@@ -20,6 +20,10 @@ pub struct PathError {
 impl PathError {
     /// Says of an error what was being done with which path.
     pub(super) fn of(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> PathError {
-        move |source| PathError { what, path: path.to_path_buf(), source }
+        move |source| PathError {
+            what,
+            path: path.to_path_buf(),
+            source,
+        }
     }
 }

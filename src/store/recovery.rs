@@ -134,16 +134,30 @@ impl Survivor {
     /// # Errors
     ///
     /// A directory that is in use, damaged, of another node, or without anything to recover.
-    pub fn examine(dir: &Path, node_id: Option<NodeId>, cluster_name: &str) -> Result<Survivor, RecoveryError> {
+    pub fn examine(
+        dir: &Path,
+        node_id: Option<NodeId>,
+        cluster_name: &str,
+    ) -> Result<Survivor, RecoveryError> {
         let dir = match resolve(dir) {
             Ok(dir) if dir.exists() => dir,
-            Ok(_) => return Err(RecoveryError::Missing { path: dir.to_path_buf() }),
+            Ok(_) => {
+                return Err(RecoveryError::Missing {
+                    path: dir.to_path_buf(),
+                });
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(RecoveryError::Missing { path: dir.to_path_buf() });
+                return Err(RecoveryError::Missing {
+                    path: dir.to_path_buf(),
+                });
             }
             Err(error) => return Err(PathError::of("data directory", dir)(error).into()),
         };
-        if IdentityFile::open(&dir).map_err(PathError::of("identity in", &dir))?.get().is_none() {
+        if IdentityFile::open(&dir)
+            .map_err(PathError::of("identity in", &dir))?
+            .get()
+            .is_none()
+        {
             return Err(RecoveryError::NoCluster { path: dir });
         }
         let options = StoreOptions {
@@ -158,14 +172,28 @@ impl Survivor {
     }
 
     fn read(dir: PathBuf, examined: Examined) -> Result<Survivor, RecoveryError> {
-        let Examined { identity, vote, current, database, log, files, .. } = examined;
-        let identity = identity.get().cloned().ok_or_else(|| RecoveryError::NoCluster { path: dir.clone() })?;
+        let Examined {
+            identity,
+            vote,
+            current,
+            database,
+            log,
+            files,
+            ..
+        } = examined;
+        let identity = identity
+            .get()
+            .cloned()
+            .ok_or_else(|| RecoveryError::NoCluster { path: dir.clone() })?;
         let last = log.tail.last().max(current.log_id);
         // Without a sync of its own it may be behind the snapshot.
         let committed = log.tail.committed().max(current.log_id);
         let mut applied = current;
         let mut committed_revision = applied.state.revision();
-        let apply_error = |source| RecoveryError::Apply { path: dir.clone(), source };
+        let apply_error = |source| RecoveryError::Apply {
+            path: dir.clone(),
+            source,
+        };
         for entry in database.entries(applied.log_id.map_or(0, |id| id.index + 1)..=u64::MAX) {
             let (entry, _) = entry.map_err(apply_error)?;
             applied.apply(entry).map_err(apply_error)?;
@@ -175,16 +203,26 @@ impl Survivor {
         }
         let level = applied.state.feature_level();
         if level > FEATURE_LEVEL_MAX {
-            return Err(OpenError::FeatureLevel { path: dir, found: level, known: FEATURE_LEVEL_MAX }.into());
+            return Err(OpenError::FeatureLevel {
+                path: dir,
+                found: level,
+                known: FEATURE_LEVEL_MAX,
+            }
+            .into());
         }
         let membership = applied.membership.membership();
         if applied.log_id.is_none() || membership.nodes().next().is_none() {
             return Err(RecoveryError::NoCluster { path: dir });
         }
-        let voters: BTreeMap<NodeId, Member> =
-            membership.voter_ids().filter_map(|id| Some((id, membership.get_node(&id)?.clone()))).collect();
+        let voters: BTreeMap<NodeId, Member> = membership
+            .voter_ids()
+            .filter_map(|id| Some((id, membership.get_node(&id)?.clone())))
+            .collect();
         if voters.keys().eq([&identity.node_id]) {
-            return Err(RecoveryError::OnlyVoter { path: dir, node_id: identity.node_id });
+            return Err(RecoveryError::OnlyVoter {
+                path: dir,
+                node_id: identity.node_id,
+            });
         }
         let own = membership.get_node(&identity.node_id).cloned();
         let report = SurvivorReport {
@@ -196,7 +234,14 @@ impl Survivor {
             revision: applied.state.revision(),
             resource_count: applied.state.len(),
         };
-        Ok(Survivor { dir, report, applied, vote, own, _lock: files.lock })
+        Ok(Survivor {
+            dir,
+            report,
+            applied,
+            vote,
+            own,
+            _lock: files.lock,
+        })
     }
 
     /// What was found.
@@ -214,26 +259,59 @@ impl Survivor {
     /// # Errors
     ///
     /// The disk failed. Calling it all again goes on.
-    pub fn found_cluster(self, peer_address: String, admin_address: String) -> Result<Recovered, RecoveryError> {
+    pub fn found_cluster(
+        self,
+        peer_address: String,
+        admin_address: String,
+    ) -> Result<Recovered, RecoveryError> {
         let cluster_id = self.begin(peer_address, admin_address)?;
         let kept = finish_replacement(&self.dir)?;
-        Ok(Recovered { cluster_id, kept: kept.unwrap_or_default() })
+        Ok(Recovered {
+            cluster_id,
+            kept: kept.unwrap_or_default(),
+        })
     }
 
     /// Writes the new content, and begins to replace the old one by it.
-    pub(super) fn begin(&self, peer_address: String, admin_address: String) -> Result<ClusterId, RecoveryError> {
-        let [_, kept] = replacement::kept_names(&self.dir, &self.report.identity.cluster_id.to_string());
+    pub(super) fn begin(
+        &self,
+        peer_address: String,
+        admin_address: String,
+    ) -> Result<ClusterId, RecoveryError> {
+        let [_, kept] =
+            replacement::kept_names(&self.dir, &self.report.identity.cluster_id.to_string());
         if kept.exists() {
-            return Err(PathError::of("kept directory", &kept)(io::Error::from(io::ErrorKind::AlreadyExists)).into());
+            return Err(PathError::of("kept directory", &kept)(io::Error::from(
+                io::ErrorKind::AlreadyExists,
+            ))
+            .into());
         }
-        let identity =
-            Identity { cluster_id: ClusterId::random(), incarnation: Incarnation::random(), ..self.report.identity.clone() };
+        let identity = Identity {
+            cluster_id: ClusterId::random(),
+            incarnation: Incarnation::random(),
+            ..self.report.identity.clone()
+        };
         let cluster_id = identity.cluster_id;
-        let member = Member { peer_address, admin_address, incarnation: identity.incarnation };
-        let (last_term, last_index) = self.applied.log_id.map_or((0, 0), |last| (last.leader_id.term, last.index));
+        let member = Member {
+            peer_address,
+            admin_address,
+            incarnation: identity.incarnation,
+        };
+        let (last_term, last_index) = self
+            .applied
+            .log_id
+            .map_or((0, 0), |last| (last.leader_id.term, last.index));
         let term = last_term.max(self.vote.map_or(0, |vote| vote.leader_id.term)) + 1;
-        let log_id = LogId::new(LeaderId { term, node_id: identity.node_id }, last_index + 1);
-        let begun = replacement::begin(&self.dir, |new| found(new, identity, member, &self.applied.state, log_id));
+        let log_id = LogId::new(
+            LeaderId {
+                term,
+                node_id: identity.node_id,
+            },
+            last_index + 1,
+        );
+        let begun = replacement::begin(&self.dir, |new| {
+            found(new, identity, member, &self.applied.state, log_id)
+        });
         begun.map_err(PathError::of("writing into the data directory", &self.dir))?;
         Ok(cluster_id)
     }
@@ -242,7 +320,10 @@ impl Survivor {
 /// Does all that is left of a replacement. Gives where the old content is kept; `None` if there was nothing to do.
 fn finish_replacement(dir: &Path) -> Result<Option<PathBuf>, PathError> {
     loop {
-        match replacement::advance(dir).map_err(PathError::of("replacing the content of the data directory", dir))? {
+        match replacement::advance(dir).map_err(PathError::of(
+            "replacing the content of the data directory",
+            dir,
+        ))? {
             Some(Step::More) => {}
             Some(Step::Last(kept)) => return Ok(Some(kept)),
             None => return Ok(None),
@@ -262,9 +343,15 @@ pub fn finish_interrupted(dir: &Path) -> Result<Option<Recovered>, RecoveryError
     }
     let dir = resolve(dir).map_err(failed)?;
     let is_renamed = !dir.exists();
-    let place = if is_renamed { beside(&dir, NEW_SUFFIX) } else { dir.clone() };
+    let place = if is_renamed {
+        beside(&dir, NEW_SUFFIX)
+    } else {
+        dir.clone()
+    };
     let lock = DirectoryLock::take(&place).map_err(PathError::of("lock in", &place))?;
-    let _lock = lock.ok_or_else(|| OpenError::Locked { path: place.clone() })?;
+    let _lock = lock.ok_or_else(|| OpenError::Locked {
+        path: place.clone(),
+    })?;
     let kept = if is_renamed {
         rename(&place, &dir).map_err(PathError::of("renaming the new data directory to", &dir))?;
         last_kept_beside(&dir).map_err(PathError::of("kept directory beside", &dir))?
@@ -273,7 +360,10 @@ pub fn finish_interrupted(dir: &Path) -> Result<Option<Recovered>, RecoveryError
     };
     let identity = IdentityFile::open(&dir).map_err(PathError::of("identity in", &dir))?;
     let cluster_id = identity.get().map(|identity| identity.cluster_id);
-    Ok(cluster_id.map(|cluster_id| Recovered { cluster_id, kept: kept.unwrap_or_default() }))
+    Ok(cluster_id.map(|cluster_id| Recovered {
+        cluster_id,
+        kept: kept.unwrap_or_default(),
+    }))
 }
 
 /// Whether a recovery of the data directory began to replace it and did not end.
@@ -295,7 +385,12 @@ fn last_kept_beside(dir: &Path) -> io::Result<Option<PathBuf>> {
     let mut kept = Vec::new();
     for entry in fs::read_dir(parent(dir))? {
         let entry = entry?;
-        if entry.path().as_os_str().as_encoded_bytes().starts_with(prefix.as_os_str().as_encoded_bytes()) {
+        if entry
+            .path()
+            .as_os_str()
+            .as_encoded_bytes()
+            .starts_with(prefix.as_os_str().as_encoded_bytes())
+        {
             kept.push((entry.metadata()?.ctime(), entry.path()));
         }
     }
@@ -308,7 +403,10 @@ fn resolve(dir: &Path) -> io::Result<PathBuf> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         found => return found,
     }
-    let target = fs::read_link(dir).map_or_else(|_| dir.to_path_buf(), |target| parent(dir).join(target));
-    let name = target.file_name().ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))?;
+    let target =
+        fs::read_link(dir).map_or_else(|_| dir.to_path_buf(), |target| parent(dir).join(target));
+    let name = target
+        .file_name()
+        .ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))?;
     Ok(fs::canonicalize(parent(&target))?.join(name))
 }

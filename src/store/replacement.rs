@@ -42,7 +42,12 @@ struct Places {
 impl Places {
     fn of(dir: &Path) -> Places {
         let work = dir.join("recovering");
-        Places { new: work.join("new"), moving: work.join("moving"), old: work.join("old"), work }
+        Places {
+            new: work.join("new"),
+            moving: work.join("moving"),
+            old: work.join("old"),
+            work,
+        }
     }
 }
 
@@ -55,7 +60,10 @@ pub(super) fn is_begun(dir: &Path) -> bool {
 pub(super) fn begin(dir: &Path, write: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
     let Places { work, new, old, .. } = Places::of(dir);
     if old.exists() {
-        return Err(io::Error::new(io::ErrorKind::AlreadyExists, "another replacement is not finished"));
+        return Err(io::Error::new(
+            io::ErrorKind::AlreadyExists,
+            "another replacement is not finished",
+        ));
     }
     match fs::remove_dir_all(&work) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -70,7 +78,12 @@ pub(super) fn begin(dir: &Path, write: impl FnOnce(&Path) -> io::Result<()>) -> 
 
 /// Takes the next step, durably; `None` if no replacement was begun. Blocks.
 pub(super) fn advance(dir: &Path) -> io::Result<Option<Step>> {
-    let Places { work, new, moving, old } = Places::of(dir);
+    let Places {
+        work,
+        new,
+        moving,
+        old,
+    } = Places::of(dir);
     let first_in = |place: &Path| CONTENT.into_iter().find(|name| place.join(name).exists());
     if !old.exists() {
         return Ok(None);
@@ -96,7 +109,10 @@ pub(super) fn advance(dir: &Path) -> io::Result<Option<Step>> {
 /// Moves the old content to where it stays.
 fn keep(dir: &Path, old: &Path) -> io::Result<PathBuf> {
     let identity = IdentityFile::open(old)?;
-    let cluster_id = identity.get().map(|identity| identity.cluster_id.to_string()).unwrap_or_default();
+    let cluster_id = identity
+        .get()
+        .map(|identity| identity.cluster_id.to_string())
+        .unwrap_or_default();
     let [beside, within] = kept_names(dir, &cluster_id);
     // A mount point cannot be left, and the parent may belong to another user.
     if !beside.exists() && fs::rename(old, &beside).is_ok() {
@@ -123,12 +139,18 @@ pub(super) fn beside(dir: &Path, suffix: &str) -> PathBuf {
 }
 
 pub(super) fn parent(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+    path.parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."))
 }
 
 /// Renames, durably, what has no other name yet.
 pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     sync_directory(parent(to))?;
-    if parent(from) == parent(to) { Ok(()) } else { sync_directory(parent(from)) }
+    if parent(from) == parent(to) {
+        Ok(())
+    } else {
+        sync_directory(parent(from))
+    }
 }

@@ -38,8 +38,12 @@ impl Sample {
     /// The sample of `applied`; `None` before the first entry.
     pub fn of(applied: &AppliedState) -> Option<Sample> {
         let state = &applied.state;
-        let sample =
-            |log_id| Sample { log_id, state_digest: state.state_digest(), revision: state.revision(), digest: state.digest() };
+        let sample = |log_id| Sample {
+            log_id,
+            state_digest: state.state_digest(),
+            revision: state.revision(),
+            digest: state.digest(),
+        };
         applied.log_id.map(sample)
     }
 }
@@ -66,14 +70,27 @@ impl Samples {
     /// The sample at `log_id`, where one was kept.
     pub fn at(&self, log_id: LogId) -> Option<Sample> {
         let kept = self.kept();
-        let found = |samples: &VecDeque<Sample>| samples.iter().rev().find(|sample| sample.log_id == log_id).copied();
+        let found = |samples: &VecDeque<Sample>| {
+            samples
+                .iter()
+                .rev()
+                .find(|sample| sample.log_id == log_id)
+                .copied()
+        };
         found(&kept.ends).or_else(|| kept.steps.iter().find_map(found))
     }
 
     /// The newest samples at common indexes, each once, oldest first.
     pub fn told(&self) -> Vec<Sample> {
         let kept = self.kept();
-        let newest = |samples: &VecDeque<Sample>| samples.iter().rev().take(TOLD_A_STEP).copied().collect::<Vec<_>>();
+        let newest = |samples: &VecDeque<Sample>| {
+            samples
+                .iter()
+                .rev()
+                .take(TOLD_A_STEP)
+                .copied()
+                .collect::<Vec<_>>()
+        };
         let mut told: Vec<Sample> = kept.steps.iter().flat_map(newest).collect();
         told.sort_by_key(|sample| sample.log_id);
         told.dedup_by_key(|sample| sample.log_id);
@@ -82,13 +99,24 @@ impl Samples {
 
     /// Takes a sample after one entry, if its index is a common one.
     pub(crate) fn after_entry(&self, applied: &AppliedState) {
-        let is_multiple = |step: u64| applied.log_id.is_some_and(|id| id.index.is_multiple_of(step));
+        let is_multiple = |step: u64| {
+            applied
+                .log_id
+                .is_some_and(|id| id.index.is_multiple_of(step))
+        };
         if !is_multiple(STEPS[0]) {
             return;
         }
-        let Some(sample) = Sample::of(applied) else { return };
+        let Some(sample) = Sample::of(applied) else {
+            return;
+        };
         let mut kept = self.kept();
-        for (samples, _) in kept.steps.iter_mut().zip(STEPS).filter(|(_, step)| is_multiple(*step)) {
+        for (samples, _) in kept
+            .steps
+            .iter_mut()
+            .zip(STEPS)
+            .filter(|(_, step)| is_multiple(*step))
+        {
             push(samples, sample, KEPT_A_STEP);
         }
     }
@@ -114,8 +142,17 @@ mod tests {
     use crate::store::types::LeaderId;
 
     fn applied(index: u64) -> AppliedState {
-        let log_id = LogId::new(LeaderId { term: 1, node_id: 1 }, index);
-        AppliedState { log_id: Some(log_id), ..AppliedState::default() }
+        let log_id = LogId::new(
+            LeaderId {
+                term: 1,
+                node_id: 1,
+            },
+            index,
+        );
+        AppliedState {
+            log_id: Some(log_id),
+            ..AppliedState::default()
+        }
     }
 
     /// A node that applied `count` entries, in batches of `batch`.
@@ -135,7 +172,11 @@ mod tests {
         for rate in [1, 7, 40, 900, 8_000] {
             // The one was asked some time before the other, and they apply in other batches.
             let (earlier, later) = (after(100 + 3 * rate, 3), after(100 + 4 * rate, 5));
-            let shared = earlier.told().into_iter().filter(|sample| later.at(sample.log_id).is_some()).count();
+            let shared = earlier
+                .told()
+                .into_iter()
+                .filter(|sample| later.at(sample.log_id).is_some())
+                .count();
             assert!(shared > 0, "{rate} entries from one question to the other");
         }
     }
@@ -145,14 +186,25 @@ mod tests {
         let samples = after(30_000, 1);
         let kept = samples.kept();
         assert_eq!(kept.ends.len(), KEPT_ENDS);
-        assert!(kept.steps.iter().all(|samples| samples.len() <= KEPT_A_STEP));
+        assert!(
+            kept.steps
+                .iter()
+                .all(|samples| samples.len() <= KEPT_A_STEP)
+        );
         drop(kept);
         let told = samples.told();
         assert!(
-            told.len() <= STEPS.len() * TOLD_A_STEP && told.windows(2).all(|pair| pair[0].log_id < pair[1].log_id),
+            told.len() <= STEPS.len() * TOLD_A_STEP
+                && told.windows(2).all(|pair| pair[0].log_id < pair[1].log_id),
             "{told:?}"
         );
-        assert!(samples.at(applied(16).log_id.unwrap()).is_none(), "long ago");
-        assert_eq!(samples.at(applied(29_999).log_id.unwrap()), Sample::of(&applied(29_999)));
+        assert!(
+            samples.at(applied(16).log_id.unwrap()).is_none(),
+            "long ago"
+        );
+        assert_eq!(
+            samples.at(applied(29_999).log_id.unwrap()),
+            Sample::of(&applied(29_999))
+        );
     }
 }

@@ -42,15 +42,29 @@ struct Sizes {
 
 impl Sizes {
     fn advice(self) -> Advice {
-        Advice { snapshot_due: self.log_bytes > self.snapshot_bytes.max(self.log_bytes_min), purge_upto: self.purge_upto }
+        Advice {
+            snapshot_due: self.log_bytes > self.snapshot_bytes.max(self.log_bytes_min),
+            purge_upto: self.purge_upto,
+        }
     }
 }
 
 impl SnapshotTrigger {
     /// Starts with a log that has grown by `log_bytes` since the newest snapshot. One of `log_bytes_min` or less is not worth a snapshot.
-    pub(crate) fn new(log_bytes: u64, log_bytes_min: u64, snapshots: &SnapshotDirectory, metrics: Metrics) -> SnapshotTrigger {
-        let sizes = Sizes { log_bytes_min, ..Sizes::default() };
-        let advisor = SnapshotTrigger { state: Arc::new(watch::Sender::new(sizes)), metrics };
+    pub(crate) fn new(
+        log_bytes: u64,
+        log_bytes_min: u64,
+        snapshots: &SnapshotDirectory,
+        metrics: Metrics,
+    ) -> SnapshotTrigger {
+        let sizes = Sizes {
+            log_bytes_min,
+            ..Sizes::default()
+        };
+        let advisor = SnapshotTrigger {
+            state: Arc::new(watch::Sender::new(sizes)),
+            metrics,
+        };
         advisor.snapshot_complete(0, snapshots);
         advisor.add_log_bytes(log_bytes);
         advisor
@@ -84,8 +98,12 @@ impl SnapshotTrigger {
     /// A snapshot is durable that was begun when the log had grown by `covered_bytes`.
     pub(crate) fn snapshot_complete(&self, covered_bytes: u64, snapshots: &SnapshotDirectory) {
         let snapshot_bytes = snapshots.newest().map_or(0, |newest| newest.byte_count());
-        let purge_upto = snapshots.previous().and_then(|previous| previous.meta().last_log_id);
-        self.metrics.raft_snapshot_bytes.set(i64::try_from(snapshot_bytes).unwrap_or(i64::MAX));
+        let purge_upto = snapshots
+            .previous()
+            .and_then(|previous| previous.meta().last_log_id);
+        self.metrics
+            .raft_snapshot_bytes
+            .set(i64::try_from(snapshot_bytes).unwrap_or(i64::MAX));
         self.update(|sizes| {
             sizes.log_bytes = sizes.log_bytes.saturating_sub(covered_bytes);
             sizes.snapshot_bytes = snapshot_bytes;
@@ -98,7 +116,9 @@ impl SnapshotTrigger {
         self.state.send_if_modified(|sizes| {
             let before = sizes.advice();
             change(sizes);
-            self.metrics.log_bytes.set(i64::try_from(sizes.log_bytes).unwrap_or(i64::MAX));
+            self.metrics
+                .log_bytes
+                .set(i64::try_from(sizes.log_bytes).unwrap_or(i64::MAX));
             sizes.advice() != before
         });
     }
@@ -111,14 +131,27 @@ mod tests {
     use crate::store::types::{LeaderId, SnapshotMeta};
 
     fn meta(index: u64) -> SnapshotMeta {
-        let log_id = LogId::new(LeaderId { term: 1, node_id: 1 }, index);
-        SnapshotMeta { last_log_id: Some(log_id), ..SnapshotMeta::default() }
+        let log_id = LogId::new(
+            LeaderId {
+                term: 1,
+                node_id: 1,
+            },
+            index,
+        );
+        SnapshotMeta {
+            last_log_id: Some(log_id),
+            ..SnapshotMeta::default()
+        }
     }
 
     #[test]
     fn a_snapshot_is_due_by_bytes_and_frees_the_log_up_to_the_one_before() {
         let directory = tempfile::tempdir().unwrap();
-        let snapshots = SnapshotDirectory::open(directory.path()).unwrap().ok().unwrap().directory;
+        let snapshots = SnapshotDirectory::open(directory.path())
+            .unwrap()
+            .ok()
+            .unwrap()
+            .directory;
         let advisor = SnapshotTrigger::new(0, LOG_BYTES_MIN, &snapshots, Metrics::new());
         advisor.add_log_bytes(LOG_BYTES_MIN);
         assert_eq!(advisor.advice(), Advice::default());
@@ -129,11 +162,25 @@ mod tests {
         snapshots.write(&meta(10), &State::default()).unwrap();
         advisor.add_log_bytes(5);
         advisor.snapshot_complete(covered, &snapshots);
-        assert_eq!(advisor.log_bytes(), 5, "what came while the snapshot was written counts for the next");
-        assert_eq!(advisor.advice(), Advice::default(), "the only snapshot still needs the log before it");
+        assert_eq!(
+            advisor.log_bytes(),
+            5,
+            "what came while the snapshot was written counts for the next"
+        );
+        assert_eq!(
+            advisor.advice(),
+            Advice::default(),
+            "the only snapshot still needs the log before it"
+        );
 
         snapshots.write(&meta(20), &State::default()).unwrap();
         advisor.snapshot_complete(5, &snapshots);
-        assert_eq!(advisor.advice(), Advice { snapshot_due: false, purge_upto: meta(10).last_log_id });
+        assert_eq!(
+            advisor.advice(),
+            Advice {
+                snapshot_due: false,
+                purge_upto: meta(10).last_log_id
+            }
+        );
     }
 }

@@ -20,7 +20,9 @@ use super::failure::Failure;
 use super::samples::Samples;
 use super::snapshot::{SnapshotDirectory, SnapshotFile};
 use super::snapshot_trigger::SnapshotTrigger;
-use super::types::{Answer, Entry, LogId, Membership, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use super::types::{
+    Answer, Entry, LogId, Membership, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
+};
 use crate::model::{Command, CommandBody, State};
 use crate::observe::{KnownBug, Metrics, crash_point};
 
@@ -41,7 +43,10 @@ impl AppliedState {
         if KnownBug::SnapshotOneAhead.is_on() {
             last_log_id = last_log_id.map(|id| LogId::new(id.leader_id, id.index + 1));
         }
-        SnapshotMeta { last_log_id, last_membership: self.membership.clone() }
+        SnapshotMeta {
+            last_log_id,
+            last_membership: self.membership.clone(),
+        }
     }
 
     pub(super) fn apply(&mut self, entry: Entry) -> io::Result<Answer> {
@@ -84,20 +89,33 @@ enum DecodedPayload {
 
 impl Decoded {
     fn read(entry: Entry) -> io::Result<Decoded> {
-        let payload =
-            match entry.payload {
-                Payload::Blank => DecodedPayload::Blank,
-                Payload::Membership(membership) => DecodedPayload::Membership(membership),
-                Payload::Normal(proposal) => DecodedPayload::Command(decode_command(&proposal.0).map_err(|error| {
-                    io::Error::new(io::ErrorKind::InvalidData, format!("command at {}: {error}", entry.log_id))
-                })?),
-            };
-        Ok(Decoded { log_id: entry.log_id, payload })
+        let payload = match entry.payload {
+            Payload::Blank => DecodedPayload::Blank,
+            Payload::Membership(membership) => DecodedPayload::Membership(membership),
+            Payload::Normal(proposal) => {
+                DecodedPayload::Command(decode_command(&proposal.0).map_err(|error| {
+                    io::Error::new(
+                        io::ErrorKind::InvalidData,
+                        format!("command at {}: {error}", entry.log_id),
+                    )
+                })?)
+            }
+        };
+        Ok(Decoded {
+            log_id: entry.log_id,
+            payload,
+        })
     }
 
     /// Whether it may take seconds: a million operations at once.
     fn is_long(&self) -> bool {
-        matches!(&self.payload, DecodedPayload::Command(Command { body: CommandBody::Activate(_), .. }))
+        matches!(
+            &self.payload,
+            DecodedPayload::Command(Command {
+                body: CommandBody::Activate(_),
+                ..
+            })
+        )
     }
 }
 
@@ -113,8 +131,14 @@ pub(crate) struct Snapshots {
 
 impl Snapshots {
     /// Runs disk work. Its failure is the end of the Raft side, openraft's as well as ours.
-    async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-        self.blocking.run(work).await.inspect_err(|error| self.failure.set(&error.to_string()))
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        self.blocking
+            .run(work)
+            .await
+            .inspect_err(|error| self.failure.set(&error.to_string()))
     }
 }
 
@@ -138,8 +162,15 @@ pub struct StateMachine {
 pub(crate) type Tamper = std::sync::Arc<std::sync::atomic::AtomicBool>;
 
 impl StateMachine {
-    pub(crate) fn new(current: AppliedState, feature_level_max: u32, snapshots: Snapshots) -> StateMachine {
-        let (applied, states) = (watch::Sender::new(current.clone()), watch::Sender::new(current.state.clone()));
+    pub(crate) fn new(
+        current: AppliedState,
+        feature_level_max: u32,
+        snapshots: Snapshots,
+    ) -> StateMachine {
+        let (applied, states) = (
+            watch::Sender::new(current.clone()),
+            watch::Sender::new(current.state.clone()),
+        );
         let samples = Samples::default();
         samples.after_batch(&current);
         StateMachine {
@@ -193,7 +224,9 @@ impl StateMachine {
         if level <= known {
             return Ok(());
         }
-        let reason = format!("the cluster is at feature level {level}, this version knows up to {known}: run a later version");
+        let reason = format!(
+            "the cluster is at feature level {level}, this version knows up to {known}: run a later version"
+        );
         Err(io::Error::new(io::ErrorKind::InvalidData, reason))
     }
 
@@ -234,49 +267,81 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let mut answers = Vec::new();
         #[cfg(test)]
-        self.brake.subscribe().wait_for(|held| !held).await.map_err(io::Error::other)?;
+        self.brake
+            .subscribe()
+            .wait_for(|held| !held)
+            .await
+            .map_err(io::Error::other)?;
         #[cfg(test)]
-        if self.tamper.swap(false, std::sync::atomic::Ordering::Relaxed) {
+        if self
+            .tamper
+            .swap(false, std::sync::atomic::Ordering::Relaxed)
+        {
             self.current.state.tamper();
         }
         crash_point("apply-begun");
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             let answer = self.apply_entry(entry).await;
-            let answer = answer.and_then(|answer| self.check_level(&self.current.state).map(|()| answer));
-            let answer = answer.inspect_err(|error| self.snapshots.failure.set(&error.to_string()))?;
+            let answer =
+                answer.and_then(|answer| self.check_level(&self.current.state).map(|()| answer));
+            let answer =
+                answer.inspect_err(|error| self.snapshots.failure.set(&error.to_string()))?;
             self.samples.after_entry(&self.current);
             answers.extend(responder.map(|responder| (responder, answer)));
         }
         self.publish();
         crash_point("apply-published");
-        answers.into_iter().for_each(|(responder, answer)| responder.send(answer));
+        answers
+            .into_iter()
+            .for_each(|(responder, answer)| responder.send(answer));
         Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         let covered_bytes = self.snapshots.advisor.log_bytes();
-        SnapshotBuilder { of: self.current.clone(), covered_bytes, snapshots: self.snapshots.clone() }
+        SnapshotBuilder {
+            of: self.current.clone(),
+            covered_bytes,
+            snapshots: self.snapshots.clone(),
+        }
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotFile) -> Result<(), io::Error> {
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: SnapshotFile,
+    ) -> Result<(), io::Error> {
         let covered_bytes = self.snapshots.advisor.log_bytes();
         let directory = self.snapshots.directory.clone();
         let expected = meta.clone();
         crash_point("install-begun");
-        let state = self.snapshots.blocking(move || directory.install(&expected, &snapshot)).await?;
+        let state = self
+            .snapshots
+            .blocking(move || directory.install(&expected, &snapshot))
+            .await?;
         crash_point("install-kept");
-        self.check_level(&state).inspect_err(|error| self.snapshots.failure.set(&error.to_string()))?;
+        self.check_level(&state)
+            .inspect_err(|error| self.snapshots.failure.set(&error.to_string()))?;
         self.snapshots.metrics.raft_snapshots_installed.inc();
-        self.snapshots.advisor.snapshot_complete(covered_bytes, &self.snapshots.directory);
+        self.snapshots
+            .advisor
+            .snapshot_complete(covered_bytes, &self.snapshots.directory);
         info!(last_log_id = ?meta.last_log_id, revision = %state.revision(), "snapshot installed");
-        self.current = AppliedState { state, log_id: meta.last_log_id, membership: meta.last_membership.clone() };
+        self.current = AppliedState {
+            state,
+            log_id: meta.last_log_id,
+            membership: meta.last_membership.clone(),
+        };
         self.publish();
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        Ok(self.snapshots.directory.newest().map(|file| Snapshot { meta: file.meta().clone(), snapshot: file }))
+        Ok(self.snapshots.directory.newest().map(|file| Snapshot {
+            meta: file.meta().clone(),
+            snapshot: file,
+        }))
     }
 }
 
@@ -294,19 +359,38 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let started = Instant::now();
         let meta = self.of.meta();
-        let newest = self.snapshots.directory.newest().filter(|newest| *newest.meta() == meta);
+        let newest = self
+            .snapshots
+            .directory
+            .newest()
+            .filter(|newest| *newest.meta() == meta);
         let file = match newest {
             Some(newest) => newest,
             None => {
-                let (directory, of, meta) = (self.snapshots.directory.clone(), self.of.clone(), meta.clone());
-                let file = self.snapshots.blocking(move || directory.write(&meta, &of.state)).await?;
+                let (directory, of, meta) = (
+                    self.snapshots.directory.clone(),
+                    self.of.clone(),
+                    meta.clone(),
+                );
+                let file = self
+                    .snapshots
+                    .blocking(move || directory.write(&meta, &of.state))
+                    .await?;
                 self.snapshots.metrics.raft_snapshots_built.inc();
-                self.snapshots.metrics.raft_snapshot_duration.observe(started.elapsed().as_secs_f64());
+                self.snapshots
+                    .metrics
+                    .raft_snapshot_duration
+                    .observe(started.elapsed().as_secs_f64());
                 info!(last_log_id = ?self.of.log_id, bytes = file.byte_count(), "snapshot built");
                 file
             }
         };
-        self.snapshots.advisor.snapshot_complete(self.covered_bytes, &self.snapshots.directory);
-        Ok(Snapshot { meta, snapshot: file })
+        self.snapshots
+            .advisor
+            .snapshot_complete(self.covered_bytes, &self.snapshots.directory);
+        Ok(Snapshot {
+            meta,
+            snapshot: file,
+        })
     }
 }

@@ -18,7 +18,9 @@ use super::index::rule::{Candidate, CompiledRule};
 use super::index::shard::fits;
 use super::request::Matched;
 use crate::model::Name;
-use crate::model::folding::{Folding, READINGS_MAX, Reading, lower_case, readings, toggle_last_slash};
+use crate::model::folding::{
+    Folding, READINGS_MAX, Reading, lower_case, readings, toggle_last_slash,
+};
 use crate::model::spec::{Filter, PathMatch, PathMatchType};
 
 /// The reason why a request's path is ambiguous.
@@ -44,13 +46,29 @@ pub enum Bypass {
 impl fmt::Display for Bypass {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (path, route, rule, policy) = match self {
-            Bypass::Guarded { path, route, rule, policy } => (path, route, rule, policy),
+            Bypass::Guarded {
+                path,
+                route,
+                rule,
+                policy,
+            } => (path, route, rule, policy),
             Bypass::LeavesRewrite => {
-                return write!(f, "backends may read `..` in the path, which would leave the rewritten path");
+                return write!(
+                    f,
+                    "backends may read `..` in the path, which would leave the rewritten path"
+                );
             }
-            Bypass::TooManyReadings => return write!(f, "backends may read the path in more than {READINGS_MAX} ways"),
+            Bypass::TooManyReadings => {
+                return write!(
+                    f,
+                    "backends may read the path in more than {READINGS_MAX} ways"
+                );
+            }
         };
-        write!(f, "backends may read the request as {path}, which rule {rule} of route {route} ")?;
+        write!(
+            f,
+            "backends may read the request as {path}, which rule {rule} of route {route} "
+        )?;
         match policy {
             Some(policy) => write!(f, "guards with policy {policy}"),
             None => write!(f, "matches; this node cannot read that route"),
@@ -67,10 +85,15 @@ impl Matched {
     /// Checks whether `request`, which matched this rule, could bypass the guard of another rule.
     pub fn bypass(&self, request: &RequestView<'_>) -> Option<Bypass> {
         let reaches_backend = !self.rule.rule.backend_refs.is_empty();
-        if !reaches_backend || !request.path.starts_with('/') || !self.is_on_guarded_host(request.host) {
+        if !reaches_backend
+            || !request.path.starts_with('/')
+            || !self.is_on_guarded_host(request.host)
+        {
             return None;
         }
-        let Some(readings) = readings(request.path) else { return Some(Bypass::TooManyReadings) };
+        let Some(readings) = readings(request.path) else {
+            return Some(Bypass::TooManyReadings);
+        };
         let climbs = |reading: &Reading<'_>| reading.path.split('/').any(|element| element == "..");
         if readings.len() > 1 && self.rewrites_path() && readings.iter().any(climbs) {
             return Some(Bypass::LeavesRewrite);
@@ -83,24 +106,47 @@ impl Matched {
         }
         let last_slash_matters = self.snapshot.index.has_more_than_prefixes(request.host);
         readings.iter().find_map(|reading| {
-            let search = Search { matched: self, request, own_path: self.own_path(reading) };
-            let toggled = last_slash_matters.then(|| toggle_last_slash(&reading.path)).flatten();
-            search.in_any_case(&reading.path).or_else(|| search.in_any_case(&toggled?))
+            let search = Search {
+                matched: self,
+                request,
+                own_path: self.own_path(reading),
+            };
+            let toggled = last_slash_matters
+                .then(|| toggle_last_slash(&reading.path))
+                .flatten();
+            search
+                .in_any_case(&reading.path)
+                .or_else(|| search.in_any_case(&toggled?))
         })
     }
 
     /// Checks a HEAD request as GET, because backends serve both with one handler.
     fn bypass_as_get(&self, head: &RequestView<'_>) -> Option<Bypass> {
-        let request = &RequestView { method: &Method::GET, ..*head };
-        let search = Search { matched: self, request, own_path: None };
-        let direct = search.bypassed(self.snapshot.winner(request)?, &format!("GET {}", request.path));
+        let request = &RequestView {
+            method: &Method::GET,
+            ..*head
+        };
+        let search = Search {
+            matched: self,
+            request,
+            own_path: None,
+        };
+        let direct = search.bypassed(
+            self.snapshot.winner(request)?,
+            &format!("GET {}", request.path),
+        );
         direct.or_else(|| self.bypass(request))
     }
 
     fn rewrites_path(&self) -> bool {
         let rule = &self.rule.rule;
-        let mut filters = rule.filters.iter().chain(rule.backend_refs.iter().flat_map(|backend| &backend.filters));
-        filters.any(|filter| matches!(filter, Filter::UrlRewrite(rewrite) if rewrite.path.is_some()))
+        let mut filters = rule.filters.iter().chain(
+            rule.backend_refs
+                .iter()
+                .flat_map(|backend| &backend.filters),
+        );
+        filters
+            .any(|filter| matches!(filter, Filter::UrlRewrite(rewrite) if rewrite.path.is_some()))
     }
 
     /// Returns the rule's own path, folded like `reading`, if it still matches that reading.
@@ -112,7 +158,8 @@ impl Matched {
         let folded = reading.folding.apply(&written.value);
         let still_matches = match (&written.pattern, written.match_type) {
             (Some(pattern), _) => {
-                let names_the_spelling = *folded != *written.value && !reading.folding.resolves_dots();
+                let names_the_spelling =
+                    *folded != *written.value && !reading.folding.resolves_dots();
                 names_the_spelling || pattern.matches(reading.path.as_bytes())
             }
             (None, PathMatchType::PathTemplate) => fits(&folded, &reading.path),
@@ -122,7 +169,10 @@ impl Matched {
             }
             (None, _) => true,
         };
-        still_matches.then(|| PathMatch { value: folded.as_ref().into(), ..written.clone() })
+        still_matches.then(|| PathMatch {
+            value: folded.as_ref().into(),
+            ..written.clone()
+        })
     }
 }
 
@@ -138,7 +188,11 @@ impl Search<'_> {
     fn in_any_case(&self, path: &str) -> Option<Bypass> {
         let lower = lower_case(path);
         self.among_written_rules(path)
-            .or_else(|| (lower != path).then(|| self.among_written_rules(&lower)).flatten())
+            .or_else(|| {
+                (lower != path)
+                    .then(|| self.among_written_rules(&lower))
+                    .flatten()
+            })
             .or_else(|| self.among_folded_rules(&lower))
     }
 
@@ -146,19 +200,26 @@ impl Search<'_> {
         if path == self.request.path {
             return None;
         }
-        let winner = self.matched.snapshot.winner(&RequestView { path, ..*self.request })?;
+        let winner = self.matched.snapshot.winner(&RequestView {
+            path,
+            ..*self.request
+        })?;
         self.bypassed(winner, path)
     }
 
     /// Checks every folded rule that matches, because they may stand for different spellings.
     fn among_folded_rules(&self, path: &str) -> Option<Bypass> {
         let snapshot = &self.matched.snapshot;
-        let found = snapshot.guards.folded_rules.walk(self.request.host, path, &mut |candidate| {
-            if snapshot.failure(candidate, self.request).is_some() {
-                return ControlFlow::Continue(());
-            }
-            self.bypassed(candidate, path).map_or(ControlFlow::Continue(()), ControlFlow::Break)
-        });
+        let found = snapshot
+            .guards
+            .folded_rules
+            .walk(self.request.host, path, &mut |candidate| {
+                if snapshot.failure(candidate, self.request).is_some() {
+                    return ControlFlow::Continue(());
+                }
+                self.bypassed(candidate, path)
+                    .map_or(ControlFlow::Continue(()), ControlFlow::Break)
+            });
         found.break_value()
     }
 
@@ -167,52 +228,88 @@ impl Search<'_> {
             return None;
         }
         let rule = &other.rule;
-        let policy = if rule.is_unservable { None } else { Some(self.lacking_guard(rule)?) };
-        Some(Bypass::Guarded { path: path.to_owned(), route: rule.route.clone(), rule: rule.rule_index, policy })
+        let policy = if rule.is_unservable {
+            None
+        } else {
+            Some(self.lacking_guard(rule)?)
+        };
+        Some(Bypass::Guarded {
+            path: path.to_owned(),
+            route: rule.route.clone(),
+            rule: rule.rule_index,
+            policy,
+        })
     }
 
     /// Returns true if `other` takes precedence over the matched rule by its host and path.
     fn yields_to(&self, other: &Candidate) -> bool {
-        let Some(own_path) = &self.own_path else { return true };
+        let Some(own_path) = &self.own_path else {
+            return true;
+        };
         let host = self.request.host;
-        let by_host = host_specificity(&self.matched.rule, host).cmp(&host_specificity(&other.rule, host));
-        by_host.then_with(|| compare_paths(&other.route_match().path, own_path)).is_lt()
+        let by_host =
+            host_specificity(&self.matched.rule, host).cmp(&host_specificity(&other.rule, host));
+        by_host
+            .then_with(|| compare_paths(&other.route_match().path, own_path))
+            .is_lt()
     }
 
     /// Returns a guard that some request of `other` must pass and some request of this rule skips.
     fn lacking_guard(&self, other: &CompiledRule) -> Option<Name> {
         let snapshot = &self.matched.snapshot;
         let own_chains = snapshot.policy_chains(&self.matched.rule, self.request.listener);
-        let is_passed =
-            |name: &Name| own_chains.iter().all(|chain| chain.iter().any(|own| own.name == *name && own.can_refuse()));
-        let others = snapshot.policy_chains(other, self.request.listener).into_iter().flatten();
-        others.filter(|attached| attached.can_refuse()).map(|attached| attached.name).find(|name| !is_passed(name))
+        let is_passed = |name: &Name| {
+            own_chains.iter().all(|chain| {
+                chain
+                    .iter()
+                    .any(|own| own.name == *name && own.can_refuse())
+            })
+        };
+        let others = snapshot
+            .policy_chains(other, self.request.listener)
+            .into_iter()
+            .flatten();
+        others
+            .filter(|attached| attached.can_refuse())
+            .map(|attached| attached.name)
+            .find(|name| !is_passed(name))
     }
 }
 
 /// Ranks the best of a rule's host patterns for `host`. A greater number takes precedence.
 fn host_specificity(rule: &CompiledRule, host: &str) -> usize {
-    let ranks = rule.scope.hostnames.iter().map(|hostname| match HostPattern::parse(hostname) {
-        HostPattern::Exact(name) if name == host => usize::MAX,
-        HostPattern::Wildcard(name) if suffixes(host).any(|(_, suffix)| suffix == name) => name.len(),
-        _ => 0,
-    });
+    let ranks = rule
+        .scope
+        .hostnames
+        .iter()
+        .map(|hostname| match HostPattern::parse(hostname) {
+            HostPattern::Exact(name) if name == host => usize::MAX,
+            HostPattern::Wildcard(name) if suffixes(host).any(|(_, suffix)| suffix == name) => {
+                name.len()
+            }
+            _ => 0,
+        });
     ranks.max().unwrap_or(0)
 }
 
 /// Orders two paths that match the same request. The lesser takes precedence.
 fn compare_paths(other: &PathMatch, own: &PathMatch) -> Ordering {
-    other.match_type.cmp(&own.match_type).then_with(|| match (&other.pattern, &own.pattern) {
-        // Of two expressions of equal length either may win, so this assumes the other one does.
-        (Some(other), Some(own)) if !other.text().eq_ignore_ascii_case(own.text()) => {
-            own.lengths().cmp(&other.lengths()).then(Ordering::Less)
-        }
-        _ if own.match_type == PathMatchType::PathTemplate => element_ranks(&other.value).cmp(element_ranks(&own.value)),
-        _ if own.match_type == PathMatchType::PathPrefix => {
-            depth(without_last_slash(&own.value)).cmp(&depth(without_last_slash(&other.value)))
-        }
-        _ => Ordering::Equal,
-    })
+    other
+        .match_type
+        .cmp(&own.match_type)
+        .then_with(|| match (&other.pattern, &own.pattern) {
+            // Of two expressions of equal length either may win, so this assumes the other one does.
+            (Some(other), Some(own)) if !other.text().eq_ignore_ascii_case(own.text()) => {
+                own.lengths().cmp(&other.lengths()).then(Ordering::Less)
+            }
+            _ if own.match_type == PathMatchType::PathTemplate => {
+                element_ranks(&other.value).cmp(element_ranks(&own.value))
+            }
+            _ if own.match_type == PathMatchType::PathPrefix => {
+                depth(without_last_slash(&own.value)).cmp(&depth(without_last_slash(&other.value)))
+            }
+            _ => Ordering::Equal,
+        })
 }
 
 /// Ranks each element of a template: a literal before a parameter, and a parameter before a rest.

@@ -76,13 +76,17 @@ pub enum CertificateError {
         number: usize,
     },
     /// No private key in it.
-    #[error("it holds no private key in PEM: PKCS#8 (BEGIN PRIVATE KEY), PKCS#1 (RSA) or SEC1 (EC), not encrypted")]
+    #[error(
+        "it holds no private key in PEM: PKCS#8 (BEGIN PRIVATE KEY), PKCS#1 (RSA) or SEC1 (EC), not encrypted"
+    )]
     KeySyntax,
     /// PEM that cannot be read.
     #[error("it is not PEM: {0}")]
     KeyDamaged(#[source] PemError),
     /// Of a type that is not served.
-    #[error("the key cannot be used: expected RSA of 2048 to 8192 bits, ECDSA on P-256 or P-384, or Ed25519")]
+    #[error(
+        "the key cannot be used: expected RSA of 2048 to 8192 bits, ECDSA on P-256 or P-384, or Ed25519"
+    )]
     KeyType,
     /// Another certificate's.
     #[error("it is not the key of the certificate")]
@@ -139,11 +143,18 @@ impl Chain {
 
     /// Reads a chain and its key as they are stored. An earlier version saw only blocks that begin at the beginning of a line, and never looked at
     /// others: what it served is served.
-    pub(super) fn read_stored(pem: &str, key: &[u8]) -> Result<(Chain, CertifiedKey), CertificateError> {
+    pub(super) fn read_stored(
+        pem: &str,
+        key: &[u8],
+    ) -> Result<(Chain, CertifiedKey), CertificateError> {
         let with_key = |chain: Chain| chain.with_key(key).map(|key| (chain, key));
         Chain::read(pem).and_then(with_key).or_else(|error| {
-            let by_lines = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>().ok();
-            by_lines.and_then(|certificates| Chain::of(certificates).and_then(with_key).ok()).ok_or(error)
+            let by_lines = CertificateDer::pem_slice_iter(pem.as_bytes())
+                .collect::<Result<Vec<_>, _>>()
+                .ok();
+            by_lines
+                .and_then(|certificates| Chain::of(certificates).and_then(with_key).ok())
+                .ok_or(error)
         })
     }
 
@@ -152,14 +163,24 @@ impl Chain {
             return Err(CertificateError::ChainTooLong);
         }
         let numbered = certificates.iter().zip(1..);
-        let parsed = numbered.map(|(der, number)| parse(der).ok_or(CertificateError::NotX509 { number }));
+        let parsed =
+            numbered.map(|(der, number)| parse(der).ok_or(CertificateError::NotX509 { number }));
         let parsed = parsed.collect::<Result<Vec<_>, _>>()?;
         let leaf = parsed.first().ok_or(CertificateError::ChainEmpty)?;
-        let (not_before, not_after) = (leaf.validity().not_before.timestamp(), leaf.validity().not_after.timestamp());
+        let (not_before, not_after) = (
+            leaf.validity().not_before.timestamp(),
+            leaf.validity().not_after.timestamp(),
+        );
         let usage = leaf.extended_key_usage().ok().flatten();
         let is_for_servers = usage.is_none_or(|usage| usage.value.any || usage.value.server_auth);
         let hosts = hosts(leaf);
-        Ok(Chain { hosts, is_for_servers, not_before, not_after, certificates })
+        Ok(Chain {
+            hosts,
+            is_for_servers,
+            not_before,
+            not_after,
+            certificates,
+        })
     }
 
     /// The same of a chain that is to be stored: it may hold nothing else.
@@ -170,8 +191,14 @@ impl Chain {
     pub fn admit(pem: &str) -> Result<Chain, CertificateError> {
         match (other_section(pem), Chain::read(pem)) {
             // A certificate in another form: the error says how it is converted.
-            (Some(label), Err(error @ CertificateError::ChainSyntax(_))) if label.ends_with(" CERTIFICATE") => Err(error),
-            (Some(label), _) => Err(CertificateError::ChainForeign(label.chars().take(LABEL_CHARS_MAX).collect())),
+            (Some(label), Err(error @ CertificateError::ChainSyntax(_)))
+                if label.ends_with(" CERTIFICATE") =>
+            {
+                Err(error)
+            }
+            (Some(label), _) => Err(CertificateError::ChainForeign(
+                label.chars().take(LABEL_CHARS_MAX).collect(),
+            )),
             (None, chain) => chain,
         }
     }
@@ -182,7 +209,9 @@ impl Chain {
     ///
     /// There is no key in `pem`, it is of a type that is not served, or it is another certificate's.
     pub fn with_key(&self, pem: &[u8]) -> Result<CertifiedKey, CertificateError> {
-        let mut der = pem::private_key(pem).map_err(CertificateError::KeyDamaged)?.ok_or(CertificateError::KeySyntax)?;
+        let mut der = pem::private_key(pem)
+            .map_err(CertificateError::KeyDamaged)?
+            .ok_or(CertificateError::KeySyntax)?;
         let key = any_supported_type(&der).map_err(|_| CertificateError::KeyType);
         der.zeroize();
         let certified = CertifiedKey::new(self.certificates.clone(), key?);
@@ -190,7 +219,9 @@ impl Chain {
             return Ok(certified);
         }
         let is_key_of = |certificate: &CertificateDer<'static>| {
-            CertifiedKey::new(vec![certificate.clone()], Arc::clone(&certified.key)).keys_match().is_ok()
+            CertifiedKey::new(vec![certificate.clone()], Arc::clone(&certified.key))
+                .keys_match()
+                .is_ok()
         };
         Err(match self.certificates.iter().position(is_key_of) {
             Some(index) => CertificateError::LeafNotFirst { number: index + 1 },
@@ -200,12 +231,19 @@ impl Chain {
 }
 
 fn parse<'a>(der: &'a CertificateDer<'static>) -> Option<X509Certificate<'a>> {
-    X509Certificate::from_der(der).ok().filter(|(rest, _)| rest.is_empty()).map(|(_, certificate)| certificate)
+    X509Certificate::from_der(der)
+        .ok()
+        .filter(|(rest, _)| rest.is_empty())
+        .map(|(_, certificate)| certificate)
 }
 
 /// The hosts in the leaf's subjectAltName (RFC 6125 6.4; the common name counts for nobody any more), each once.
 fn hosts(leaf: &X509Certificate<'_>) -> Vec<String> {
-    let names = leaf.subject_alternative_name().ok().flatten().map(|extension| &extension.value.general_names);
+    let names = leaf
+        .subject_alternative_name()
+        .ok()
+        .flatten()
+        .map(|extension| &extension.value.general_names);
     let hosts = names.into_iter().flatten().filter_map(|name| match name {
         GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
         _ => None,
@@ -219,5 +257,9 @@ fn hosts(leaf: &X509Certificate<'_>) -> Vec<String> {
 /// Whether a client can mean it: a name, or one with a whole label of `*` in front.
 fn is_host(host: &str) -> bool {
     let name = host.strip_prefix("*.").unwrap_or(host);
-    !name.is_empty() && !name.starts_with('.') && name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'*')
+    !name.is_empty()
+        && !name.starts_with('.')
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && byte != b'*')
 }

@@ -33,7 +33,12 @@ pub(super) struct Certificates {
 
 impl Default for Certificates {
     fn default() -> Certificates {
-        Certificates { all: OrdMap::new(), exact: text_map(), wildcard: text_map(), defaults: OrdMap::new() }
+        Certificates {
+            all: OrdMap::new(),
+            exact: text_map(),
+            wildcard: text_map(),
+            defaults: OrdMap::new(),
+        }
     }
 }
 
@@ -46,7 +51,9 @@ impl Certificates {
                 Some(suffix) => (&mut self.wildcard, suffix),
                 None => (&mut self.exact, host.as_str()),
             };
-            map.entry(host.to_owned()).or_default().insert(rank.clone(), Arc::clone(&certificate));
+            map.entry(host.to_owned())
+                .or_default()
+                .insert(rank.clone(), Arc::clone(&certificate));
         }
         if certificate.is_default {
             self.defaults.insert(rank, Arc::clone(&certificate));
@@ -55,14 +62,18 @@ impl Certificates {
     }
 
     pub(super) fn remove(&mut self, name: &Name) {
-        let Some(certificate) = self.all.remove(name) else { return };
+        let Some(certificate) = self.all.remove(name) else {
+            return;
+        };
         let rank = rank(&certificate);
         for host in &certificate.hosts {
             let (map, host) = match host.strip_prefix("*.") {
                 Some(suffix) => (&mut self.wildcard, suffix),
                 None => (&mut self.exact, host.as_str()),
             };
-            let Some(ranked) = map.get_mut(host) else { continue };
+            let Some(ranked) = map.get_mut(host) else {
+                continue;
+            };
             ranked.remove(&rank);
             if ranked.is_empty() {
                 map.remove(host);
@@ -94,15 +105,25 @@ impl Certificates {
     }
 
     fn choose(&self, host: &str) -> Option<&Arc<Certificate>> {
-        let wildcard = || self.wildcard.get(host.split_once('.').filter(|(label, _)| !label.is_empty())?.1);
+        let wildcard = || {
+            self.wildcard.get(
+                host.split_once('.')
+                    .filter(|(label, _)| !label.is_empty())?
+                    .1,
+            )
+        };
         first(self.exact.get(host).or_else(wildcard)?)
     }
 
     /// Whether a certificate is found wherever it should be, and nowhere twice.
     pub(super) fn holds(&self, certificate: &Certificate) -> bool {
         let rank = rank(certificate);
-        let is_there = |ranked: Option<&Ranked>| ranked.is_some_and(|ranked| ranked.contains_key(&rank));
-        certificate.hosts.iter().all(|host| is_there(self.of_host(host)))
+        let is_there =
+            |ranked: Option<&Ranked>| ranked.is_some_and(|ranked| ranked.contains_key(&rank));
+        certificate
+            .hosts
+            .iter()
+            .all(|host| is_there(self.of_host(host)))
             && self.defaults.contains_key(&rank) == certificate.is_default
     }
 }
@@ -125,7 +146,11 @@ impl Snapshot {
     pub fn certificate_for(&self, sni: Option<&str>) -> Option<&Arc<Certificate>> {
         let of_host = sni.and_then(|host| {
             let is_lower = !host.bytes().any(|byte| byte.is_ascii_uppercase());
-            let host = if is_lower { Cow::Borrowed(host) } else { Cow::Owned(host.to_ascii_lowercase()) };
+            let host = if is_lower {
+                Cow::Borrowed(host)
+            } else {
+                Cow::Owned(host.to_ascii_lowercase())
+            };
             self.certificates.choose(&host)
         });
         of_host.or_else(|| first(&self.certificates.defaults))
@@ -133,7 +158,10 @@ impl Snapshot {
 
     /// Those that have this very host, exact or with `*.`, as a certificate names it; the one that serves comes first.
     pub fn certificates_of<'a>(&'a self, host: &str) -> impl Iterator<Item = &'a Arc<Certificate>> {
-        self.certificates.of_host(host).into_iter().flat_map(OrdMap::values)
+        self.certificates
+            .of_host(host)
+            .into_iter()
+            .flat_map(OrdMap::values)
     }
 
     /// Those that are marked as default; the one that serves comes first.
@@ -146,11 +174,17 @@ impl Snapshot {
         &'a self,
         old: &'a Snapshot,
     ) -> impl Iterator<Item = (Option<&'a Arc<Certificate>>, Option<&'a Arc<Certificate>>)> {
-        old.certificates.all.diff(&self.certificates.all).map(|item| match item {
-            DiffItem::Add(_, new) => (None, Some(new)),
-            DiffItem::Update { old: (_, old), new: (_, new) } => (Some(old), Some(new)),
-            DiffItem::Remove(_, old) => (Some(old), None),
-        })
+        old.certificates
+            .all
+            .diff(&self.certificates.all)
+            .map(|item| match item {
+                DiffItem::Add(_, new) => (None, Some(new)),
+                DiffItem::Update {
+                    old: (_, old),
+                    new: (_, new),
+                } => (Some(old), Some(new)),
+                DiffItem::Remove(_, old) => (Some(old), None),
+            })
     }
 }
 
@@ -160,14 +194,23 @@ pub(super) fn compile_certificate(
     document: &serde_json::Value,
     keyring: &Keyring,
 ) -> Result<Certificate, String> {
-    let spec = parse_certificate(document).map_err(|errors| super::compile::reason(&errors))?.spec;
+    let spec = parse_certificate(document)
+        .map_err(|errors| super::compile::reason(&errors))?
+        .spec;
     let Secret::Sealed(sealed) = &spec.private_key else {
         return Err("/privateKey: it is not sealed".to_owned());
     };
     let name = &resource.key.name;
-    let place = SecretLocation { kind: Kind::Certificate, name, field: "privateKey" };
-    let plain = keyring.open(place, sealed).map_err(|error| format!("/privateKey: {error}"))?;
-    let at_fault = |error: super::certificate::CertificateError| format!("/{}: {error}", error.field());
+    let place = SecretLocation {
+        kind: Kind::Certificate,
+        name,
+        field: "privateKey",
+    };
+    let plain = keyring
+        .open(place, sealed)
+        .map_err(|error| format!("/privateKey: {error}"))?;
+    let at_fault =
+        |error: super::certificate::CertificateError| format!("/{}: {error}", error.field());
     let (chain, key) = Chain::read_stored(&spec.certificate, &plain).map_err(at_fault)?;
     Ok(Certificate {
         name: name.clone(),

@@ -12,11 +12,17 @@ impl Snapshot {
     /// documents, and whether every match is found in the index. After the last one the totals are compared too.
     ///
     /// Answers where to go on, `None` after the last. Errors: the first difference, for people.
-    pub fn check(&self, state: &State, after: Option<&ResourceKey>, count: usize) -> Result<Option<ResourceKey>, String> {
+    pub fn check(
+        &self,
+        state: &State,
+        after: Option<&ResourceKey>,
+        count: usize,
+    ) -> Result<Option<ResourceKey>, String> {
         let mut resources = state.resources_from(after);
         let mut last = None;
         for resource in resources.by_ref().take(count) {
-            self.check_resource(resource, state).map_err(|what| format!("{}: {what}", resource.key))?;
+            self.check_resource(resource, state)
+                .map_err(|what| format!("{}: {what}", resource.key))?;
             last = Some(&resource.key);
         }
         if resources.next().is_some() {
@@ -24,7 +30,10 @@ impl Snapshot {
         }
         match self.resource_count() {
             found if found == state.len() => Ok(None),
-            found => Err(format!("the table stands for {found} resources, and there are {}", state.len())),
+            found => Err(format!(
+                "the table stands for {found} resources, and there are {}",
+                state.len()
+            )),
         }
     }
 
@@ -63,7 +72,11 @@ impl Snapshot {
     }
 
     /// By its document: to open a key and read it again takes a millisecond, and a pass of the check is to cost nothing.
-    fn check_certificate(&self, resource: &Resource, present: &Certificate) -> Result<(), &'static str> {
+    fn check_certificate(
+        &self,
+        resource: &Resource,
+        present: &Certificate,
+    ) -> Result<(), &'static str> {
         let made_of = (present.created_revision, present.revision, &present.spec);
         if made_of != (resource.created_revision, resource.revision, &resource.spec) {
             return Err("the certificate is another one");
@@ -79,7 +92,9 @@ impl Snapshot {
 
     fn check_index(&self, route: &CompiledRoute) -> Result<(), &'static str> {
         if !self.contest.is_settled(route) {
-            return Err("a route of the other kind stands in its way, or none does, and the table holds otherwise");
+            return Err(
+                "a route of the other kind stands in its way, or none does, and the table holds otherwise",
+            );
         }
         let mut found = route.candidates().map(|candidate| {
             let present = self.index.find(&candidate);
@@ -88,7 +103,9 @@ impl Snapshot {
         match self.contest.serves(route) {
             true if found.all(|found| found) => Ok(()),
             true => Err("a match of the route is not in the index"),
-            false if found.any(|found| found) => Err("the route waits, and a match of it is in the index"),
+            false if found.any(|found| found) => {
+                Err("the route waits, and a match of it is in the index")
+            }
             false => Ok(()),
         }
     }
@@ -115,13 +132,32 @@ mod tests {
         let template = json!({"rules": [{"matches": [{"path": {"type": "PathTemplate", "value": "/x/{id}"}}]}]});
         let expression = json!({"rules": [{"matches": [{"path": {"type": "RegularExpression", "value": "/x/.*"}}]}]});
         let grpc = json!({"hostnames": ["a.com"], "rules": [{"backendRefs": [{"name": "s"}]}]});
-        let same = |index: usize| route("/same").to_string().replace("\"a.com\"", &format!("\"a.com\",\"b{index}.com\""));
-        apply(&mut state, vec![put(Kind::Route, "template", &template), put(Kind::Route, "expression", &expression)]);
-        apply(&mut state, vec![put(Kind::Service, "s", &json!({"endpoints": []}))]);
-        apply(&mut state, vec![put(Kind::Route, "bad", &json!({"rules": 1}))]);
+        let same = |index: usize| {
+            route("/same")
+                .to_string()
+                .replace("\"a.com\"", &format!("\"a.com\",\"b{index}.com\""))
+        };
+        apply(
+            &mut state,
+            vec![
+                put(Kind::Route, "template", &template),
+                put(Kind::Route, "expression", &expression),
+            ],
+        );
+        apply(
+            &mut state,
+            vec![put(Kind::Service, "s", &json!({"endpoints": []}))],
+        );
+        apply(
+            &mut state,
+            vec![put(Kind::Route, "bad", &json!({"rules": 1}))],
+        );
         for index in 0..40 {
             let document: Value = serde_json::from_str(&same(index)).unwrap();
-            apply(&mut state, vec![put(Kind::Route, &format!("r{index}"), &document)]);
+            apply(
+                &mut state,
+                vec![put(Kind::Route, &format!("r{index}"), &document)],
+            );
         }
         // It waits: routes of its hostname are older.
         apply(&mut state, vec![put(Kind::GrpcRoute, "grpc", &grpc)]);
@@ -141,7 +177,10 @@ mod tests {
         let state = state();
         let snapshot = Snapshot::build(&state);
         assert_eq!(check_all(&snapshot, &state, 1000), Ok(1));
-        assert_eq!(check_all(&snapshot, &state, 10), Ok(state.len().div_ceil(10)));
+        assert_eq!(
+            check_all(&snapshot, &state, 10),
+            Ok(state.len().div_ceil(10))
+        );
         assert_eq!(check_all(&Snapshot::empty(), &State::default(), 10), Ok(1));
     }
 
@@ -157,20 +196,32 @@ mod tests {
         for name in ["r7", "template", "expression"] {
             let error = damaged(&|snapshot| {
                 let route = snapshot.routes.get(&key(name)).cloned().unwrap();
-                route.candidates().take(1).for_each(|candidate| snapshot.index.remove(&candidate));
+                route
+                    .candidates()
+                    .take(1)
+                    .for_each(|candidate| snapshot.index.remove(&candidate));
             });
-            assert!(error.contains(name) && error.contains("not in the index"), "{error}");
+            assert!(
+                error.contains(name) && error.contains("not in the index"),
+                "{error}"
+            );
         }
         assert!(damaged(&|snapshot| snapshot.remove(&key("r3"))).contains("is missing"));
         let service = ResourceKey::new(Kind::Service, Name::new("s").unwrap());
         assert!(damaged(&|snapshot| snapshot.remove(&service)).contains("service is missing"));
         let mut later = state.clone();
         apply(&mut later, vec![put(Kind::Route, "r3", &route("/other"))]);
-        assert!(check_all(&Snapshot::build(&later), &state, 7).unwrap_err().contains("another one"));
+        assert!(
+            check_all(&Snapshot::build(&later), &state, 7)
+                .unwrap_err()
+                .contains("another one")
+        );
         let mut fewer = state.clone();
         apply(&mut fewer, vec![Operation::Delete { key: key("r3") }]);
         assert!(
-            check_all(&Snapshot::build(&state), &fewer, 7).unwrap_err().contains("stands for 45 resources, and there are 44")
+            check_all(&Snapshot::build(&state), &fewer, 7)
+                .unwrap_err()
+                .contains("stands for 45 resources, and there are 44")
         );
     }
 }

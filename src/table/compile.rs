@@ -22,8 +22,9 @@ use super::index::key::ANY_HOST;
 use super::index::rule::{CompiledRoute, CompiledRule, Scope, Service, ServiceId, UsualCounter};
 use super::policies::Policy;
 use crate::model::spec::{
-    Document, FieldError, Filter, MostlyOne, Parsed, PathMatch, PathMatchType, PolicyRef, RouteMatch, RouteSpec, Rule,
-    parse_consumer, parse_discovery, parse_policy, parse_route, parse_service, read_grpc_route, read_route,
+    Document, FieldError, Filter, MostlyOne, Parsed, PathMatch, PathMatchType, PolicyRef,
+    RouteMatch, RouteSpec, Rule, parse_consumer, parse_discovery, parse_policy, parse_route,
+    parse_service, read_grpc_route, read_route,
 };
 use crate::model::{Kind, Name, Resource};
 use crate::secrets::Keyring;
@@ -48,9 +49,15 @@ pub(super) const PARALLEL_MIN: usize = 1_000;
 pub(super) type Compilation = (Compiled, Option<Arc<str>>);
 
 /// Compiles resources, in their order.
-pub(super) fn compile_all<'a>(resources: &[&'a Resource], keyring: &Keyring) -> Vec<(&'a Resource, Compilation)> {
+pub(super) fn compile_all<'a>(
+    resources: &[&'a Resource],
+    keyring: &Keyring,
+) -> Vec<(&'a Resource, Compilation)> {
     let compile_these = |resources: &[&'a Resource]| -> Vec<(&'a Resource, Compilation)> {
-        resources.iter().map(|resource| (*resource, compile(resource, keyring))).collect()
+        resources
+            .iter()
+            .map(|resource| (*resource, compile(resource, keyring)))
+            .collect()
     };
     let cores = thread::available_parallelism().map_or(1, NonZero::get);
     if resources.len() < PARALLEL_MIN || cores == 1 {
@@ -58,26 +65,41 @@ pub(super) fn compile_all<'a>(resources: &[&'a Resource], keyring: &Keyring) -> 
     }
     thread::scope(|scope| {
         let parts = resources.chunks(resources.len().div_ceil(cores));
-        let parts: Vec<_> = parts.map(|part| scope.spawn(move || compile_these(part))).collect();
-        parts.into_iter().flat_map(|part| part.join().unwrap_or_else(|panic| resume_unwind(panic))).collect()
+        let parts: Vec<_> = parts
+            .map(|part| scope.spawn(move || compile_these(part)))
+            .collect();
+        parts
+            .into_iter()
+            .flat_map(|part| part.join().unwrap_or_else(|panic| resume_unwind(panic)))
+            .collect()
     })
 }
 
 /// Does two things, at one time where that is worth a thread.
-pub(super) fn side_by_side<A, B: Send>(is_large: bool, one: impl FnOnce() -> A, other: impl FnOnce() -> B + Send) -> (A, B) {
+pub(super) fn side_by_side<A, B: Send>(
+    is_large: bool,
+    one: impl FnOnce() -> A,
+    other: impl FnOnce() -> B + Send,
+) -> (A, B) {
     if !is_large {
         return (one(), other());
     }
     thread::scope(|scope| {
         let other = scope.spawn(other);
-        (one(), other.join().unwrap_or_else(|panic| resume_unwind(panic)))
+        (
+            one(),
+            other.join().unwrap_or_else(|panic| resume_unwind(panic)),
+        )
     })
 }
 
 /// Compiles a resource; beside it the reason why it does not compile, or not wholly. Secrets are opened with `keyring`.
 pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
     if let Kind::Unknown(code) = resource.key.kind {
-        return (Compiled::Nothing, Some(format!("kind {code} is not known to this version").into()));
+        return (
+            Compiled::Nothing,
+            Some(format!("kind {code} is not known to this version").into()),
+        );
     }
     if let Kind::Route | Kind::GrpcRoute = resource.key.kind {
         return compile_any_route(resource);
@@ -89,7 +111,10 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
     match resource.key.kind {
         Kind::Service => match parse_service(&document) {
             Ok(parsed) => {
-                let id = ServiceId { name: resource.key.name.clone(), created_revision: resource.created_revision };
+                let id = ServiceId {
+                    name: resource.key.name.clone(),
+                    created_revision: resource.created_revision,
+                };
                 (
                     Compiled::Service(Arc::new(Service {
                         id,
@@ -113,15 +138,31 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
         },
         Kind::Policy => match parse_policy(&document) {
             Ok(parsed) => {
-                let (name, created_revision) = (resource.key.name.clone(), resource.created_revision);
-                (Compiled::Policy(Arc::new(Policy { name, created_revision, spec: parsed.spec })), None)
+                let (name, created_revision) =
+                    (resource.key.name.clone(), resource.created_revision);
+                (
+                    Compiled::Policy(Arc::new(Policy {
+                        name,
+                        created_revision,
+                        spec: parsed.spec,
+                    })),
+                    None,
+                )
             }
             Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
         },
         Kind::Consumer => match parse_consumer(&document) {
             Ok(parsed) => {
-                let (name, created_revision) = (resource.key.name.clone(), resource.created_revision);
-                (Compiled::Consumer(Arc::new(Consumer { name, created_revision, spec: parsed.spec })), None)
+                let (name, created_revision) =
+                    (resource.key.name.clone(), resource.created_revision);
+                (
+                    Compiled::Consumer(Arc::new(Consumer {
+                        name,
+                        created_revision,
+                        spec: parsed.spec,
+                    })),
+                    None,
+                )
             }
             Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
         },
@@ -130,7 +171,10 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
 }
 
 fn not_json(error: &serde_json::Error) -> Compilation {
-    (Compiled::Nothing, Some(format!("the document is not JSON: {error}").into()))
+    (
+        Compiled::Nothing,
+        Some(format!("the document is not JSON: {error}").into()),
+    )
 }
 
 fn compile_any_route(resource: &Resource) -> Compilation {
@@ -141,7 +185,10 @@ fn compile_any_route(resource: &Resource) -> Compilation {
     match reader(resource)(&document) {
         Ok(mut parsed) => {
             set_backends(resource, &mut parsed.spec);
-            (Compiled::Route(Arc::new(compile_route(resource, parsed.spec))), None)
+            (
+                Compiled::Route(Arc::new(compile_route(resource, parsed.spec))),
+                None,
+            )
         }
         Err(errors) => unreadable_route(resource, reason(&errors)),
     }
@@ -149,23 +196,42 @@ fn compile_any_route(resource: &Resource) -> Compilation {
 
 /// What reads the documents of a route's kind.
 fn reader(route: &Resource) -> fn(&Document<'_>) -> Result<Parsed<RouteSpec>, Vec<FieldError>> {
-    if route.key.kind == Kind::GrpcRoute { read_grpc_route } else { read_route }
+    if route.key.kind == Kind::GrpcRoute {
+        read_grpc_route
+    } else {
+        read_route
+    }
 }
 
 /// A route whose spec was read.
 pub(super) fn compile_route(resource: &Resource, spec: RouteSpec) -> CompiledRoute {
     let scope = scope(spec.hostnames, spec.listeners, None);
     let policies = spec.policies;
-    let rules = spec.rules.into_iter().map(|rule| with_policies(rule, &policies)).zip(0..);
+    let rules = spec
+        .rules
+        .into_iter()
+        .map(|rule| with_policies(rule, &policies))
+        .zip(0..);
     let rules = rules.map(|(rule, index)| compiled_rule(resource, index, rule, &scope, false));
-    CompiledRoute { key: resource.key.clone(), rules: rules.collect() }
+    CompiledRoute {
+        key: resource.key.clone(),
+        rules: rules.collect(),
+    }
 }
 
 /// A rule with the policies of its route behind its own filters: most routes have none, and take no room for them.
 fn with_policies(mut rule: Rule, policies: &[Name]) -> Rule {
     if !policies.is_empty() {
-        let of_route = policies.iter().map(|name| PolicyRef { name: name.clone(), enabled: true, is_of_route: true });
-        rule.filters = rule.filters.into_iter().chain(of_route.map(Filter::Policy)).collect();
+        let of_route = policies.iter().map(|name| PolicyRef {
+            name: name.clone(),
+            enabled: true,
+            is_of_route: true,
+        });
+        rule.filters = rule
+            .filters
+            .into_iter()
+            .chain(of_route.map(Filter::Policy))
+            .collect();
     }
     rule
 }
@@ -177,32 +243,65 @@ fn unreadable_route(resource: &Resource, reason: String) -> Compilation {
         "listeners": document.get("listeners").unwrap_or(&json!([])),
         "rules": [{}],
     });
-    let Ok(outline) = parse_route(&outline) else { return (Compiled::Nothing, Some(reason.into())) };
-    let scope = scope(outline.spec.hostnames, outline.spec.listeners, Some(Box::from(reason.as_str())));
+    let Ok(outline) = parse_route(&outline) else {
+        return (Compiled::Nothing, Some(reason.into()));
+    };
+    let scope = scope(
+        outline.spec.hostnames,
+        outline.spec.listeners,
+        Some(Box::from(reason.as_str())),
+    );
     let empty = Vec::new();
-    let rules = document.get("rules").and_then(Value::as_array).unwrap_or(&empty);
+    let rules = document
+        .get("rules")
+        .and_then(Value::as_array)
+        .unwrap_or(&empty);
     let rules = rules.iter().zip(0..).map(|(rule, index)| {
         let known = readable_matches(resource, rule);
         let guessed = known.is_none();
-        let rule = Rule { matches: known.unwrap_or_else(|| MostlyOne::One(every_path())), ..Rule::default() };
+        let rule = Rule {
+            matches: known.unwrap_or_else(|| MostlyOne::One(every_path())),
+            ..Rule::default()
+        };
         compiled_rule(resource, index, rule, &scope, guessed)
     });
-    let route = CompiledRoute { key: resource.key.clone(), rules: rules.collect() };
+    let route = CompiledRoute {
+        key: resource.key.clone(),
+        rules: rules.collect(),
+    };
     (Compiled::Route(Arc::new(route)), Some(reason.into()))
 }
 
 fn readable_matches(route: &Resource, rule: &Value) -> Option<MostlyOne<RouteMatch>> {
     let matches = rule.get("matches").cloned().unwrap_or_else(|| json!([]));
     let parsed = reader(route)(&(&json!({ "rules": [{ "matches": matches }] })).into()).ok()?;
-    parsed.spec.rules.into_iter().next().map(|rule| rule.matches)
+    parsed
+        .spec
+        .rules
+        .into_iter()
+        .next()
+        .map(|rule| rule.matches)
 }
 
 fn every_path() -> RouteMatch {
-    let path = PathMatch { match_type: PathMatchType::PathPrefix, value: SmolStr::new_static("/"), pattern: None };
-    RouteMatch { path, method: None, headers: Box::default(), query_params: Box::default() }
+    let path = PathMatch {
+        match_type: PathMatchType::PathPrefix,
+        value: SmolStr::new_static("/"),
+        pattern: None,
+    };
+    RouteMatch {
+        path,
+        method: None,
+        headers: Box::default(),
+        query_params: Box::default(),
+    }
 }
 
-fn scope(mut hostnames: Vec<String>, listeners: Vec<String>, unservable: Option<Box<str>>) -> Arc<Scope> {
+fn scope(
+    mut hostnames: Vec<String>,
+    listeners: Vec<String>,
+    unservable: Option<Box<str>>,
+) -> Arc<Scope> {
     if hostnames.is_empty() {
         hostnames.push(ANY_HOST.to_owned());
     }
@@ -210,11 +309,24 @@ fn scope(mut hostnames: Vec<String>, listeners: Vec<String>, unservable: Option<
     hostnames.dedup();
     let hostnames = hostnames.into_iter().map(SmolStr::from).collect();
     let listeners = listeners.into_iter().map(String::into_boxed_str).collect();
-    Arc::new(Scope { hostnames, listeners, unservable })
+    Arc::new(Scope {
+        hostnames,
+        listeners,
+        unservable,
+    })
 }
 
-fn compiled_rule(resource: &Resource, rule_index: u32, rule: Rule, scope: &Arc<Scope>, guessed: bool) -> Arc<CompiledRule> {
-    let has_policies = rule.filters.iter().any(|filter| matches!(filter, Filter::Policy(_)));
+fn compiled_rule(
+    resource: &Resource,
+    rule_index: u32,
+    rule: Rule,
+    scope: &Arc<Scope>,
+    guessed: bool,
+) -> Arc<CompiledRule> {
+    let has_policies = rule
+        .filters
+        .iter()
+        .any(|filter| matches!(filter, Filter::Policy(_)));
     Arc::new(CompiledRule {
         route: resource.key.name.clone(),
         created_revision: resource.created_revision,
@@ -231,6 +343,9 @@ fn compiled_rule(resource: &Resource, rule_index: u32, rule: Rule, scope: &Arc<S
 
 /// Faults of a document in one line.
 pub(super) fn reason(errors: &[FieldError]) -> String {
-    let list: Vec<String> = errors.iter().map(|error| format!("{}: {}", error.path, error.message)).collect();
+    let list: Vec<String> = errors
+        .iter()
+        .map(|error| format!("{}: {}", error.path, error.message))
+        .collect();
     list.join("; ")
 }

@@ -57,9 +57,15 @@ impl Consumers {
     pub(super) fn insert(&mut self, consumer: Arc<Consumer>) {
         for credential in credentials(&consumer.spec) {
             let present = self.by_credential.get(&credential);
-            let mut owners: Vec<_> = present.into_iter().flat_map(|owners| owners.iter()).cloned().collect();
+            let mut owners: Vec<_> = present
+                .into_iter()
+                .flat_map(|owners| owners.iter())
+                .cloned()
+                .collect();
             owners.push(Arc::clone(&consumer));
-            owners.sort_by(|one, other| (one.created_revision, &one.name).cmp(&(other.created_revision, &other.name)));
+            owners.sort_by(|one, other| {
+                (one.created_revision, &one.name).cmp(&(other.created_revision, &other.name))
+            });
             owners.dedup_by(|one, other| one.name == other.name);
             self.by_credential.insert(credential, owners.into());
         }
@@ -67,10 +73,18 @@ impl Consumers {
     }
 
     pub(super) fn remove(&mut self, name: &Name) {
-        let Some(consumer) = self.by_name.remove(name) else { return };
+        let Some(consumer) = self.by_name.remove(name) else {
+            return;
+        };
         for credential in credentials(&consumer.spec) {
-            let Some(owners) = self.by_credential.get(&credential) else { continue };
-            let rest: Vec<_> = owners.iter().filter(|owner| owner.name != *name).cloned().collect();
+            let Some(owners) = self.by_credential.get(&credential) else {
+                continue;
+            };
+            let rest: Vec<_> = owners
+                .iter()
+                .filter(|owner| owner.name != *name)
+                .cloned()
+                .collect();
             match rest.is_empty() {
                 true => drop(self.by_credential.remove(&credential)),
                 false => drop(self.by_credential.insert(credential, rest.into())),
@@ -81,10 +95,22 @@ impl Consumers {
 
 /// What a consumer can show. Names in the stored form alone: a secret that is not hashed is never in the table.
 pub fn credentials(spec: &ConsumerSpec) -> impl Iterator<Item = Credential> {
-    let keys = spec.api_keys.iter().filter_map(|key| Some(Credential::ApiKey(key.key.hash()?.into())));
-    let passwords = spec.passwords.iter().map(|password| Credential::Username(password.username.clone()));
-    let certificates = spec.certificates.iter().cloned().map(Credential::Certificate);
-    keys.chain(passwords).chain(certificates).chain(spec.subjects.iter().cloned().map(Credential::Token))
+    let keys = spec
+        .api_keys
+        .iter()
+        .filter_map(|key| Some(Credential::ApiKey(key.key.hash()?.into())));
+    let passwords = spec
+        .passwords
+        .iter()
+        .map(|password| Credential::Username(password.username.clone()));
+    let certificates = spec
+        .certificates
+        .iter()
+        .cloned()
+        .map(Credential::Certificate);
+    keys.chain(passwords)
+        .chain(certificates)
+        .chain(spec.subjects.iter().cloned().map(Credential::Token))
 }
 
 #[cfg(test)]
@@ -99,19 +125,32 @@ mod tests {
     #[test]
     fn of_two_consumers_with_one_credential_the_older_has_it() {
         let consumer = |keys: &[&str]| {
-            let keys = keys.iter().map(|key| json!({"name": key, "key": {"hash": key, "secretDigest": "d"}}));
+            let keys = keys
+                .iter()
+                .map(|key| json!({"name": key, "key": {"hash": key, "secretDigest": "d"}}));
             json!({"apiKeys": keys.collect::<Vec<_>>(), "certificates": [{"dns": "a.example"}]})
         };
         let mut state = State::default();
         let empty = Snapshot::build(&state);
-        apply(&mut state, vec![put(Kind::Consumer, "b", &consumer(&["k1", "k2"]))]);
-        apply(&mut state, vec![put(Kind::Consumer, "a", &consumer(&["k2", "k3"]))]);
+        apply(
+            &mut state,
+            vec![put(Kind::Consumer, "b", &consumer(&["k1", "k2"]))],
+        );
+        apply(
+            &mut state,
+            vec![put(Kind::Consumer, "a", &consumer(&["k2", "k3"]))],
+        );
         let both = empty.updated(&State::default(), &state);
         let owner = |table: &Snapshot, key: &str| {
-            table.consumers().find(&Credential::ApiKey(key.into())).map(|consumer| consumer.name.to_string())
+            table
+                .consumers()
+                .find(&Credential::ApiKey(key.into()))
+                .map(|consumer| consumer.name.to_string())
         };
         let owners = |table: &Snapshot| ["k1", "k2", "k3"].map(|key| owner(table, key));
-        let of = |names: [&str; 3]| names.map(|name| Some(name.to_owned()).filter(|name| !name.is_empty()));
+        let of = |names: [&str; 3]| {
+            names.map(|name| Some(name.to_owned()).filter(|name| !name.is_empty()))
+        };
         assert_eq!(owners(&both), of(["b", "b", "a"]));
         assert_eq!(both.check(&state, None, 100), Ok(None));
         let before = state.clone();
@@ -120,7 +159,12 @@ mod tests {
         let one = both.updated(&before, &state);
         assert_eq!(owners(&one), of(["", "a", "a"]));
         let host = Credential::Certificate(CertificateName::Dns("a.example".into()));
-        assert_eq!(one.consumers().find(&host).map(|consumer| consumer.name.as_str()), Some("a"));
+        assert_eq!(
+            one.consumers()
+                .find(&host)
+                .map(|consumer| consumer.name.as_str()),
+            Some("a")
+        );
         assert_eq!(one.check(&state, None, 100), Ok(None));
     }
 }

@@ -15,7 +15,10 @@ use crate::model::{EndpointKey, EndpointSource, Kind, Name, Resource, ResourceKe
 
 /// Where the registrations with a service stand.
 pub fn registrations_of(service: &ServiceId) -> EndpointSource {
-    EndpointSource::Registration { service: service.name.clone(), created_revision: service.created_revision }
+    EndpointSource::Registration {
+        service: service.name.clone(),
+        created_revision: service.created_revision,
+    }
 }
 
 /// Where the instances of a service stand that a registry lists; `None` if it names no registry, or one that does not exist.
@@ -33,30 +36,58 @@ pub fn instances_of(service: &Service, state: &State) -> Option<EndpointSource> 
 pub(super) fn with_endpoints(service: &Arc<Service>, state: &State) -> Arc<Service> {
     let registered = registered(service, state);
     let discovered = discovered(service, state);
-    let mut served = Service { all_endpoints: None, held: Box::default(), awaits_registry: false, ..Service::clone(service) };
+    let mut served = Service {
+        all_endpoints: None,
+        held: Box::default(),
+        awaits_registry: false,
+        ..Service::clone(service)
+    };
     if !registered.is_empty() || !discovered.is_empty() {
         let mut endpoints = service.spec.endpoints.clone();
-        let mut present: HashSet<String> = endpoints.iter().map(|endpoint| endpoint.address.clone()).collect();
-        let new = registered.into_iter().filter(|(address, _)| present.insert(address.clone()));
-        endpoints.extend(new.map(|(address, weight)| Endpoint { address, weight, priority: 0 }));
+        let mut present: HashSet<String> = endpoints
+            .iter()
+            .map(|endpoint| endpoint.address.clone())
+            .collect();
+        let new = registered
+            .into_iter()
+            .filter(|(address, _)| present.insert(address.clone()));
+        endpoints.extend(new.map(|(address, weight)| Endpoint {
+            address,
+            weight,
+            priority: 0,
+        }));
         let mut held = Vec::new();
-        for (address, instance) in discovered.into_iter().filter(|(address, _)| !present.contains(address)) {
+        for (address, instance) in discovered
+            .into_iter()
+            .filter(|(address, _)| !present.contains(address))
+        {
             if instance.is_held {
                 held.push(address.clone());
             }
-            endpoints.push(Endpoint { address, weight: instance.weight, priority: instance.priority });
+            endpoints.push(Endpoint {
+                address,
+                weight: instance.weight,
+                priority: instance.priority,
+            });
         }
         served.all_endpoints = Some(endpoints.into());
         served.held = held.into();
     }
-    served.awaits_registry = served.endpoints().iter().all(|endpoint| endpoint.weight == 0)
-        && instances_of(service, state).is_some_and(|source| state.endpoints().count_of(&source) == 0);
+    served.awaits_registry = served
+        .endpoints()
+        .iter()
+        .all(|endpoint| endpoint.weight == 0)
+        && instances_of(service, state)
+            .is_some_and(|source| state.endpoints().count_of(&source) == 0);
     Arc::new(served)
 }
 
 /// Returns true if `source` has an entry other than the one that stands for an empty list.
 pub fn has_instances(source: &EndpointSource, state: &State) -> bool {
-    state.endpoints().of(source).any(|(id, _)| id != Instance::EMPTY_LIST_ID)
+    state
+        .endpoints()
+        .of(source)
+        .any(|(id, _)| id != Instance::EMPTY_LIST_ID)
 }
 
 /// Weights by address. One that registered several times drains only if all of them say so, and has the greatest weight of the others.
@@ -66,9 +97,19 @@ fn registered(service: &Service, state: &State) -> BTreeMap<String, u32> {
     if state.endpoints().count_of(&source) == 0 {
         return weights;
     }
-    let documents = state.endpoints().of(&source).filter_map(|(_, document)| serde_json::from_slice(document).ok());
-    for registration in documents.filter_map(|document| parse_registration(&document).ok()).map(|parsed| parsed.spec) {
-        let weight = if registration.is_draining { 0 } else { registration.weight };
+    let documents = state
+        .endpoints()
+        .of(&source)
+        .filter_map(|(_, document)| serde_json::from_slice(document).ok());
+    for registration in documents
+        .filter_map(|document| parse_registration(&document).ok())
+        .map(|parsed| parsed.spec)
+    {
+        let weight = if registration.is_draining {
+            0
+        } else {
+            registration.weight
+        };
         let present: &mut u32 = weights.entry(registration.address).or_default();
         *present = weight.max(*present);
     }
@@ -86,29 +127,52 @@ struct Discovered {
 ///
 /// Of several at one address, a listed one wins over a held one, and then the one with most requests.
 fn discovered(service: &Service, state: &State) -> BTreeMap<String, Discovered> {
-    let Some((wanted, source)) = service.spec.discovery.as_ref().zip(instances_of(service, state)) else {
+    let Some((wanted, source)) = service
+        .spec
+        .discovery
+        .as_ref()
+        .zip(instances_of(service, state))
+    else {
         return BTreeMap::new();
     };
     let is_grpc = service.spec.protocol.carries_grpc();
-    let instances = state.endpoints().of(&source).filter_map(|(_, document)| Instance::read(document));
+    let instances = state
+        .endpoints()
+        .of(&source)
+        .filter_map(|(_, document)| Instance::read(document));
     let selected = instances.filter(|instance| instance.is_selected(wanted, is_grpc));
-    let selected: Vec<(String, Instance)> =
-        selected.filter_map(|instance| Some((instance.address(wanted.port)?, instance))).collect();
-    let is_ready = |instance: &Instance| instance.status == InstanceStatus::Ready && instance.weight > 0;
+    let selected: Vec<(String, Instance)> = selected
+        .filter_map(|instance| Some((instance.address(wanted.port)?, instance)))
+        .collect();
+    let is_ready =
+        |instance: &Instance| instance.status == InstanceStatus::Ready && instance.weight > 0;
     // A flapping instance is better than none, or than one that is no longer listed.
-    let has_stable = selected.iter().any(|(_, one)| is_ready(one) && !one.is_flapping && one.held_until.is_none());
+    let has_stable = selected
+        .iter()
+        .any(|(_, one)| is_ready(one) && !one.is_flapping && one.held_until.is_none());
     let endpoints = selected.into_iter().map(|(address, instance)| {
         let gets_requests = is_ready(&instance) && !(instance.is_flapping && has_stable);
         let endpoint = Discovered {
             weight: if gets_requests { instance.weight } else { 0 },
-            priority: if instance.is_reserve() { Endpoint::RESERVE } else { instance.priority },
+            priority: if instance.is_reserve() {
+                Endpoint::RESERVE
+            } else {
+                instance.priority
+            },
             is_held: instance.held_until.is_some(),
         };
         (address, endpoint)
     });
     let mut endpoints: Vec<(String, Discovered)> = endpoints.collect();
     // The last one of each address remains in the map.
-    endpoints.sort_by_key(|(_, one)| (!one.is_held, one.weight > 0, Reverse(one.priority), one.weight));
+    endpoints.sort_by_key(|(_, one)| {
+        (
+            !one.is_held,
+            one.weight > 0,
+            Reverse(one.priority),
+            one.weight,
+        )
+    });
     endpoints.into_iter().collect()
 }
 
@@ -117,14 +181,24 @@ pub fn missing_instances(service: &Service, state: &State) -> Option<String> {
     let wanted = service.spec.discovery.as_ref()?;
     let name = wanted.service_name(&service.id.name);
     let Some(source) = instances_of(service, state) else {
-        return Some(format!("discovery {:?} does not exist", wanted.source.as_str()));
+        return Some(format!(
+            "discovery {:?} does not exist",
+            wanted.source.as_str()
+        ));
     };
-    let instances: Vec<Instance> = state.endpoints().of(&source).filter_map(|(_, document)| Instance::read(document)).collect();
+    let instances: Vec<Instance> = state
+        .endpoints()
+        .of(&source)
+        .filter_map(|(_, document)| Instance::read(document))
+        .collect();
     if instances.is_empty() {
         return Some(format!("the registry lists no instance of {name:?}"));
     }
     let is_grpc = service.spec.protocol.carries_grpc();
-    let mut selected = instances.iter().filter(|instance| instance.is_selected(wanted, is_grpc)).peekable();
+    let mut selected = instances
+        .iter()
+        .filter(|instance| instance.is_selected(wanted, is_grpc))
+        .peekable();
     if selected.peek().is_none() {
         return Some(format!(
             "of {} instances of {name:?} none has the tags, metadata and protocol that are wanted",
@@ -132,7 +206,9 @@ pub fn missing_instances(service: &Service, state: &State) -> Option<String> {
         ));
     }
     let has_address = selected.any(|instance| instance.address(wanted.port).is_some());
-    (!has_address).then(|| format!("the instances of {name:?} have no port: set `port` in the service's `discovery`"))
+    (!has_address).then(|| {
+        format!("the instances of {name:?} have no port: set `port` in the service's `discovery`")
+    })
 }
 
 /// The services that take instances from registries, by `Discovery` and name in the registry.
@@ -146,18 +222,28 @@ impl DiscoveringServices {
 
     fn key(service: &Service) -> Option<(Name, String)> {
         let wanted = service.spec.discovery.as_ref()?;
-        Some((wanted.source.clone(), wanted.service_name(&service.id.name).to_owned()))
+        Some((
+            wanted.source.clone(),
+            wanted.service_name(&service.id.name).to_owned(),
+        ))
     }
 
     pub(super) fn add(&mut self, service: &Service) {
         if let Some(key) = DiscoveringServices::key(service) {
-            self.0.entry(key).or_default().insert(service.id.name.clone());
+            self.0
+                .entry(key)
+                .or_default()
+                .insert(service.id.name.clone());
         }
     }
 
     pub(super) fn remove(&mut self, service: &Service) {
-        let Some(key) = DiscoveringServices::key(service) else { return };
-        let Some(services) = self.0.get_mut(&key) else { return };
+        let Some(key) = DiscoveringServices::key(service) else {
+            return;
+        };
+        let Some(services) = self.0.get_mut(&key) else {
+            return;
+        };
         services.remove(&service.id.name);
         if services.is_empty() {
             self.0.remove(&key);
@@ -167,24 +253,38 @@ impl DiscoveringServices {
     /// Those that take anything from `discovery`.
     pub(super) fn of(&self, discovery: &Name) -> impl Iterator<Item = &Name> {
         let from = self.0.range((discovery.clone(), String::new())..);
-        from.take_while(move |((source, _), _)| source == discovery).flat_map(|(_, services)| services)
+        from.take_while(move |((source, _), _)| source == discovery)
+            .flat_map(|(_, services)| services)
     }
 
     /// Those that take the instances of `service` from `discovery`.
     fn of_service(&self, discovery: &Name, service: &str) -> impl Iterator<Item = &Name> {
-        self.0.get(&(discovery.clone(), service.to_owned())).into_iter().flatten()
+        self.0
+            .get(&(discovery.clone(), service.to_owned()))
+            .into_iter()
+            .flatten()
     }
 }
 
 impl Snapshot {
     /// The services that take instances from `discovery`.
-    pub fn services_of<'a>(&'a self, discovery: &'a Name) -> impl Iterator<Item = &'a Arc<Service>> {
-        self.discovering.of(discovery).filter_map(|name| self.service(name))
+    pub fn services_of<'a>(
+        &'a self,
+        discovery: &'a Name,
+    ) -> impl Iterator<Item = &'a Arc<Service>> {
+        self.discovering
+            .of(discovery)
+            .filter_map(|name| self.service(name))
     }
 
     /// Gives the services their endpoints at `new`. `old` is the State that the others of this table were made of, and `changed` are the resources
     /// that changed since.
-    pub(super) fn follow_endpoints<'a>(&mut self, old: Option<&State>, new: &State, changed: impl Iterator<Item = &'a Resource>) {
+    pub(super) fn follow_endpoints<'a>(
+        &mut self,
+        old: Option<&State>,
+        new: &State,
+        changed: impl Iterator<Item = &'a Resource>,
+    ) {
         self.endpoints_version = new.endpoints().version();
         let mut names = BTreeSet::new();
         for resource in changed {
@@ -196,19 +296,26 @@ impl Snapshot {
         }
         let mut add = |(source, _): &EndpointKey| match source {
             EndpointSource::Registration { service, .. } => drop(names.insert(service.clone())),
-            EndpointSource::Discovery { discovery, service, .. } => {
+            EndpointSource::Discovery {
+                discovery, service, ..
+            } => {
                 names.extend(self.discovering.of_service(discovery, service).cloned());
             }
         };
         match old {
-            Some(old) => new.endpoints().changes_since(old.endpoints()).for_each(|(key, _)| add(key)),
+            Some(old) => new
+                .endpoints()
+                .changes_since(old.endpoints())
+                .for_each(|(key, _)| add(key)),
             None => {
                 new.endpoints().iter().for_each(|(key, _)| add(key));
                 names.extend(self.discovering.0.values().flatten().cloned());
             }
         }
         for name in names {
-            let Some(present) = self.service(&name) else { continue };
+            let Some(present) = self.service(&name) else {
+                continue;
+            };
             let served = with_endpoints(present, new);
             if served != *present {
                 self.set_service(&name, served);
@@ -222,21 +329,56 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::model::{Command, CommandBody, EndpointChange, EndpointChanges, Revision, Timestamp};
+    use crate::model::{
+        Command, CommandBody, EndpointChange, EndpointChanges, Revision, Timestamp,
+    };
     use crate::table::tests::documents::{apply, put};
 
     /// Returns a service that selects the tag `a` from these stored documents.
     fn served(documents: &[Value]) -> Arc<Service> {
         let mut state = State::default();
         let discovery = put(Kind::Discovery, "c", &json!({"type": "DNS"}));
-        apply(&mut state, vec![discovery, put(Kind::Service, "s", &json!({"discovery": {"source": "c", "tags": ["a"]}}))]);
-        let source =
-            EndpointSource::Discovery { discovery: Name::new("c").unwrap(), created_revision: Revision(1), service: "s".into() };
-        let put = documents.iter().enumerate().map(|(id, document)| (id.to_string(), document.to_string().into())).collect();
-        let changes = vec![EndpointChange { source, base: None, put, remove: Vec::new() }];
-        let body = CommandBody::ChangeEndpoints(EndpointChanges { term: None, changes });
-        state.apply(&Command { proposed_at: Timestamp(1), actor: "test".to_owned(), body });
-        Arc::clone(Snapshot::build(&state).service(&Name::new("s").unwrap()).unwrap())
+        apply(
+            &mut state,
+            vec![
+                discovery,
+                put(
+                    Kind::Service,
+                    "s",
+                    &json!({"discovery": {"source": "c", "tags": ["a"]}}),
+                ),
+            ],
+        );
+        let source = EndpointSource::Discovery {
+            discovery: Name::new("c").unwrap(),
+            created_revision: Revision(1),
+            service: "s".into(),
+        };
+        let put = documents
+            .iter()
+            .enumerate()
+            .map(|(id, document)| (id.to_string(), document.to_string().into()))
+            .collect();
+        let changes = vec![EndpointChange {
+            source,
+            base: None,
+            put,
+            remove: Vec::new(),
+        }];
+        let body = CommandBody::ChangeEndpoints(EndpointChanges {
+            term: None,
+            changes,
+        });
+        state.apply(&Command {
+            proposed_at: Timestamp(1),
+            actor: "test".to_owned(),
+            body,
+        });
+        Arc::clone(
+            Snapshot::build(&state)
+                .service(&Name::new("s").unwrap())
+                .unwrap(),
+        )
     }
 
     #[test]
@@ -245,17 +387,31 @@ mod tests {
         for (other, weight) in [
             (json!({"host": "h", "port": 2, "tags": ["a"]}), 0),
             (json!({"host": "h", "port": 2, "tags": ["b"]}), 1),
-            (json!({"host": "h", "port": 2, "tags": ["a"], "heldUntil": 1}), 1),
-            (json!({"host": "h", "port": 2, "tags": ["a"], "status": "Unready"}), 1),
+            (
+                json!({"host": "h", "port": 2, "tags": ["a"], "heldUntil": 1}),
+                1,
+            ),
+            (
+                json!({"host": "h", "port": 2, "tags": ["a"], "status": "Unready"}),
+                1,
+            ),
         ] {
-            assert_eq!(served(&[flapping.clone(), other.clone()]).endpoints()[0].weight, weight, "{other}");
+            assert_eq!(
+                served(&[flapping.clone(), other.clone()]).endpoints()[0].weight,
+                weight,
+                "{other}"
+            );
         }
     }
 
     #[test]
     fn entries_at_one_address_are_selected_before_they_are_merged() {
         let unready = json!({"host": "h", "port": 1, "tags": ["a"], "status": "Unready"});
-        assert_eq!(served(&[unready, json!({"host": "h", "port": 1, "tags": ["b"]})]).endpoints()[0].weight, 0);
+        assert_eq!(
+            served(&[unready, json!({"host": "h", "port": 1, "tags": ["b"]})]).endpoints()[0]
+                .weight,
+            0
+        );
     }
 
     #[test]

@@ -12,14 +12,21 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::compile::reason;
-use crate::model::spec::{BackendRef, Instance, MostlyOne, RouteSpec, RouteTemplate, canonical, parse_discovery, parse_route};
+use crate::model::spec::{
+    BackendRef, Instance, MostlyOne, RouteSpec, RouteTemplate, canonical, parse_discovery,
+    parse_route,
+};
 use crate::model::{EndpointSource, Kind, Name, Resource, ResourceKey, Revision, State, Timestamp};
 
 /// The revision that made them, as far as their age is asked for.
 const CREATED: Revision = Revision(u64::MAX);
 
 /// What stands in a path as it is (RFC 3986 2.3).
-const UNRESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const UNRESERVED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 
 /// By key.
 pub(super) type Generated = OrdMap<ResourceKey, Arc<Resource>>;
@@ -31,7 +38,10 @@ pub(super) type Rejected = OrdMap<Name, String>;
 pub(super) fn set_backends(route: &Resource, spec: &mut RouteSpec) {
     if route.created_revision == CREATED {
         for rule in &mut spec.rules {
-            let backend = rule.backend_refs.first().map(|backend| BackendRef { name: route.key.name.clone(), ..backend.clone() });
+            let backend = rule.backend_refs.first().map(|backend| BackendRef {
+                name: route.key.name.clone(),
+                ..backend.clone()
+            });
             rule.backend_refs = backend.map_or_else(MostlyOne::default, MostlyOne::One);
         }
     }
@@ -40,10 +50,16 @@ pub(super) fn set_backends(route: &Resource, spec: &mut RouteSpec) {
 /// Whether `new` may have others than `old`.
 pub(super) fn may_differ(old: &State, new: &State, has_changed_discovery: bool) -> bool {
     let versions = |state: &State| -> Vec<u64> {
-        let names = state.resources_after(Kind::Discovery, None).map(|discovery| names_of(discovery));
-        names.map(|source| state.endpoints().source_version(&source)).collect()
+        let names = state
+            .resources_after(Kind::Discovery, None)
+            .map(|discovery| names_of(discovery));
+        names
+            .map(|source| state.endpoints().source_version(&source))
+            .collect()
     };
-    has_changed_discovery || (old.endpoints().version() != new.endpoints().version() && versions(old) != versions(new))
+    has_changed_discovery
+        || (old.endpoints().version() != new.endpoints().version()
+            && versions(old) != versions(new))
 }
 
 /// Returns all generated routes and services of `state`, and the routes that were rejected.
@@ -51,14 +67,22 @@ pub(super) fn generated(state: &State) -> (Generated, Rejected) {
     let mut resources = Generated::new();
     let mut rejected = Rejected::new();
     for discovery in state.resources_after(Kind::Discovery, None) {
-        let spec = serde_json::from_slice(&discovery.spec).ok().and_then(|document| parse_discovery(&document).ok());
-        let Some(template) = spec.and_then(|parsed| parsed.spec.routes) else { continue };
+        let spec = serde_json::from_slice(&discovery.spec)
+            .ok()
+            .and_then(|document| parse_discovery(&document).ok());
+        let Some(template) = spec.and_then(|parsed| parsed.spec.routes) else {
+            continue;
+        };
         let source = names_of(discovery);
         let opts_in = |document: &Bytes| {
-            !template.is_opt_in() || Instance::read(document).is_some_and(|name| name.has_all(&template.tags, &template.metadata))
+            !template.is_opt_in()
+                || Instance::read(document)
+                    .is_some_and(|name| name.has_all(&template.tags, &template.metadata))
         };
-        for (service, _) in
-            state.endpoints().of(&source).filter(|(service, document)| template.includes(service) && opts_in(document))
+        for (service, _) in state
+            .endpoints()
+            .of(&source)
+            .filter(|(service, document)| template.includes(service) && opts_in(document))
         {
             let name = Name::generated(&discovery.key.name, service);
             let route = route_spec(&template, service);
@@ -66,11 +90,19 @@ pub(super) fn generated(state: &State) -> (Generated, Rejected) {
                 rejected.insert(name, reason);
                 continue;
             }
-            for (kind, spec) in [(Kind::Service, service_spec(discovery, &template, service)), (Kind::Route, route)] {
+            for (kind, spec) in [
+                (Kind::Service, service_spec(discovery, &template, service)),
+                (Kind::Route, route),
+            ] {
                 let key = ResourceKey::new(kind, name.clone());
                 let spec = canonical(&spec).unwrap_or_else(|_| Bytes::from_static(b"{}"));
-                let resource =
-                    Resource { key: key.clone(), created_revision: CREATED, revision: CREATED, updated_at: Timestamp(0), spec };
+                let resource = Resource {
+                    key: key.clone(),
+                    created_revision: CREATED,
+                    revision: CREATED,
+                    updated_at: Timestamp(0),
+                    spec,
+                };
                 resources.insert(key, Arc::new(resource));
             }
         }
@@ -82,13 +114,28 @@ pub(super) fn generated(state: &State) -> (Generated, Rejected) {
 ///
 /// A route that does not compile would respond with 500 to all paths of its hosts.
 fn check_route(template: &RouteTemplate, service: &str, route: &Value) -> Result<(), String> {
-    if template.path.contains("{service}") && (service.contains(['/', '\\']) || matches!(service, "." | "..")) {
-        return Err("the name is not a single path element; rename the service or add it to `exclude`".to_owned());
+    if template.path.contains("{service}")
+        && (service.contains(['/', '\\']) || matches!(service, "." | ".."))
+    {
+        return Err(
+            "the name is not a single path element; rename the service or add it to `exclude`"
+                .to_owned(),
+        );
     }
-    if service.contains('*') && template.hostnames.iter().any(|hostname| hostname.contains("{service}")) {
-        return Err("the name would make a wildcard host; rename the service or add it to `exclude`".to_owned());
+    if service.contains('*')
+        && template
+            .hostnames
+            .iter()
+            .any(|hostname| hostname.contains("{service}"))
+    {
+        return Err(
+            "the name would make a wildcard host; rename the service or add it to `exclude`"
+                .to_owned(),
+        );
     }
-    parse_route(route).map(|_| ()).map_err(|errors| reason(&errors))
+    parse_route(route)
+        .map(|_| ())
+        .map_err(|errors| reason(&errors))
 }
 
 fn names_of(discovery: &Resource) -> EndpointSource {
@@ -107,9 +154,16 @@ fn service_spec(discovery: &Resource, template: &RouteTemplate, service: &str) -
 
 /// Its backend has another name once it is compiled ([`set_backends`]): none that a document may have.
 fn route_spec(template: &RouteTemplate, service: &str) -> Value {
-    let path = template.path.replace("{service}", &utf8_percent_encode(service, UNRESERVED).to_string());
+    let path = template.path.replace(
+        "{service}",
+        &utf8_percent_encode(service, UNRESERVED).to_string(),
+    );
     let lower = service.to_ascii_lowercase();
-    let hostnames: Vec<String> = template.hostnames.iter().map(|hostname| hostname.replace("{service}", &lower)).collect();
+    let hostnames: Vec<String> = template
+        .hostnames
+        .iter()
+        .map(|hostname| hostname.replace("{service}", &lower))
+        .collect();
     let mut rule = json!({"matches": [{"path": {"type": "PathPrefix", "value": path}}], "backendRefs": [{"name": "generated"}]});
     if !template.keep_prefix && path != "/" {
         let rewrite = json!({"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/"}});
@@ -128,34 +182,69 @@ mod tests {
 
     fn view(path: &str) -> RequestView<'_> {
         let headers = Box::leak(Box::default());
-        RequestView { listener: "l", host: "a.com", path, query: None, method: &http::Method::GET, headers }
+        RequestView {
+            listener: "l",
+            host: "a.com",
+            path,
+            query: None,
+            method: &http::Method::GET,
+            headers,
+        }
     }
 
     fn list(state: &mut State, put: &[&str], remove: &[&str]) {
         let discovery = Name::new("c").unwrap();
-        let put = put.iter().map(|name| ((*name).to_owned(), Bytes::from_static(b"{}"))).collect();
+        let put = put
+            .iter()
+            .map(|name| ((*name).to_owned(), Bytes::from_static(b"{}")))
+            .collect();
         let remove = remove.iter().map(|name| (*name).to_owned()).collect();
-        let change = EndpointChange { source: EndpointSource::names(discovery, Revision(1)), base: None, put, remove };
-        let body = CommandBody::ChangeEndpoints(EndpointChanges { term: None, changes: vec![change] });
-        state.apply(&Command { proposed_at: Timestamp(1), actor: "test".to_owned(), body });
+        let change = EndpointChange {
+            source: EndpointSource::names(discovery, Revision(1)),
+            base: None,
+            put,
+            remove,
+        };
+        let body = CommandBody::ChangeEndpoints(EndpointChanges {
+            term: None,
+            changes: vec![change],
+        });
+        state.apply(&Command {
+            proposed_at: Timestamp(1),
+            actor: "test".to_owned(),
+            body,
+        });
     }
 
     #[test]
     fn an_unusable_name_is_reported_and_affects_nothing_else() {
         for (routes, names) in [
             (json!({}), &["dev/planner", "a\\b", "..", ".", "a\0"][..]),
-            (json!({"hostnames": ["{service}.com"], "path": "/"}), &["*", "a b", "a/b"]),
+            (
+                json!({"hostnames": ["{service}.com"], "path": "/"}),
+                &["*", "a b", "a/b"],
+            ),
         ] {
             let mut state = State::default();
             apply(
                 &mut state,
-                vec![put(Kind::Discovery, "c", &json!({"type": "Consul", "addresses": ["http://a"], "routes": routes}))],
+                vec![put(
+                    Kind::Discovery,
+                    "c",
+                    &json!({"type": "Consul", "addresses": ["http://a"], "routes": routes}),
+                )],
             );
             list(&mut state, names, &[]);
             let table = Arc::new(Snapshot::build(&state));
             assert!(table.find(&view("/other")).is_none(), "{names:?}");
             let discovery = Name::new("c").unwrap();
-            assert_eq!(table.generated_routes(&discovery).filter(|(_, reason)| reason.is_some()).count(), names.len());
+            assert_eq!(
+                table
+                    .generated_routes(&discovery)
+                    .filter(|(_, reason)| reason.is_some())
+                    .count(),
+                names.len()
+            );
             assert_eq!(table.check(&state, None, 100), Ok(None));
         }
     }
@@ -170,16 +259,30 @@ mod tests {
         let mut follow = |state: &State, before: &State| {
             table = table.updated(before, state);
             let rebuilt = Snapshot::build(state);
-            assert_eq!((table.counts(), table.check(state, None, 100)), (rebuilt.counts(), Ok(None)));
+            assert_eq!(
+                (table.counts(), table.check(state, None, 100)),
+                (rebuilt.counts(), Ok(None))
+            );
             let (table, rebuilt) = (Arc::new(table.clone()), Arc::new(rebuilt));
             move |path: &str| {
-                let found = table.find(&view(path)).map(|found| found.rule.route.to_string());
-                assert_eq!(found, rebuilt.find(&view(path)).map(|found| found.rule.route.to_string()));
+                let found = table
+                    .find(&view(path))
+                    .map(|found| found.rule.route.to_string());
+                assert_eq!(
+                    found,
+                    rebuilt
+                        .find(&view(path))
+                        .map(|found| found.rule.route.to_string())
+                );
                 found
             }
         };
         let before = state.clone();
-        list(&mut state, &["orders-a", "Orders b", "orders-b c", "other"], &[]);
+        list(
+            &mut state,
+            &["orders-a", "Orders b", "orders-b c", "other"],
+            &[],
+        );
         let find = follow(&state, &before);
         assert_eq!(find("/x/orders-a/1").as_deref(), Some("c:orders-a"));
         assert_eq!(find("/x/orders-b%20c").as_deref(), Some("c:orders-b c"));
@@ -188,7 +291,10 @@ mod tests {
         let before = state.clone();
         let written = json!({"rules": [{"matches": [{"path": {"value": "/x/orders-a"}}], "backendRefs": [{"name": "s"}]}]});
         apply(&mut state, vec![put(Kind::Route, "mine", &written)]);
-        assert_eq!(follow(&state, &before)("/x/orders-a/1").as_deref(), Some("mine"));
+        assert_eq!(
+            follow(&state, &before)("/x/orders-a/1").as_deref(),
+            Some("mine")
+        );
         let before = state.clone();
         list(&mut state, &[], &["orders-a", "orders-b c"]);
         assert_eq!(follow(&state, &before)("/x/orders-b%20c"), None);

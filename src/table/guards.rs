@@ -36,10 +36,15 @@ pub(super) struct Guards {
 }
 
 impl Guards {
-    pub(super) fn new<'s>(services: impl Iterator<Item = &'s Arc<Service>>, covers_all_rules: bool) -> Guards {
+    pub(super) fn new<'s>(
+        services: impl Iterator<Item = &'s Arc<Service>>,
+        covers_all_rules: bool,
+    ) -> Guards {
         let with_policies = services.filter(|service| !service.spec.policies.is_empty());
         Guards {
-            services: with_policies.map(|service| service.id.name.clone()).collect(),
+            services: with_policies
+                .map(|service| service.id.name.clone())
+                .collect(),
             covers_all_rules,
             is_stale: false,
             hosts: Hosts::default(),
@@ -54,7 +59,8 @@ impl Guards {
     }
 
     pub(super) fn note_service(&mut self, service: &Service) {
-        self.is_stale |= !service.spec.policies.is_empty() && !self.services.contains(&service.id.name);
+        self.is_stale |=
+            !service.spec.policies.is_empty() && !self.services.contains(&service.id.name);
     }
 
     pub(super) fn note_listener_guard(&mut self) {
@@ -63,19 +69,23 @@ impl Guards {
 
     /// Returns true if rules for this host of a request may differ in their guards.
     pub(super) fn cover(&self, host: &str) -> bool {
-        self.hosts.levels(host, &mut |_| ControlFlow::Break(())).is_break()
+        self.hosts
+            .levels(host, &mut |_| ControlFlow::Break(()))
+            .is_break()
     }
 
     /// Returns true if any rule names `policy` and sends requests to `service`.
     pub(super) fn protect(&self, service: &Name, policy: &Name) -> bool {
-        self.policies_of_services.contains_key(&(service.clone(), policy.clone()))
+        self.policies_of_services
+            .contains_key(&(service.clone(), policy.clone()))
     }
 
     /// Adds a route that has started to serve.
     pub(super) fn insert(&mut self, route: &CompiledRoute) {
         for candidate in self.guarded(route) {
             let position = IndexPosition::of(&candidate);
-            self.hosts.count(position.host, position.host_hash, &position);
+            self.hosts
+                .count(position.host, position.host_hash, &position);
         }
         for candidate in self.folded(route) {
             self.folded_rules.insert(candidate);
@@ -89,7 +99,8 @@ impl Guards {
     pub(super) fn remove(&mut self, route: &CompiledRoute) {
         for candidate in self.guarded(route) {
             let position = IndexPosition::of(&candidate);
-            self.hosts.discount(position.host, position.host_hash, &position);
+            self.hosts
+                .discount(position.host, position.host_hash, &position);
         }
         for candidate in self.folded(route) {
             self.folded_rules.remove(&candidate);
@@ -101,7 +112,12 @@ impl Guards {
 
     /// Returns true if the rule has policies of its own, or is unreadable and so might have some.
     fn may_have_guards(&self, rule: &CompiledRule) -> bool {
-        let has_guarded_service = || rule.rule.backend_refs.iter().any(|backend| self.services.contains(&backend.name));
+        let has_guarded_service = || {
+            rule.rule
+                .backend_refs
+                .iter()
+                .any(|backend| self.services.contains(&backend.name))
+        };
         rule.has_policies || rule.is_unservable || has_guarded_service()
     }
 
@@ -111,16 +127,27 @@ impl Guards {
     }
 
     fn folded(&self, route: &CompiledRoute) -> Vec<Candidate> {
-        let rules = route.rules.iter().filter(|rule| self.covers_all_rules || self.may_have_guards(rule));
+        let rules = route
+            .rules
+            .iter()
+            .filter(|rule| self.covers_all_rules || self.may_have_guards(rule));
         rules.flat_map(|rule| folded_candidates(rule)).collect()
     }
 }
 
 fn service_policy_pairs(route: &CompiledRoute) -> impl Iterator<Item = (Name, Name)> {
-    route.rules.iter().filter(|rule| rule.has_policies).flat_map(|rule| {
-        references(rule)
-            .flat_map(|(_, policy)| rule.rule.backend_refs.iter().map(|backend| (backend.name.clone(), policy.name.clone())))
-    })
+    route
+        .rules
+        .iter()
+        .filter(|rule| rule.has_policies)
+        .flat_map(|rule| {
+            references(rule).flat_map(|(_, policy)| {
+                rule.rule
+                    .backend_refs
+                    .iter()
+                    .map(|backend| (backend.name.clone(), policy.name.clone()))
+            })
+        })
 }
 
 fn decrement<K: Hash + Eq + Clone>(counts: &mut TextMap<K, usize>, key: &K) {
@@ -134,7 +161,12 @@ fn decrement<K: Hash + Eq + Clone>(counts: &mut TextMap<K, usize>, key: &K) {
 
 /// Returns a candidate under the folded path for each match whose path folding changes.
 fn folded_candidates(rule: &CompiledRule) -> Vec<Candidate> {
-    let paths: Vec<Option<PathMatch>> = rule.rule.matches.iter().map(|route_match| folded_path(&route_match.path)).collect();
+    let paths: Vec<Option<PathMatch>> = rule
+        .rule
+        .matches
+        .iter()
+        .map(|route_match| folded_path(&route_match.path))
+        .collect();
     if paths.iter().all(Option::is_none) {
         return Vec::new();
     }
@@ -147,15 +179,24 @@ fn folded_candidates(rule: &CompiledRule) -> Vec<Candidate> {
     let mut copy = rule.clone();
     copy.rule.matches = matches.into();
     let copy = Arc::new(copy);
-    Candidate::all_of(&copy).filter(|candidate| paths[usize::from(candidate.match_index)].is_some()).collect()
+    Candidate::all_of(&copy)
+        .filter(|candidate| paths[usize::from(candidate.match_index)].is_some())
+        .collect()
 }
 
 fn folded_path(path: &PathMatch) -> Option<PathMatch> {
     if path.match_type == PathMatchType::RegularExpression {
         let pattern = path.pattern.as_ref()?.ignoring_case()?;
-        return Some(PathMatch { pattern: Some(Arc::new(pattern)), ..path.clone() });
+        return Some(PathMatch {
+            pattern: Some(Arc::new(pattern)),
+            ..path.clone()
+        });
     }
     let folded = Folding::ALL.apply(&path.value);
     let lower = lower_case(&folded);
-    (*lower != *path.value).then(|| PathMatch { match_type: path.match_type, value: lower.as_ref().into(), pattern: None })
+    (*lower != *path.value).then(|| PathMatch {
+        match_type: path.match_type,
+        value: lower.as_ref().into(),
+        pattern: None,
+    })
 }

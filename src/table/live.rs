@@ -101,24 +101,42 @@ impl Live {
 
     /// What differed last, if anything ever did.
     pub fn divergence(&self) -> Option<Arc<str>> {
-        self.diverged.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.diverged
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     /// The kept publications of `from` and later, oldest first, `count` at most.
     pub fn publications(&self, from: Revision, count: usize) -> Vec<Publication> {
-        let publications = self.publications.lock().unwrap_or_else(PoisonError::into_inner);
+        let publications = self
+            .publications
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let first = publications.partition_point(|publication| publication.revision < from);
-        publications.iter().skip(first).take(count).copied().collect()
+        publications
+            .iter()
+            .skip(first)
+            .take(count)
+            .copied()
+            .collect()
     }
 
     fn note(&self, revision: Revision) {
         let now = clock_gettime(ClockId::Monotonic);
-        let monotonic_nanos = now.tv_sec.unsigned_abs() * 1_000_000_000 + now.tv_nsec.unsigned_abs();
-        let mut publications = self.publications.lock().unwrap_or_else(PoisonError::into_inner);
+        let monotonic_nanos =
+            now.tv_sec.unsigned_abs() * 1_000_000_000 + now.tv_nsec.unsigned_abs();
+        let mut publications = self
+            .publications
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         if publications.len() == PUBLICATIONS_MAX {
             publications.pop_front();
         }
-        publications.push_back(Publication { revision, monotonic_nanos });
+        publications.push_back(Publication {
+            revision,
+            monotonic_nanos,
+        });
     }
 
     /// Follows what is published. A value that it shows is already live.
@@ -149,10 +167,18 @@ mod tests {
         let all = live.publications(Revision::ZERO, usize::MAX);
         assert_eq!(all.len(), PUBLICATIONS_MAX);
         assert!(
-            all.windows(2).all(|pair| pair[0].revision < pair[1].revision && pair[0].monotonic_nanos <= pair[1].monotonic_nanos)
+            all.windows(2)
+                .all(|pair| pair[0].revision < pair[1].revision
+                    && pair[0].monotonic_nanos <= pair[1].monotonic_nanos)
         );
         let found = live.publications(Revision(101), 1);
-        assert_eq!(found.iter().map(|publication| publication.revision).collect::<Vec<_>>(), [Revision(102)]);
+        assert_eq!(
+            found
+                .iter()
+                .map(|publication| publication.revision)
+                .collect::<Vec<_>>(),
+            [Revision(102)]
+        );
         assert_eq!(live.publications(Revision(u64::MAX), 1), []);
     }
 }

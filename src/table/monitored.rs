@@ -29,9 +29,16 @@ impl MonitoredServices {
     }
 
     /// What is not as in `old`: services that are new or changed, and the names of those that are gone.
-    pub fn changes_since<'a>(&'a self, old: &'a MonitoredServices) -> impl Iterator<Item = (&'a Name, Option<&'a Arc<Service>>)> {
+    pub fn changes_since<'a>(
+        &'a self,
+        old: &'a MonitoredServices,
+    ) -> impl Iterator<Item = (&'a Name, Option<&'a Arc<Service>>)> {
         old.0.diff(&self.0).map(|item| match item {
-            DiffItem::Add(name, service) | DiffItem::Update { new: (name, service), .. } => (name, Some(service)),
+            DiffItem::Add(name, service)
+            | DiffItem::Update {
+                new: (name, service),
+                ..
+            } => (name, Some(service)),
             DiffItem::Remove(name, _) => (name, None),
         })
     }
@@ -39,5 +46,8 @@ impl MonitoredServices {
 
 fn is_monitored(service: &Service) -> bool {
     service.spec.health_check().active.is_some()
-        || service.endpoints().iter().any(|endpoint| endpoint.address.parse::<SocketAddr>().is_err())
+        || service
+            .endpoints()
+            .iter()
+            .any(|endpoint| endpoint.address.parse::<SocketAddr>().is_err())
 }

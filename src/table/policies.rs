@@ -33,9 +33,19 @@ impl Policy {
 
     /// Returns the headers in which this policy reports the caller to backends.
     pub fn identity_headers(&self) -> impl Iterator<Item = &HeaderName> {
-        let issuers = self.spec.authentication.iter().flat_map(|authentication| &authentication.jwt);
-        let from_tokens = issuers.flat_map(|issuer| &issuer.claim_headers).map(|(name, _)| name);
-        let from_service = self.spec.external_auth.iter().flat_map(|auth| &auth.allowed_response_headers);
+        let issuers = self
+            .spec
+            .authentication
+            .iter()
+            .flat_map(|authentication| &authentication.jwt);
+        let from_tokens = issuers
+            .flat_map(|issuer| &issuer.claim_headers)
+            .map(|(name, _)| name);
+        let from_service = self
+            .spec
+            .external_auth
+            .iter()
+            .flat_map(|auth| &auth.allowed_response_headers);
         from_tokens.chain(from_service)
     }
 }
@@ -79,7 +89,10 @@ pub struct AttachedPolicy {
 impl AttachedPolicy {
     /// Its spec, unless it is switched off, here or everywhere. `None` too if it is missing: [`AttachedPolicy::is_missing`].
     pub fn spec(&self) -> Option<&PolicySpec> {
-        let policy = self.policy.as_ref().filter(|_| self.switched_off_by.is_none())?;
+        let policy = self
+            .policy
+            .as_ref()
+            .filter(|_| self.switched_off_by.is_none())?;
         Some(&policy.spec).filter(|spec| spec.enabled)
     }
 
@@ -111,23 +124,29 @@ impl Policies {
         self.remove(&policy.name);
         self.authenticating += usize::from(policy.spec.authentication.is_some());
         if !policy.spec.listeners.is_empty() {
-            self.of_listeners.insert(policy.name.clone(), Arc::clone(&policy));
+            self.of_listeners
+                .insert(policy.name.clone(), Arc::clone(&policy));
         }
         if policy.identity_headers().next().is_some() {
-            self.identifying.insert(policy.name.clone(), Arc::clone(&policy));
+            self.identifying
+                .insert(policy.name.clone(), Arc::clone(&policy));
         }
         self.by_name.insert(policy.name.clone(), policy);
     }
 
     pub(super) fn remove(&mut self, name: &Name) {
-        let Some(policy) = self.by_name.remove(name) else { return };
+        let Some(policy) = self.by_name.remove(name) else {
+            return;
+        };
         self.authenticating -= usize::from(policy.spec.authentication.is_some());
         self.of_listeners.remove(name);
         self.identifying.remove(name);
     }
 
     pub(super) fn guard_listeners(&self) -> bool {
-        self.of_listeners.values().any(|policy| policy.guards_listeners())
+        self.of_listeners
+            .values()
+            .any(|policy| policy.guards_listeners())
     }
 
     pub(super) fn get(&self, name: &Name) -> Option<&Arc<Policy>> {
@@ -152,8 +171,14 @@ impl Snapshot {
 
     /// Where the keys of the issuers come from that policies name.
     pub fn token_issuers(&self) -> impl Iterator<Item = &KeySource> {
-        let methods = self.policies.by_name.values().filter_map(|policy| policy.spec.authentication.as_ref());
-        methods.flat_map(|authentication| &authentication.jwt).map(|method| &method.keys)
+        let methods = self
+            .policies
+            .by_name
+            .values()
+            .filter_map(|policy| policy.spec.authentication.as_ref());
+        methods
+            .flat_map(|authentication| &authentication.jwt)
+            .map(|method| &method.keys)
     }
 
     /// Whether a policy asks who is calling: then no client may say so itself.
@@ -169,34 +194,84 @@ impl Snapshot {
     /// Returns the policies with identity headers that any rule for `service` names.
     ///
     /// The service trusts these headers, and cannot see which rule a request has matched.
-    pub fn identity_policies<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a Arc<Policy>> {
+    pub fn identity_policies<'a>(
+        &'a self,
+        service: &'a Service,
+    ) -> impl Iterator<Item = &'a Arc<Policy>> {
         let policies = self.policies.identifying.values();
         policies.filter(|policy| self.guards.protect(&service.id.name, &policy.name))
     }
 
     /// Returns the policies of a rule: one chain for each service that gets a share of requests.
-    pub(super) fn policy_chains(&self, rule: &CompiledRule, listener: &str) -> Vec<Vec<AttachedPolicy>> {
-        let backends = rule.rule.backend_refs.iter().filter(|backend| backend.weight > 0);
+    pub(super) fn policy_chains(
+        &self,
+        rule: &CompiledRule,
+        listener: &str,
+    ) -> Vec<Vec<AttachedPolicy>> {
+        let backends = rule
+            .rule
+            .backend_refs
+            .iter()
+            .filter(|backend| backend.weight > 0);
         let services = backends.filter_map(|backend| self.service(&backend.name));
-        let chains: Vec<_> = services.map(|service| self.policy_chain(rule, listener, Some(service))).collect();
-        if chains.is_empty() { vec![self.policy_chain(rule, listener, None)] } else { chains }
+        let chains: Vec<_> = services
+            .map(|service| self.policy_chain(rule, listener, Some(service)))
+            .collect();
+        if chains.is_empty() {
+            vec![self.policy_chain(rule, listener, None)]
+        } else {
+            chains
+        }
     }
 
-    fn policy_chain(&self, rule: &CompiledRule, listener: &str, service: Option<&Service>) -> Vec<AttachedPolicy> {
+    fn policy_chain(
+        &self,
+        rule: &CompiledRule,
+        listener: &str,
+        service: Option<&Service>,
+    ) -> Vec<AttachedPolicy> {
         let mut attached: Vec<AttachedPolicy> = Vec::new();
         let switches = switched_off(rule);
         let mut add = |name: &Name, from: Attachment| {
             if attached.iter().all(|present| present.name != *name) {
-                let switched_off_by = switches.iter().find(|(off, _)| *off == name).map(|(_, filter)| *filter);
+                let switched_off_by = switches
+                    .iter()
+                    .find(|(off, _)| *off == name)
+                    .map(|(_, filter)| *filter);
                 let policy = self.policy(name).cloned();
-                attached.push(AttachedPolicy { name: name.clone(), from, switched_off_by, policy });
+                attached.push(AttachedPolicy {
+                    name: name.clone(),
+                    from,
+                    switched_off_by,
+                    policy,
+                });
             }
         };
-        for (filter, PolicyRef { name, is_of_route, .. }) in references(rule).filter(|(_, reference)| reference.enabled) {
-            add(name, if *is_of_route { Attachment::Route } else { Attachment::Rule(filter) });
+        for (
+            filter,
+            PolicyRef {
+                name, is_of_route, ..
+            },
+        ) in references(rule).filter(|(_, reference)| reference.enabled)
+        {
+            add(
+                name,
+                if *is_of_route {
+                    Attachment::Route
+                } else {
+                    Attachment::Rule(filter)
+                },
+            );
         }
-        service.into_iter().flat_map(|service| &service.spec.policies).for_each(|name| add(name, Attachment::Service));
-        let of_listener = self.policies.of_listeners.values().filter(|policy| policy.spec.holds_for_listener(listener));
+        service
+            .into_iter()
+            .flat_map(|service| &service.spec.policies)
+            .for_each(|name| add(name, Attachment::Service));
+        let of_listener = self
+            .policies
+            .of_listeners
+            .values()
+            .filter(|policy| policy.spec.holds_for_listener(listener));
         of_listener.for_each(|policy| add(&policy.name, Attachment::Listener));
         attached
     }
@@ -216,14 +291,21 @@ impl Matched {
 
 /// Returns the policies that a rule and its route name, with the index of each filter.
 pub(super) fn references(rule: &CompiledRule) -> impl Iterator<Item = (usize, &PolicyRef)> {
-    rule.rule.filters.iter().enumerate().filter_map(|(index, filter)| match filter {
-        Filter::Policy(reference) => Some((index, reference)),
-        _ => None,
-    })
+    rule.rule
+        .filters
+        .iter()
+        .enumerate()
+        .filter_map(|(index, filter)| match filter {
+            Filter::Policy(reference) => Some((index, reference)),
+            _ => None,
+        })
 }
 
 fn switched_off(rule: &CompiledRule) -> Vec<(&Name, usize)> {
-    references(rule).filter(|(_, reference)| !reference.enabled).map(|(index, reference)| (&reference.name, index)).collect()
+    references(rule)
+        .filter(|(_, reference)| !reference.enabled)
+        .map(|(index, reference)| (&reference.name, index))
+        .collect()
 }
 
 #[cfg(test)]
@@ -238,14 +320,20 @@ mod tests {
     #[test]
     fn policies_add_up_from_wherever_they_are_attached() {
         let mut state = State::default();
-        let off = |name: &str| json!({"type": "Policy", "policy": {"name": name, "enabled": false}});
+        let off =
+            |name: &str| json!({"type": "Policy", "policy": {"name": name, "enabled": false}});
         let on = |name: &str| json!({"type": "Policy", "policy": {"name": name}});
-        let rule = json!({"filters": [on("a"), off("e"), on("missing")], "backendRefs": [{"name": "s"}]});
+        let rule =
+            json!({"filters": [on("a"), off("e"), on("missing")], "backendRefs": [{"name": "s"}]});
         let policy = |listeners: &[&str]| json!({"listeners": listeners, "addresses": {"deny": ["10.0.0.1"]}});
         apply(
             &mut state,
             vec![
-                put(Kind::Route, "r", &json!({"policies": ["b", "a"], "rules": [rule]})),
+                put(
+                    Kind::Route,
+                    "r",
+                    &json!({"policies": ["b", "a"], "rules": [rule]}),
+                ),
                 put(Kind::Service, "s", &json!({"policies": ["c"]})),
                 put(Kind::Policy, "a", &policy(&[])),
                 put(Kind::Policy, "b", &policy(&["public"])),
@@ -258,14 +346,27 @@ mod tests {
         let table = Arc::new(Snapshot::build(&state));
         assert_eq!(table.check(&state, None, 100), Ok(None));
         let headers = http::HeaderMap::new();
-        let view =
-            RequestView { listener: "l", host: "a.com", path: "/", query: None, method: &http::Method::GET, headers: &headers };
+        let view = RequestView {
+            listener: "l",
+            host: "a.com",
+            path: "/",
+            query: None,
+            method: &http::Method::GET,
+            headers: &headers,
+        };
         let matched = table.find(&view).unwrap();
         let service = table.service(&Name::new("s").unwrap()).unwrap();
         let found = matched.policies("public", Some(service));
         let shown: Vec<_> = found
             .iter()
-            .map(|policy| (policy.name.as_str(), policy.from, policy.spec().is_some(), policy.is_missing()))
+            .map(|policy| {
+                (
+                    policy.name.as_str(),
+                    policy.from,
+                    policy.spec().is_some(),
+                    policy.is_missing(),
+                )
+            })
             .collect();
         use Attachment::{Listener, Route, Rule};
         assert_eq!(

@@ -15,7 +15,14 @@ use super::snapshot::Snapshot;
 use crate::model::spec::{Filter, PolicySpec};
 
 /// Headers that a browser may add to the real request without announcing them.
-const UNANNOUNCED: [&str; 6] = ["accept", "accept-language", "content-language", "content-type", "cookie", "range"];
+const UNANNOUNCED: [&str; 6] = [
+    "accept",
+    "accept-language",
+    "content-language",
+    "content-type",
+    "cookie",
+    "range",
+];
 
 impl Snapshot {
     /// Returns the rule that the announced request could match, if that rule expects preflights.
@@ -25,33 +32,63 @@ impl Snapshot {
     #[cold]
     pub(super) fn preflight_winner(&self, request: &RequestView<'_>) -> Option<&Candidate> {
         request.headers.get(ORIGIN)?;
-        let method = Method::from_bytes(request.headers.get(ACCESS_CONTROL_REQUEST_METHOD)?.as_bytes()).ok()?;
-        if self.winner(request).is_some_and(|winner| winner.route_match().method.is_some()) {
+        let method = Method::from_bytes(
+            request
+                .headers
+                .get(ACCESS_CONTROL_REQUEST_METHOD)?
+                .as_bytes(),
+        )
+        .ok()?;
+        if self
+            .winner(request)
+            .is_some_and(|winner| winner.route_match().method.is_some())
+        {
             return None;
         }
-        let announced = RequestView { method: &method, ..*request };
-        let found = self.index.walk(request.host, request.path, &mut |candidate| {
-            let expects_preflights = || self.has_cors_or(&candidate.rule, request.listener, exempts_preflights);
-            match self.failure(candidate, &announced) {
-                None => ControlFlow::Break(expects_preflights().then_some(candidate)),
-                Some(Failure::Header(_)) if could_match(candidate, request) && expects_preflights() => {
-                    ControlFlow::Break(Some(candidate))
+        let announced = RequestView {
+            method: &method,
+            ..*request
+        };
+        let found = self
+            .index
+            .walk(request.host, request.path, &mut |candidate| {
+                let expects_preflights =
+                    || self.has_cors_or(&candidate.rule, request.listener, exempts_preflights);
+                match self.failure(candidate, &announced) {
+                    None => ControlFlow::Break(expects_preflights().then_some(candidate)),
+                    Some(Failure::Header(_))
+                        if could_match(candidate, request) && expects_preflights() =>
+                    {
+                        ControlFlow::Break(Some(candidate))
+                    }
+                    Some(_) => ControlFlow::Continue(()),
                 }
-                Some(_) => ControlFlow::Continue(()),
-            }
-        });
+            });
         found.break_value().flatten()
     }
 
     /// Returns true if the rule has CORS settings, or a policy that satisfies `alternative`.
-    fn has_cors_or(&self, rule: &CompiledRule, listener: &str, alternative: fn(&PolicySpec) -> bool) -> bool {
-        if rule.rule.filters.iter().any(|filter| matches!(filter, Filter::Cors(_))) {
+    fn has_cors_or(
+        &self,
+        rule: &CompiledRule,
+        listener: &str,
+        alternative: fn(&PolicySpec) -> bool,
+    ) -> bool {
+        if rule
+            .rule
+            .filters
+            .iter()
+            .any(|filter| matches!(filter, Filter::Cors(_)))
+        {
             return true;
         }
         let chains = self.policy_chains(rule, listener);
-        chains
-            .iter()
-            .all(|chain| chain.iter().filter_map(|attached| attached.spec()).any(|spec| spec.cors.is_some() || alternative(spec)))
+        chains.iter().all(|chain| {
+            chain
+                .iter()
+                .filter_map(|attached| attached.spec())
+                .any(|spec| spec.cors.is_some() || alternative(spec))
+        })
     }
 }
 
@@ -61,24 +98,38 @@ impl Matched {
         let is_preflight = request.method == Method::OPTIONS
             && request.headers.contains_key(ORIGIN)
             && request.headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD);
-        is_preflight && self.snapshot.has_cors_or(&self.rule, request.listener, |_| false)
+        is_preflight
+            && self
+                .snapshot
+                .has_cors_or(&self.rule, request.listener, |_| false)
     }
 }
 
 fn exempts_preflights(spec: &PolicySpec) -> bool {
-    spec.authentication.as_ref().is_some_and(|methods| methods.exempt_preflights)
+    spec.authentication
+        .as_ref()
+        .is_some_and(|methods| methods.exempt_preflights)
 }
 
 /// Returns true if the query matches and the real request could have the required headers.
 fn could_match(candidate: &Candidate, preflight: &RequestView<'_>) -> bool {
     let conditions = candidate.route_match();
     let headers = preflight.headers;
-    conditions.headers.iter().all(|header| header_holds(header, headers) || may_be_sent(&header.name, headers))
+    conditions
+        .headers
+        .iter()
+        .all(|header| header_holds(header, headers) || may_be_sent(&header.name, headers))
         && queries_hold(conditions, preflight.query)
 }
 
 fn may_be_sent(name: &HeaderName, preflight: &HeaderMap) -> bool {
-    let lines = preflight.get_all(ACCESS_CONTROL_REQUEST_HEADERS).iter().filter_map(|line| line.to_str().ok());
-    let mut names = lines.flat_map(|line| line.split(',')).map(str::trim).chain(UNANNOUNCED);
+    let lines = preflight
+        .get_all(ACCESS_CONTROL_REQUEST_HEADERS)
+        .iter()
+        .filter_map(|line| line.to_str().ok());
+    let mut names = lines
+        .flat_map(|line| line.split(','))
+        .map(str::trim)
+        .chain(UNANNOUNCED);
     names.any(|announced| announced.eq_ignore_ascii_case(name.as_str()))
 }

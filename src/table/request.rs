@@ -24,10 +24,20 @@ pub struct Matched {
 
 impl Matched {
     /// Of a match that holds for `path`.
-    pub(super) fn new(snapshot: Arc<Snapshot>, rule: Arc<CompiledRule>, match_index: usize, path: &str) -> Matched {
+    pub(super) fn new(
+        snapshot: Arc<Snapshot>,
+        rule: Arc<CompiledRule>,
+        match_index: usize,
+        path: &str,
+    ) -> Matched {
         let match_type = rule.rule.matches[match_index].path.match_type;
         let path = (match_type == PathMatchType::PathTemplate).then(|| SmolStr::new(path));
-        Matched { snapshot, rule, match_index, path }
+        Matched {
+            snapshot,
+            rule,
+            match_index,
+            path,
+        }
     }
 
     /// The match that held.
@@ -38,7 +48,10 @@ impl Matched {
     /// The values of its parameters.
     pub fn captures(&self) -> Captures<'_> {
         match &self.path {
-            Some(path) => Captures { template: &self.route_match().path.value, path },
+            Some(path) => Captures {
+                template: &self.route_match().path.value,
+                path,
+            },
             None => Captures::default(),
         }
     }
@@ -56,7 +69,9 @@ pub struct Captures<'m> {
 impl<'m> Captures<'m> {
     /// The value of the parameter `name`.
     pub fn get(self, name: &str) -> Option<&'m str> {
-        self.iter().find(|(parameter, _)| *parameter == name).map(|(_, value)| value)
+        self.iter()
+            .find(|(parameter, _)| *parameter == name)
+            .map(|(_, value)| value)
     }
 
     /// Names and values.

@@ -129,7 +129,9 @@ impl Snapshot {
         let mut snapshot = Snapshot::with_keyring(Arc::clone(&self.keyring));
         let resources: Vec<&Resource> = state.resources().map(AsRef::as_ref).collect();
         let compiled = compile_all(&resources, &self.keyring).into_iter();
-        let routes = compiled.filter_map(|(resource, compilation)| snapshot.take_in(resource, compilation)).collect();
+        let routes = compiled
+            .filter_map(|(resource, compilation)| snapshot.take_in(resource, compilation))
+            .collect();
         snapshot.fill(routes);
         snapshot.follow_generated(state);
         snapshot.follow_endpoints(None, state, std::iter::empty());
@@ -151,15 +153,21 @@ impl Snapshot {
                 (None, None) => {}
             }
         }
-        let has_changed_discovery =
-            changes.iter().any(|(before, after)| after.or(*before).is_some_and(|changed| changed.key.kind == Kind::Discovery));
+        let has_changed_discovery = changes.iter().any(|(before, after)| {
+            after
+                .or(*before)
+                .is_some_and(|changed| changed.key.kind == Kind::Discovery)
+        });
         let generated = match may_differ(old, new, has_changed_discovery) {
             true => snapshot.follow_generated(new),
             false => Vec::new(),
         };
         // Without any, there is nothing to be given to a service that changed.
         if new.endpoints().version() > 0 || !snapshot.discovering.is_empty() {
-            let changed = changes.iter().filter_map(|(before, after)| after.or(*before)).chain(&generated);
+            let changed = changes
+                .iter()
+                .filter_map(|(before, after)| after.or(*before))
+                .chain(&generated);
             snapshot.follow_endpoints(Some(old), new, changed.map(AsRef::as_ref));
         }
         snapshot.stamp(new)
@@ -177,7 +185,9 @@ impl Snapshot {
                     self.add(resource);
                     changed.push(Arc::clone(resource));
                 }
-                DiffItem::Update { new: (_, resource), .. } => {
+                DiffItem::Update {
+                    new: (_, resource), ..
+                } => {
                     self.replace(resource);
                     changed.push(Arc::clone(resource));
                 }
@@ -188,12 +198,27 @@ impl Snapshot {
     }
 
     /// The routes that were made for the registry of this name, and why one does not serve.
-    pub fn generated_routes<'a>(&'a self, discovery: &'a Name) -> impl Iterator<Item = (&'a Name, Option<&'a str>)> {
-        let is_of = move |name: &Name| name.as_str().split_once(':').is_some_and(|(owner, _)| owner == discovery.as_str());
-        let routes = self.generated.keys().filter(move |key| key.kind == Kind::Route && is_of(&key.name));
-        let rejected = self.not_generated.iter().filter(move |(name, _)| is_of(name));
+    pub fn generated_routes<'a>(
+        &'a self,
+        discovery: &'a Name,
+    ) -> impl Iterator<Item = (&'a Name, Option<&'a str>)> {
+        let is_of = move |name: &Name| {
+            name.as_str()
+                .split_once(':')
+                .is_some_and(|(owner, _)| owner == discovery.as_str())
+        };
+        let routes = self
+            .generated
+            .keys()
+            .filter(move |key| key.kind == Kind::Route && is_of(&key.name));
+        let rejected = self
+            .not_generated
+            .iter()
+            .filter(move |(name, _)| is_of(name));
         let rejected = rejected.map(|(name, reason)| (name, Some(reason.as_str())));
-        routes.map(|key| (&key.name, self.reason_not_compiled(key))).chain(rejected)
+        routes
+            .map(|key| (&key.name, self.reason_not_compiled(key)))
+            .chain(rejected)
     }
 
     /// The rule that answers `request`. One synchronous call: what it gives comes from this snapshot alone.
@@ -203,9 +228,18 @@ impl Snapshot {
 
     /// As [`Snapshot::find`], for who needs this snapshot for nothing else: what is found keeps it. Error: nothing is found.
     pub fn answer(self: Arc<Self>, request: &RequestView<'_>) -> Result<Matched, Arc<Snapshot>> {
-        let announced = if request.method == Method::OPTIONS { self.preflight_winner(request) } else { None };
-        let Some(candidate) = announced.or_else(|| self.winner(request)) else { return Err(self) };
-        let (rule, match_index) = (Arc::clone(&candidate.rule), usize::from(candidate.match_index));
+        let announced = if request.method == Method::OPTIONS {
+            self.preflight_winner(request)
+        } else {
+            None
+        };
+        let Some(candidate) = announced.or_else(|| self.winner(request)) else {
+            return Err(self);
+        };
+        let (rule, match_index) = (
+            Arc::clone(&candidate.rule),
+            usize::from(candidate.match_index),
+        );
         Ok(Matched::new(self, rule, match_index, request.path))
     }
 
@@ -236,26 +270,42 @@ impl Snapshot {
     }
 
     /// The certificate that `service` shows to its endpoints, if it shows one. Error: its name, where this node serves none of that name.
-    pub fn client_certificate<'a>(&'a self, service: &'a Service) -> Result<Option<&'a Arc<Certificate>>, &'a Name> {
-        let Some(name) = service.spec.client_certificate() else { return Ok(None) };
+    pub fn client_certificate<'a>(
+        &'a self,
+        service: &'a Service,
+    ) -> Result<Option<&'a Arc<Certificate>>, &'a Name> {
+        let Some(name) = service.spec.client_certificate() else {
+            return Ok(None);
+        };
         self.certificates.get(name).map(Some).ok_or(name)
     }
 
     /// Services that `spec` names and that do not exist, each once, by name.
     pub fn dangling(&self, spec: &RouteSpec) -> Vec<Name> {
-        let missing = spec.references().map(|reference| reference.service).filter(|name| !self.services.contains_key(*name));
-        missing.collect::<std::collections::BTreeSet<_>>().into_iter().cloned().collect()
+        let missing = spec
+            .references()
+            .map(|reference| reference.service)
+            .filter(|name| !self.services.contains_key(*name));
+        missing
+            .collect::<std::collections::BTreeSet<_>>()
+            .into_iter()
+            .cloned()
+            .collect()
     }
 
     /// What this node cannot compile, and why.
     pub fn not_compiled(&self) -> impl Iterator<Item = (&ResourceKey, &str)> {
-        self.not_compiled.iter().map(|(key, reason)| (key, reason.as_ref()))
+        self.not_compiled
+            .iter()
+            .map(|(key, reason)| (key, reason.as_ref()))
     }
 
     /// Routes that do not serve, or not on all of their listeners, because one of the other kind stands in their way, and why. They come alive
     /// when it goes.
     pub fn waiting(&self) -> impl Iterator<Item = (ResourceKey, String)> {
-        self.contest.waiting().filter_map(|route| Some((route.key.clone(), self.contest.reason(route)?)))
+        self.contest
+            .waiting()
+            .filter_map(|route| Some((route.key.clone(), self.contest.reason(route)?)))
     }
 
     /// Why the resource does not compile, if it does not.
@@ -275,8 +325,14 @@ impl Snapshot {
 
     /// Resources of State that stand here in one way or another.
     pub(super) fn resource_count(&self) -> usize {
-        let unread = self.not_compiled.keys().filter(|key| self.routes.get(key).is_none());
-        let routing = self.routes.len() + self.services.len() + self.certificates.len() + self.discoveries.len();
+        let unread = self
+            .not_compiled
+            .keys()
+            .filter(|key| self.routes.get(key).is_none());
+        let routing = self.routes.len()
+            + self.services.len()
+            + self.certificates.len()
+            + self.discoveries.len();
         let count = routing + self.policies.len() + self.consumers.len() + unread.count();
         // Each of them stands here in one way too.
         count - self.generated.len()
@@ -289,7 +345,9 @@ impl Snapshot {
 
     /// Regular expressions of the route with this key; none where there is no such route.
     pub fn pattern_count_of(&self, key: &ResourceKey) -> usize {
-        self.routes.get(key).map_or(0, |route| route.pattern_count())
+        self.routes
+            .get(key)
+            .map_or(0, |route| route.pattern_count())
     }
 
     /// When it went live first; `None` before.
@@ -299,8 +357,16 @@ impl Snapshot {
 
     /// Revision and digest.
     pub fn identity(&self) -> Published {
-        let endpoints_version = if self.has_local_endpoints { 0 } else { self.endpoints_version };
-        Published { revision: self.revision, digest: self.digest, endpoints_version }
+        let endpoints_version = if self.has_local_endpoints {
+            0
+        } else {
+            self.endpoints_version
+        };
+        Published {
+            revision: self.revision,
+            digest: self.digest,
+            endpoints_version,
+        }
     }
 
     pub(super) fn note_published(&self) {
@@ -309,15 +375,23 @@ impl Snapshot {
 
     #[inline(always)]
     pub(super) fn winner(&self, request: &RequestView<'_>) -> Option<&Candidate> {
-        let found = self.index.walk(request.host, request.path, &mut |candidate| match self.failure(candidate, request) {
-            None => ControlFlow::Break(candidate),
-            Some(_) => ControlFlow::Continue(()),
-        });
+        let found = self
+            .index
+            .walk(request.host, request.path, &mut |candidate| match self
+                .failure(candidate, request)
+            {
+                None => ControlFlow::Break(candidate),
+                Some(_) => ControlFlow::Continue(()),
+            });
         found.break_value()
     }
 
     /// The first condition beside host and path that a candidate of the index fails. A look-up and its explanation ask this alone.
-    pub(super) fn failure<'t>(&self, candidate: &'t Candidate, request: &RequestView<'_>) -> Option<Failure<'t>> {
+    pub(super) fn failure<'t>(
+        &self,
+        candidate: &'t Candidate,
+        request: &RequestView<'_>,
+    ) -> Option<Failure<'t>> {
         match self.contest.waits_on(&candidate.rule, request.listener) {
             true => Some(Failure::Waits),
             false => first_failure(candidate, request),
@@ -330,7 +404,11 @@ impl Snapshot {
             return;
         }
         let mut guards = Guards::new(self.services.values(), self.policies.guard_listeners());
-        for route in self.routes.values().filter(|route| self.contest.serves(route)) {
+        for route in self
+            .routes
+            .values()
+            .filter(|route| self.contest.serves(route))
+        {
             guards.insert(route);
         }
         self.guards = guards;
@@ -351,7 +429,11 @@ impl Snapshot {
     }
 
     /// Keeps what a resource compiled to that is not in it, but for a route, which it gives.
-    fn take_in(&mut self, resource: &Resource, (compiled, reason): Compilation) -> Option<Arc<CompiledRoute>> {
+    fn take_in(
+        &mut self,
+        resource: &Resource,
+        (compiled, reason): Compilation,
+    ) -> Option<Arc<CompiledRoute>> {
         if let Some(reason) = reason {
             self.not_compiled.insert(resource.key.clone(), reason);
         }
@@ -394,7 +476,9 @@ impl Snapshot {
         if let (Some(old), (Compiled::Route(new), None)) = (old, &mut compilation)
             && new.claims_same(&old)
         {
-            Arc::get_mut(new).into_iter().for_each(|new| new.share_scope(&old));
+            Arc::get_mut(new)
+                .into_iter()
+                .for_each(|new| new.share_scope(&old));
             self.not_compiled.remove(&resource.key);
             self.pattern_count = self.pattern_count - old.pattern_count() + new.pattern_count();
             if self.contest.swap(&old, new) {
@@ -414,7 +498,9 @@ impl Snapshot {
         if new.stands_as(old) {
             self.guards.remove(old);
             self.guards.insert(new);
-            return new.candidates().for_each(|candidate| self.index.replace(&candidate));
+            return new
+                .candidates()
+                .for_each(|candidate| self.index.replace(&candidate));
         }
         self.unlist(old);
         self.list(new);
@@ -446,7 +532,8 @@ impl Snapshot {
         for route in serving() {
             self.guards.insert(route);
         }
-        (self.index, self.routes, self.bound, self.pattern_count) = (index, by_key, bound, pattern_count);
+        (self.index, self.routes, self.bound, self.pattern_count) =
+            (index, by_key, bound, pattern_count);
     }
 
     fn carry_out(&mut self, verdicts: Vec<Verdict>) {
@@ -459,17 +546,26 @@ impl Snapshot {
     }
 
     fn list(&mut self, route: &CompiledRoute) {
-        route.candidates().for_each(|candidate| self.index.insert(candidate));
+        route
+            .candidates()
+            .for_each(|candidate| self.index.insert(candidate));
         self.guards.insert(route);
         for (listener, key) in route.bindings() {
-            self.bound.entry(listener.to_owned()).or_default().insert(key);
+            self.bound
+                .entry(listener.to_owned())
+                .or_default()
+                .insert(key);
         }
     }
 
     fn unlist(&mut self, route: &CompiledRoute) {
-        route.candidates().for_each(|candidate| self.index.remove(&candidate));
+        route
+            .candidates()
+            .for_each(|candidate| self.index.remove(&candidate));
         self.guards.remove(route);
-        route.bindings().for_each(|(listener, key)| self.unbind(listener, &key));
+        route
+            .bindings()
+            .for_each(|(listener, key)| self.unbind(listener, &key));
     }
 
     pub(super) fn remove(&mut self, key: &ResourceKey) {
@@ -499,7 +595,9 @@ impl Snapshot {
 
 impl Snapshot {
     fn unbind(&mut self, listener: &str, route: &ResourceKey) {
-        let Some(routes) = self.bound.get_mut(listener) else { return };
+        let Some(routes) = self.bound.get_mut(listener) else {
+            return;
+        };
         routes.remove(route);
         if routes.is_empty() {
             self.bound.remove(listener);
@@ -508,8 +606,16 @@ impl Snapshot {
 
     /// Serving routes that are bound to a listener which is not among `known`, with its name. They are kept, and never refused: another node
     /// may have that listener. Costs one look a listener name, and one a route that is found.
-    pub fn bound_elsewhere<'a>(&'a self, known: &'a [&str]) -> impl Iterator<Item = (&'a ResourceKey, &'a str)> {
-        let missing = self.bound.iter().filter(|(listener, _)| !known.contains(&listener.as_str()));
-        missing.flat_map(|(listener, routes)| routes.iter().map(move |route| (route, listener.as_str())))
+    pub fn bound_elsewhere<'a>(
+        &'a self,
+        known: &'a [&str],
+    ) -> impl Iterator<Item = (&'a ResourceKey, &'a str)> {
+        let missing = self
+            .bound
+            .iter()
+            .filter(|(listener, _)| !known.contains(&listener.as_str()));
+        missing.flat_map(|(listener, routes)| {
+            routes.iter().map(move |route| (route, listener.as_str()))
+        })
     }
 }

@@ -42,7 +42,9 @@ pub struct AdminTls {
 
 impl fmt::Debug for AdminTls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AdminTls").field("validity", &self.validity()).finish_non_exhaustive()
+        f.debug_struct("AdminTls")
+            .field("validity", &self.validity())
+            .finish_non_exhaustive()
     }
 }
 
@@ -53,8 +55,14 @@ impl AdminTls {
     ///
     /// A file that cannot be used, by its key.
     pub fn load(files: AdminFiles) -> Result<AdminTls, FileError> {
-        let paths = [&files.cert, &files.key].into_iter().chain(&files.client_ca).cloned().collect();
-        Ok(AdminTls { renewing: Renewing::load(paths, move || Current::read(&files))? })
+        let paths = [&files.cert, &files.key]
+            .into_iter()
+            .chain(&files.client_ca)
+            .cloned()
+            .collect();
+        Ok(AdminTls {
+            renewing: Renewing::load(paths, move || Current::read(&files))?,
+        })
     }
 
     /// How long the certificate holds.
@@ -81,9 +89,17 @@ impl AdminTls {
         stream: TcpStream,
         limit: Duration,
     ) -> Result<(TlsStream<TcpStream>, Option<CallerName>), HandshakeError> {
-        let handshake = TlsAcceptor::from(Arc::clone(&self.renewing.current().server)).accept(stream);
-        let stream = timeout(limit, handshake).await.map_err(|_| HandshakeError::Deadline(limit))?.map_err(HandshakeError::of)?;
-        let caller = stream.get_ref().1.peer_certificates().and_then(|chain| caller_of(chain.first()?));
+        let handshake =
+            TlsAcceptor::from(Arc::clone(&self.renewing.current().server)).accept(stream);
+        let stream = timeout(limit, handshake)
+            .await
+            .map_err(|_| HandshakeError::Deadline(limit))?
+            .map_err(HandshakeError::of)?;
+        let caller = stream
+            .get_ref()
+            .1
+            .peer_certificates()
+            .and_then(|chain| caller_of(chain.first()?));
         Ok((stream, caller))
     }
 }
@@ -93,21 +109,33 @@ impl Current {
         let provider = provider();
         let cert = Reader::new("cert", &files.cert);
         let identity = identity(&files.cert, &files.key, &provider)?;
-        let leaf = identity.cert.first().ok_or_else(|| cert.error(Problem::NoCertificate))?;
-        let validity =
-            Validity::of(leaf).map_err(|problem| cert.error(Problem::Unsuitable(format!("its certificate {problem}"))))?;
-        let server = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
+        let leaf = identity
+            .cert
+            .first()
+            .ok_or_else(|| cert.error(Problem::NoCertificate))?;
+        let validity = Validity::of(leaf).map_err(|problem| {
+            cert.error(Problem::Unsuitable(format!("its certificate {problem}")))
+        })?;
+        let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+            .with_safe_default_protocol_versions();
         let server = server.map_err(|error| cert.error(Problem::Unsuitable(error.to_string())))?;
         let server = match &files.client_ca {
             None => server.with_no_client_auth(),
             Some(path) => {
                 let ca = Reader::new("client_ca", path);
-                let verifier = WebPkiClientVerifier::builder_with_provider(ca.roots()?, provider).allow_unauthenticated().build();
-                server.with_client_cert_verifier(verifier.map_err(|error| ca.error(Problem::Unsuitable(error.to_string())))?)
+                let verifier = WebPkiClientVerifier::builder_with_provider(ca.roots()?, provider)
+                    .allow_unauthenticated()
+                    .build();
+                server.with_client_cert_verifier(
+                    verifier.map_err(|error| ca.error(Problem::Unsuitable(error.to_string())))?,
+                )
             }
         };
         let mut server = server.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
         server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        Ok(Current { server: Arc::new(server), validity })
+        Ok(Current {
+            server: Arc::new(server),
+            validity,
+        })
     }
 }

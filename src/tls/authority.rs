@@ -7,8 +7,9 @@ use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
 use rcgen::{
-    BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
+    BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
+    SanType,
 };
 use thiserror::Error;
 use zeroize::Zeroizing;
@@ -60,7 +61,9 @@ pub struct Issued {
 
 impl fmt::Debug for Issued {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Issued").field("validity", &self.validity).finish_non_exhaustive()
+        f.debug_struct("Issued")
+            .field("validity", &self.validity)
+            .finish_non_exhaustive()
     }
 }
 
@@ -115,10 +118,15 @@ impl Authority {
     ///
     /// They are not PEM, of no use, or do not belong together.
     pub fn load(certificate: &str, key: &str) -> Result<Authority, AuthorityError> {
-        let key = pem::private_key(key.as_bytes())?.ok_or(AuthorityError::Unusable(rcgen::Error::CouldNotParseKeyPair))?;
+        let key = pem::private_key(key.as_bytes())?
+            .ok_or(AuthorityError::Unusable(rcgen::Error::CouldNotParseKeyPair))?;
         let key = KeyPair::try_from(&key).map_err(AuthorityError::Unusable)?;
-        let der = pem::certificates(certificate.as_bytes())?.into_iter().next();
-        let der = der.ok_or(AuthorityError::Unusable(rcgen::Error::CouldNotParseCertificate))?;
+        let der = pem::certificates(certificate.as_bytes())?
+            .into_iter()
+            .next();
+        let der = der.ok_or(AuthorityError::Unusable(
+            rcgen::Error::CouldNotParseCertificate,
+        ))?;
         if !is_key_of(&der, &key) {
             return Err(AuthorityError::OtherKey);
         }
@@ -138,17 +146,30 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         match subject {
             Subject::Node { cluster, id, hosts } => {
-                if cluster.is_empty() || !cluster.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b)) {
+                if cluster.is_empty()
+                    || !cluster
+                        .bytes()
+                        .all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b))
+                {
                     return Err(AuthorityError::Cluster(cluster.to_owned()));
                 }
                 params.distinguished_name = common_name(&format!("node-{id}"));
-                params.subject_alt_names = hosts.iter().map(|host| alternative(host)).collect::<Result<_, _>>()?;
-                params.subject_alt_names.push(SanType::URI(node_uri(cluster, id).try_into()?));
+                params.subject_alt_names = hosts
+                    .iter()
+                    .map(|host| alternative(host))
+                    .collect::<Result<_, _>>()?;
+                params
+                    .subject_alt_names
+                    .push(SanType::URI(node_uri(cluster, id).try_into()?));
                 // It answers peers and callers, and calls peers.
-                params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+                params.extended_key_usages = vec![
+                    ExtendedKeyUsagePurpose::ServerAuth,
+                    ExtendedKeyUsagePurpose::ClientAuth,
+                ];
             }
             Subject::Caller(name) => {
-                let is_good = (1..=64).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_graphic() && b != b'/');
+                let is_good = (1..=64).contains(&name.len())
+                    && name.bytes().all(|b| b.is_ascii_graphic() && b != b'/');
                 if !is_good {
                     return Err(AuthorityError::Name(name.to_owned()));
                 }
@@ -163,8 +184,13 @@ impl Authority {
 }
 
 fn issued(certificate: &Certificate, key: &KeyPair) -> Result<Issued, AuthorityError> {
-    let validity = Validity::of(certificate.der()).map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
-    Ok(Issued { certificate: certificate.pem(), key: Zeroizing::new(key.serialize_pem()), validity })
+    let validity =
+        Validity::of(certificate.der()).map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
+    Ok(Issued {
+        certificate: certificate.pem(),
+        key: Zeroizing::new(key.serialize_pem()),
+        validity,
+    })
 }
 
 fn lasting(days: u32) -> CertificateParams {
@@ -187,14 +213,21 @@ fn alternative(host: &str) -> Result<SanType, AuthorityError> {
     }
     let is_name = !host.is_empty()
         && host.len() <= 253
-        && host.split('.').all(|label| (1..=63).contains(&label.len()) && !label.starts_with('-') && !label.ends_with('-'))
-        && host.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b));
+        && host.split('.').all(|label| {
+            (1..=63).contains(&label.len()) && !label.starts_with('-') && !label.ends_with('-')
+        })
+        && host
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b));
     let name = is_name.then(|| host.try_into().ok()).flatten();
-    name.map(SanType::DnsName).ok_or_else(|| AuthorityError::Host(host.to_owned()))
+    name.map(SanType::DnsName)
+        .ok_or_else(|| AuthorityError::Host(host.to_owned()))
 }
 
 fn is_key_of(certificate: &rustls::pki_types::CertificateDer<'_>, key: &KeyPair) -> bool {
     use x509_parser::prelude::FromDer as _;
     let parsed = x509_parser::certificate::X509Certificate::from_der(certificate);
-    parsed.is_ok_and(|(_, parsed)| *parsed.public_key().subject_public_key.data == *key.public_key_raw())
+    parsed.is_ok_and(|(_, parsed)| {
+        *parsed.public_key().subject_public_key.data == *key.public_key_raw()
+    })
 }

@@ -36,9 +36,12 @@ pub fn client_config(files: &ClientFiles) -> Result<ClientConfig, FileError> {
             Arc::new(roots)
         }
     };
-    let config = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
+    let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        .with_safe_default_protocol_versions();
     // The one provider serves both versions.
-    let config = config.expect("ring serves the default versions of TLS").with_root_certificates(roots);
+    let config = config
+        .expect("ring serves the default versions of TLS")
+        .with_root_certificates(roots);
     match &files.identity {
         None => Ok(config.with_no_client_auth()),
         Some((cert, key)) => {

@@ -52,12 +52,19 @@ impl HandshakeError {
 
     /// tokio-rustls hides the cause in an `io::Error`.
     pub(super) fn of(error: io::Error) -> HandshakeError {
-        let Some(cause) = error.get_ref().and_then(|cause| cause.downcast_ref::<TlsError>()) else {
+        let Some(cause) = error
+            .get_ref()
+            .and_then(|cause| cause.downcast_ref::<TlsError>())
+        else {
             return HandshakeError::Broken(error);
         };
         match cause {
-            TlsError::InvalidMessage(InvalidMessage::InvalidContentType) => HandshakeError::ClearText,
-            TlsError::NoCertificatesPresented => HandshakeError::Certificate("is missing: it shows none".to_owned()),
+            TlsError::InvalidMessage(InvalidMessage::InvalidContentType) => {
+                HandshakeError::ClearText
+            }
+            TlsError::NoCertificatesPresented => {
+                HandshakeError::Certificate("is missing: it shows none".to_owned())
+            }
             TlsError::InvalidCertificate(cause) => HandshakeError::Certificate(said_of(cause)),
             TlsError::AlertReceived(alert) => HandshakeError::Alert(*alert),
             cause => HandshakeError::Protocol(cause.clone()),
@@ -67,8 +74,12 @@ impl HandshakeError {
 
 fn said_of(cause: &CertificateError) -> String {
     match cause {
-        CertificateError::UnknownIssuer => "is not signed by the CA that this side knows".to_owned(),
-        CertificateError::Expired | CertificateError::ExpiredContext { .. } => format!("has expired: {cause}"),
+        CertificateError::UnknownIssuer => {
+            "is not signed by the CA that this side knows".to_owned()
+        }
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+            format!("has expired: {cause}")
+        }
         cause => format!("is not accepted: {cause}"),
     }
 }
@@ -79,10 +90,12 @@ pub fn advice(error: &(dyn std::error::Error + 'static)) -> Option<&'static str>
         TlsError::InvalidCertificate(CertificateError::UnknownIssuer) => {
             Some("--ca FILE says which CA the nodes' certificates are of")
         }
-        TlsError::InvalidMessage(InvalidMessage::InvalidContentType) => Some("this node does not use TLS: use http://"),
-        TlsError::AlertReceived(_) => {
-            Some("--cert FILE and --key FILE say who calls, by a certificate that the node's admin.tls.client_ca signed")
+        TlsError::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            Some("this node does not use TLS: use http://")
         }
+        TlsError::AlertReceived(_) => Some(
+            "--cert FILE and --key FILE say who calls, by a certificate that the node's admin.tls.client_ca signed",
+        ),
         _ => None,
     }
 }

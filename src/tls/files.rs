@@ -63,53 +63,81 @@ pub(super) struct Reader {
 
 impl Reader {
     pub(super) fn new(key: &'static str, path: &Path) -> Reader {
-        Reader { key, path: path.to_owned() }
+        Reader {
+            key,
+            path: path.to_owned(),
+        }
     }
 
     pub(super) fn error(&self, problem: Problem) -> FileError {
-        FileError { key: self.key, path: self.path.clone(), problem }
+        FileError {
+            key: self.key,
+            path: self.path.clone(),
+            problem,
+        }
     }
 
     fn bytes(&self) -> Result<Zeroizing<Vec<u8>>, FileError> {
         let mut bytes = Zeroizing::new(Vec::new());
         let file = File::open(&self.path).map_err(|error| self.error(Problem::Read(error)))?;
-        file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| self.error(Problem::Read(error)))?;
-        if bytes.len() as u64 > FILE_BYTES_MAX { Err(self.error(Problem::TooLong)) } else { Ok(bytes) }
+        file.take(FILE_BYTES_MAX + 1)
+            .read_to_end(&mut bytes)
+            .map_err(|error| self.error(Problem::Read(error)))?;
+        if bytes.len() as u64 > FILE_BYTES_MAX {
+            Err(self.error(Problem::TooLong))
+        } else {
+            Ok(bytes)
+        }
     }
 
     /// Every certificate of the file, in its order; at least one.
     pub(super) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, FileError> {
-        let certificates = pem::certificates(&self.bytes()?).map_err(|error| self.error(Problem::Pem(error)))?;
-        if certificates.is_empty() { Err(self.error(Problem::NoCertificate)) } else { Ok(certificates) }
+        let certificates =
+            pem::certificates(&self.bytes()?).map_err(|error| self.error(Problem::Pem(error)))?;
+        if certificates.is_empty() {
+            Err(self.error(Problem::NoCertificate))
+        } else {
+            Ok(certificates)
+        }
     }
 
     /// The CAs of the file.
     pub(super) fn roots(&self) -> Result<Arc<RootCertStore>, FileError> {
         let mut roots = RootCertStore::empty();
         for certificate in self.certificates()? {
-            roots
-                .add(certificate)
-                .map_err(|error| self.error(Problem::Unsuitable(format!("a CA in it is not usable: {error}"))))?;
+            roots.add(certificate).map_err(|error| {
+                self.error(Problem::Unsuitable(format!(
+                    "a CA in it is not usable: {error}"
+                )))
+            })?;
         }
         Ok(Arc::new(roots))
     }
 
     fn private_key(&self) -> Result<PrivateKeyDer<'static>, FileError> {
-        let key = pem::private_key(&self.bytes()?).map_err(|error| self.error(Problem::Pem(error)))?;
+        let key =
+            pem::private_key(&self.bytes()?).map_err(|error| self.error(Problem::Pem(error)))?;
         key.ok_or_else(|| self.error(Problem::NoKey))
     }
 }
 
 /// A certificate, with its chain, and its key.
-pub(super) fn identity(cert: &Path, key: &Path, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, FileError> {
+pub(super) fn identity(
+    cert: &Path,
+    key: &Path,
+    provider: &CryptoProvider,
+) -> Result<Arc<CertifiedKey>, FileError> {
     let (cert, key) = (Reader::new("cert", cert), Reader::new("key", key));
     let (chain, private) = (cert.certificates()?, key.private_key()?);
-    let identity = CertifiedKey::from_der(chain, private, provider).map_err(|error| match error {
-        rustls::Error::InconsistentKeys(_) => key.error(Problem::OtherKey(cert.path.clone())),
-        rustls::Error::InvalidCertificate(_) => {
-            cert.error(Problem::Unsuitable(format!("its first certificate is not usable: {error}")))
-        }
-        error => key.error(Problem::Unsuitable(format!("its private key is not usable: {error}"))),
-    })?;
+    let identity =
+        CertifiedKey::from_der(chain, private, provider).map_err(|error| match error {
+            rustls::Error::InconsistentKeys(_) => key.error(Problem::OtherKey(cert.path.clone())),
+            rustls::Error::InvalidCertificate(_) => cert.error(Problem::Unsuitable(format!(
+                "its first certificate is not usable: {error}"
+            ))),
+            error => key.error(Problem::Unsuitable(format!(
+                "its private key is not usable: {error}"
+            ))),
+        })?;
     Ok(Arc::new(identity))
 }

@@ -40,7 +40,10 @@ impl HandshakePermit {
     /// # Errors
     ///
     /// Those of `handshake`, or [`HandshakeError::Crowded`].
-    pub async fn hold<T>(self, handshake: impl Future<Output = Result<T, HandshakeError>>) -> Result<T, HandshakeError> {
+    pub async fn hold<T>(
+        self,
+        handshake: impl Future<Output = Result<T, HandshakeError>>,
+    ) -> Result<T, HandshakeError> {
         tokio::select! {
             shaken = handshake => shaken,
             _ = self.0 => Err(HandshakeError::Crowded),

@@ -26,7 +26,9 @@ pub(super) fn node_uri(cluster: &str, node: NodeId) -> String {
 }
 
 fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, String> {
-    X509Certificate::from_der(certificate).map(|(_, parsed)| parsed).map_err(|error| format!("is no X.509 certificate: {error}"))
+    X509Certificate::from_der(certificate)
+        .map(|(_, parsed)| parsed)
+        .map_err(|error| format!("is no X.509 certificate: {error}"))
 }
 
 fn alternative_names<'a>(certificate: &'a X509Certificate<'a>) -> &'a [GeneralName<'a>] {
@@ -53,9 +55,11 @@ pub(super) fn node_of(certificate: &CertificateDer<'_>, cluster: &str) -> Result
             "names no node: it lacks the URI {prefix}N among its subject alternative names (raftgate certs node puts it there)"
         )),
         [uri] => {
-            let id = uri
-                .strip_prefix(prefix)
-                .and_then(|id| id.parse::<NodeId>().ok().filter(|&number| number > 0 && number.to_string() == id));
+            let id = uri.strip_prefix(prefix).and_then(|id| {
+                id.parse::<NodeId>()
+                    .ok()
+                    .filter(|&number| number > 0 && number.to_string() == id)
+            });
             id.ok_or_else(|| format!("is for {uri}, and cluster.name requires {prefix}N"))
         }
         _ => Err(format!("is for several nodes: {}", uris.join(", "))),
@@ -69,13 +73,25 @@ pub struct CallerName(pub Arc<str>);
 /// The subject's common name, or else the first usable one of the alternative names.
 pub(super) fn caller_of(certificate: &CertificateDer<'_>) -> Option<CallerName> {
     let parsed = parse(certificate).ok()?;
-    let common = parsed.subject().iter_common_name().filter_map(|name| name.as_str().ok());
-    let others = alternative_names(&parsed).iter().filter_map(|name| match name {
-        GeneralName::DNSName(name) | GeneralName::URI(name) | GeneralName::RFC822Name(name) => Some(*name),
-        _ => None,
-    });
-    let usable = |name: &&str| (1..=CALLER_BYTES_MAX).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_graphic());
-    common.chain(others).find(usable).map(|name| CallerName(Arc::from(name)))
+    let common = parsed
+        .subject()
+        .iter_common_name()
+        .filter_map(|name| name.as_str().ok());
+    let others = alternative_names(&parsed)
+        .iter()
+        .filter_map(|name| match name {
+            GeneralName::DNSName(name) | GeneralName::URI(name) | GeneralName::RFC822Name(name) => {
+                Some(*name)
+            }
+            _ => None,
+        });
+    let usable = |name: &&str| {
+        (1..=CALLER_BYTES_MAX).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_graphic())
+    };
+    common
+        .chain(others)
+        .find(usable)
+        .map(|name| CallerName(Arc::from(name)))
 }
 
 /// From when until when a certificate holds.
@@ -91,19 +107,27 @@ impl Validity {
     pub(super) fn of(certificate: &CertificateDer<'_>) -> Result<Validity, String> {
         let parsed = parse(certificate)?;
         let validity = parsed.validity();
-        Ok(Validity { begins_at: validity.not_before.timestamp(), ends_at: validity.not_after.timestamp() })
+        Ok(Validity {
+            begins_at: validity.not_before.timestamp(),
+            ends_at: validity.not_after.timestamp(),
+        })
     }
 
     /// What a person should be told about it at `now`: that it has ended, has not begun, or ends soon, which is within a quarter of its
     /// whole time and two weeks.
     pub fn concern(self, now: SystemTime) -> Option<String> {
-        let now = now.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs().try_into().unwrap_or(i64::MAX));
+        let now = now
+            .duration_since(UNIX_EPOCH)
+            .map_or(0, |since| since.as_secs().try_into().unwrap_or(i64::MAX));
         let notice = (self.ends_at.saturating_sub(self.begins_at) / 4).min(NOTICE_SECONDS_MAX);
         match self {
-            Validity { ends_at, .. } if ends_at <= now => Some(format!("expired at {}: renew it", Instant(ends_at))),
-            Validity { begins_at, .. } if begins_at > now => {
-                Some(format!("is valid from {} on only: is the clock right?", Instant(begins_at)))
+            Validity { ends_at, .. } if ends_at <= now => {
+                Some(format!("expired at {}: renew it", Instant(ends_at)))
             }
+            Validity { begins_at, .. } if begins_at > now => Some(format!(
+                "is valid from {} on only: is the clock right?",
+                Instant(begins_at)
+            )),
             Validity { ends_at, .. } if ends_at.saturating_sub(notice) <= now => {
                 Some(format!("expires at {}: renew it", Instant(ends_at)))
             }
@@ -125,6 +149,10 @@ impl fmt::Display for Instant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Beyond the year 9999 humantime has no words.
         let seconds = u64::try_from(self.0).unwrap_or(0).min(253_402_300_799);
-        write!(f, "{}", humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)))
+        write!(
+            f,
+            "{}",
+            humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds))
+        )
     }
 }

@@ -58,7 +58,10 @@ pub struct PeerTls {
 
 impl fmt::Debug for PeerTls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PeerTls").field("cluster", &self.cluster).field("node_id", &self.node_id()).finish_non_exhaustive()
+        f.debug_struct("PeerTls")
+            .field("cluster", &self.cluster)
+            .field("node_id", &self.node_id())
+            .finish_non_exhaustive()
     }
 }
 
@@ -76,12 +79,18 @@ impl PeerTls {
         let build = move || {
             let current = Current::read(&files, &name)?;
             if current.node_id != first {
-                let problem = format!("its certificate is for node {}, and this is node {first}", current.node_id);
+                let problem = format!(
+                    "its certificate is for node {}, and this is node {first}",
+                    current.node_id
+                );
                 return Err(Reader::new("cert", &files.cert).error(Problem::Unsuitable(problem)));
             }
             Ok(current)
         };
-        Ok(PeerTls { renewing: Renewing::load(paths, build)?, cluster })
+        Ok(PeerTls {
+            renewing: Renewing::load(paths, build)?,
+            cluster,
+        })
     }
 
     /// The node that the certificate is for. A renewal does not change it.
@@ -113,8 +122,12 @@ impl PeerTls {
         stream: TcpStream,
         limit: Duration,
     ) -> Result<(server::TlsStream<TcpStream>, NodeId), HandshakeError> {
-        let handshake = TlsAcceptor::from(Arc::clone(&self.renewing.current().server)).accept(stream);
-        let stream = timeout(limit, handshake).await.map_err(|_| HandshakeError::Deadline(limit))?.map_err(HandshakeError::of)?;
+        let handshake =
+            TlsAcceptor::from(Arc::clone(&self.renewing.current().server)).accept(stream);
+        let stream = timeout(limit, handshake)
+            .await
+            .map_err(|_| HandshakeError::Deadline(limit))?
+            .map_err(HandshakeError::of)?;
         let node = self.node_of(stream.get_ref().1.peer_certificates())?;
         Ok((stream, node))
     }
@@ -132,10 +145,16 @@ impl PeerTls {
         limit: Duration,
     ) -> Result<client::TlsStream<TcpStream>, HandshakeError> {
         // An address of IPv6 stands in brackets where a port follows.
-        let name = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
+        let name = host
+            .strip_prefix('[')
+            .and_then(|rest| rest.strip_suffix(']'))
+            .unwrap_or(host);
         let name = ServerName::try_from(name.to_owned());
-        let name = name
-            .map_err(|_| HandshakeError::Certificate(format!("cannot be held to \"{host}\", which is no name and no address")))?;
+        let name = name.map_err(|_| {
+            HandshakeError::Certificate(format!(
+                "cannot be held to \"{host}\", which is no name and no address"
+            ))
+        })?;
         let connector = TlsConnector::from(Arc::clone(&self.renewing.current().client));
         let handshake = async {
             let mut stream = connector.connect(name, stream).await?;
@@ -144,19 +163,23 @@ impl PeerTls {
             }
             Ok(stream)
         };
-        let stream = timeout(limit, handshake).await.map_err(|_| HandshakeError::Deadline(limit))?.map_err(HandshakeError::of)?;
+        let stream = timeout(limit, handshake)
+            .await
+            .map_err(|_| HandshakeError::Deadline(limit))?
+            .map_err(HandshakeError::of)?;
         let found = self.node_of(stream.get_ref().1.peer_certificates())?;
         match node {
-            Some(node) if node != found => {
-                Err(HandshakeError::Certificate(format!("is for node {found}, and node {node} was expected")))
-            }
+            Some(node) if node != found => Err(HandshakeError::Certificate(format!(
+                "is for node {found}, and node {node} was expected"
+            ))),
             _ => Ok(stream),
         }
     }
 
     fn node_of(&self, chain: Option<&[CertificateDer<'_>]>) -> Result<NodeId, HandshakeError> {
         let leaf = chain.and_then(|chain| chain.first());
-        let leaf = leaf.ok_or_else(|| HandshakeError::Certificate("is missing: it shows none".to_owned()))?;
+        let leaf = leaf
+            .ok_or_else(|| HandshakeError::Certificate("is missing: it shows none".to_owned()))?;
         node_of(leaf, &self.cluster).map_err(HandshakeError::Certificate)
     }
 }
@@ -164,29 +187,51 @@ impl PeerTls {
 impl Current {
     fn read(files: &PeerFiles, cluster: &str) -> Result<Current, FileError> {
         let provider = provider();
-        let (ca, cert) = (Reader::new("ca", &files.ca), Reader::new("cert", &files.cert));
+        let (ca, cert) = (
+            Reader::new("ca", &files.ca),
+            Reader::new("cert", &files.cert),
+        );
         let roots = ca.roots()?;
         let identity = identity(&files.cert, &files.key, &provider)?;
-        let leaf = identity.cert.first().ok_or_else(|| cert.error(Problem::NoCertificate))?;
-        let unsuitable = |problem| cert.error(Problem::Unsuitable(format!("its certificate {problem}")));
+        let leaf = identity
+            .cert
+            .first()
+            .ok_or_else(|| cert.error(Problem::NoCertificate))?;
+        let unsuitable =
+            |problem| cert.error(Problem::Unsuitable(format!("its certificate {problem}")));
         let node_id = node_of(leaf, cluster).map_err(unsuitable)?;
         let validity = Validity::of(leaf).map_err(unsuitable)?;
         let resolver = Arc::new(SingleCertAndKey::from(identity));
         let failed = |error: rustls::Error| cert.error(Problem::Unsuitable(error.to_string()));
 
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider)).build();
-        let verifier = verifier.map_err(|error| ca.error(Problem::Unsuitable(error.to_string())))?;
-        let server =
-            ServerConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13]).map_err(failed)?;
-        let mut server = server.with_client_cert_verifier(verifier).with_cert_resolver(resolver.clone());
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
+                .build();
+        let verifier =
+            verifier.map_err(|error| ca.error(Problem::Unsuitable(error.to_string())))?;
+        let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+            .with_protocol_versions(&[&TLS13])
+            .map_err(failed)?;
+        let mut server = server
+            .with_client_cert_verifier(verifier)
+            .with_cert_resolver(resolver.clone());
         server.alpn_protocols = vec![ALPN.to_vec()];
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
 
-        let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]).map_err(failed)?;
-        let mut client = client.with_root_certificates(roots).with_client_cert_resolver(resolver);
+        let client = ClientConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&TLS13])
+            .map_err(failed)?;
+        let mut client = client
+            .with_root_certificates(roots)
+            .with_client_cert_resolver(resolver);
         client.alpn_protocols = vec![ALPN.to_vec()];
         client.resumption = Resumption::disabled();
-        Ok(Current { server: Arc::new(server), client: Arc::new(client), node_id, validity })
+        Ok(Current {
+            server: Arc::new(server),
+            client: Arc::new(client),
+            node_id,
+            validity,
+        })
     }
 }

@@ -34,7 +34,12 @@ impl<T> Renewing<T> {
     ) -> Result<Renewing<T>, FileError> {
         let seen = Mutex::new(stamps(&paths));
         let current = RwLock::new(Arc::new(build()?));
-        Ok(Renewing { paths, build: Box::new(build), current, seen })
+        Ok(Renewing {
+            paths,
+            build: Box::new(build),
+            current,
+            seen,
+        })
     }
 
     /// What was last read whole.
@@ -61,7 +66,11 @@ fn stamps(paths: &[PathBuf]) -> Vec<Option<Stamp>> {
     use std::os::unix::fs::MetadataExt as _;
     let stamp = |path: &PathBuf| {
         let found = fs::metadata(path).ok()?;
-        Some(Stamp { inode: found.ino(), bytes: found.len(), modified: found.modified().ok() })
+        Some(Stamp {
+            inode: found.ino(),
+            bytes: found.len(),
+            modified: found.modified().ok(),
+        })
     };
     paths.iter().map(stamp).collect()
 }

@@ -57,11 +57,17 @@ pub(super) fn host_of(address: &str) -> Option<(&str, u16)> {
 }
 
 /// The endpoints that `endpoints` are at present, with the names among them.
-pub(super) fn resolve(endpoints: &[spec::Endpoint], names: &HostNames) -> (Vec<ResolvedEndpoint>, Vec<Arc<HostName>>) {
+pub(super) fn resolve(
+    endpoints: &[spec::Endpoint],
+    names: &HostNames,
+) -> (Vec<ResolvedEndpoint>, Vec<Arc<HostName>>) {
     let mut used = Vec::new();
     let mut groups = Vec::with_capacity(endpoints.len());
     for endpoint in endpoints {
-        let id = |ip| EndpointId { address: endpoint.address.as_str().into(), ip };
+        let id = |ip| EndpointId {
+            address: endpoint.address.as_str().into(),
+            ip,
+        };
         let targets = match (endpoint.address.parse(), host_of(&endpoint.address)) {
             (Ok(address), _) => vec![(id(None), Target::Address(address))],
             (Err(_), Some((host, port))) => {
@@ -69,9 +75,10 @@ pub(super) fn resolve(endpoints: &[spec::Endpoint], names: &HostNames) -> (Vec<R
                 let addresses = name.addresses().filter(|addresses| !is_own(addresses));
                 used.push(Arc::clone(&name));
                 match addresses {
-                    Some(addresses) => {
-                        addresses.iter().map(|&ip| (id(Some(ip)), Target::Address(SocketAddr::new(ip, port)))).collect()
-                    }
+                    Some(addresses) => addresses
+                        .iter()
+                        .map(|&ip| (id(Some(ip)), Target::Address(SocketAddr::new(ip, port))))
+                        .collect(),
                     None => vec![(id(None), Target::Name(name, port))],
                 }
             }
@@ -80,10 +87,22 @@ pub(super) fn resolve(endpoints: &[spec::Endpoint], names: &HostNames) -> (Vec<R
         };
         groups.push((endpoint, targets));
     }
-    let counts: Vec<_> = groups.iter().map(|(endpoint, targets)| (endpoint.weight, targets.len())).collect();
-    let resolved = groups.into_iter().zip(shared_weights(&counts)).flat_map(|((endpoint, targets), weight)| {
-        targets.into_iter().map(move |(id, target)| ResolvedEndpoint { id, target, weight, priority: endpoint.priority })
-    });
+    let counts: Vec<_> = groups
+        .iter()
+        .map(|(endpoint, targets)| (endpoint.weight, targets.len()))
+        .collect();
+    let resolved = groups.into_iter().zip(shared_weights(&counts)).flat_map(
+        |((endpoint, targets), weight)| {
+            targets
+                .into_iter()
+                .map(move |(id, target)| ResolvedEndpoint {
+                    id,
+                    target,
+                    weight,
+                    priority: endpoint.priority,
+                })
+        },
+    );
     (resolved.collect(), used)
 }
 
@@ -97,18 +116,28 @@ fn is_own(addresses: &[IpAddr]) -> bool {
 /// The weight of each of `count` endpoints that share a weight, for a list of (weight, count). What they come to has the proportions of the
 /// weights.
 fn shared_weights(groups: &[(u32, usize)]) -> Vec<u32> {
-    let mut used = groups.iter().filter(|(weight, count)| *weight > 0 && *count > 0).peekable();
+    let mut used = groups
+        .iter()
+        .filter(|(weight, count)| *weight > 0 && *count > 0)
+        .peekable();
     if used.peek().is_none() || groups.iter().all(|(_, count)| *count <= 1) {
         return groups.iter().map(|(weight, _)| *weight).collect();
     }
     // In whole numbers, if they are not too large for that.
     let common = used.clone().try_fold(1_u64, |common, (_, count)| {
         let count = *count as u64;
-        (common / gcd(common, count)).checked_mul(count).filter(|common| *common <= u64::from(u32::MAX))
+        (common / gcd(common, count))
+            .checked_mul(count)
+            .filter(|common| *common <= u64::from(u32::MAX))
     });
     if let Some(common) = common {
-        let exact = |weight: u32, count: usize| u64::from(weight) * (common / (count as u64).max(1));
-        let divisor = used.clone().map(|(weight, count)| exact(*weight, *count)).fold(0, gcd).max(1);
+        let exact =
+            |weight: u32, count: usize| u64::from(weight) * (common / (count as u64).max(1));
+        let divisor = used
+            .clone()
+            .map(|(weight, count)| exact(*weight, *count))
+            .fold(0, gcd)
+            .max(1);
         let weight = |&(weight, count): &(u32, usize)| match weight {
             0 => Ok(0),
             weight => u32::try_from(exact(weight, count) / divisor),
@@ -127,7 +156,11 @@ fn shared_weights(groups: &[(u32, usize)]) -> Vec<u32> {
 }
 
 fn gcd(one: u64, other: u64) -> u64 {
-    if other == 0 { one } else { gcd(other, one % other) }
+    if other == 0 {
+        one
+    } else {
+        gcd(other, one % other)
+    }
 }
 
 #[cfg(test)]
@@ -153,14 +186,29 @@ mod tests {
     fn weights_that_have_no_small_common_measure_are_rounded() {
         let groups = [(1_000_000, 1), (999_983, 251), (1, 241), (7, 239), (3, 233)];
         let weights = shared_weights(&groups);
-        let share = |index: usize| f64::from(weights[index]) * groups[index].1 as f64 / f64::from(groups[index].0);
+        let share = |index: usize| {
+            f64::from(weights[index]) * groups[index].1 as f64 / f64::from(groups[index].0)
+        };
         assert!(weights.iter().all(|weight| *weight > 0), "{weights:?}");
-        assert!((0..4).all(|index| (share(index) / share(0) - 1.0).abs() < 0.3), "{weights:?}");
+        assert!(
+            (0..4).all(|index| (share(index) / share(0) - 1.0).abs() < 0.3),
+            "{weights:?}"
+        );
     }
 
     #[test]
     fn hosts_of_addresses_that_are_names() {
-        assert_eq!(host_of("orders.internal:8080"), Some(("orders.internal", 8080)));
-        assert_eq!((host_of("10.0.0.1:80"), host_of("[::1]:80"), host_of("orders")), (None, None, None));
+        assert_eq!(
+            host_of("orders.internal:8080"),
+            Some(("orders.internal", 8080))
+        );
+        assert_eq!(
+            (
+                host_of("10.0.0.1:80"),
+                host_of("[::1]:80"),
+                host_of("orders")
+            ),
+            (None, None, None)
+        );
     }
 }

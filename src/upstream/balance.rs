@@ -65,16 +65,33 @@ impl RoundRobin {
         let sum: i64 = weights.iter().map(|&weight| i64::from(weight)).sum();
         let next = (seed % weights.len().max(1) as u64) as usize;
         if sum > 0 && weights.windows(2).all(|pair| pair[0] == pair[1]) {
-            return RoundRobin { weights, order: Order::Rotation { next } };
+            return RoundRobin {
+                weights,
+                order: Order::Rotation { next },
+            };
         }
         if weights.len() > SCANNED_MAX {
             // First turns are spread over their periods, so shares hold even if the set changes before a cycle ends.
             let mut random = fastrand::Rng::with_seed(seed);
-            let weighted = weights.iter().enumerate().filter(|(_, weight)| **weight > 0);
-            let turns = weighted.map(|(index, weight)| Reverse((random.u128(..period(*weight)), index))).collect();
-            return RoundRobin { weights, order: Order::EarliestTurn(turns) };
+            let weighted = weights
+                .iter()
+                .enumerate()
+                .filter(|(_, weight)| **weight > 0);
+            let turns = weighted
+                .map(|(index, weight)| Reverse((random.u128(..period(*weight)), index)))
+                .collect();
+            return RoundRobin {
+                weights,
+                order: Order::EarliestTurn(turns),
+            };
         }
-        let mut robin = RoundRobin { order: Order::Smooth { current: vec![0; weights.len()], sum }, weights };
+        let mut robin = RoundRobin {
+            order: Order::Smooth {
+                current: vec![0; weights.len()],
+                sum,
+            },
+            weights,
+        };
         for _ in 0..next {
             robin.pick();
         }
@@ -86,12 +103,21 @@ impl RoundRobin {
         match &mut self.order {
             Order::Rotation { next } => {
                 let index = *next;
-                *next = if index + 1 == self.weights.len() { 0 } else { index + 1 };
+                *next = if index + 1 == self.weights.len() {
+                    0
+                } else {
+                    index + 1
+                };
                 Some(index)
             }
             Order::Smooth { current, sum } => {
                 let mut best: Option<usize> = None;
-                for (index, weight) in self.weights.iter().enumerate().filter(|(_, weight)| **weight > 0) {
+                for (index, weight) in self
+                    .weights
+                    .iter()
+                    .enumerate()
+                    .filter(|(_, weight)| **weight > 0)
+                {
                     current[index] += i64::from(*weight);
                     if best.is_none_or(|best| current[index] > current[best]) {
                         best = Some(index);
@@ -124,7 +150,13 @@ mod tests {
         assert_eq!(picks(&[1, 1, 1], 0, 6), [0, 1, 2, 0, 1, 2]);
         assert_eq!(picks(&[1, 1, 1], 5, 4), [2, 0, 1, 2]);
         assert_eq!(picks(&[2, 1], 0, 6), [0, 1, 0, 0, 1, 0]);
-        assert_eq!(picks(&[5, 0, 1], 0, 12).iter().filter(|&&index| index == 2).count(), 2);
+        assert_eq!(
+            picks(&[5, 0, 1], 0, 12)
+                .iter()
+                .filter(|&&index| index == 2)
+                .count(),
+            2
+        );
         assert_eq!(picks(&[0, 3], 1, 3), [1, 1, 1]);
         assert_eq!(picks(&[0, 0], 0, 3), [] as [usize; 0]);
         assert_eq!(picks(&[], 7, 3), [] as [usize; 0]);
@@ -143,8 +175,13 @@ mod tests {
 
     #[test]
     fn many_endpoints_get_their_shares_if_no_cycle_ends() {
-        let weights: Vec<u32> = (0..200).map(|index| if index < 100 { 1 } else { 3 }).collect();
-        let light = (0..400).flat_map(|seed| picks(&weights, seed, 10)).filter(|index| *index < 100).count();
+        let weights: Vec<u32> = (0..200)
+            .map(|index| if index < 100 { 1 } else { 3 })
+            .collect();
+        let light = (0..400)
+            .flat_map(|seed| picks(&weights, seed, 10))
+            .filter(|index| *index < 100)
+            .count();
         assert!((900..=1100).contains(&light), "{light} of 4000");
     }
 
@@ -154,7 +191,8 @@ mod tests {
             let mut points = Points::new(seed);
             let mut counts = [0_u32; 3];
             for _ in 0..1000 {
-                let index = choose([9, 0, 1].into_iter(), points.next_point()).expect("the sum is not 0");
+                let index =
+                    choose([9, 0, 1].into_iter(), points.next_point()).expect("the sum is not 0");
                 counts[index] += 1;
             }
             assert_eq!(counts[1], 0);
@@ -167,9 +205,13 @@ mod tests {
         let mut points = Points::new(42);
         let mut counts = [[0_u32; 2]; 2];
         for turn in 0..2000 {
-            counts[turn % 2][choose([1, 1].into_iter(), points.next_point()).expect("the sum is not 0")] += 1;
+            counts[turn % 2]
+                [choose([1, 1].into_iter(), points.next_point()).expect("the sum is not 0")] += 1;
         }
-        assert!(counts.iter().all(|counts| (480..=520).contains(&counts[0])), "{counts:?}");
+        assert!(
+            counts.iter().all(|counts| (480..=520).contains(&counts[0])),
+            "{counts:?}"
+        );
     }
 
     #[test]

@@ -111,11 +111,19 @@ impl SendFailure {
     /// Returns true if the request itself could not be sent, or was rejected as malformed.
     pub fn is_of_request(&self) -> bool {
         match self {
-            SendFailure::Terminated { source: ExchangeError::Http1(error), .. } => {
+            SendFailure::Terminated {
+                source: ExchangeError::Http1(error),
+                ..
+            } => {
                 matches!(error, Http1Error::Body(_) | Http1Error::BodyLength)
             }
-            SendFailure::Terminated { source: ExchangeError::Http2(error), .. } => match error.reason() {
-                Some(h2::Reason::PROTOCOL_ERROR | h2::Reason::FRAME_SIZE_ERROR) => error.is_reset() && error.is_remote(),
+            SendFailure::Terminated {
+                source: ExchangeError::Http2(error),
+                ..
+            } => match error.reason() {
+                Some(h2::Reason::PROTOCOL_ERROR | h2::Reason::FRAME_SIZE_ERROR) => {
+                    error.is_reset() && error.is_remote()
+                }
                 Some(_) => false,
                 // h2 refused to encode it.
                 None => !error.is_io(),
@@ -127,7 +135,10 @@ impl SendFailure {
     /// What is known of the request: whether the endpoint can have done anything with it.
     pub fn delivery(&self) -> Delivery {
         match self {
-            SendFailure::Terminated { source: ExchangeError::Http2(error), .. } if error.is_remote() => match error.reason() {
+            SendFailure::Terminated {
+                source: ExchangeError::Http2(error),
+                ..
+            } if error.is_remote() => match error.reason() {
                 // h2 tells only those of a GOAWAY that the endpoint leaves out.
                 Some(h2::Reason::NO_ERROR) if error.is_go_away() => Delivery::NotProcessed,
                 Some(h2::Reason::REFUSED_STREAM) => Delivery::Rejected,
@@ -136,7 +147,10 @@ impl SendFailure {
             },
             SendFailure::Terminated { .. } => Delivery::Closed,
             // h2 ends a connection for what came over one of its streams, and does not say which (RFC 9113 5.4.1).
-            SendFailure::Protocol { source: ExchangeError::Http2(error), .. } if error.is_go_away() => Delivery::Closed,
+            SendFailure::Protocol {
+                source: ExchangeError::Http2(error),
+                ..
+            } if error.is_go_away() => Delivery::Closed,
             _ => Delivery::Unknown,
         }
     }
@@ -176,10 +190,16 @@ impl ExchangeError {
     /// What is wrong, without addresses or anything that the backend sent: clients may see it.
     pub fn detail(&self) -> String {
         match self {
-            ExchangeError::Http1(Http1Error::Head(httparse::Error::Version)) => "the response is not HTTP".to_owned(),
-            ExchangeError::Http1(Http1Error::Head(error)) => format!("the response is malformed: {error}"),
+            ExchangeError::Http1(Http1Error::Head(httparse::Error::Version)) => {
+                "the response is not HTTP".to_owned()
+            }
+            ExchangeError::Http1(Http1Error::Head(error)) => {
+                format!("the response is malformed: {error}")
+            }
             ExchangeError::Http2(error) | ExchangeError::Http2Rest(error) => match error.reason() {
-                Some(reason) if is_refused_by_h2(error) => format!("the response is not valid HTTP/2: {reason:?}"),
+                Some(reason) if is_refused_by_h2(error) => {
+                    format!("the response is not valid HTTP/2: {reason:?}")
+                }
                 _ => self.to_string(),
             },
             ExchangeError::Http1(_) | ExchangeError::Malformed(_) => self.to_string(),
@@ -200,7 +220,9 @@ impl ExchangeError {
     pub fn is_malformed(&self) -> bool {
         match self {
             ExchangeError::Http1(error) => error.is_malformed(),
-            ExchangeError::Http2(error) | ExchangeError::Http2Rest(error) => is_refused_by_h2(error),
+            ExchangeError::Http2(error) | ExchangeError::Http2Rest(error) => {
+                is_refused_by_h2(error)
+            }
             ExchangeError::Malformed(_) => true,
         }
     }
@@ -208,7 +230,10 @@ impl ExchangeError {
 
 /// Whether h2 itself found fault with what the endpoint said.
 fn is_refused_by_h2(error: &h2::Error) -> bool {
-    error.is_library() && error.reason().is_some_and(|reason| reason != h2::Reason::NO_ERROR)
+    error.is_library()
+        && error
+            .reason()
+            .is_some_and(|reason| reason != h2::Reason::NO_ERROR)
 }
 
 /// A failed try.
@@ -227,7 +252,8 @@ pub struct SendError {
 impl SendError {
     /// Whether it says something against the endpoint: the connection ended in the middle of the exchange.
     pub fn is_of_endpoint(&self) -> bool {
-        let is_closed = matches!(*self.failure, SendFailure::Terminated { .. }) && self.failure.delivery() == Delivery::Closed;
+        let is_closed = matches!(*self.failure, SendFailure::Terminated { .. })
+            && self.failure.delivery() == Delivery::Closed;
         is_closed && !self.is_reused && !self.failure.is_of_request()
     }
 }

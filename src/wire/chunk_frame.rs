@@ -65,7 +65,12 @@ pub struct ChunkFrame {
 impl ChunkFrame {
     /// At the beginning of a body.
     pub fn new(sizes: Sizes) -> ChunkFrame {
-        ChunkFrame { place: ParserState::Size(0), size: 0, extension_bytes: 0, sizes }
+        ChunkFrame {
+            place: ParserState::Size(0),
+            size: 0,
+            extension_bytes: 0,
+            sizes,
+        }
     }
 
     /// Whether trailers follow.
@@ -103,12 +108,22 @@ impl ChunkFrame {
 
     fn after(&mut self, byte: u8) -> Result<ParserState, ChunkFlaw> {
         match (self.place, byte) {
-            (ParserState::Size(digits), b'0'..=b'9' | b'a'..=b'f' | b'A'..=b'F') => self.digit(digits, byte),
-            (ParserState::Size(1..) | ParserState::SizeSpace, b' ' | b'\t') => self.extend(ParserState::SizeSpace),
-            (ParserState::Size(1..) | ParserState::SizeSpace, b';') => self.extend(ParserState::Extension),
+            (ParserState::Size(digits), b'0'..=b'9' | b'a'..=b'f' | b'A'..=b'F') => {
+                self.digit(digits, byte)
+            }
+            (ParserState::Size(1..) | ParserState::SizeSpace, b' ' | b'\t') => {
+                self.extend(ParserState::SizeSpace)
+            }
+            (ParserState::Size(1..) | ParserState::SizeSpace, b';') => {
+                self.extend(ParserState::Extension)
+            }
             (ParserState::Size(1..) | ParserState::Extension, b'\r') => Ok(ParserState::SizeLf),
-            (ParserState::SizeSpace, b'\r') if self.sizes == Sizes::Padded => Ok(ParserState::SizeLf),
-            (ParserState::Extension, b'\t' | b' '..=0x7e | 0x80..) => self.extend(ParserState::Extension),
+            (ParserState::SizeSpace, b'\r') if self.sizes == Sizes::Padded => {
+                Ok(ParserState::SizeLf)
+            }
+            (ParserState::Extension, b'\t' | b' '..=0x7e | 0x80..) => {
+                self.extend(ParserState::Extension)
+            }
             (ParserState::SizeLf, b'\n') if self.size == 0 => Ok(ParserState::Over),
             (ParserState::SizeLf, b'\n') => Ok(ParserState::Data),
             (ParserState::DataCr, b'\r') => Ok(ParserState::DataLf),
@@ -132,6 +147,10 @@ impl ChunkFrame {
 
     fn extend(&mut self, place: ParserState) -> Result<ParserState, ChunkFlaw> {
         self.extension_bytes += 1;
-        if self.extension_bytes > EXTENSION_BYTES_MAX { Err(ChunkFlaw::Extensions) } else { Ok(place) }
+        if self.extension_bytes > EXTENSION_BYTES_MAX {
+            Err(ChunkFlaw::Extensions)
+        } else {
+            Ok(place)
+        }
     }
 }

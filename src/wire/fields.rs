@@ -1,9 +1,10 @@
 //! What fields may say and where, as both sides of the gateway hold messages to it.
 
 use http::header::{
-    AUTHORIZATION, CACHE_CONTROL, CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, COOKIE, EXPECT,
-    HOST, MAX_FORWARDS, PRAGMA, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, RANGE, SET_COOKIE, TE, TRAILER, TRANSFER_ENCODING,
-    UPGRADE, WWW_AUTHENTICATE,
+    AUTHORIZATION, CACHE_CONTROL, CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE,
+    CONTENT_TYPE, COOKIE, EXPECT, HOST, MAX_FORWARDS, PRAGMA, PROXY_AUTHENTICATE,
+    PROXY_AUTHORIZATION, RANGE, SET_COOKIE, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
+    WWW_AUTHENTICATE,
 };
 use http::{HeaderMap, HeaderName};
 
@@ -21,7 +22,9 @@ const BINARY_NAME: &str = "-bin";
 pub fn is_malformed(fields: &HeaderMap) -> bool {
     let is_space = |byte: Option<&u8>| matches!(byte, Some(b' ' | b'\t'));
     let is_loose = |value: &[u8]| is_space(value.first()) || is_space(value.last());
-    fields.iter().any(|(name, value)| is_loose(value.as_bytes()) || name.as_str().contains('"'))
+    fields
+        .iter()
+        .any(|(name, value)| is_loose(value.as_bytes()) || name.as_str().contains('"'))
 }
 
 /// Keeps fields that gRPC reads by their form out of the tables of HPACK, on the connections of HTTP/2 that many share. gRPC's C core notes in
@@ -67,9 +70,16 @@ impl Trailers {
     /// Of an answer, by its head.
     pub fn of(headers: &HeaderMap) -> Trailers {
         // Not gRPC-Web, whose trailers are part of the body.
-        let rest = headers.get(CONTENT_TYPE).and_then(|value| value.as_bytes().strip_prefix(GRPC_TYPE));
-        let is_grpc = rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';' | b' ')));
-        if is_grpc { Trailers::OfGrpc } else { Trailers::Announced(announced(headers)) }
+        let rest = headers
+            .get(CONTENT_TYPE)
+            .and_then(|value| value.as_bytes().strip_prefix(GRPC_TYPE));
+        let is_grpc =
+            rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';' | b' ')));
+        if is_grpc {
+            Trailers::OfGrpc
+        } else {
+            Trailers::Announced(announced(headers))
+        }
     }
 
     /// Of a request, by its head as the backend gets it: those that it announces, but for what the gateway itself answers for: what stands in
@@ -85,9 +95,16 @@ impl Trailers {
         let passes = |name: &HeaderName| match self {
             Trailers::OfHead => true,
             Trailers::OfGrpc => may_be_trailer(name),
-            Trailers::Announced(names) => names.contains(name) || (name.as_str().starts_with(GRPC_NAME) && may_be_trailer(name)),
+            Trailers::Announced(names) => {
+                names.contains(name)
+                    || (name.as_str().starts_with(GRPC_NAME) && may_be_trailer(name))
+            }
         };
-        let doomed: Vec<HeaderName> = trailers.keys().filter(|name| !passes(name)).cloned().collect();
+        let doomed: Vec<HeaderName> = trailers
+            .keys()
+            .filter(|name| !passes(name))
+            .cloned()
+            .collect();
         for name in doomed {
             trailers.remove(name);
         }
@@ -96,8 +113,13 @@ impl Trailers {
 
 /// The trailers that the head announces and that may be sent (RFC 9110 6.5.1).
 pub(crate) fn announced(headers: &HeaderMap) -> Vec<HeaderName> {
-    let values = headers.get_all(TRAILER).iter().filter_map(|value| value.to_str().ok());
-    let names = values.flat_map(|value| value.split(',')).filter_map(|name| HeaderName::try_from(name.trim()).ok());
+    let values = headers
+        .get_all(TRAILER)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
+    let names = values
+        .flat_map(|value| value.split(','))
+        .filter_map(|name| HeaderName::try_from(name.trim()).ok());
     names.filter(may_be_trailer).collect()
 }
 
@@ -143,15 +165,34 @@ mod tests {
     use super::*;
 
     fn map(fields: &[(&'static str, &'static str)]) -> HeaderMap {
-        let fields = fields.iter().map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
+        let fields = fields.iter().map(|(name, value)| {
+            (
+                HeaderName::from_static(name),
+                HeaderValue::from_static(value),
+            )
+        });
         fields.collect()
     }
 
     #[test]
     fn values_are_loose_at_their_ends_alone() {
-        for (value, expected) in [("", false), ("a", false), ("a b\tc", false), (" a", true), ("a\t", true), (" ", true)] {
-            assert_eq!(is_malformed(&map(&[("x", "y"), ("z", value)])), expected, "{value:?}");
-            assert!(is_malformed(&map(&[("x", "y"), ("z\"", value)])), "{value:?}");
+        for (value, expected) in [
+            ("", false),
+            ("a", false),
+            ("a b\tc", false),
+            (" a", true),
+            ("a\t", true),
+            (" ", true),
+        ] {
+            assert_eq!(
+                is_malformed(&map(&[("x", "y"), ("z", value)])),
+                expected,
+                "{value:?}"
+            );
+            assert!(
+                is_malformed(&map(&[("x", "y"), ("z\"", value)])),
+                "{value:?}"
+            );
         }
     }
 
@@ -169,18 +210,39 @@ mod tests {
             }
         };
         assert_eq!(announced(ours), [""; 0]);
-        assert_eq!(announced("X-T, viable, x-forwarded, proxy-status"), ["x-t", "viable", "x-forwarded", "proxy-status"]);
+        assert_eq!(
+            announced("X-T, viable, x-forwarded, proxy-status"),
+            ["x-t", "viable", "x-forwarded", "proxy-status"]
+        );
     }
 
     #[test]
     fn what_is_announced_or_of_grpc_passes() {
         type Head = &'static [(&'static str, &'static str)];
-        let all = map(&[("x-t", "1"), ("x-un", "2"), ("content-length", "3"), ("set-cookie", "c"), ("grpc-status", "0")]);
+        let all = map(&[
+            ("x-t", "1"),
+            ("x-un", "2"),
+            ("content-length", "3"),
+            ("set-cookie", "c"),
+            ("grpc-status", "0"),
+        ]);
         let table: [(Head, &[&str]); 4] = [
             (&[], &["grpc-status"]),
-            (&[("trailer", "X-T, Content-Length")], &["grpc-status", "x-t"]),
-            (&[("content-type", "application/grpc+proto")], &["grpc-status", "x-t", "x-un"]),
-            (&[("content-type", "application/json"), ("trailer", "x-un,(bad)")], &["grpc-status", "x-un"]),
+            (
+                &[("trailer", "X-T, Content-Length")],
+                &["grpc-status", "x-t"],
+            ),
+            (
+                &[("content-type", "application/grpc+proto")],
+                &["grpc-status", "x-t", "x-un"],
+            ),
+            (
+                &[
+                    ("content-type", "application/json"),
+                    ("trailer", "x-un,(bad)"),
+                ],
+                &["grpc-status", "x-un"],
+            ),
         ];
         for (head, expected) in table {
             let mut trailers = all.clone();
@@ -193,7 +255,15 @@ mod tests {
 
     #[test]
     fn what_concerns_a_connection_is_removed() {
-        let names = ["connection", "keep-alive", "proxy-connection", "te", "transfer-encoding", "upgrade", "x"];
+        let names = [
+            "connection",
+            "keep-alive",
+            "proxy-connection",
+            "te",
+            "transfer-encoding",
+            "upgrade",
+            "x",
+        ];
         let fields = |te: &'static str| {
             let mut fields = map(&names.map(|name| (name, if name == "te" { te } else { "1" })));
             remove_of_connections(&mut fields);
@@ -207,12 +277,26 @@ mod tests {
 
     #[test]
     fn what_grpc_reads_by_its_form_stays_out_of_tables() {
-        let names = ["grpc-timeout", "x-trace-bin", "grpc", "x-bin-x", "content-type"];
-        let mut fields: HeaderMap =
-            names.iter().map(|name| (HeaderName::from_static(name), HeaderValue::from_static("1"))).collect();
+        let names = [
+            "grpc-timeout",
+            "x-trace-bin",
+            "grpc",
+            "x-bin-x",
+            "content-type",
+        ];
+        let mut fields: HeaderMap = names
+            .iter()
+            .map(|name| (HeaderName::from_static(name), HeaderValue::from_static("1")))
+            .collect();
         fields.append("grpc-timeout", HeaderValue::from_static("1x"));
         keep_out_of_tables(&mut fields);
         let sensitive = |name: &&str| fields.get_all(*name).iter().all(HeaderValue::is_sensitive);
-        assert_eq!(names.iter().filter(|name| sensitive(name)).collect::<Vec<_>>(), [&"grpc-timeout", &"x-trace-bin"]);
+        assert_eq!(
+            names
+                .iter()
+                .filter(|name| sensitive(name))
+                .collect::<Vec<_>>(),
+            [&"grpc-timeout", &"x-trace-bin"]
+        );
     }
 }

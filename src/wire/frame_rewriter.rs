@@ -39,12 +39,22 @@ pub(crate) struct FrameRewriter {
 impl FrameRewriter {
     /// At the beginning, where so many bytes stand before the first frame.
     pub(crate) fn new(preface_bytes: usize) -> FrameRewriter {
-        FrameRewriter { frames: Frames::after(preface_bytes), ended: VecDeque::new(), empty: 0, code: 0 }
+        FrameRewriter {
+            frames: Frames::after(preface_bytes),
+            ended: VecDeque::new(),
+            empty: 0,
+            code: 0,
+        }
     }
 
     /// Mends what comes next. It may be split anywhere; a type that is gone already stays.
     pub(crate) fn mend(&mut self, bytes: &mut [u8]) {
-        let FrameRewriter { frames, ended, empty, code } = self;
+        let FrameRewriter {
+            frames,
+            ended,
+            empty,
+            code,
+        } = self;
         let mut changes = Vec::new();
         frames.follow(bytes, |head, part| {
             let is_end = head.flags & END_STREAM != 0;
@@ -60,13 +70,27 @@ impl FrameRewriter {
                     }
                     ended.push_back(head.stream);
                 }
-                DATA if part.is_first && part.bytes.is_empty() && !is_end && is_plain && *empty < EMPTY_MAX => {
+                DATA if part.is_first
+                    && part.bytes.is_empty()
+                    && !is_end
+                    && is_plain
+                    && *empty < EMPTY_MAX =>
+                {
                     *empty += 1;
-                    changes.extend(part.end.checked_sub(TYPE_BEFORE_PAYLOAD).map(|place| (place, UNKNOWN)));
+                    changes.extend(
+                        part.end
+                            .checked_sub(TYPE_BEFORE_PAYLOAD)
+                            .map(|place| (place, UNKNOWN)),
+                    );
                 }
                 RST_STREAM => {
-                    *code = part.bytes.iter().fold(*code, |code, byte| code << 8 | u32::from(*byte));
-                    let is_told_as_end = part.is_last && Reason::from(*code) == Reason::NO_ERROR && !part.bytes.is_empty();
+                    *code = part
+                        .bytes
+                        .iter()
+                        .fold(*code, |code, byte| code << 8 | u32::from(*byte));
+                    let is_told_as_end = part.is_last
+                        && Reason::from(*code) == Reason::NO_ERROR
+                        && !part.bytes.is_empty();
                     if is_told_as_end && !ended.contains(&head.stream) {
                         changes.push((part.end - 1, INTERNAL_ERROR));
                     }
@@ -95,12 +119,21 @@ mod tests {
         // As it comes, and as it goes on where no type is gone already.
         let table = [
             (frame(HEADERS, 4, 1, b"head"), frame(HEADERS, 4, 1, b"head")),
-            (frame(DATA, 0, 1, &reset(1, 0)), frame(DATA, 0, 1, &reset(1, 0))),
+            (
+                frame(DATA, 0, 1, &reset(1, 0)),
+                frame(DATA, 0, 1, &reset(1, 0)),
+            ),
             (frame(DATA, 0, 1, b""), frame(UNKNOWN, 0, 1, b"")),
             (frame(DATA, 0, 0, b""), frame(DATA, 0, 0, b"")),
             (frame(DATA, PADDED, 1, b""), frame(DATA, PADDED, 1, b"")),
-            (frame(DATA, END_STREAM, 3, b""), frame(DATA, END_STREAM, 3, b"")),
-            (frame(HEADERS, 4 | END_STREAM, 5, b"head"), frame(HEADERS, 4 | END_STREAM, 5, b"head")),
+            (
+                frame(DATA, END_STREAM, 3, b""),
+                frame(DATA, END_STREAM, 3, b""),
+            ),
+            (
+                frame(HEADERS, 4 | END_STREAM, 5, b"head"),
+                frame(HEADERS, 4 | END_STREAM, 5, b"head"),
+            ),
             (reset(3, 0), reset(3, 0)),
             (reset(5, 0), reset(5, 0)),
             (reset(1, 0), reset(1, INTERNAL_ERROR)),
@@ -109,7 +142,10 @@ mod tests {
             (reset(9, 0), reset(9, INTERNAL_ERROR)),
         ];
         let (came, mended): (Vec<_>, Vec<_>) = table.into_iter().unzip();
-        let (came, mended) = ([b"preface".to_vec(), came.concat()].concat(), [b"preface".to_vec(), mended.concat()].concat());
+        let (came, mended) = (
+            [b"preface".to_vec(), came.concat()].concat(),
+            [b"preface".to_vec(), mended.concat()].concat(),
+        );
         for size in [1, 2, 5, 9, 10, 13, 30, came.len()] {
             let mut mender = FrameRewriter::new(7);
             let mut bytes = came.clone();
@@ -117,7 +153,12 @@ mod tests {
             // A type that went on before the flags came stays what it was.
             let is_same = |(is, was): (&u8, &u8)| is == was || (*is, *was) == (DATA, UNKNOWN);
             assert!(bytes.iter().zip(&mended).all(is_same), "{size}");
-            assert!(size < 6 || bytes == mended || bytes.iter().filter(|byte| **byte == UNKNOWN).count() == 0, "{size}");
+            assert!(
+                size < 6
+                    || bytes == mended
+                    || bytes.iter().filter(|byte| **byte == UNKNOWN).count() == 0,
+                "{size}"
+            );
         }
         let (mut mender, mut bytes) = (FrameRewriter::new(7), came);
         mender.mend(&mut bytes);
@@ -138,7 +179,10 @@ mod tests {
         };
         let mended: Vec<bool> = (0..=2 * EMPTY_MAX).map(|_| is_mended()).collect();
         let expected = |number: u32| number != EMPTY_MAX;
-        assert_eq!(mended, (0..=2 * EMPTY_MAX).map(expected).collect::<Vec<_>>());
+        assert_eq!(
+            mended,
+            (0..=2 * EMPTY_MAX).map(expected).collect::<Vec<_>>()
+        );
     }
 
     #[test]

@@ -72,7 +72,10 @@ pub fn stream_of(bytes: [u8; 4]) -> u32 {
 impl Frames {
     /// From the beginning, where so many bytes stand before the first frame.
     pub fn after(preface_bytes: usize) -> Frames {
-        Frames { preface_left: preface_bytes, ..Frames::default() }
+        Frames {
+            preface_left: preface_bytes,
+            ..Frames::default()
+        }
     }
 
     /// Follows the next bytes; `take` gets each payload, part by part, an empty one as one part.
@@ -99,7 +102,15 @@ impl Frames {
             let is_first = self.left == self.length;
             self.left -= part.len();
             bytes = rest;
-            take(self.frame_head(), Part { bytes: part, end: all.len() - bytes.len(), is_first, is_last: self.left == 0 });
+            take(
+                self.frame_head(),
+                Part {
+                    bytes: part,
+                    end: all.len() - bytes.len(),
+                    is_first,
+                    is_last: self.left == 0,
+                },
+            );
         }
     }
 
@@ -110,6 +121,10 @@ impl Frames {
 
     fn frame_head(&self) -> FrameHead {
         let [_, _, _, kind, flags, stream @ ..] = self.head;
-        FrameHead { kind, flags, stream: stream_of(stream) }
+        FrameHead {
+            kind,
+            flags,
+            stream: stream_of(stream),
+        }
     }
 }

@@ -68,7 +68,8 @@ impl<I: AsyncWrite + Unpin> Http2Io<I> {
     /// Around `io`, from which so many bytes come before the first frame.
     pub fn new(io: I, preface_bytes: usize) -> Http2Io<I> {
         let (turn, waiting, mender) = (None, BytesMut::new(), FrameRewriter::new(preface_bytes));
-        let (read_error, has_read, is_heard, is_unflushed, inserted) = (None, false, false, false, &[][..]);
+        let (read_error, has_read, is_heard, is_unflushed, inserted) =
+            (None, false, false, false, &[][..]);
         Http2Io(Rc::new(RefCell::new(Inner {
             read_error,
             io,
@@ -161,7 +162,11 @@ impl<I: AsyncWrite + Unpin> Inner<I> {
 }
 
 impl<I: AsyncRead + Unpin> AsyncRead for Http2Io<I> {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let mut inner = self.0.borrow_mut();
         if inner.has_read && inner.turn.is_some_and(|begun| begun.elapsed() >= TURN) {
             // Not woken at once: the runtime goes through all tasks that are ready, 61 of them, before it asks the sockets of the others.
@@ -184,7 +189,11 @@ impl<I: AsyncRead + Unpin> AsyncRead for Http2Io<I> {
 }
 
 impl<I: AsyncWrite + Unpin> AsyncWrite for Http2Io<I> {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let mut inner = self.0.borrow_mut();
         if ready!(inner.poll_room(cx, bytes.len()))? {
             let count = ready!(Pin::new(&mut inner.io).poll_write(cx, bytes))?;
@@ -194,14 +203,20 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for Http2Io<I> {
         Poll::Ready(Ok(bytes.len()))
     }
 
-    fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, slices: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         let mut inner = self.0.borrow_mut();
         let bytes = slices.iter().map(|slice| slice.len()).sum();
         if ready!(inner.poll_room(cx, bytes))? {
             let count = ready!(Pin::new(&mut inner.io).poll_write_vectored(cx, slices))?;
             return inner.written(cx, count);
         }
-        slices.iter().for_each(|slice| inner.waiting.extend_from_slice(slice));
+        slices
+            .iter()
+            .for_each(|slice| inner.waiting.extend_from_slice(slice));
         Poll::Ready(Ok(bytes))
     }
 
@@ -239,7 +254,11 @@ mod tests {
     struct Writes(Vec<Vec<u8>>);
 
     impl AsyncWrite for Writes {
-        fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        fn poll_write(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+            bytes: &[u8],
+        ) -> Poll<io::Result<usize>> {
             self.0.push(bytes.to_vec());
             Poll::Ready(Ok(bytes.len()))
         }
@@ -254,13 +273,19 @@ mod tests {
     }
 
     impl AsyncRead for Writes {
-        fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, _: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        fn poll_read(
+            self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+            _: &mut ReadBuf<'_>,
+        ) -> Poll<io::Result<()>> {
             Poll::Ready(Ok(()))
         }
     }
 
     async fn send(outbox: &Http2Io<Writes>) {
-        std::future::poll_fn(|cx| outbox.poll_send(cx)).await.unwrap();
+        std::future::poll_fn(|cx| outbox.poll_send(cx))
+            .await
+            .unwrap();
     }
 
     #[tokio::test]
@@ -276,7 +301,10 @@ mod tests {
         // A large one waits for nobody, but stands behind what came before.
         outbox.write_all(b"three").await.unwrap();
         outbox.write_all(&[7; DIRECT_BYTES_MIN]).await.unwrap();
-        assert_eq!(outbox.0.borrow().io.0[1..], [b"three".to_vec(), vec![7; DIRECT_BYTES_MIN]]);
+        assert_eq!(
+            outbox.0.borrow().io.0[1..],
+            [b"three".to_vec(), vec![7; DIRECT_BYTES_MIN]]
+        );
         assert!(outbox.is_empty());
 
         // The caller's own waits for a flush, and goes out once.
@@ -300,7 +328,11 @@ mod tests {
     }
 
     impl AsyncWrite for Holding {
-        fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        fn poll_write(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+            bytes: &[u8],
+        ) -> Poll<io::Result<usize>> {
             self.held += bytes.len();
             Poll::Ready(Ok(bytes.len()))
         }
@@ -326,7 +358,9 @@ mod tests {
             let mut outbox = Http2Io::new(Holding::default(), 0);
             outbox.write_all(&vec![1; bytes]).await.unwrap();
             assert!(!outbox.is_empty(), "{bytes}");
-            std::future::poll_fn(|cx| outbox.poll_send(cx)).await.unwrap();
+            std::future::poll_fn(|cx| outbox.poll_send(cx))
+                .await
+                .unwrap();
             assert_eq!((outbox.0.borrow().io.out, outbox.is_empty()), (bytes, true));
         }
     }
@@ -348,14 +382,22 @@ mod tests {
     struct Endless;
 
     impl AsyncRead for Endless {
-        fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        fn poll_read(
+            self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+            buffer: &mut ReadBuf<'_>,
+        ) -> Poll<io::Result<()>> {
             buffer.put_slice(&vec![1; buffer.remaining()]);
             Poll::Ready(Ok(()))
         }
     }
 
     impl AsyncWrite for Endless {
-        fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        fn poll_write(
+            self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+            bytes: &[u8],
+        ) -> Poll<io::Result<usize>> {
             Poll::Ready(Ok(bytes.len()))
         }
 
@@ -379,8 +421,15 @@ mod tests {
             outbox.begin_turn();
             // However late it is, each turn reads something.
             std::thread::sleep(TURN);
-            let mut read = || Pin::new(&mut outbox).poll_read(&mut cx, &mut ReadBuf::new(&mut buffer)).is_ready();
-            assert_eq!((read(), read(), wakes.0.load(Ordering::SeqCst)), (true, false, turn));
+            let mut read = || {
+                Pin::new(&mut outbox)
+                    .poll_read(&mut cx, &mut ReadBuf::new(&mut buffer))
+                    .is_ready()
+            };
+            assert_eq!(
+                (read(), read(), wakes.0.load(Ordering::SeqCst)),
+                (true, false, turn)
+            );
         }
     }
 

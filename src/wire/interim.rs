@@ -18,10 +18,16 @@ impl Interim {
     /// Counts one. Error: what is wrong, where there were too many.
     pub(crate) fn count(&mut self, answer: &Response<()>) -> Result<(), &'static str> {
         self.count += 1;
-        self.bytes += answer.headers().iter().map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>();
+        self.bytes += answer
+            .headers()
+            .iter()
+            .map(|(name, value)| name.as_str().len() + value.len())
+            .sum::<usize>();
         match (self.count > COUNT_MAX, self.bytes > BYTES_MAX) {
             (true, _) => Err("over 100 informational responses came before the response"),
-            (false, true) => Err("informational responses with over 64 KiB of headers came before the response"),
+            (false, true) => {
+                Err("informational responses with over 64 KiB of headers came before the response")
+            }
             (false, false) => Ok(()),
         }
     }

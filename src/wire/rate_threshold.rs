@@ -14,13 +14,18 @@ pub struct RateThreshold {
 impl RateThreshold {
     /// Up to `max` times in a second.
     pub const fn new(max: u32) -> RateThreshold {
-        RateThreshold { max, second: Cell::new(None) }
+        RateThreshold {
+            max,
+            second: Cell::new(None),
+        }
     }
 
     /// Counts one more; whether it is too many of late.
     pub fn is_over(&self) -> bool {
         let now = Instant::now();
-        let is_present = |(since, _): &(Instant, u32)| now.saturating_duration_since(*since) < Duration::from_secs(1);
+        let is_present = |(since, _): &(Instant, u32)| {
+            now.saturating_duration_since(*since) < Duration::from_secs(1)
+        };
         let (since, count) = self.second.get().filter(is_present).unwrap_or((now, 0));
         self.second.set(Some((since, count.saturating_add(1))));
         count >= self.max
@@ -34,9 +39,14 @@ mod tests {
     #[test]
     fn a_second_has_room_for_so_many() {
         let burst = RateThreshold::new(3);
-        assert_eq!([(); 5].map(|()| burst.is_over()), [false, false, false, true, true]);
+        assert_eq!(
+            [(); 5].map(|()| burst.is_over()),
+            [false, false, false, true, true]
+        );
         let (since, count) = burst.second.get().unwrap();
-        burst.second.set(Some((since - Duration::from_secs(1), count)));
+        burst
+            .second
+            .set(Some((since - Duration::from_secs(1), count)));
         assert!(!burst.is_over());
     }
 }

@@ -24,8 +24,17 @@ pub struct Sending<B: Body> {
 
 impl<B: Body> Sending<B> {
     /// Of `body`, over `stream`, whose head is out.
-    pub fn new(stream: SendStream<Bytes>, body: B, reason_of: fn(&B::Error) -> Reason) -> Sending<B> {
-        Sending { stream, body, waiting: None, reason_of }
+    pub fn new(
+        stream: SendStream<Bytes>,
+        body: B,
+        reason_of: fn(&B::Error) -> Reason,
+    ) -> Sending<B> {
+        Sending {
+            stream,
+            body,
+            waiting: None,
+            reason_of,
+        }
     }
 
     /// What is sent.
@@ -45,7 +54,11 @@ impl<B: Body<Data = Bytes> + Unpin> Future for Sending<B> {
             if let Poll::Ready(reason) = this.stream.poll_reset(cx)? {
                 return Poll::Ready(Err(reason.into()));
             }
-            if this.waiting.as_ref().is_some_and(|(bytes, _)| !bytes.is_empty()) {
+            if this
+                .waiting
+                .as_ref()
+                .is_some_and(|(bytes, _)| !bytes.is_empty())
+            {
                 ready!(poll_room(&mut this.stream, cx))?;
             }
             if let Some((bytes, is_last)) = this.waiting.take() {
@@ -71,7 +84,9 @@ impl<B: Body<Data = Bytes> + Unpin> Future for Sending<B> {
                     this.waiting = Some((bytes, this.body.is_end_stream()));
                 }
                 Err(frame) => {
-                    let Ok(mut trailers) = frame.into_trailers() else { continue };
+                    let Ok(mut trailers) = frame.into_trailers() else {
+                        continue;
+                    };
                     keep_out_of_tables(&mut trailers);
                     this.stream.reserve_capacity(0);
                     return Poll::Ready(this.stream.send_trailers(trailers));
@@ -82,7 +97,10 @@ impl<B: Body<Data = Bytes> + Unpin> Future for Sending<B> {
 }
 
 /// Waits until something more may be sent. Error: the stream takes nothing more.
-pub fn poll_room(stream: &mut SendStream<Bytes>, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
+pub fn poll_room(
+    stream: &mut SendStream<Bytes>,
+    cx: &mut Context<'_>,
+) -> Poll<Result<(), h2::Error>> {
     while stream.capacity() == 0 {
         match ready!(stream.poll_capacity(cx)) {
             Some(Ok(_)) => {}

@@ -33,7 +33,9 @@ pub fn poll_write_gathered<I: AsyncWrite + ?Sized>(
     }
     GATHERED.with_borrow_mut(|gathered| {
         gathered.clear();
-        slices.iter().for_each(|slice| gathered.extend_from_slice(slice));
+        slices
+            .iter()
+            .for_each(|slice| gathered.extend_from_slice(slice));
         io.poll_write(cx, gathered)
     })
 }
@@ -52,15 +54,26 @@ mod tests {
     }
 
     impl AsyncWrite for Calls {
-        fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        fn poll_write(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+            bytes: &[u8],
+        ) -> Poll<io::Result<usize>> {
             let count = bytes.len().min(self.room);
             self.calls.push((count, false));
             self.bytes.extend_from_slice(&bytes[..count]);
             Poll::Ready(Ok(count))
         }
 
-        fn poll_write_vectored(mut self: Pin<&mut Self>, _: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
-            let bytes: Vec<u8> = slices.iter().flat_map(|slice| slice.iter().copied()).collect();
+        fn poll_write_vectored(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+            slices: &[IoSlice<'_>],
+        ) -> Poll<io::Result<usize>> {
+            let bytes: Vec<u8> = slices
+                .iter()
+                .flat_map(|slice| slice.iter().copied())
+                .collect();
             let count = bytes.len().min(self.room);
             self.calls.push((count, true));
             self.bytes.extend_from_slice(&bytes[..count]);
@@ -87,11 +100,25 @@ mod tests {
             (&[200, 1024], 300, (300, false)),
         ];
         for (lengths, room, expected) in table {
-            let pieces: Vec<Vec<u8>> = lengths.iter().zip(1..).map(|(length, byte)| vec![byte; *length]).collect();
+            let pieces: Vec<Vec<u8>> = lengths
+                .iter()
+                .zip(1..)
+                .map(|(length, byte)| vec![byte; *length])
+                .collect();
             let slices: Vec<IoSlice<'_>> = pieces.iter().map(|piece| IoSlice::new(piece)).collect();
-            let mut socket = Calls { calls: Vec::new(), bytes: Vec::new(), room };
-            let written = poll_fn(|cx| poll_write_gathered(Pin::new(&mut socket), cx, &slices)).await.unwrap();
-            assert_eq!((socket.calls.as_slice(), written), ([expected].as_slice(), expected.0), "{lengths:?}");
+            let mut socket = Calls {
+                calls: Vec::new(),
+                bytes: Vec::new(),
+                room,
+            };
+            let written = poll_fn(|cx| poll_write_gathered(Pin::new(&mut socket), cx, &slices))
+                .await
+                .unwrap();
+            assert_eq!(
+                (socket.calls.as_slice(), written),
+                ([expected].as_slice(), expected.0),
+                "{lengths:?}"
+            );
             assert_eq!(socket.bytes, pieces.concat()[..written], "{lengths:?}");
         }
     }

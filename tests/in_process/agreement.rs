@@ -9,7 +9,8 @@ use http::{HeaderMap, Method};
 use raftgate::model::limits::FEATURE_LEVEL_MAX;
 use raftgate::model::spec::{PathMatchType, RouteMatch, RouteSpec, canonical, parse_route};
 use raftgate::model::{
-    Command, CommandBody, Kind, Name, Operation, Outcome, Precondition, ResourceKey, Revision, State, Timestamp, Transaction,
+    Command, CommandBody, Kind, Name, Operation, Outcome, Precondition, ResourceKey, Revision,
+    State, Timestamp, Transaction,
 };
 use raftgate::observe::{Metrics, SchedulingGap};
 use raftgate::raft::{Node, NodeOptions, RaftSettings, Transport};
@@ -27,7 +28,9 @@ const NAMES: u64 = 60;
 
 /// How many transactions the clients send in all.
 fn transactions() -> usize {
-    std::env::var("RAFTGATE_TRANSACTIONS").map_or(1_600, |count| count.parse().expect("RAFTGATE_TRANSACTIONS is a number"))
+    std::env::var("RAFTGATE_TRANSACTIONS").map_or(1_600, |count| {
+        count.parse().expect("RAFTGATE_TRANSACTIONS is a number")
+    })
 }
 
 /// Three nodes on loopback.
@@ -42,7 +45,9 @@ impl Cluster {
         for _ in 0..3 {
             listeners.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
         }
-        let addresses = listeners.iter().map(|listener| listener.local_addr().unwrap().to_string());
+        let addresses = listeners
+            .iter()
+            .map(|listener| listener.local_addr().unwrap().to_string());
         let initial_members: BTreeMap<u64, String> = (1..).zip(addresses).collect();
         let mut starts = JoinSet::new();
         let mut directories = Vec::new();
@@ -66,7 +71,10 @@ impl Cluster {
             directories.push(directory);
         }
         let nodes: BTreeMap<u64, Node> = starts.join_all().await.into_iter().collect();
-        Cluster { nodes: nodes.into_values().collect(), _directories: directories }
+        Cluster {
+            nodes: nodes.into_values().collect(),
+            _directories: directories,
+        }
     }
 }
 
@@ -96,7 +104,13 @@ fn document(value: &Value) -> Bytes {
 
 /// A random route over few hosts and paths, so that routes compete for requests.
 fn random_route(random: &mut fastrand::Rng) -> Bytes {
-    let host = [None, Some("a.test"), Some("*.a.test"), Some("x.a.test"), Some("b.test")][random.usize(..5)];
+    let host = [
+        None,
+        Some("a.test"),
+        Some("*.a.test"),
+        Some("x.a.test"),
+        Some("b.test"),
+    ][random.usize(..5)];
     let (kind, value) = [
         ("Exact", "/one"),
         ("Exact", "/one/two"),
@@ -128,32 +142,55 @@ fn random_route(random: &mut fastrand::Rng) -> Bytes {
 
 fn random_operation(random: &mut fastrand::Rng) -> Operation {
     match random.u8(..10) {
-        0..=5 => Operation::Put { key: route_key(random.u64(..NAMES)), spec: random_route(random) },
-        6..=7 => Operation::Delete { key: route_key(random.u64(..NAMES)) },
+        0..=5 => Operation::Put {
+            key: route_key(random.u64(..NAMES)),
+            spec: random_route(random),
+        },
+        6..=7 => Operation::Delete {
+            key: route_key(random.u64(..NAMES)),
+        },
         _ => {
-            let key = ResourceKey::new(Kind::Service, Name::new(&format!("service-{}", random.u8(..5))).unwrap());
+            let key = ResourceKey::new(
+                Kind::Service,
+                Name::new(&format!("service-{}", random.u8(..5))).unwrap(),
+            );
             let address = format!("127.0.0.1:{}", random.u16(1000..1005));
-            Operation::Put { key, spec: document(&json!({"endpoints": [{"address": address}]})) }
+            Operation::Put {
+                key,
+                spec: document(&json!({"endpoints": [{"address": address}]})),
+            }
         }
     }
 }
 
 /// Put, delete, conditional, several operations; many refused because of each other.
 fn random_transaction(random: &mut fastrand::Rng, known: &State) -> Transaction {
-    let operations: Vec<Operation> = (0..random.usize(1..4)).map(|_| random_operation(random)).collect();
+    let operations: Vec<Operation> = (0..random.usize(1..4))
+        .map(|_| random_operation(random))
+        .collect();
     let mut preconditions = Vec::new();
     if random.u8(..4) == 0 {
         let key = operations[0].key().clone();
-        let revision = known.get(&key).map_or(Revision::ZERO, |resource| resource.revision);
+        let revision = known
+            .get(&key)
+            .map_or(Revision::ZERO, |resource| resource.revision);
         preconditions.push(Precondition::Revision { key, revision });
     }
-    Transaction { preconditions, operations, idempotency: None }
+    Transaction {
+        preconditions,
+        operations,
+        idempotency: None,
+    }
 }
 
 fn command(transaction: Transaction) -> Command {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     let proposed_at = Timestamp(now.as_millis() as u64);
-    Command { proposed_at, actor: "test".to_owned(), body: CommandBody::Transaction(transaction) }
+    Command {
+        proposed_at,
+        actor: "test".to_owned(),
+        body: CommandBody::Transaction(transaction),
+    }
 }
 
 /// What a client saw: applied and changed, applied without a change, refused.
@@ -169,7 +206,11 @@ async fn run_client(node: Node, seed: u64) -> Counts {
     let mut counts = Counts::default();
     for _ in 0..transactions() / CLIENTS {
         let transaction = random_transaction(&mut random, &node.state());
-        match node.propose(command(transaction), deadline()).await.unwrap() {
+        match node
+            .propose(command(transaction), deadline())
+            .await
+            .unwrap()
+        {
             Outcome::Applied { changed: true, .. } => counts.changed += 1,
             Outcome::Applied { changed: false, .. } => counts.unchanged += 1,
             Outcome::Refused { .. } => counts.refused += 1,
@@ -196,25 +237,43 @@ async fn follow(node: Node, last: tokio::sync::watch::Receiver<Option<Revision>>
 async fn random_transactions_leave_one_state_and_one_table() {
     let cluster = Cluster::start().await;
     let (done, last) = tokio::sync::watch::channel(None);
-    let followers: Vec<_> = cluster.nodes.iter().map(|node| tokio::spawn(follow(node.clone(), last.clone()))).collect();
+    let followers: Vec<_> = cluster
+        .nodes
+        .iter()
+        .map(|node| tokio::spawn(follow(node.clone(), last.clone())))
+        .collect();
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {
         clients.spawn(run_client(cluster.nodes[client % 3].clone(), client as u64));
     }
-    let counts = clients.join_all().await.into_iter().fold(Counts::default(), |sum, part| Counts {
-        changed: sum.changed + part.changed,
-        unchanged: sum.unchanged + part.unchanged,
-        refused: sum.refused + part.refused,
-    });
+    let counts = clients
+        .join_all()
+        .await
+        .into_iter()
+        .fold(Counts::default(), |sum, part| Counts {
+            changed: sum.changed + part.changed,
+            unchanged: sum.unchanged + part.unchanged,
+            refused: sum.refused + part.refused,
+        });
     let mut states = Vec::new();
     for node in &cluster.nodes {
         states.push(node.read(deadline()).await.unwrap());
     }
     let state = states[0].clone();
-    assert_eq!(state.revision(), Revision(counts.changed as u64), "a revision for every change, none for others: {counts:?}");
-    assert!(counts.refused > transactions() / 20 && counts.changed > transactions() / 2, "the mix is too plain: {counts:?}");
+    assert_eq!(
+        state.revision(),
+        Revision(counts.changed as u64),
+        "a revision for every change, none for others: {counts:?}"
+    );
+    assert!(
+        counts.refused > transactions() / 20 && counts.changed > transactions() / 2,
+        "the mix is too plain: {counts:?}"
+    );
     for other in &states {
-        assert_eq!((other.digest(), other.state_digest()), (state.digest(), state.state_digest()));
+        assert_eq!(
+            (other.digest(), other.state_digest()),
+            (state.digest(), state.state_digest())
+        );
     }
     done.send_replace(Some(state.revision()));
     let scratch = Arc::new(Snapshot::build(&state));
@@ -236,7 +295,9 @@ fn compare_answers(table: &Arc<Snapshot>, scratch: &Arc<Snapshot>, state: &State
     for _ in 0..1_000 {
         let request = Request::random(&mut random);
         let answers = [table, scratch].map(|snapshot| {
-            snapshot.find(&request.view()).map(|found| (found.rule.route.as_str().to_owned(), found.match_index))
+            snapshot
+                .find(&request.view())
+                .map(|found| (found.rule.route.as_str().to_owned(), found.match_index))
         });
         let expected = scan(&rules, &request);
         assert_eq!(answers[0], expected, "by changes: {request:?}");
@@ -259,12 +320,30 @@ impl Request {
     fn random(random: &mut fastrand::Rng) -> Request {
         let mut headers = HeaderMap::new();
         if random.bool() {
-            headers.insert("x-env", ["canary", "blue", "red"][random.usize(..3)].parse().unwrap());
+            headers.insert(
+                "x-env",
+                ["canary", "blue", "red"][random.usize(..3)]
+                    .parse()
+                    .unwrap(),
+            );
         }
         Request {
             host: ["a.test", "x.a.test", "y.x.a.test", "b.test", "c.test"][random.usize(..5)],
-            path: ["/", "/one", "/one/", "/one/two", "/one/two/three", "/onetwo", "/zero/two"][random.usize(..7)],
-            query: [None, Some("debug=1"), Some("debug=0&debug=1"), Some("a=b&debug=1")][random.usize(..4)],
+            path: [
+                "/",
+                "/one",
+                "/one/",
+                "/one/two",
+                "/one/two/three",
+                "/onetwo",
+                "/zero/two",
+            ][random.usize(..7)],
+            query: [
+                None,
+                Some("debug=1"),
+                Some("debug=0&debug=1"),
+                Some("a=b&debug=1"),
+            ][random.usize(..4)],
             method: [Method::GET, Method::POST, Method::PUT][random.usize(..3)].clone(),
             headers,
         }
@@ -294,19 +373,28 @@ struct Row {
 fn all_matches(state: &State) -> Vec<Row> {
     let mut rows = Vec::new();
     for resource in state.resources_after(Kind::Route, None) {
-        let spec: RouteSpec = parse_route(&serde_json::from_slice(&resource.spec).unwrap()).unwrap().spec;
+        let spec: RouteSpec = parse_route(&serde_json::from_slice(&resource.spec).unwrap())
+            .unwrap()
+            .spec;
         let condition = spec.rules[0].matches[0].clone();
         let host = spec.hostnames.first().cloned();
         let route = resource.key.name.as_str().to_owned();
-        rows.push(Row { route, created: resource.created_revision, host, match_index: 0, condition });
+        rows.push(Row {
+            route,
+            created: resource.created_revision,
+            host,
+            match_index: 0,
+            condition,
+        });
     }
     rows
 }
 
 /// The route that answers, by looking at every one of them: the standard's order, written down once more.
 fn scan(rows: &[Row], request: &Request) -> Option<(String, usize)> {
-    let matching =
-        rows.iter().filter(|row| host_rank(row, request).is_some() && path_rank(&row.condition, request.path).is_some());
+    let matching = rows.iter().filter(|row| {
+        host_rank(row, request).is_some() && path_rank(&row.condition, request.path).is_some()
+    });
     let matching = matching.filter(|row| others_hold(&row.condition, request));
     let best = matching.min_by_key(|row| {
         let more_first = |count: usize| usize::MAX - count;
@@ -345,12 +433,17 @@ fn path_rank(condition: &RouteMatch, path: &str) -> Option<(u8, Vec<u8>, usize)>
         PathMatchType::Exact => (value == path).then(|| (0, Vec::new(), 0)),
         PathMatchType::PathTemplate => template_rank(value, path).map(|rank| (1, rank, 0)),
         PathMatchType::RegularExpression => {
-            let whole = Regex::new(&format!("^(?:{value})$")).expect("a route's expression compiles");
-            whole.is_match(path).then(|| (2, Vec::new(), usize::MAX - value.len()))
+            let whole =
+                Regex::new(&format!("^(?:{value})$")).expect("a route's expression compiles");
+            whole
+                .is_match(path)
+                .then(|| (2, Vec::new(), usize::MAX - value.len()))
         }
         PathMatchType::PathPrefix => {
             let prefix = value.trim_end_matches('/');
-            let matches = path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+            let matches = path
+                .strip_prefix(prefix)
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
             matches.then(|| (3, Vec::new(), usize::MAX - prefix.len()))
         }
     }
@@ -362,7 +455,12 @@ fn template_rank(template: &str, path: &str) -> Option<Vec<u8>> {
     for segment in template[1..].split('/') {
         if segment.starts_with("{*") {
             rank.push(2);
-            return elements.collect::<Vec<_>>().join("/").chars().next().map(|_| rank);
+            return elements
+                .collect::<Vec<_>>()
+                .join("/")
+                .chars()
+                .next()
+                .map(|_| rank);
         }
         let element = elements.next()?;
         if segment.starts_with('{') {
@@ -380,17 +478,26 @@ fn template_rank(template: &str, path: &str) -> Option<Vec<u8>> {
 }
 
 fn others_hold(condition: &RouteMatch, request: &Request) -> bool {
-    let method = condition.method.as_ref().is_none_or(|method| *method == request.method);
-    let headers = condition
-        .headers
-        .iter()
-        .all(|header| request.headers.get(&header.name).is_some_and(|value| header.value.matches(value.as_bytes())));
+    let method = condition
+        .method
+        .as_ref()
+        .is_none_or(|method| *method == request.method);
+    let headers = condition.headers.iter().all(|header| {
+        request
+            .headers
+            .get(&header.name)
+            .is_some_and(|value| header.value.matches(value.as_bytes()))
+    });
     let first = |name: &str| {
-        request.query?.split('&').filter_map(|pair| pair.split_once('=')).find(|pair| pair.0 == name).map(|pair| pair.1)
+        request
+            .query?
+            .split('&')
+            .filter_map(|pair| pair.split_once('='))
+            .find(|pair| pair.0 == name)
+            .map(|pair| pair.1)
     };
-    let query = condition
-        .query_params
-        .iter()
-        .all(|parameter| first(&parameter.name).is_some_and(|value| parameter.value.matches(value.as_bytes())));
+    let query = condition.query_params.iter().all(|parameter| {
+        first(&parameter.name).is_some_and(|value| parameter.value.matches(value.as_bytes()))
+    });
     method && headers && query
 }

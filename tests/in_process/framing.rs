@@ -104,18 +104,30 @@ fn input(choices: &mut Choices<'_>) -> Vec<u8> {
     let mut input = Vec::new();
     for _ in 0..=choices.number(3) {
         // The sound ones stand first; the others are there to be refused, and seldom, or nothing would come behind them.
-        let line = if choices.seldom() { choices.one(&LINES) } else { choices.one(&LINES[..9]) };
+        let line = if choices.seldom() {
+            choices.one(&LINES)
+        } else {
+            choices.one(&LINES[..9])
+        };
         input.extend_from_slice(line.as_bytes());
         if !choices.seldom() {
             input.extend_from_slice(b"Host: a\r\n");
         }
         for _ in 0..choices.number(3) {
-            let field = if choices.seldom() { choices.one(&FIELDS) } else { choices.one(&FIELDS[..9]) };
+            let field = if choices.seldom() {
+                choices.one(&FIELDS)
+            } else {
+                choices.one(&FIELDS[..9])
+            };
             input.extend_from_slice(field.as_bytes());
         }
         input.extend_from_slice(b"\r\n");
         for _ in 0..choices.number(3) {
-            let body = if choices.seldom() { choices.one(&BODIES) } else { choices.one(&BODIES[..9]) };
+            let body = if choices.seldom() {
+                choices.one(&BODIES)
+            } else {
+                choices.one(&BODIES[..9])
+            };
             input.extend_from_slice(body.as_bytes());
         }
         if choices.seldom() {
@@ -144,15 +156,29 @@ fn follow(input: &[u8], sizes: &[usize]) -> Followed {
         let end = input.len().min(at + sizes.next().unwrap_or(1).max(1));
         if let Err(refusal) = follower.follow(&input[at..end]) {
             assert!(refusal.passed <= end - at);
-            let again = follower.follow(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap_err();
-            assert_eq!((again.passed, again.flaw), (0, refusal.flaw), "a refusal is not the end");
+            let again = follower
+                .follow(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+                .unwrap_err();
+            assert_eq!(
+                (again.passed, again.flaw),
+                (0, refusal.flaw),
+                "a refusal is not the end"
+            );
             let passed = at + refusal.passed;
             let flaw = Some(refusal.flaw);
-            return Followed { passed, flaw, heads: follower.heads() };
+            return Followed {
+                passed,
+                flaw,
+                heads: follower.heads(),
+            };
         }
         at = end;
     }
-    Followed { passed: at, flaw: None, heads: follower.heads() }
+    Followed {
+        passed: at,
+        flaw: None,
+        heads: follower.heads(),
+    }
 }
 
 /// Where each message that came to its end does so.
@@ -183,11 +209,18 @@ async fn read(input: &[u8]) -> (Vec<Seen>, bool) {
         async move {
             let (head, body) = request.into_parts();
             let line = format!("{} {} {:?}", head.method, head.uri, head.version);
-            let is_kept = head.version == http::Version::HTTP_11 && head.method != http::Method::CONNECT;
+            let is_kept =
+                head.version == http::Version::HTTP_11 && head.method != http::Method::CONNECT;
             // A body that breaks off is none: the message has not come to its end.
             if let Ok(body) = body.collect().await {
                 let trailers = body.trailers().cloned();
-                sink.lock().unwrap().push(Seen { line, fields: head.headers, body: body.to_bytes(), trailers, is_kept });
+                sink.lock().unwrap().push(Seen {
+                    line,
+                    fields: head.headers,
+                    body: body.to_bytes(),
+                    trailers,
+                    is_kept,
+                });
             }
             Ok::<_, Infallible>(Response::new(Empty::<Bytes>::new()))
         }
@@ -196,8 +229,14 @@ async fn read(input: &[u8]) -> (Vec<Seen>, bool) {
     client.write_all(input).await.unwrap();
     client.shutdown().await.unwrap();
     let mut builder = http1::Builder::new();
-    builder.half_close(true).header_read_timeout(None).max_headers(100).max_header_size(HEAD_BYTES_MAX);
-    let served = builder.serve_connection(TokioIo::new(server), service).await;
+    builder
+        .half_close(true)
+        .header_read_timeout(None)
+        .max_headers(100)
+        .max_header_size(HEAD_BYTES_MAX);
+    let served = builder
+        .serve_connection(TokioIo::new(server), service)
+        .await;
     let refused = served.is_err_and(|error| error.is_parse() || error.is_parse_too_large());
     let mut answers = Vec::new();
     client.read_to_end(&mut answers).await.unwrap();
@@ -210,15 +249,25 @@ fn compare(input: &[u8], sizes: &[usize]) {
     let single = follow(input, &[1]);
     let pieces = follow(input, sizes);
     for other in [&single, &pieces] {
-        assert_eq!(whole.flaw, other.flaw, "{} in pieces of {sizes:?}", input.escape_ascii());
+        assert_eq!(
+            whole.flaw,
+            other.flaw,
+            "{} in pieces of {sizes:?}",
+            input.escape_ascii()
+        );
         // Of a message that is there as a whole nothing passes.
-        assert!(other.passed >= whole.passed && other.heads - whole.heads <= 1, "less is passed of pieces");
+        assert!(
+            other.passed >= whole.passed && other.heads - whole.heads <= 1,
+            "less is passed of pieces"
+        );
     }
     // All of what was passed byte by byte is sound, and a message that had begun is not completed.
     let passed = &input[..single.passed];
     let ends = ends(passed);
     let sound = &input[..ends.last().copied().unwrap_or(0)];
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap();
     runtime.block_on(async {
         let mut expected = Vec::new();
         let mut start = 0;
@@ -232,7 +281,10 @@ fn compare(input: &[u8], sizes: &[usize]) {
             start = *end;
         }
         let under_way = single.heads - expected.len() as u64;
-        assert!(under_way <= 1, "{under_way} messages have a head and no end");
+        assert!(
+            under_way <= 1,
+            "{under_way} messages have a head and no end"
+        );
         COMPARED.fetch_add(expected.len(), Ordering::Relaxed);
         if let Some(last) = expected.iter().position(|seen| !seen.is_kept) {
             expected.truncate(last + 1);
@@ -247,15 +299,19 @@ fn compare(input: &[u8], sizes: &[usize]) {
 
 #[test]
 fn the_library_reads_what_was_followed() {
-    check!().with_test_time(time()).with_max_len(1024).with_generator((produce::<bool>(), bytes(512), bytes(8))).for_each(
-        |(is_wild, bytes, sizes)| {
-            let sizes: Vec<usize> = std::iter::once(3).chain(sizes.iter().map(|size| usize::from(*size) / 4)).collect();
+    check!()
+        .with_test_time(time())
+        .with_max_len(1024)
+        .with_generator((produce::<bool>(), bytes(512), bytes(8)))
+        .for_each(|(is_wild, bytes, sizes)| {
+            let sizes: Vec<usize> = std::iter::once(3)
+                .chain(sizes.iter().map(|size| usize::from(*size) / 4))
+                .collect();
             match is_wild {
                 true => compare(bytes, &sizes),
                 false => compare(&input(&mut Choices(bytes)), &sizes),
             }
-        },
-    );
+        });
     let compared = COMPARED.load(Ordering::Relaxed);
     assert!(compared >= 100, "only {compared} messages were compared");
 }

@@ -18,8 +18,16 @@ async fn single_node(more_config: &str) -> Cluster {
 }
 
 fn check(file: &Path, options: &[&str]) -> (Option<i32>, String) {
-    let output = bare(env!("CARGO_BIN_EXE_raftgate")).arg("check").args(options).arg(file).output().unwrap();
-    (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    let output = bare(env!("CARGO_BIN_EXE_raftgate"))
+        .arg("check")
+        .args(options)
+        .arg(file)
+        .output()
+        .unwrap();
+    (
+        output.status.code(),
+        String::from_utf8(output.stderr).unwrap(),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -28,21 +36,35 @@ async fn a_page_of_another_origin_cannot_roll_back() {
     let cluster = single_node("").await;
     let node = &cluster.nodes[0];
     let backend = Backend::start("a page").await;
-    cluster.put(0, "/v1/services/page", &backend.service()).await;
+    cluster
+        .put(0, "/v1/services/page", &backend.service())
+        .await;
     cluster.put(0, "/v1/routes/page", &route("/", "page")).await;
     let post_from = |page: String| {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
         let mut browser = bare("node");
-        browser.arg(root.join("tests/fixtures/cross_origin.mjs")).arg(root.join("target/clients"));
-        let output = browser.args(["/usr/bin/chromium", &node.admin(""), &page]).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        browser
+            .arg(root.join("tests/fixtures/cross_origin.mjs"))
+            .arg(root.join("target/clients"));
+        let output = browser
+            .args(["/usr/bin/chromium", &node.admin(""), &page])
+            .output()
+            .unwrap();
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         String::from_utf8(output.stdout).unwrap()
     };
     assert_eq!(post_from(node.proxy("/")), "403\n");
     assert!(cluster.get(0, "/v1/routes/page").await.is_some());
     // The same request works from the API's own origin.
     assert_eq!(post_from(node.admin("/livez")), "200\n");
-    assert_eq!(cluster.get(0, "/v1/routes").await.unwrap()["items"], json!([]));
+    assert_eq!(
+        cluster.get(0, "/v1/routes").await.unwrap()["items"],
+        json!([])
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -59,35 +81,73 @@ async fn a_placeholder_token_opens_nothing() {
     };
     eventually("the start logs an error", || is_logged("token is rejected")).await;
     node.signal(Signal::HUP);
-    eventually("the reload is refused", || is_logged("configuration refused")).await;
+    eventually("the reload is refused", || {
+        is_logged("configuration refused")
+    })
+    .await;
     let (code, text) = check(&node.config_file(), &[]);
-    assert!(code == Some(1) && text.contains("is a placeholder"), "{text}");
+    assert!(
+        code == Some(1) && text.contains("is a placeholder"),
+        "{text}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn strict_commands_fail_on_warnings() {
     let cluster = single_node("").await;
-    cluster.put(0, "/v1/services/a", &json!({"endpoints": [{"address": "127.0.0.1:1"}]})).await;
+    cluster
+        .put(
+            0,
+            "/v1/services/a",
+            &json!({"endpoints": [{"address": "127.0.0.1:1"}]}),
+        )
+        .await;
     let file = cluster.path().join("route.json");
-    let write = |path| fs::write(&file, json!({"kind": "Route", "name": "a", "spec": route(path, "a")}).to_string()).unwrap();
+    let write = |path| {
+        fs::write(
+            &file,
+            json!({"kind": "Route", "name": "a", "spec": route(path, "a")}).to_string(),
+        )
+        .unwrap()
+    };
     let apply = format!("apply --strict -f {}", file.display());
     write("/admin/:id");
     assert_eq!(check(&file, &[]).0, Some(0));
-    for (code, text) in [check(&file, &["--strict"]), cluster.command(0, &apply).await] {
-        assert!(code == Some(1) && text.contains("route.json") && text.contains("\"/admin/{id}\""), "{text}");
+    for (code, text) in [
+        check(&file, &["--strict"]),
+        cluster.command(0, &apply).await,
+    ] {
+        assert!(
+            code == Some(1) && text.contains("route.json") && text.contains("\"/admin/{id}\""),
+            "{text}"
+        );
     }
     write("/admin");
-    let (code, text) = cluster.command(0, &format!("{apply} --gateway unused")).await;
+    let (code, text) = cluster
+        .command(0, &format!("{apply} --gateway unused"))
+        .await;
     assert!(code == Some(1) && text.contains("--strict"), "{text}");
-    assert_eq!(cluster.get(0, "/v1/routes").await.unwrap()["items"], json!([]));
-    assert_eq!((check(&file, &["--strict"]).0, cluster.command(0, &apply).await.0), (Some(0), Some(0)));
+    assert_eq!(
+        cluster.get(0, "/v1/routes").await.unwrap()["items"],
+        json!([])
+    );
+    assert_eq!(
+        (
+            check(&file, &["--strict"]).0,
+            cluster.command(0, &apply).await.0
+        ),
+        (Some(0), Some(0))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_in_the_wrong_place_is_not_printed() {
     let cluster = single_node("").await;
     let (_, created) = cluster.command(0, "consumer key acme").await;
-    let generated = created.lines().find(|line| line.starts_with("rg_")).unwrap();
+    let generated = created
+        .lines()
+        .find(|line| line.starts_with("rg_"))
+        .unwrap();
     for key in [generated, "0123456789abcdef0123456789abcdef"] {
         for command in [
             "consumer revoke acme KEY",
@@ -104,9 +164,16 @@ async fn a_key_in_the_wrong_place_is_not_printed() {
         }
         let file = cluster.path().join("wrong.toml");
         for tokens in ["\"KEY\"", "[\"KEY\"]", "[{name = \"a\", token = KEY}]"] {
-            fs::write(&file, format!("[admin]\ntokens = {}\n", tokens.replace("KEY", key))).unwrap();
+            fs::write(
+                &file,
+                format!("[admin]\ntokens = {}\n", tokens.replace("KEY", key)),
+            )
+            .unwrap();
             let (code, text) = check(&file, &[]);
-            assert!(code == Some(1) && text.contains("tokens") && !text.contains(key), "{text}");
+            assert!(
+                code == Some(1) && text.contains("tokens") && !text.contains(key),
+                "{text}"
+            );
         }
     }
 }
@@ -118,14 +185,36 @@ async fn a_deleted_route_loses_its_metric_series() {
     cluster.put(0, "/v1/services/a", &backend.service()).await;
     for name in ["kept", "gone"] {
         let path = format!("/{name}");
-        cluster.put(0, &format!("/v1/routes/{name}"), &route(&path, "a")).await;
-        cluster.client.get(cluster.nodes[0].proxy(&path)).send().await.unwrap().text().await.unwrap();
+        cluster
+            .put(0, &format!("/v1/routes/{name}"), &route(&path, "a"))
+            .await;
+        cluster
+            .client
+            .get(cluster.nodes[0].proxy(&path))
+            .send()
+            .await
+            .unwrap()
+            .text()
+            .await
+            .unwrap();
     }
     let has_series = async |expected: [bool; 2]| {
-        let text = cluster.client.get(cluster.nodes[0].admin("/metrics")).send().await.ok()?.text().await.ok()?;
-        (["route=\"kept\"", "route=\"gone\""].map(|label| text.contains(label)) == expected).then_some(())
+        let text = cluster
+            .client
+            .get(cluster.nodes[0].admin("/metrics"))
+            .send()
+            .await
+            .ok()?
+            .text()
+            .await
+            .ok()?;
+        (["route=\"kept\"", "route=\"gone\""].map(|label| text.contains(label)) == expected)
+            .then_some(())
     };
     eventually("both routes are counted", || has_series([true, true])).await;
-    cluster.call(0, Method::DELETE, "/v1/routes/gone", &json!(null)).await.unwrap();
+    cluster
+        .call(0, Method::DELETE, "/v1/routes/gone", &json!(null))
+        .await
+        .unwrap();
     eventually("the series are freed", || has_series([true, false])).await;
 }

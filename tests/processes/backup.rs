@@ -8,13 +8,24 @@ use std::process::Stdio;
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 
-use crate::harness::{Backend, Cluster, Traffic, bare, eventually, expect_body, route, wait_for_answers};
+use crate::harness::{
+    Backend, Cluster, Traffic, bare, eventually, expect_body, route, wait_for_answers,
+};
 use crate::writer::{Writer, admin_bases};
 
 /// Runs `raftgate restore` with a node's configuration.
 fn restore(config: &Path, backup: &Path) -> (Option<i32>, String) {
-    let output = bare(env!("CARGO_BIN_EXE_raftgate")).arg("restore").arg(backup).arg("--config").arg(config).output().unwrap();
-    (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    let output = bare(env!("CARGO_BIN_EXE_raftgate"))
+        .arg("restore")
+        .arg(backup)
+        .arg("--config")
+        .arg(config)
+        .output()
+        .unwrap();
+    (
+        output.status.code(),
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+    )
 }
 
 /// What a table of `/v1/cluster` or `/v1/table` says under `key`.
@@ -26,23 +37,44 @@ async fn told(cluster: &Cluster, index: usize, path: &str, key: &str) -> Value {
 async fn a_backup_under_load_is_one_revision_and_begins_a_new_cluster() {
     let cluster = Cluster::start().await;
     let backend = Backend::start("backend").await;
-    cluster.put(0, "/v1/services/backend", &backend.service()).await;
-    cluster.put(0, "/v1/routes/kept", &route("/kept", "backend")).await;
+    cluster
+        .put(0, "/v1/services/backend", &backend.service())
+        .await;
+    cluster
+        .put(0, "/v1/routes/kept", &route("/kept", "backend"))
+        .await;
     // Two routes for one path: the older one answers, so that ages must come through a backup.
-    cluster.put(0, "/v1/routes/z-older", &route("/same", "backend")).await;
-    cluster.put(0, "/v1/routes/a-younger", &route("/same", "missing")).await;
+    cluster
+        .put(0, "/v1/routes/z-older", &route("/same", "backend"))
+        .await;
+    cluster
+        .put(0, "/v1/routes/a-younger", &route("/same", "missing"))
+        .await;
     let writer = Writer::start(admin_bases(&cluster));
     writer.wait_for(30).await;
     let file = cluster.path().join("all.backup");
-    let (code, text) = cluster.command(1, &format!("backup {}", file.display())).await;
+    let (code, text) = cluster
+        .command(1, &format!("backup {}", file.display()))
+        .await;
     assert!(code == Some(0) && text.contains("revision "), "{text}");
     writer.wait_for(30).await;
     let acknowledged = writer.finish().await;
     let last = *acknowledged.revisions.iter().max().unwrap();
     cluster.wait_agreement(&[0, 1, 2], last).await;
-    let revision: u64 = text.rsplit("revision ").next().unwrap().split(',').next().unwrap().parse().unwrap();
+    let revision: u64 = text
+        .rsplit("revision ")
+        .next()
+        .unwrap()
+        .split(',')
+        .next()
+        .unwrap()
+        .parse()
+        .unwrap();
     assert!(revision < last, "{revision}, {last}");
-    let entry = cluster.get(2, &format!("/v1/revisions/{revision}")).await.unwrap();
+    let entry = cluster
+        .get(2, &format!("/v1/revisions/{revision}"))
+        .await
+        .unwrap();
 
     // Several into one file, by way of a link that is there already: one of them is there, whole, and the link is still one.
     let (link, device) = (cluster.path().join("link"), cluster.path().join("device"));
@@ -57,46 +89,100 @@ async fn a_backup_under_load_is_one_revision_and_begins_a_new_cluster() {
     assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
     assert!(raftgate::store::Backup::read(&link).is_ok());
     assert_eq!(cluster.command(0, &into(&device)).await.0, Some(0));
-    assert!(!fs::metadata("/dev/null").unwrap().is_file(), "a device stays one");
-    assert_eq!(cluster.command(0, &into(cluster.path())).await.0, Some(1), "a directory is none");
-    let names: Vec<_> = fs::read_dir(cluster.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    assert!(!names.iter().any(|name| name.to_string_lossy().ends_with(".part")), "{names:?}");
+    assert!(
+        !fs::metadata("/dev/null").unwrap().is_file(),
+        "a device stays one"
+    );
+    assert_eq!(
+        cluster.command(0, &into(cluster.path())).await.0,
+        Some(1),
+        "a directory is none"
+    );
+    let names: Vec<_> = fs::read_dir(cluster.path())
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name())
+        .collect();
+    assert!(
+        !names
+            .iter()
+            .any(|name| name.to_string_lossy().ends_with(".part")),
+        "{names:?}"
+    );
 
     // Neither a directory with something in it nor half of a backup.
     let (code, text) = restore(&cluster.nodes[0].config_file(), &file);
-    assert!(code == Some(1) && text.contains("it is not empty"), "{text}");
+    assert!(
+        code == Some(1) && text.contains("it is not empty"),
+        "{text}"
+    );
     let mut new = Cluster::prepare();
     let bytes = fs::read(&file).unwrap();
     let half = new.path().join("half.backup");
     fs::write(&half, &bytes[..bytes.len() - 1]).unwrap();
     let (code, text) = restore(&new.nodes[0].config_file(), &half);
-    assert!(code == Some(1) && text.contains("half.backup") && text.contains("cut short"), "{text}");
+    assert!(
+        code == Some(1) && text.contains("half.backup") && text.contains("cut short"),
+        "{text}"
+    );
     assert!(!new.nodes[0].data_dir().exists());
 
     let (code, text) = restore(&new.nodes[0].config_file(), &file);
-    assert!(code == Some(0) && text.contains(&format!("at revision {revision} with")), "{text}");
+    assert!(
+        code == Some(0) && text.contains(&format!("at revision {revision} with")),
+        "{text}"
+    );
     new.nodes[0].start();
     new.wait_ready(0).await;
     let table = new.wait_agreement(&[0], revision).await;
-    assert_eq!(table, (revision, entry["digest"].as_str().unwrap().to_owned()), "what the old cluster had at that revision");
-    assert_ne!(told(&new, 0, "/v1/cluster", "clusterId").await, told(&cluster, 0, "/v1/cluster", "clusterId").await);
-    assert_eq!(new.get(0, &format!("/v1/revisions/{revision}")).await.unwrap(), entry, "history comes with it");
+    assert_eq!(
+        table,
+        (revision, entry["digest"].as_str().unwrap().to_owned()),
+        "what the old cluster had at that revision"
+    );
+    assert_ne!(
+        told(&new, 0, "/v1/cluster", "clusterId").await,
+        told(&cluster, 0, "/v1/cluster", "clusterId").await
+    );
+    assert_eq!(
+        new.get(0, &format!("/v1/revisions/{revision}"))
+            .await
+            .unwrap(),
+        entry,
+        "history comes with it"
+    );
 
     // Other nodes join, and what the old cluster's routes said is served by all.
     let joined = new.join(0);
     new.wait_ready(joined).await;
-    let after = new.put(joined, "/v1/routes/after", &route("/after", "backend")).await;
+    let after = new
+        .put(joined, "/v1/routes/after", &route("/after", "backend"))
+        .await;
     assert_eq!(after, revision + 1);
     new.wait_agreement(&[0, joined], after).await;
-    let paths = [(0, "/kept"), (0, "/same"), (joined, "/kept"), (joined, "/same"), (joined, "/after")];
-    let traffic = paths.map(|(index, path)| Traffic::start(new.nodes[index].proxy(path), expect_body("backend")));
+    let paths = [
+        (0, "/kept"),
+        (0, "/same"),
+        (joined, "/kept"),
+        (joined, "/same"),
+        (joined, "/after"),
+    ];
+    let traffic = paths
+        .map(|(index, path)| Traffic::start(new.nodes[index].proxy(path), expect_body("backend")));
     wait_for_answers(&traffic, 20).await;
     for traffic in traffic {
         let (good, failures) = traffic.finish().await;
-        assert!(failures.is_empty(), "{} of {good} failed: {:?}", failures.len(), failures.first());
+        assert!(
+            failures.is_empty(),
+            "{} of {good} failed: {:?}",
+            failures.len(),
+            failures.first()
+        );
     }
     // From its own disk as well.
-    assert_eq!([joined, 0].map(|index| new.nodes[index].stop()), [Some(0); 2]);
+    assert_eq!(
+        [joined, 0].map(|index| new.nodes[index].stop()),
+        [Some(0); 2]
+    );
     new.nodes[0].start();
     new.nodes[joined].start();
     new.wait_ready(0).await;
@@ -106,48 +192,100 @@ async fn a_backup_under_load_is_one_revision_and_begins_a_new_cluster() {
     let mut cluster = cluster;
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
-    let request = cluster.client.get(cluster.nodes[0].admin("/v1/backup")).header("raftgate-timeout", "1s");
+    let request = cluster
+        .client
+        .get(cluster.nodes[0].admin("/v1/backup"))
+        .header("raftgate-timeout", "1s");
     let refused = request.send().await.unwrap();
     assert_eq!(refused.status(), StatusCode::SERVICE_UNAVAILABLE);
     assert!(refused.text().await.unwrap().contains("consistency=local"));
-    let (code, text) = cluster.command(0, &format!("backup --local {}", half.display())).await;
-    assert!(code == Some(0) && text.contains(&format!("revision {last}, ")), "{text}");
-    assert_eq!(json!(last), told(&cluster, 0, "/v1/revisions?consistency=local&limit=1", "items").await[0]["revision"]);
+    let (code, text) = cluster
+        .command(0, &format!("backup --local {}", half.display()))
+        .await;
+    assert!(
+        code == Some(0) && text.contains(&format!("revision {last}, ")),
+        "{text}"
+    );
+    assert_eq!(
+        json!(last),
+        told(
+            &cluster,
+            0,
+            "/v1/revisions?consistency=local&limit=1",
+            "items"
+        )
+        .await[0]["revision"]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_goes_on_at_another_node_and_a_rollback_is_live_everywhere() {
     let mut cluster = Cluster::start().await;
-    cluster.put(1, "/v1/services/a", &json!({"endpoints": []})).await;
+    cluster
+        .put(1, "/v1/services/a", &json!({"endpoints": []}))
+        .await;
     let (_, first) = cluster.wait_agreement(&[0, 1, 2], 1).await;
     let printed = cluster.path().join("watched");
-    let servers = format!("{},{}", cluster.nodes[0].admin(""), cluster.nodes[1].admin(""));
+    let servers = format!(
+        "{},{}",
+        cluster.nodes[0].admin(""),
+        cluster.nodes[1].admin("")
+    );
     let mut command = bare(env!("CARGO_BIN_EXE_raftgate"));
-    command.args(["watch", "--from", "0", "-o", "json", "--server", &servers]).stdin(Stdio::null()).stderr(Stdio::null());
-    let mut watching = command.stdout(File::create(&printed).unwrap()).spawn().unwrap();
+    command
+        .args(["watch", "--from", "0", "-o", "json", "--server", &servers])
+        .stdin(Stdio::null())
+        .stderr(Stdio::null());
+    let mut watching = command
+        .stdout(File::create(&printed).unwrap())
+        .spawn()
+        .unwrap();
     let told = || -> Vec<u64> {
         let text = fs::read_to_string(&printed).unwrap();
-        text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()?["revision"].as_u64()).collect()
+        text.lines()
+            .filter_map(|line| serde_json::from_str::<Value>(line).ok()?["revision"].as_u64())
+            .collect()
     };
     let mut last = 1;
     for number in 0..60 {
         if number == 30 {
-            eventually("it is watched", || async { (told().len() > 10).then_some(()) }).await;
+            eventually("it is watched", || async {
+                (told().len() > 10).then_some(())
+            })
+            .await;
             assert_eq!(cluster.nodes[0].stop(), Some(0));
         }
-        last = cluster.put(1, &format!("/v1/routes/r{number}"), &route("/x", "a")).await;
+        last = cluster
+            .put(1, &format!("/v1/routes/r{number}"), &route("/x", "a"))
+            .await;
     }
-    eventually("all of it was told", || async { (told().last() == Some(&last)).then_some(()) }).await;
+    eventually("all of it was told", || async {
+        (told().last() == Some(&last)).then_some(())
+    })
+    .await;
     watching.kill().unwrap();
     watching.wait().unwrap();
-    assert!(told().into_iter().eq(1..=last), "each once, in order: {:?}", told());
+    assert!(
+        told().into_iter().eq(1..=last),
+        "each once, in order: {:?}",
+        told()
+    );
 
     cluster.nodes[0].start();
     cluster.wait_ready(0).await;
     let (code, text) = cluster.command(0, "rollback 1 --wait").await;
     assert!(code == Some(0) && text.contains("live on 3 of 3"), "{text}");
     let (revision, now) = cluster.wait_agreement(&[0, 1, 2], last + 1).await;
-    assert_eq!((revision, now), (last + 1, first), "the resources are those of revision 1, to the byte");
-    let (code, text) = cluster.command(2, &format!("history {}..{}", last + 1, 1)).await;
-    assert_eq!((code, text.trim()), (Some(0), format!("from revision {} to 1", last + 1).as_str()));
+    assert_eq!(
+        (revision, now),
+        (last + 1, first),
+        "the resources are those of revision 1, to the byte"
+    );
+    let (code, text) = cluster
+        .command(2, &format!("history {}..{}", last + 1, 1))
+        .await;
+    assert_eq!(
+        (code, text.trim()),
+        (Some(0), format!("from revision {} to 1", last + 1).as_str())
+    );
 }

@@ -18,14 +18,25 @@ async fn posts_a_minute_apart_meet_no_closing_connection() {
     cluster.put(0, "/v1/services/s", &backend.service()).await;
     cluster.put(0, "/v1/routes/r", &route("/", "s")).await;
     let post_twice = async |pause: Duration| {
-        let stream = TcpStream::connect((cluster.nodes[0].host.as_str(), 8081)).await.unwrap();
+        let stream = TcpStream::connect((cluster.nodes[0].host.as_str(), 8081))
+            .await
+            .unwrap();
         let (mut sender, connection) = handshake(TokioIo::new(stream)).await.unwrap();
         tokio::spawn(connection);
         for pause in [Duration::ZERO, pause] {
             tokio::time::sleep(pause).await;
-            let request = Request::post("/").header("host", "shop.test").body("{}".to_owned()).unwrap();
-            let status = sender.send_request(request).await.map(|response| response.status());
-            assert!(status.as_ref().is_ok_and(|status| *status == 200), "after {pause:?}: {status:?}");
+            let request = Request::post("/")
+                .header("host", "shop.test")
+                .body("{}".to_owned())
+                .unwrap();
+            let status = sender
+                .send_request(request)
+                .await
+                .map(|response| response.status());
+            assert!(
+                status.as_ref().is_ok_and(|status| *status == 200),
+                "after {pause:?}: {status:?}"
+            );
         }
     };
     // From 59.5 s to 62.5 s.

@@ -11,7 +11,11 @@ use crate::harness::bare;
 
 /// Runs `raftgate certs`, which must succeed; gives what it said.
 pub(crate) fn certs(arguments: &[&str]) -> String {
-    let output = bare(env!("CARGO_BIN_EXE_raftgate")).arg("certs").args(arguments).output().unwrap();
+    let output = bare(env!("CARGO_BIN_EXE_raftgate"))
+        .arg("certs")
+        .args(arguments)
+        .output()
+        .unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert!(output.status.success(), "certs {arguments:?}: {text}");
     text
@@ -41,17 +45,45 @@ impl Authority {
 
     /// Makes a node's certificate anew, and puts it where the node reads it.
     pub(crate) fn certify(&self, id: usize, host: &str, tls: &Path) {
-        certs(&["node", &id.to_string(), "--host", host, "--cluster", "test", "--force", "--dir", self.dir.to_str().unwrap()]);
-        for (from, to) in [(format!("node{id}-key.pem"), "node-key.pem"), (format!("node{id}.pem"), "node.pem")] {
-            replace(&tls.join(to), &fs::read_to_string(self.path(&from)).unwrap());
+        certs(&[
+            "node",
+            &id.to_string(),
+            "--host",
+            host,
+            "--cluster",
+            "test",
+            "--force",
+            "--dir",
+            self.dir.to_str().unwrap(),
+        ]);
+        for (from, to) in [
+            (format!("node{id}-key.pem"), "node-key.pem"),
+            (format!("node{id}.pem"), "node.pem"),
+        ] {
+            replace(
+                &tls.join(to),
+                &fs::read_to_string(self.path(&from)).unwrap(),
+            );
         }
     }
 
     /// Calls of HTTPS as `tester`, or as nobody.
     pub(crate) fn client(&self, is_known: bool) -> Client {
-        let identity = is_known.then(|| (self.path("client-tester.pem"), self.path("client-tester-key.pem")));
-        let files = ClientFiles { ca: Some(self.path("ca.pem")), system: false, identity };
-        builder(&files).timeout(Duration::from_secs(20)).build().unwrap()
+        let identity = is_known.then(|| {
+            (
+                self.path("client-tester.pem"),
+                self.path("client-tester-key.pem"),
+            )
+        });
+        let files = ClientFiles {
+            ca: Some(self.path("ca.pem")),
+            system: false,
+            identity,
+        };
+        builder(&files)
+            .timeout(Duration::from_secs(20))
+            .build()
+            .unwrap()
     }
 
     /// The command line's settings for the same.
@@ -66,7 +98,9 @@ impl Authority {
 
 /// Calls of HTTP and HTTPS. The library knows no provider of cryptography by itself.
 pub(crate) fn builder(files: &ClientFiles) -> ClientBuilder {
-    Client::builder().tls_backend_preconfigured(client_config(files).unwrap()).no_proxy()
+    Client::builder()
+        .tls_backend_preconfigured(client_config(files).unwrap())
+        .no_proxy()
 }
 
 /// Replaces a file as a whole.
@@ -80,5 +114,8 @@ pub(crate) fn replace(path: &Path, text: &str) {
 pub(crate) fn settings(tls: &Path) -> (String, String) {
     let [ca, cert, key] = ["ca.pem", "node.pem", "node-key.pem"].map(|name| tls.join(name));
     let peer = format!("tls = {{ ca = {ca:?}, cert = {cert:?}, key = {key:?} }}\n");
-    (peer, format!("tls = {{ cert = {cert:?}, key = {key:?}, client_ca = {ca:?} }}\n"))
+    (
+        peer,
+        format!("tls = {{ cert = {cert:?}, key = {key:?}, client_ca = {ca:?} }}\n"),
+    )
 }

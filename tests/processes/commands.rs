@@ -24,7 +24,10 @@ const SERVICE_LINKS: [(&str, &str); 9] = [
 async fn start() -> Cluster {
     let mut cluster = Cluster::prepare();
     for node in &mut cluster.nodes {
-        node.environment = SERVICE_LINKS.iter().map(|(name, value)| (*name, value.into())).collect();
+        node.environment = SERVICE_LINKS
+            .iter()
+            .map(|(name, value)| (*name, value.into()))
+            .collect();
         node.start();
     }
     for index in 0..3 {
@@ -40,13 +43,29 @@ async fn succeeds(cluster: &Cluster, arguments: &str) -> String {
 }
 
 async fn spec(cluster: &Cluster, path: &str) -> Value {
-    cluster.get(0, path).await.unwrap_or_else(|| panic!("{path} does not exist"))["spec"].clone()
+    cluster
+        .get(0, path)
+        .await
+        .unwrap_or_else(|| panic!("{path} does not exist"))["spec"]
+        .clone()
 }
 
 /// Waits until `node` gives this status and body for a host and path.
-async fn serves(cluster: &Cluster, node: &Node, host: &str, path: &str, expected: (StatusCode, &str)) {
+async fn serves(
+    cluster: &Cluster,
+    node: &Node,
+    host: &str,
+    path: &str,
+    expected: (StatusCode, &str),
+) {
     eventually(&format!("{host}{path} is {expected:?}"), || async {
-        let answer = cluster.client.get(node.proxy(path)).header("host", host).send().await.ok()?;
+        let answer = cluster
+            .client
+            .get(node.proxy(path))
+            .header("host", host)
+            .send()
+            .await
+            .ok()?;
         let status = answer.status();
         let text = answer.text().await.ok()?;
         (status == expected.0 && (text == expected.1 || !status.is_success())).then_some(())
@@ -58,30 +77,86 @@ async fn serves(cluster: &Cluster, node: &Node, host: &str, path: &str, expected
 async fn a_route_changes_in_what_is_named_alone() {
     let cluster = start().await;
     let (java, py) = (Backend::start("java").await, Backend::start("py").await);
-    succeeds(&cluster, &format!("route set orders --host shop.test --path /orders --to {}", java.address)).await;
+    succeeds(
+        &cluster,
+        &format!(
+            "route set orders --host shop.test --path /orders --to {}",
+            java.address
+        ),
+    )
+    .await;
     cluster.put(0, "/v1/services/py", &py.service()).await;
     let text = succeeds(&cluster, "route set orders --to py").await;
-    assert!(text.contains("path: /orders (unchanged)") && text.contains("service: orders -> py"), "{text}");
+    assert!(
+        text.contains("path: /orders (unchanged)") && text.contains("service: orders -> py"),
+        "{text}"
+    );
     for node in &cluster.nodes {
-        serves(&cluster, node, "shop.test", "/orders/1", (StatusCode::OK, "py")).await;
-        serves(&cluster, node, "shop.test", "/users", (StatusCode::NOT_FOUND, "")).await;
-        serves(&cluster, node, "other.test", "/orders/1", (StatusCode::NOT_FOUND, "")).await;
+        serves(
+            &cluster,
+            node,
+            "shop.test",
+            "/orders/1",
+            (StatusCode::OK, "py"),
+        )
+        .await;
+        serves(
+            &cluster,
+            node,
+            "shop.test",
+            "/users",
+            (StatusCode::NOT_FOUND, ""),
+        )
+        .await;
+        serves(
+            &cluster,
+            node,
+            "other.test",
+            "/orders/1",
+            (StatusCode::NOT_FOUND, ""),
+        )
+        .await;
     }
 
     // An address changes the endpoints of the service, and nothing else of it.
-    cluster.put(0, "/v1/services/orders", &json!({"endpoints": [{"address": java.address}], "connectTimeout": "3s"})).await;
-    succeeds(&cluster, &format!("route set orders --to {} --any-host --wait", py.address)).await;
+    cluster
+        .put(
+            0,
+            "/v1/services/orders",
+            &json!({"endpoints": [{"address": java.address}], "connectTimeout": "3s"}),
+        )
+        .await;
+    succeeds(
+        &cluster,
+        &format!("route set orders --to {} --any-host --wait", py.address),
+    )
+    .await;
     assert_eq!(
         spec(&cluster, "/v1/services/orders").await,
         json!({"endpoints": [{"address": py.address}], "connectTimeout": "3s"})
     );
-    serves(&cluster, &cluster.nodes[1], "other.test", "/orders/1", (StatusCode::OK, "py")).await;
+    serves(
+        &cluster,
+        &cluster.nodes[1],
+        "other.test",
+        "/orders/1",
+        (StatusCode::OK, "py"),
+    )
+    .await;
 
-    for (arguments, code, words) in
-        [("route set orders", 2, "--to"), ("route set new --path /new", 1, "route new does not exist: a new one needs --to")]
-    {
+    for (arguments, code, words) in [
+        ("route set orders", 2, "--to"),
+        (
+            "route set new --path /new",
+            1,
+            "route new does not exist: a new one needs --to",
+        ),
+    ] {
         let (found, text) = cluster.command(0, arguments).await;
-        assert!(found == Some(code) && text.contains(words), "{arguments}: {found:?} {text}");
+        assert!(
+            found == Some(code) && text.contains(words),
+            "{arguments}: {found:?} {text}"
+        );
     }
 }
 
@@ -95,31 +170,73 @@ async fn routes_of_two_gateways_serve_where_they_are_bound() {
         )
     };
     let file = cluster.path().join("routes.yaml");
-    fs::write(&file, route("admin", "internal", 2023) + &route("shop", "external", 2024)).unwrap();
+    fs::write(
+        &file,
+        route("admin", "internal", 2023) + &route("shop", "external", 2024),
+    )
+    .unwrap();
     let apply = format!("apply -f {}", file.display());
     let (code, text) = cluster.command(0, &apply).await;
-    assert!(code == Some(1) && text.contains("--gateway default/internal=LISTENER"), "{code:?} {text}");
-    assert_eq!(cluster.get(0, "/v1/routes").await.unwrap()["items"], json!([]));
-    let (code, text) = cluster.command(0, &format!("{apply} --gateway internl=private")).await;
-    assert!(code == Some(1) && text.contains("none of [\"internal\"] is a Gateway"), "{code:?} {text}");
-    succeeds(&cluster, &format!("{apply} --gateway internal=private --gateway external=public")).await;
-    assert_eq!(spec(&cluster, "/v1/routes/admin").await["listeners"], json!(["private"]));
-    assert_eq!(spec(&cluster, "/v1/routes/shop").await["listeners"], json!(["public"]));
+    assert!(
+        code == Some(1) && text.contains("--gateway default/internal=LISTENER"),
+        "{code:?} {text}"
+    );
+    assert_eq!(
+        cluster.get(0, "/v1/routes").await.unwrap()["items"],
+        json!([])
+    );
+    let (code, text) = cluster
+        .command(0, &format!("{apply} --gateway internl=private"))
+        .await;
+    assert!(
+        code == Some(1) && text.contains("none of [\"internal\"] is a Gateway"),
+        "{code:?} {text}"
+    );
+    succeeds(
+        &cluster,
+        &format!("{apply} --gateway internal=private --gateway external=public"),
+    )
+    .await;
+    assert_eq!(
+        spec(&cluster, "/v1/routes/admin").await["listeners"],
+        json!(["private"])
+    );
+    assert_eq!(
+        spec(&cluster, "/v1/routes/shop").await["listeners"],
+        json!(["public"])
+    );
 
     // Of two for the same requests the older one must serve, as in Kubernetes.
-    let (old, young) = (route("z-old", "external", 2023), route("a-new", "external", 2026));
+    let (old, young) = (
+        route("z-old", "external", 2023),
+        route("a-new", "external", 2026),
+    );
     let apply = format!("{apply} --gateway external=other");
     // Of several the oldest is named first: in that order they have to be applied.
-    fs::write(&file, format!("{young}{}{old}", route("m-middle", "external", 2025))).unwrap();
+    fs::write(
+        &file,
+        format!("{young}{}{old}", route("m-middle", "external", 2025)),
+    )
+    .unwrap();
     let (_, text) = cluster.command(0, &apply).await;
-    let first = text.lines().find(|line| line.contains("match the same requests")).unwrap();
+    let first = text
+        .lines()
+        .find(|line| line.contains("match the same requests"))
+        .unwrap();
     assert!(first.contains("default/z-old (created 2023"), "{text}");
     fs::write(&file, format!("{young}{old}")).unwrap();
     let (code, text) = cluster.command(0, &apply).await;
-    assert!(code == Some(1) && text.contains("apply -f - --gateway external=other`"), "{code:?} {text}");
+    assert!(
+        code == Some(1) && text.contains("apply -f - --gateway external=other`"),
+        "{code:?} {text}"
+    );
     let first = cluster.path().join("first.yaml");
     fs::write(&first, old).unwrap();
-    succeeds(&cluster, &format!("apply -f {} --gateway external=other", first.display())).await;
+    succeeds(
+        &cluster,
+        &format!("apply -f {} --gateway external=other", first.display()),
+    )
+    .await;
     let text = succeeds(&cluster, &apply).await;
     assert!(!text.contains("created 20"), "{text}");
 }

@@ -14,7 +14,11 @@ pub(crate) struct Running(Child);
 
 impl Running {
     pub(crate) fn spawn(command: &mut Command) -> Running {
-        Running(command.spawn().unwrap_or_else(|error| panic!("cannot start {command:?}: {error}")))
+        Running(
+            command
+                .spawn()
+                .unwrap_or_else(|error| panic!("cannot start {command:?}: {error}")),
+        )
     }
 }
 
@@ -27,7 +31,11 @@ impl Drop for Running {
 
 /// Returns a free port in the cluster's own subnet, for a program that cannot bind port 0.
 pub(crate) fn free_address(cluster: &Cluster) -> String {
-    TcpListener::bind((cluster.host(200), 0)).unwrap().local_addr().unwrap().to_string()
+    TcpListener::bind((cluster.host(200), 0))
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .to_string()
 }
 
 /// Returns the folder in which npm installs the tests' packages.
@@ -37,24 +45,51 @@ pub(crate) fn node_packages() -> PathBuf {
 
 fn node(script: &str) -> Command {
     let mut command = bare("node");
-    command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(script)).arg(node_packages());
+    command
+        .arg(
+            Path::new(env!("CARGO_MANIFEST_DIR"))
+                .join("tests/fixtures")
+                .join(script),
+        )
+        .arg(node_packages());
     command
 }
 
 /// Runs a script of `tests/fixtures` to its end, and returns the JSON lines that it printed.
 pub(crate) async fn node_script(script: &str, arguments: &[&str]) -> Vec<Value> {
-    let output = tokio::process::Command::from(node(script)).args(arguments).output().await.unwrap();
-    assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    let output = tokio::process::Command::from(node(script))
+        .args(arguments)
+        .output()
+        .await
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{script}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    String::from_utf8_lossy(&output.stdout)
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect()
 }
 
 /// Starts an OpenID provider, and returns it with its URL.
 pub(crate) fn provider(keys: &Path, port: u16, callback: Option<&str>) -> (Running, String) {
     let mut command = node("issuer.mjs");
-    command.arg(keys).arg(port.to_string()).args(callback).stdout(Stdio::piped()).stderr(Stdio::null());
+    command
+        .arg(keys)
+        .arg(port.to_string())
+        .args(callback)
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null());
     let mut provider = Running::spawn(&mut command);
     let mut address = String::new();
-    BufReader::new(provider.0.stdout.take().unwrap()).read_line(&mut address).unwrap();
-    assert!(!address.is_empty(), "no OpenID provider: npm install --prefix target/clients oidc-provider@9");
+    BufReader::new(provider.0.stdout.take().unwrap())
+        .read_line(&mut address)
+        .unwrap();
+    assert!(
+        !address.is_empty(),
+        "no OpenID provider: npm install --prefix target/clients oidc-provider@9"
+    );
     (provider, address.trim().to_owned())
 }

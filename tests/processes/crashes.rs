@@ -14,8 +14,15 @@ async fn kill_one(pick: impl Fn(usize) -> usize) -> Duration {
     let leader = cluster.leader(0).await;
     let victim = pick(leader);
     let survivors: Vec<usize> = (0..3).filter(|&index| index != victim).collect();
-    let traffic: Vec<Traffic> =
-        survivors.iter().map(|&index| Traffic::start(cluster.nodes[index].proxy("/steady"), expect_body("backend"))).collect();
+    let traffic: Vec<Traffic> = survivors
+        .iter()
+        .map(|&index| {
+            Traffic::start(
+                cluster.nodes[index].proxy("/steady"),
+                expect_body("backend"),
+            )
+        })
+        .collect();
     let writer = Writer::start(admin_bases(&cluster));
     // Requests and writes before the kill, while the node is gone, and after it came back.
     wait_for_phase(&traffic, &writer).await;
@@ -54,13 +61,19 @@ async fn kill_one(pick: impl Fn(usize) -> usize) -> Duration {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_leader_loses_nothing_and_writes_go_on() {
     let gap = kill_one(|leader| leader).await;
-    assert!(gap < Duration::from_secs(1), "writes stood still for {gap:?}");
+    assert!(
+        gap < Duration::from_secs(1),
+        "writes stood still for {gap:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_follower_is_not_missed_and_catches_up() {
     let gap = kill_one(|leader| (leader + 1) % 3).await;
-    assert!(gap < Duration::from_secs(1), "writes stood still for {gap:?}");
+    assert!(
+        gap < Duration::from_secs(1),
+        "writes stood still for {gap:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,9 +82,15 @@ async fn all_three_killed_come_back_with_everything_acknowledged() {
     let writer = Writer::start(admin_bases(&cluster));
     // In the middle of the writes.
     writer.wait_for(50).await;
-    cluster.nodes.iter_mut().for_each(crate::harness::Node::kill);
+    cluster
+        .nodes
+        .iter_mut()
+        .for_each(crate::harness::Node::kill);
     let acknowledged = writer.finish().await;
-    cluster.nodes.iter_mut().for_each(crate::harness::Node::start);
+    cluster
+        .nodes
+        .iter_mut()
+        .for_each(crate::harness::Node::start);
     for index in 0..3 {
         cluster.wait_ready(index).await;
     }
@@ -84,12 +103,21 @@ async fn all_three_killed_come_back_with_everything_acknowledged() {
 async fn one_of_three_restarted_alone_proxies_its_committed_table() {
     let (mut cluster, _backend) = with_backend(Load::Busy).await;
     for number in 0..50 {
-        cluster.put(number % 3, &format!("/v1/routes/r{number}"), &route(&format!("/r/{number}"), "backend")).await;
+        cluster
+            .put(
+                number % 3,
+                &format!("/v1/routes/r{number}"),
+                &route(&format!("/r/{number}"), "backend"),
+            )
+            .await;
     }
     let (revision, digest) = cluster.wait_agreement(&[0, 1, 2], 52).await;
     // A second of quiet: by then every node has written down what is committed.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    cluster.nodes.iter_mut().for_each(crate::harness::Node::kill);
+    cluster
+        .nodes
+        .iter_mut()
+        .for_each(crate::harness::Node::kill);
     let started = Instant::now();
     cluster.nodes[1].start();
     let url = cluster.nodes[1].proxy("/r/49");
@@ -102,23 +130,62 @@ async fn one_of_three_restarted_alone_proxies_its_committed_table() {
     assert!(took < Duration::from_secs(2), "it took {took:?}");
     assert_eq!(cluster.table(1).await, Some((revision, digest)));
 
-    let ready = cluster.get(1, "/readyz").await.expect("/readyz answers 200");
+    let ready = cluster
+        .get(1, "/readyz")
+        .await
+        .expect("/readyz answers 200");
     assert!(!ready["warnings"].as_array().unwrap().is_empty(), "{ready}");
-    let control = cluster.client.get(cluster.nodes[1].admin("/readyz/control")).send().await.unwrap();
+    let control = cluster
+        .client
+        .get(cluster.nodes[1].admin("/readyz/control"))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(control.status(), StatusCode::SERVICE_UNAVAILABLE);
     let control: Value = control.json().await.unwrap();
-    assert!(control["reasons"].to_string().contains("quorum") || control["reasons"].to_string().contains("leader"), "{control}");
-    let metrics = cluster.client.get(cluster.nodes[1].admin("/metrics")).send().await.unwrap().text().await.unwrap();
+    assert!(
+        control["reasons"].to_string().contains("quorum")
+            || control["reasons"].to_string().contains("leader"),
+        "{control}"
+    );
+    let metrics = cluster
+        .client
+        .get(cluster.nodes[1].admin("/metrics"))
+        .send()
+        .await
+        .unwrap()
+        .text()
+        .await
+        .unwrap();
     assert!(metrics.contains("raftgate_raft_has_quorum 0"), "{metrics}");
 
     let asked = Instant::now();
     let url = cluster.nodes[1].admin("/v1/routes/late");
-    let answer = cluster.client.put(url).header("raftgate-timeout", "1s").json(&route("/late", "backend")).send().await.unwrap();
+    let answer = cluster
+        .client
+        .put(url)
+        .header("raftgate-timeout", "1s")
+        .json(&route("/late", "backend"))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE);
     assert!(answer.headers().contains_key("retry-after"));
-    assert!(asked.elapsed() < Duration::from_secs(2), "{:?}", asked.elapsed());
+    assert!(
+        asked.elapsed() < Duration::from_secs(2),
+        "{:?}",
+        asked.elapsed()
+    );
     let body: Value = answer.json().await.unwrap();
     assert_eq!(body["outcome"], "notApplied", "{body}");
-    let (status, _) = cluster.call(1, Method::GET, "/v1/routes/late?consistency=local", &Value::Null).await.unwrap();
+    let (status, _) = cluster
+        .call(
+            1,
+            Method::GET,
+            "/v1/routes/late?consistency=local",
+            &Value::Null,
+        )
+        .await
+        .unwrap();
     assert_eq!(status, StatusCode::NOT_FOUND);
 }

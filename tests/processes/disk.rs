@@ -7,7 +7,10 @@ use std::process::Command;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use crate::harness::{Backend, Cluster, Node, Traffic, eventually, expect_body, large_transaction, route, wait_for_answers};
+use crate::harness::{
+    Backend, Cluster, Node, Traffic, eventually, expect_body, large_transaction, route,
+    wait_for_answers,
+};
 use crate::writer::{Writer, check_nothing_lost};
 
 const SHIM: &str = r#"
@@ -40,7 +43,11 @@ int fdatasync(int fd) { return act() ? -1 : (int)syscall(SYS_fdatasync, fd); }
 fn shim(directory: &Path) -> PathBuf {
     let (source, library) = (directory.join("shim.c"), directory.join("shim.so"));
     fs::write(&source, SHIM).unwrap();
-    let built = Command::new("cc").args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(&source).status();
+    let built = Command::new("cc")
+        .args(["-shared", "-fPIC", "-O1", "-o"])
+        .arg(&library)
+        .arg(&source)
+        .status();
     assert!(built.expect("cc is installed").success());
     library
 }
@@ -50,15 +57,22 @@ async fn with_shim() -> (Cluster, Backend) {
     let mut cluster = Cluster::prepare();
     let library = shim(cluster.path());
     for node in &mut cluster.nodes {
-        node.environment = vec![("LD_PRELOAD", library.clone()), ("SYNC_SHIM", node.dir.clone())];
+        node.environment = vec![
+            ("LD_PRELOAD", library.clone()),
+            ("SYNC_SHIM", node.dir.clone()),
+        ];
     }
     cluster.nodes.iter_mut().for_each(Node::start);
     for index in 0..3 {
         cluster.wait_ready(index).await;
     }
     let backend = Backend::start("backend").await;
-    cluster.put(0, "/v1/services/backend", &backend.service()).await;
-    let revision = cluster.put(1, "/v1/routes/steady", &route("/steady", "backend")).await;
+    cluster
+        .put(0, "/v1/services/backend", &backend.service())
+        .await;
+    let revision = cluster
+        .put(1, "/v1/routes/steady", &route("/steady", "backend"))
+        .await;
     cluster.wait_agreement(&[0, 1, 2], revision).await;
     (cluster, backend)
 }
@@ -66,7 +80,12 @@ async fn with_shim() -> (Cluster, Backend) {
 async fn terms(cluster: &Cluster) -> Vec<Option<u64>> {
     let mut terms = Vec::new();
     for index in 0..3 {
-        terms.push(cluster.get(index, "/v1/cluster").await.and_then(|status| status["term"].as_u64()));
+        terms.push(
+            cluster
+                .get(index, "/v1/cluster")
+                .await
+                .and_then(|status| status["term"].as_u64()),
+        );
     }
     terms
 }
@@ -84,12 +103,24 @@ async fn the_largest_transaction_commits_without_an_election_while_every_sync_ta
     assert!(bytes > 4_000_000, "{bytes}");
     let url = cluster.nodes[(cluster.leader(0).await + 1) % 3].admin("/v1/transactions");
     let started = std::time::Instant::now();
-    let answer = cluster.client.post(url).header("raftgate-timeout", "20s").json(&transaction).send().await.unwrap();
+    let answer = cluster
+        .client
+        .post(url)
+        .header("raftgate-timeout", "20s")
+        .json(&transaction)
+        .send()
+        .await
+        .unwrap();
     let status = answer.status();
     let body: Value = answer.json().await.unwrap();
     assert_eq!(status, StatusCode::OK, "{body}");
-    eprintln!("a transaction of {bytes} bytes with syncs of 200 ms: {:?}", started.elapsed());
-    cluster.wait_agreement(&[0, 1, 2], body["revision"].as_u64().unwrap()).await;
+    eprintln!(
+        "a transaction of {bytes} bytes with syncs of 200 ms: {:?}",
+        started.elapsed()
+    );
+    cluster
+        .wait_agreement(&[0, 1, 2], body["revision"].as_u64().unwrap())
+        .await;
     assert_eq!(terms(&cluster).await, before, "an election");
 }
 
@@ -98,8 +129,14 @@ async fn a_failed_sync_ends_a_leaders_part_in_raft_for_good() {
     let (mut cluster, _backend) = with_shim().await;
     let failing = cluster.leader(0).await;
     let rest: Vec<usize> = (0..3).filter(|&index| index != failing).collect();
-    let traffic: Vec<Traffic> =
-        (0..3).map(|index| Traffic::start(cluster.nodes[index].proxy("/steady"), expect_body("backend"))).collect();
+    let traffic: Vec<Traffic> = (0..3)
+        .map(|index| {
+            Traffic::start(
+                cluster.nodes[index].proxy("/steady"),
+                expect_body("backend"),
+            )
+        })
+        .collect();
     let writer = Writer::start((0..3).map(|index| cluster.nodes[index].admin("")).collect());
     writer.wait_for(20).await;
     fs::write(cluster.nodes[failing].dir.join("fail"), "").unwrap();
@@ -112,15 +149,37 @@ async fn a_failed_sync_ends_a_leaders_part_in_raft_for_good() {
     fs::remove_file(cluster.nodes[failing].dir.join("fail")).unwrap();
     wait_for_answers(&traffic, 100).await;
     writer.wait_for(30).await;
-    let control = cluster.client.get(cluster.nodes[failing].admin("/readyz/control")).send().await.unwrap();
+    let control = cluster
+        .client
+        .get(cluster.nodes[failing].admin("/readyz/control"))
+        .send()
+        .await
+        .unwrap();
     let control = control.text().await.unwrap();
     assert!(control.contains("storage failed"), "{control}");
-    let (status, refused) = cluster.call(failing, Method::PUT, "/v1/routes/late", &route("/late", "backend")).await.unwrap();
-    assert_eq!((status, &refused["outcome"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("notApplied")), "{refused}");
+    let (status, refused) = cluster
+        .call(
+            failing,
+            Method::PUT,
+            "/v1/routes/late",
+            &route("/late", "backend"),
+        )
+        .await
+        .unwrap();
+    assert_eq!(
+        (status, &refused["outcome"]),
+        (StatusCode::SERVICE_UNAVAILABLE, &json!("notApplied")),
+        "{refused}"
+    );
     let acknowledged = writer.finish().await;
     for traffic in traffic {
         let (good, failures) = traffic.finish().await;
-        assert!(failures.is_empty(), "{} of {good} failed: {:?}", failures.len(), failures.first());
+        assert!(
+            failures.is_empty(),
+            "{} of {good} failed: {:?}",
+            failures.len(),
+            failures.first()
+        );
     }
     cluster.nodes[failing].kill();
     cluster.nodes[failing].start();

@@ -29,13 +29,23 @@ impl DnsServer {
             .stderr(Stdio::null())
             .status();
         assert!(version.is_ok(), "{program} is not installed");
-        assert!(rustix::process::geteuid().is_root(), "only root may listen on port 53");
+        assert!(
+            rustix::process::geteuid().is_root(),
+            "only root may listen on port 53"
+        );
         let (host, dir) = (cluster.nodes[0].host.clone(), cluster.path().join("dns"));
         fs::create_dir(&dir).unwrap();
         // BIND listens only at addresses that an interface has by name.
         let has_address = program != "named" || address_of_loopback("add", &host);
         assert!(has_address, "cannot add {host} to the loopback interface");
-        DnsServer { program, host, dir, process: None, options: String::new(), statements: String::new() }
+        DnsServer {
+            program,
+            host,
+            dir,
+            process: None,
+            options: String::new(),
+            statements: String::new(),
+        }
     }
 
     pub(crate) fn start(&mut self) {
@@ -67,21 +77,33 @@ impl DnsServer {
         };
         let log = fs::File::create(self.dir.join("log")).unwrap();
         let mut command = Command::new(self.program);
-        command.args(arguments.split_whitespace()).stdout(log.try_clone().unwrap()).stderr(log);
+        command
+            .args(arguments.split_whitespace())
+            .stdout(log.try_clone().unwrap())
+            .stderr(log);
         self.process = Some(command.spawn().unwrap());
     }
 
     /// Has `app.test` lead to these addresses from now on.
     pub(crate) fn set(&self, addresses: &[String], serial: u32) {
-        let hosts: String = addresses.iter().map(|address| format!("{address} app.test\n")).collect();
+        let hosts: String = addresses
+            .iter()
+            .map(|address| format!("{address} app.test\n"))
+            .collect();
         fs::write(self.dir.join("hosts"), hosts).unwrap();
-        let records: String = addresses.iter().map(|address| format!("app A {address}\n")).collect();
+        let records: String = addresses
+            .iter()
+            .map(|address| format!("app A {address}\n"))
+            .collect();
         self.set_records(&records, serial);
     }
 
     /// Gives BIND or unbound these lines of a zone file.
     pub(crate) fn set_records(&self, records: &str, serial: u32) {
-        let zone = format!("$TTL 1\n@ SOA ns root {serial} 60 60 60 1\n@ NS ns\nns A {}\n{records}", self.host);
+        let zone = format!(
+            "$TTL 1\n@ SOA ns root {serial} 60 60 60 1\n@ NS ns\nns A {}\n{records}",
+            self.host
+        );
         fs::write(self.dir.join("zone"), zone).unwrap();
         if let Some(process) = &self.process {
             kill_process(Pid::from_child(process), Signal::HUP).unwrap();
@@ -107,5 +129,9 @@ impl Drop for DnsServer {
 
 fn address_of_loopback(change: &str, host: &str) -> bool {
     let arguments = ["address", change, &format!("{host}/32"), "dev", "lo"];
-    Command::new("ip").args(arguments).stderr(Stdio::null()).status().is_ok_and(|status| status.success())
+    Command::new("ip")
+        .args(arguments)
+        .stderr(Stdio::null())
+        .status()
+        .is_ok_and(|status| status.success())
 }

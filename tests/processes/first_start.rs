@@ -16,8 +16,20 @@ async fn a_node_starts_without_a_configuration_and_init_takes_it_over() {
         raftgate init
         raftgate serve --config node1.toml 2>log &
         soon curl -f http://127.0.0.1:8081/livez";
-    cluster.expect_isolated(script, &["proxy  http://127.0.0.1:8081", "admin  http://127.0.0.1:9081", "\nok\n"]).await;
-    for partly in ["raftgate serve --node-id 1", "RAFTGATE_WORKERS=1 raftgate serve"] {
+    cluster
+        .expect_isolated(
+            script,
+            &[
+                "proxy  http://127.0.0.1:8081",
+                "admin  http://127.0.0.1:9081",
+                "\nok\n",
+            ],
+        )
+        .await;
+    for partly in [
+        "raftgate serve --node-id 1",
+        "RAFTGATE_WORKERS=1 raftgate serve",
+    ] {
         cluster.expect(partly, 1, &["is missing"]).await;
     }
 }
@@ -36,8 +48,14 @@ async fn a_node_without_a_configuration_is_restored_with_the_token_of_its_regist
         raftgate restore b --data-dir with --key-file key >restored; if grep warning restored; then false; fi
         raftgate serve --data-dir with >out 2>log &
         soon raftgate get discovery c"#;
-    let parts = ["no such data directory", "encrypted credentials of registries", "will give no endpoints: /token"];
-    Cluster::prepare_light().expect_isolated(script, &parts).await;
+    let parts = [
+        "no such data directory",
+        "encrypted credentials of registries",
+        "will give no endpoints: /token",
+    ];
+    Cluster::prepare_light()
+        .expect_isolated(script, &parts)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,25 +82,73 @@ async fn init_leads_to_three_nodes_with_https() {
         "listener https uses it for shop.test",
         "already exists",
     ];
-    Cluster::prepare_light().expect_isolated(script, &parts).await;
+    Cluster::prepare_light()
+        .expect_isolated(script, &parts)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash"]
 async fn check_judges_files_without_a_node() {
     let cluster = Cluster::prepare_light();
-    cluster.write("good.yaml", "{kind: Route, name: a, spec: {rules: [{backendRefs: [{name: elsewhere}]}]}}");
-    cluster.write("bad.yaml", "{kind: Service, name: s, spec: {}}\n---\n{kind: Route, name: b, spec: {rulez: []}}");
+    cluster.write(
+        "good.yaml",
+        "{kind: Route, name: a, spec: {rules: [{backendRefs: [{name: elsewhere}]}]}}",
+    );
+    cluster.write(
+        "bad.yaml",
+        "{kind: Service, name: s, spec: {}}\n---\n{kind: Route, name: b, spec: {rulez: []}}",
+    );
     cluster.write("traefik.toml", "[entryPoints.web]\naddress = ':80'");
     cluster
-        .expect("raftgate check node1/node.toml good.yaml && ls node1", 0, &["valid configuration", "!warning", "!data"])
+        .expect(
+            "raftgate check node1/node.toml good.yaml && ls node1",
+            0,
+            &["valid configuration", "!warning", "!data"],
+        )
         .await;
-    cluster.expect("raftgate check bad.yaml", 1, &["bad.yaml: document 2 (Route b): /spec/rulez", "\"rules\""]).await;
-    cluster.expect("raftgate check good.yaml good.yaml", 1, &["duplicate Route"]).await;
-    cluster.expect("raftgate check traefik.toml", 1, &["Traefik", "docs/migrating.md"]).await;
-    cluster.expect("sed s/debug_/debg_/ node1/node.toml >typo; raftgate check typo", 1, &["listener[0].debg_headers"]).await;
-    cluster.expect("raftgate init --tls; rm certs/node1.pem; raftgate check node1.toml", 1, &["cluster.tls.cert"]).await;
-    cluster.expect("raftgate init --host a,b:80 --dir none || ls", 0, &["--host", "!none"]).await;
+    cluster
+        .expect(
+            "raftgate check bad.yaml",
+            1,
+            &["bad.yaml: document 2 (Route b): /spec/rulez", "\"rules\""],
+        )
+        .await;
+    cluster
+        .expect(
+            "raftgate check good.yaml good.yaml",
+            1,
+            &["duplicate Route"],
+        )
+        .await;
+    cluster
+        .expect(
+            "raftgate check traefik.toml",
+            1,
+            &["Traefik", "docs/migrating.md"],
+        )
+        .await;
+    cluster
+        .expect(
+            "sed s/debug_/debg_/ node1/node.toml >typo; raftgate check typo",
+            1,
+            &["listener[0].debg_headers"],
+        )
+        .await;
+    cluster
+        .expect(
+            "raftgate init --tls; rm certs/node1.pem; raftgate check node1.toml",
+            1,
+            &["cluster.tls.cert"],
+        )
+        .await;
+    cluster
+        .expect(
+            "raftgate init --host a,b:80 --dir none || ls",
+            0,
+            &["--host", "!none"],
+        )
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -90,10 +156,23 @@ async fn check_judges_files_without_a_node() {
 async fn another_working_directory_forms_no_second_cluster() {
     let mut cluster = Cluster::start_single("").await;
     cluster.nodes[0].stop();
-    let [empty, existing] = ["data", "node1/data"].map(|name| format!("{} ", cluster.path().join(name).display()));
-    cluster.expect("raftgate serve --config node1/node.toml --data-dir data", 1, &[&empty, &existing]).await;
+    let [empty, existing] =
+        ["data", "node1/data"].map(|name| format!("{} ", cluster.path().join(name).display()));
+    cluster
+        .expect(
+            "raftgate serve --config node1/node.toml --data-dir data",
+            1,
+            &[&empty, &existing],
+        )
+        .await;
     assert!(!cluster.path().join("data").exists());
-    cluster.expect("cd node1; raftgate serve -c node.toml --data-dir data & soon raftgate get all", 0, &["!forming"]).await;
+    cluster
+        .expect(
+            "cd node1; raftgate serve -c node.toml --data-dir data & soon raftgate get all",
+            0,
+            &["!forming"],
+        )
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -101,8 +180,18 @@ async fn another_working_directory_forms_no_second_cluster() {
 async fn a_node_that_joins_at_an_admin_address_learns_the_right_one() {
     let cluster = Cluster::start_single("").await;
     let (member, own) = (&cluster.nodes[0].host, &cluster.nodes[1].host);
-    let join = format!("raftgate serve --join {member}:9081 --peer-address {own}:0 --admin-address {own}:0 --address {own}:0");
-    cluster.expect(&join, 1, &[&format!("this is an admin address; peers listen on {member}:7081")]).await;
+    let join = format!(
+        "raftgate serve --join {member}:9081 --peer-address {own}:0 --admin-address {own}:0 --address {own}:0"
+    );
+    cluster
+        .expect(
+            &join,
+            1,
+            &[&format!(
+                "this is an admin address; peers listen on {member}:7081"
+            )],
+        )
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -113,5 +202,7 @@ async fn the_ipv6_wildcard_leaves_ipv4_only_to_a_listener_that_has_it() {
         printf '[[listener]]\nname = "%s"\naddress = "%s"\n' six [::]:8000 four 0.0.0.0:8000 both [::]:8001 >>node1.toml
         raftgate serve --config node1.toml &
         for address in {127.0.0.1,[::1]}:{8000,8001}; do soon curl -g "http://$address"; done"#;
-    Cluster::prepare_light().expect_isolated(script, &["!in use"]).await;
+    Cluster::prepare_light()
+        .expect_isolated(script, &["!in use"])
+        .await;
 }

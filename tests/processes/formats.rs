@@ -22,8 +22,14 @@ use crate::harness::{Cluster, bare, route};
 fn extract(archive: &Path, directory: &Path) {
     const BLOCK: usize = 512;
     let mut bytes = Vec::new();
-    GzDecoder::new(fs::File::open(archive).unwrap()).read_to_end(&mut bytes).unwrap();
-    let text = |field: &[u8]| String::from_utf8_lossy(field).trim_matches(['\0', ' ']).to_owned();
+    GzDecoder::new(fs::File::open(archive).unwrap())
+        .read_to_end(&mut bytes)
+        .unwrap();
+    let text = |field: &[u8]| {
+        String::from_utf8_lossy(field)
+            .trim_matches(['\0', ' '])
+            .to_owned()
+    };
     let number = |field: &[u8]| u32::from_str_radix(&text(field), 8).unwrap();
     let mut rest = &bytes[..];
     while rest[0] != 0 {
@@ -44,10 +50,16 @@ fn extract(archive: &Path, directory: &Path) {
 fn unpack(fixture: &str) -> (Cluster, Value) {
     let cluster = Cluster::prepare_light();
     let node = &cluster.nodes[0];
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(fixture);
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/fixtures")
+        .join(fixture);
     extract(&archive, &node.dir);
     let key = node.dir.join("key");
-    let secrets = if key.exists() { format!("[secrets]\nkey_file = {key:?}\n") } else { String::new() };
+    let secrets = if key.exists() {
+        format!("[secrets]\nkey_file = {key:?}\n")
+    } else {
+        String::new()
+    };
     cluster.prepare_single("fixture", &secrets);
     let expected = fs::read(node.dir.join("expected.json")).unwrap();
     (cluster, serde_json::from_slice(&expected).unwrap())
@@ -60,10 +72,16 @@ async fn check(cluster: &mut Cluster, expected: &Value) {
     let table = cluster.get(0, "/v1/table").await.unwrap();
     assert_eq!(table["digest"], expected["table"], "{table}");
     let revisions = cluster.get(0, "/v1/revisions?limit=1000").await.unwrap();
-    let digests =
-        revisions["items"].as_array().unwrap().iter().map(|entry| (entry["revision"].to_string(), entry["digest"].clone()));
+    let digests = revisions["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|entry| (entry["revision"].to_string(), entry["digest"].clone()));
     assert_eq!(&Value::Object(digests.collect()), &expected["revisions"]);
-    assert_eq!(cluster.get(0, "/v1/config").await.unwrap(), expected["config"]);
+    assert_eq!(
+        cluster.get(0, "/v1/config").await.unwrap(),
+        expected["config"]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -73,12 +91,20 @@ async fn a_data_directory_of_format_1_opens_whole() {
     let status = cluster.get(0, "/v1/cluster").await.unwrap();
     assert_eq!(status["stateDigest"], expected["state"], "{status}");
     // It goes on from there, and what it writes opens again.
-    let revision = cluster.put(0, "/v1/routes/next", &route("/next", "orders")).await;
-    assert_eq!(revision, expected["revisions"].as_object().unwrap().len() as u64 + 1);
+    let revision = cluster
+        .put(0, "/v1/routes/next", &route("/next", "orders"))
+        .await;
+    assert_eq!(
+        revision,
+        expected["revisions"].as_object().unwrap().len() as u64 + 1
+    );
     assert_eq!(cluster.nodes[0].stop(), Some(0));
     cluster.nodes[0].start();
     cluster.wait_ready(0).await;
-    assert_eq!(cluster.get(0, "/v1/table").await.unwrap()["revision"], json!(revision));
+    assert_eq!(
+        cluster.get(0, "/v1/table").await.unwrap()["revision"],
+        json!(revision)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -93,11 +119,22 @@ async fn a_backup_of_format_1_is_restored_whole() {
         .arg(node.config_file())
         .output()
         .unwrap();
-    assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
+    assert!(
+        restored.status.success(),
+        "{}",
+        String::from_utf8_lossy(&restored.stderr)
+    );
     check(&mut cluster, &expected).await;
     // The private key in it can still be opened.
     let table = cluster.get(0, "/v1/table").await.unwrap();
-    assert!(table["notCompiled"].as_array().unwrap().iter().all(|left| left["kind"] != "Certificate"), "{table}");
+    assert!(
+        table["notCompiled"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|left| left["kind"] != "Certificate"),
+        "{table}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -105,12 +142,28 @@ async fn a_data_directory_of_level_7_opens_with_registered_endpoints_and_its_own
     let (mut cluster, expected) = unpack("level-7.tar.gz");
     check(&mut cluster, &expected).await;
     let status = cluster.get(0, "/v1/cluster").await.unwrap();
-    assert_eq!((&status["stateDigest"], &status["endpointsDigest"]), (&expected["state"], &expected["endpoints"]), "{status}");
-    let endpoints = cluster.get(0, "/v1/services/orders/endpoints").await.unwrap();
-    let weights: Vec<_> = endpoints["endpoints"].as_array().unwrap().iter().map(|endpoint| endpoint["weight"].as_u64()).collect();
+    assert_eq!(
+        (&status["stateDigest"], &status["endpointsDigest"]),
+        (&expected["state"], &expected["endpoints"]),
+        "{status}"
+    );
+    let endpoints = cluster
+        .get(0, "/v1/services/orders/endpoints")
+        .await
+        .unwrap();
+    let weights: Vec<_> = endpoints["endpoints"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|endpoint| endpoint["weight"].as_u64())
+        .collect();
     assert_eq!(weights, [1, 1, 3, 0].map(Some), "{endpoints}");
     let table = cluster.get(0, "/v1/table").await.unwrap();
-    assert_eq!((&table["certificates"], &table["notCompiledCount"]), (&json!(1), &json!(0)), "{table}");
+    assert_eq!(
+        (&table["certificates"], &table["notCompiledCount"]),
+        (&json!(1), &json!(0)),
+        "{table}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,16 +171,41 @@ async fn a_data_directory_of_level_8_opens_with_the_endpoints_of_registries() {
     let (mut cluster, expected) = unpack("level-8.tar.gz");
     check(&mut cluster, &expected).await;
     let status = cluster.get(0, "/v1/cluster").await.unwrap();
-    assert_eq!((&status["stateDigest"], &status["endpointsDigest"]), (&expected["state"], &expected["endpoints"]), "{status}");
+    assert_eq!(
+        (&status["stateDigest"], &status["endpointsDigest"]),
+        (&expected["state"], &expected["endpoints"]),
+        "{status}"
+    );
     let endpoints = async |service: &str| {
-        let answer = cluster.get(0, &format!("/v1/services/{service}/endpoints")).await.unwrap();
+        let answer = cluster
+            .get(0, &format!("/v1/services/{service}/endpoints"))
+            .await
+            .unwrap();
         let endpoints = answer["endpoints"].as_array().unwrap().iter();
-        endpoints.map(|endpoint| format!("{} {}", endpoint["address"], endpoint["weight"])).collect::<Vec<_>>().join(", ")
+        endpoints
+            .map(|endpoint| format!("{} {}", endpoint["address"], endpoint["weight"]))
+            .collect::<Vec<_>>()
+            .join(", ")
     };
     let both = "\"10.1.0.1:80\" 3, \"10.1.0.2:80\" 1";
-    assert_eq!((endpoints("found").await.as_str(), endpoints("etcd:orders").await.as_str()), (both, both));
+    assert_eq!(
+        (
+            endpoints("found").await.as_str(),
+            endpoints("etcd:orders").await.as_str()
+        ),
+        (both, both)
+    );
     assert_eq!(endpoints("tagged").await, "\"10.1.0.1:81\" 3");
-    let explained = cluster.call(0, Method::POST, "/v1/explain", &json!({"url": "http://a.com/all/orders"})).await.unwrap().1;
+    let explained = cluster
+        .call(
+            0,
+            Method::POST,
+            "/v1/explain",
+            &json!({"url": "http://a.com/all/orders"}),
+        )
+        .await
+        .unwrap()
+        .1;
     assert!(explained.to_string().contains("etcd:orders"), "{explained}");
 }
 
@@ -139,12 +217,24 @@ async fn a_data_directory_of_level_9_opens_with_policies_and_credentials() {
     assert_eq!(status["stateDigest"], expected["state"], "{status}");
     // Both were stored as hashes.
     let ask = async |path: &str, key: &str| {
-        let request = cluster.client.get(cluster.nodes[0].proxy(path)).header("x-api-key", key);
-        request.basic_auth("team", Some("correct horse battery")).send().await.unwrap().status().as_u16()
+        let request = cluster
+            .client
+            .get(cluster.nodes[0].proxy(path))
+            .header("x-api-key", key);
+        request
+            .basic_auth("team", Some("correct horse battery"))
+            .send()
+            .await
+            .unwrap()
+            .status()
+            .as_u16()
     };
     // There is no backend: whoever passes gets 502.
     assert_eq!(
-        [ask("/partner-api", "8SxLpGq4kWn0ZbHyEvUc").await, ask("/partner-api", "8SxLpGq4kWn0ZbHyEvUd").await],
+        [
+            ask("/partner-api", "8SxLpGq4kWn0ZbHyEvUc").await,
+            ask("/partner-api", "8SxLpGq4kWn0ZbHyEvUd").await
+        ],
         [502, 401]
     );
     assert_eq!(ask("/staging", "").await, 502);
@@ -154,10 +244,22 @@ async fn a_data_directory_of_level_9_opens_with_policies_and_credentials() {
 async fn a_data_directory_of_level_10_opens_with_its_rate_limit() {
     let (mut cluster, expected) = unpack("level-10.tar.gz");
     check(&mut cluster, &expected).await;
-    assert_eq!(cluster.get(0, "/v1/cluster").await.unwrap()["stateDigest"], expected["state"]);
+    assert_eq!(
+        cluster.get(0, "/v1/cluster").await.unwrap()["stateDigest"],
+        expected["state"]
+    );
     // The service has no endpoints: whoever passes gets 503.
     for status in [503, 503, 429] {
-        assert_eq!(cluster.client.get(cluster.nodes[0].proxy("/")).send().await.unwrap().status(), status);
+        assert_eq!(
+            cluster
+                .client
+                .get(cluster.nodes[0].proxy("/"))
+                .send()
+                .await
+                .unwrap()
+                .status(),
+            status
+        );
     }
 }
 
@@ -166,7 +268,10 @@ async fn a_data_directory_of_level_10_opens_with_its_rate_limit() {
 async fn a_data_directory_of_level_11_opens_with_the_key_of_its_dns_server() {
     let (mut cluster, expected) = unpack("level-11.tar.gz");
     check(&mut cluster, &expected).await;
-    assert_eq!(cluster.get(0, "/v1/cluster").await.unwrap()["stateDigest"], expected["state"]);
+    assert_eq!(
+        cluster.get(0, "/v1/cluster").await.unwrap()["stateDigest"],
+        expected["state"]
+    );
     // A query is signed before the connection is opened.
     cluster.expect("tried() { raftgate get discovery | grep '127.0.0.1:1: Connection refused'; }; soon tried", 0, &[]).await;
 }
@@ -175,20 +280,46 @@ async fn a_data_directory_of_level_11_opens_with_the_key_of_its_dns_server() {
 async fn a_data_directory_of_level_12_opens_with_its_login_options() {
     let (mut cluster, expected) = unpack("level-12.tar.gz");
     check(&mut cluster, &expected).await;
-    assert_eq!(cluster.get(0, "/v1/cluster").await.unwrap()["stateDigest"], expected["state"]);
+    assert_eq!(
+        cluster.get(0, "/v1/cluster").await.unwrap()["stateDigest"],
+        expected["state"]
+    );
     let url = cluster.nodes[0].proxy("/?token=a&token=b");
     let refused = cluster.client.get(&url).send().await.unwrap();
-    assert_eq!(refused.headers()["www-authenticate"], "Bearer error=\"invalid_token\"");
+    assert_eq!(
+        refused.headers()["www-authenticate"],
+        "Bearer error=\"invalid_token\""
+    );
     // The service has no endpoints, so a request that passes gets 503.
-    let preflight = cluster.client.request(Method::OPTIONS, &url).header("origin", "https://a.test");
-    assert_eq!(preflight.header("access-control-request-method", "PUT").send().await.unwrap().status(), 503);
+    let preflight = cluster
+        .client
+        .request(Method::OPTIONS, &url)
+        .header("origin", "https://a.test");
+    assert_eq!(
+        preflight
+            .header("access-control-request-method", "PUT")
+            .send()
+            .await
+            .unwrap()
+            .status(),
+        503
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_data_directory_of_level_13_opens_with_its_priorities() {
     let (mut cluster, expected) = unpack("level-13.tar.gz");
     check(&mut cluster, &expected).await;
-    assert_eq!(cluster.get(0, "/v1/cluster").await.unwrap()["stateDigest"], expected["state"]);
-    assert_eq!(cluster.get(0, "/v1/table").await.unwrap()["notCompiled"], json!([]));
-    assert_eq!(cluster.get(0, "/v1/services/s/endpoints").await.unwrap()["endpoints"][0]["priority"], 7);
+    assert_eq!(
+        cluster.get(0, "/v1/cluster").await.unwrap()["stateDigest"],
+        expected["state"]
+    );
+    assert_eq!(
+        cluster.get(0, "/v1/table").await.unwrap()["notCompiled"],
+        json!([])
+    );
+    assert_eq!(
+        cluster.get(0, "/v1/services/s/endpoints").await.unwrap()["endpoints"][0]["priority"],
+        7
+    );
 }

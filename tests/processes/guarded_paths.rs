@@ -13,7 +13,12 @@ use crate::harness::{Cluster, bare, eventually};
 /// Sends a path exactly as written, which HTTP clients do not.
 async fn get(address: &str, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect(address).await.ok()?;
-    stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").as_bytes()).await.ok()?;
+    stream
+        .write_all(
+            format!("GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").as_bytes(),
+        )
+        .await
+        .ok()?;
     let mut response = String::new();
     stream.read_to_string(&mut response).await.ok()?;
     Some(response)
@@ -30,8 +35,20 @@ async fn cluster_with_pages() -> Cluster {
 async fn check(cluster: &Cluster, server: &str, known: &str) {
     let direct = eventually("the server listens", || get(server, known)).await;
     assert!(direct.contains("protected page"), "{direct}");
-    cluster.put(0, "/v1/services/s", &json!({"endpoints": [{"address": server}]})).await;
-    cluster.put(0, "/v1/policies/login", &json!({"authentication": {"basic": {}}})).await;
+    cluster
+        .put(
+            0,
+            "/v1/services/s",
+            &json!({"endpoints": [{"address": server}]}),
+        )
+        .await;
+    cluster
+        .put(
+            0,
+            "/v1/policies/login",
+            &json!({"authentication": {"basic": {}}}),
+        )
+        .await;
     let open = |path: &str| json!({"matches": [{"path": {"value": path}}], "backendRefs": [{"name": "s"}]});
     let guarded = |path: &str| {
         let mut rule = open(path);
@@ -39,20 +56,58 @@ async fn check(cluster: &Cluster, server: &str, known: &str) {
         rule
     };
     let proxy = format!("{}:8081", cluster.nodes[0].host);
-    let starts =
-        ["/", "//", "/;/", "/.;/", "/public/..;/", "/public//..;x/", "/public/%2e%2e;/", "/public/..%2F", "/public/..%5C"];
-    let names = ["admin", "ADMIN", "admin;v=1", "%41dmin", "admin%3B", "admin/"];
-    for rules in [[guarded("/"), open("/public")], [open("/"), guarded("/admin")]] {
-        cluster.put(0, "/v1/routes/r", &json!({"rules": rules})).await;
-        assert!(get(&proxy, "/public/y.txt").await.unwrap().contains("open page"));
-        for (start, name, end) in iproduct!(starts, names, ["/x.txt", "/x.txt/", "%2Fx.txt", "/x.txt;v"]) {
+    let starts = [
+        "/",
+        "//",
+        "/;/",
+        "/.;/",
+        "/public/..;/",
+        "/public//..;x/",
+        "/public/%2e%2e;/",
+        "/public/..%2F",
+        "/public/..%5C",
+    ];
+    let names = [
+        "admin",
+        "ADMIN",
+        "admin;v=1",
+        "%41dmin",
+        "admin%3B",
+        "admin/",
+    ];
+    for rules in [
+        [guarded("/"), open("/public")],
+        [open("/"), guarded("/admin")],
+    ] {
+        cluster
+            .put(0, "/v1/routes/r", &json!({"rules": rules}))
+            .await;
+        assert!(
+            get(&proxy, "/public/y.txt")
+                .await
+                .unwrap()
+                .contains("open page")
+        );
+        for (start, name, end) in
+            iproduct!(starts, names, ["/x.txt", "/x.txt/", "%2Fx.txt", "/x.txt;v"])
+        {
             let response = get(&proxy, &format!("{start}{name}{end}")).await.unwrap();
             assert!(!response.contains("protected page"), "{start}{name}{end}");
         }
     }
-    assert!(get(&proxy, known).await.unwrap().starts_with("HTTP/1.1 400"));
-    let (_, text) = cluster.command(0, &format!("explain http://{proxy}{known}")).await;
-    assert!(text.contains("400") && text.contains("as /admin/x.txt") && text.contains("policy login"), "{text}");
+    assert!(
+        get(&proxy, known)
+            .await
+            .unwrap()
+            .starts_with("HTTP/1.1 400")
+    );
+    let (_, text) = cluster
+        .command(0, &format!("explain http://{proxy}{known}"))
+        .await;
+    assert!(
+        text.contains("400") && text.contains("as /admin/x.txt") && text.contains("policy login"),
+        "{text}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -60,12 +115,19 @@ async fn check(cluster: &Cluster, server: &str, known: &str) {
 async fn nginx_serves_no_guarded_page() {
     let cluster = cluster_with_pages().await;
     let address = free_address(&cluster);
-    let temporary: String =
-        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|name| format!("{name}_temp_path {name};")).concat();
+    let temporary: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|name| format!("{name}_temp_path {name};"))
+        .concat();
     let server = format!("server {{ listen {address}; root site/ROOT; }}");
-    let config = format!("daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {temporary} {server} }}");
+    let config = format!(
+        "daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {temporary} {server} }}"
+    );
     cluster.write("nginx.conf", &config);
-    let _nginx = Running::spawn(bare("nginx").args(["-e", "error.log", "-c", "nginx.conf", "-p"]).arg(cluster.path()));
+    let _nginx = Running::spawn(
+        bare("nginx")
+            .args(["-e", "error.log", "-c", "nginx.conf", "-p"])
+            .arg(cluster.path()),
+    );
     check(&cluster, &address, "//admin/x.txt").await;
 }
 
@@ -76,11 +138,23 @@ async fn tomcat_serves_no_guarded_page() {
     let address = free_address(&cluster);
     let (host, port) = address.split_once(':').unwrap();
     let engine = r#"<Engine name="Catalina" defaultHost="localhost"><Host name="localhost" appBase="site"/></Engine>"#;
-    let service = format!(r#"<Service name="Catalina"><Connector address="{host}" port="{port}"/>{engine}</Service>"#);
-    cluster.write("conf/server.xml", &format!(r#"<Server port="-1">{service}</Server>"#));
-    cluster.write("conf/web.xml", &std::fs::read_to_string("/usr/share/tomcat10/etc/web.xml").unwrap());
+    let service = format!(
+        r#"<Service name="Catalina"><Connector address="{host}" port="{port}"/>{engine}</Service>"#
+    );
+    cluster.write(
+        "conf/server.xml",
+        &format!(r#"<Server port="-1">{service}</Server>"#),
+    );
+    cluster.write(
+        "conf/web.xml",
+        &std::fs::read_to_string("/usr/share/tomcat10/etc/web.xml").unwrap(),
+    );
     let mut tomcat = bare("/usr/share/tomcat10/bin/catalina.sh");
-    tomcat.arg("run").env("CATALINA_BASE", cluster.path()).stdout(Stdio::null()).stderr(Stdio::null());
+    tomcat
+        .arg("run")
+        .env("CATALINA_BASE", cluster.path())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
     let _tomcat = Running::spawn(&mut tomcat);
     check(&cluster, &address, "/admin;v=1/x.txt").await;
 }
@@ -95,6 +169,10 @@ async fn express_serves_no_guarded_page() {
         app.get('/admin/x.txt', (_, response) => response.send('protected page'));
         app.get('/public/y.txt', (_, response) => response.send('open page'));
         app.listen(process.argv[2], process.argv[1]);";
-    let _express = Running::spawn(bare("node").args(["-e", program, host, port]).current_dir(node_packages()));
+    let _express = Running::spawn(
+        bare("node")
+            .args(["-e", program, host, port])
+            .current_dir(node_packages()),
+    );
     check(&cluster, &address, "/ADMIN/x.txt").await;
 }

@@ -23,7 +23,9 @@ async fn an_endpoint_that_gets_no_requests_is_told_everywhere() {
         "healthCheck": {"active": {"type": "TCP", "interval": "100ms"}},
     });
     cluster.put(0, "/v1/services/orders", &spec).await;
-    cluster.put(0, "/v1/routes/orders", &route("/", "orders")).await;
+    cluster
+        .put(0, "/v1/routes/orders", &route("/", "orders"))
+        .await;
 
     let endpoint = eventually("the dead endpoint is unhealthy", || async {
         let answer = cluster.get(0, "/v1/services/orders/endpoints").await?;
@@ -32,23 +34,68 @@ async fn an_endpoint_that_gets_no_requests_is_told_everywhere() {
         (endpoint["exclusion"] == "unhealthy").then_some(endpoint)
     });
     let endpoint = endpoint.await;
-    assert!(endpoint["address"] == dead.as_str() && endpoint["weight"] == 3 && endpoint["since"].is_string(), "{endpoint}");
-    assert!(endpoint["reason"].as_str().unwrap().contains("refused"), "{endpoint}");
+    assert!(
+        endpoint["address"] == dead.as_str()
+            && endpoint["weight"] == 3
+            && endpoint["since"].is_string(),
+        "{endpoint}"
+    );
+    assert!(
+        endpoint["reason"].as_str().unwrap().contains("refused"),
+        "{endpoint}"
+    );
     let (code, text) = cluster.command(0, "get service orders").await;
-    assert!(code == Some(0) && text.contains("unhealthy") && text.contains("refused"), "{text}");
+    assert!(
+        code == Some(0) && text.contains("unhealthy") && text.contains("refused"),
+        "{text}"
+    );
     let (_, text) = cluster.command(0, "explain http://a.example/").await;
-    assert!(text.contains(&format!("{}, {dead} (unhealthy: ", good.address)), "{text}");
-    let ready = cluster.client.get(cluster.nodes[0].admin("/readyz")).send().await.unwrap();
+    assert!(
+        text.contains(&format!("{}, {dead} (unhealthy: ", good.address)),
+        "{text}"
+    );
+    let ready = cluster
+        .client
+        .get(cluster.nodes[0].admin("/readyz"))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(ready.status(), 200);
     let ready = ready.text().await.unwrap();
-    assert!(ready.contains(&format!("service orders: endpoint {dead} is unhealthy since")), "{ready}");
-    let metrics = cluster.client.get(cluster.nodes[0].admin("/metrics")).send().await.unwrap().text().await.unwrap();
+    assert!(
+        ready.contains(&format!(
+            "service orders: endpoint {dead} is unhealthy since"
+        )),
+        "{ready}"
+    );
+    let metrics = cluster
+        .client
+        .get(cluster.nodes[0].admin("/metrics"))
+        .send()
+        .await
+        .unwrap()
+        .text()
+        .await
+        .unwrap();
     let labels = format!("{{endpoint=\"{dead}\",reason=\"unhealthy\",service=\"orders\"}}");
-    assert!(metrics.contains(&format!("raftgate_endpoint_excluded_timestamp_seconds{labels} ")), "{metrics}");
+    assert!(
+        metrics.contains(&format!(
+            "raftgate_endpoint_excluded_timestamp_seconds{labels} "
+        )),
+        "{metrics}"
+    );
 
     let _back = Backend::start_at(&dead, "back").await;
     eventually("nobody complains any more", || async {
-        let text = cluster.client.get(cluster.nodes[0].admin("/readyz")).send().await.ok()?.text().await.ok()?;
+        let text = cluster
+            .client
+            .get(cluster.nodes[0].admin("/readyz"))
+            .send()
+            .await
+            .ok()?
+            .text()
+            .await
+            .ok()?;
         (!text.contains("orders")).then_some(())
     })
     .await;
@@ -64,12 +111,24 @@ async fn a_check_that_ends_while_the_node_stands_still_does_not_count() {
     cluster.put(0, "/v1/services/s", &service).await;
     let is_unhealthy = || cluster.nodes[0].log().contains("the endpoint is unhealthy");
     let _first = listener.accept().await.unwrap();
-    cluster.expect(&format!("kill -STOP {0}; sleep 5; kill -CONT {0}", cluster.nodes[0].pid()), 0, &[]).await;
+    cluster
+        .expect(
+            &format!(
+                "kill -STOP {0}; sleep 5; kill -CONT {0}",
+                cluster.nodes[0].pid()
+            ),
+            0,
+            &[],
+        )
+        .await;
     let second = listener.accept().await.unwrap();
     cluster.wait_ready(0).await;
     assert!(!is_unhealthy());
     drop(second);
-    eventually("a check that fails by itself counts", || async { is_unhealthy().then_some(()) }).await;
+    eventually("a check that fails by itself counts", || async {
+        is_unhealthy().then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -80,7 +139,13 @@ async fn a_restarted_node_is_ready_without_the_endpoint_that_fails_its_first_che
             tokio::time::sleep(Duration::from_millis(delay)).await;
             status
         });
-        Backend::serve("127.0.0.1:0", Router::new().route("/healthz", check).fallback(move || async move { name })).await
+        Backend::serve(
+            "127.0.0.1:0",
+            Router::new()
+                .route("/healthz", check)
+                .fallback(move || async move { name }),
+        )
+        .await
     };
     // The failure comes before the success in one service, and after it in the other.
     let mut backends = Vec::new();
@@ -90,7 +155,13 @@ async fn a_restarted_node_is_ready_without_the_endpoint_that_fails_its_first_che
         let endpoints = json!([{"address": good.address}, {"address": bad.address}]);
         let spec = json!({"endpoints": endpoints, "healthCheck": {"active": {"path": "/healthz", "interval": "1h"}}});
         cluster.put(0, &format!("/v1/services/{name}"), &spec).await;
-        cluster.put(0, &format!("/v1/routes/{name}"), &route(&format!("/{name}"), name)).await;
+        cluster
+            .put(
+                0,
+                &format!("/v1/routes/{name}"),
+                &route(&format!("/{name}"), name),
+            )
+            .await;
         backends.extend([good, bad]);
     }
     for has_silent_endpoint in [false, true] {
@@ -98,15 +169,34 @@ async fn a_restarted_node_is_ready_without_the_endpoint_that_fails_its_first_che
         if has_silent_endpoint {
             let endpoints = json!([{"address": silent.local_addr().unwrap()}]);
             cluster
-                .put(0, "/v1/services/silent", &json!({"endpoints": endpoints, "healthCheck": {"active": {"timeout": "10m"}}}))
+                .put(
+                    0,
+                    "/v1/services/silent",
+                    &json!({"endpoints": endpoints, "healthCheck": {"active": {"timeout": "10m"}}}),
+                )
                 .await;
         }
         cluster.nodes[0].stop();
         cluster.nodes[0].start();
         let url = cluster.nodes[0].admin("/readyz");
-        eventually("the node is ready", || async { cluster.client.get(&url).send().await.ok()?.error_for_status().ok() }).await;
+        eventually("the node is ready", || async {
+            cluster
+                .client
+                .get(&url)
+                .send()
+                .await
+                .ok()?
+                .error_for_status()
+                .ok()
+        })
+        .await;
         for path in ["/early", "/late"].repeat(4) {
-            let response = cluster.client.get(cluster.nodes[0].proxy(path)).send().await.unwrap();
+            let response = cluster
+                .client
+                .get(cluster.nodes[0].proxy(path))
+                .send()
+                .await
+                .unwrap();
             assert_eq!(response.text().await.unwrap(), "good", "{path}");
         }
     }

@@ -32,20 +32,39 @@ fn made_with_ca(host: &str) -> (Arc<ClientConfig>, Value, String) {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
     let key = KeyPair::generate().unwrap();
-    let certificate = CertificateParams::new(vec![host.to_owned()]).unwrap().signed_by(&key, &authority).unwrap();
+    let certificate = CertificateParams::new(vec![host.to_owned()])
+        .unwrap()
+        .signed_by(&key, &authority)
+        .unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(authority.der().clone()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap();
     let client = builder.with_root_certificates(roots).with_no_client_auth();
-    (Arc::new(client), json!({"certificate": certificate.pem(), "privateKey": key.serialize_pem()}), authority.pem())
+    (
+        Arc::new(client),
+        json!({"certificate": certificate.pem(), "privateKey": key.serialize_pem()}),
+        authority.pem(),
+    )
 }
 
 /// The answer of the node at a port to a GET at `host`; `None` where there is none.
-async fn get(node: &Node, port: u16, client: &Arc<ClientConfig>, host: &'static str) -> Option<String> {
-    let stream = tokio::net::TcpStream::connect((node.host.as_str(), port)).await.ok()?;
+async fn get(
+    node: &Node,
+    port: u16,
+    client: &Arc<ClientConfig>,
+    host: &'static str,
+) -> Option<String> {
+    let stream = tokio::net::TcpStream::connect((node.host.as_str(), port))
+        .await
+        .ok()?;
     let connector = TlsConnector::from(Arc::clone(client));
-    let mut stream = connector.connect(ServerName::try_from(host).unwrap(), stream).await.ok()?;
+    let mut stream = connector
+        .connect(ServerName::try_from(host).unwrap(), stream)
+        .await
+        .ok()?;
     let request = format!("GET / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.ok()?;
     let mut answer = String::new();
@@ -60,14 +79,16 @@ async fn with_key(environment: &[(&'static str, PathBuf)]) -> Cluster {
     new_key(&key).await;
     for node in &mut cluster.nodes {
         node.environment = environment.to_vec();
-        node.environment.push(("RAFTGATE_SECRETS__KEY_FILE", key.clone()));
+        node.environment
+            .push(("RAFTGATE_SECRETS__KEY_FILE", key.clone()));
         node.start();
     }
     for index in 0..3 {
         cluster.wait_ready(index).await;
     }
     eventually("the highest feature level", || async {
-        (cluster.get(2, "/v1/cluster").await?["featureLevel"] == json!(FEATURE_LEVEL_MAX)).then_some(())
+        (cluster.get(2, "/v1/cluster").await?["featureLevel"] == json!(FEATURE_LEVEL_MAX))
+            .then_some(())
     })
     .await;
     cluster
@@ -79,7 +100,9 @@ fn known(client: &ClientConfig) -> (String, Arc<ClientConfig>) {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
     let key = KeyPair::generate().unwrap();
-    let certificate = CertificateParams::default().signed_by(&key, &authority).unwrap();
+    let certificate = CertificateParams::default()
+        .signed_by(&key, &authority)
+        .unwrap();
     let key = any_supported_type(&PrivateKeyDer::try_from(key.serialize_der()).unwrap()).unwrap();
     let mut client = client.clone();
     let shown = CertifiedKey::new(vec![certificate.der().clone()], key);
@@ -96,7 +119,9 @@ async fn listeners_take_up_tls_and_change_it_at_sighup() {
     let (client, certificate) = made("shop.example");
     cluster.put(0, "/v1/services/s", &backend.service()).await;
     cluster.put(0, "/v1/certificates/shop", &certificate).await;
-    cluster.put(0, "/v1/routes/r?wait=live", &route("/", "s")).await;
+    cluster
+        .put(0, "/v1/routes/r?wait=live", &route("/", "s"))
+        .await;
     let node = &cluster.nodes[0];
     let is_served = async |port, client: &Arc<ClientConfig>| {
         let answer = get(node, port, client, "shop.example").await;
@@ -105,31 +130,77 @@ async fn listeners_take_up_tls_and_change_it_at_sighup() {
     assert!(!is_served(8081, &client).await);
 
     // One that spoke clear text, and one that comes.
-    configure(&cluster, "", &[("public", 8081, "tls = true"), ("second", 8082, "tls = true")]);
+    configure(
+        &cluster,
+        "",
+        &[
+            ("public", 8081, "tls = true"),
+            ("second", 8082, "tls = true"),
+        ],
+    );
     wait_for_reloads(&cluster, "applied", 1).await;
     assert!(is_served(8081, &client).await && is_served(8082, &client).await);
-    assert!(cluster.client.get(node.proxy("/")).send().await.is_ok_and(|answer| answer.status() == StatusCode::BAD_REQUEST));
+    assert!(
+        cluster
+            .client
+            .get(node.proxy("/"))
+            .send()
+            .await
+            .is_ok_and(|answer| answer.status() == StatusCode::BAD_REQUEST)
+    );
 
     // Clients are asked who they are, and the authority who vouches for them is another one then, in the same file.
-    let (file, ((first, by_first), (second, by_second))) = (cluster.path().join("clients.pem"), (known(&client), known(&client)));
+    let (file, ((first, by_first), (second, by_second))) = (
+        cluster.path().join("clients.pem"),
+        (known(&client), known(&client)),
+    );
     let asking = format!("tls = {{ client_ca = \"{}\" }}", file.display());
-    for (count, authority, expected) in [(2, first, [false, true, false]), (3, second, [false, false, true])] {
+    for (count, authority, expected) in [
+        (2, first, [false, true, false]),
+        (3, second, [false, false, true]),
+    ] {
         fs::write(&file, authority).unwrap();
-        configure(&cluster, "", &[("public", 8081, ""), ("second", 8082, &asking)]);
+        configure(
+            &cluster,
+            "",
+            &[("public", 8081, ""), ("second", 8082, &asking)],
+        );
         wait_for_reloads(&cluster, "applied", count).await;
-        let served = [is_served(8082, &client).await, is_served(8082, &by_first).await, is_served(8082, &by_second).await];
+        let served = [
+            is_served(8082, &client).await,
+            is_served(8082, &by_first).await,
+            is_served(8082, &by_second).await,
+        ];
         assert_eq!(served, expected);
     }
-    assert_eq!(cluster.client.get(node.proxy("/")).send().await.unwrap().status(), StatusCode::OK);
+    assert_eq!(
+        cluster
+            .client
+            .get(node.proxy("/"))
+            .send()
+            .await
+            .unwrap()
+            .status(),
+        StatusCode::OK
+    );
 
     // What cannot be loaded changes nothing, and the first listener stays as it was too.
-    for (count, (settings, words)) in
-        [("tls = { cipher_suites = [\"RC4\"] }", "`listener[1].tls.cipher_suites`"), (&asking, "`listener[1].tls.client_ca`")]
-            .into_iter()
-            .enumerate()
+    for (count, (settings, words)) in [
+        (
+            "tls = { cipher_suites = [\"RC4\"] }",
+            "`listener[1].tls.cipher_suites`",
+        ),
+        (&asking, "`listener[1].tls.client_ca`"),
+    ]
+    .into_iter()
+    .enumerate()
     {
         fs::write(&file, "").unwrap();
-        configure(&cluster, "", &[("public", 8081, "tls = true"), ("second", 8082, settings)]);
+        configure(
+            &cluster,
+            "",
+            &[("public", 8081, "tls = true"), ("second", 8082, settings)],
+        );
         wait_for_reloads(&cluster, "refused", count as u32 + 1).await;
         wait_for_log(&cluster, words).await;
         assert!(!is_served(8081, &client).await && is_served(8082, &by_second).await);
@@ -159,18 +230,41 @@ async fn every_ca_of_a_bundle_counts_however_its_files_were_joined() {
     ];
     for (join, count) in joins.into_iter().zip(1..) {
         fs::write(&file, join(&first, &second)).unwrap();
-        configure(&cluster, "", &[("public", 8081, ""), ("clients", 8082, &asking), ("inner", 8083, "tls = true")]);
+        configure(
+            &cluster,
+            "",
+            &[
+                ("public", 8081, ""),
+                ("clients", 8082, &asking),
+                ("inner", 8083, "tls = true"),
+            ],
+        );
         wait_for_reloads(&cluster, "applied", count).await;
         for client in [&by_first, &by_second] {
             let response = get(node, 8082, client, "shop.example").await;
-            assert!(response.as_ref().is_some_and(|response| response.ends_with("secure")), "join {count}: {response:?}");
+            assert!(
+                response
+                    .as_ref()
+                    .is_some_and(|response| response.ends_with("secure")),
+                "join {count}: {response:?}"
+            );
         }
         // The node is its own backend over TLS.
-        for (bundle, status) in [(join(&server_ca, &first), 200), (join(&first, &second), 502), (join(&first, &server_ca), 200)] {
+        for (bundle, status) in [
+            (join(&server_ca, &first), 200),
+            (join(&first, &second), 502),
+            (join(&first, &server_ca), 200),
+        ] {
             let tls = json!({"hostname": "shop.example", "caCertificates": bundle});
             let service = json!({"protocol": "https", "tls": tls, "endpoints": [{"address": format!("{}:8083", node.host)}]});
             cluster.put(0, "/v1/services/over-tls", &service).await;
-            let response = cluster.client.get(node.proxy("/")).header("host", "shop.example").send().await.unwrap();
+            let response = cluster
+                .client
+                .get(node.proxy("/"))
+                .header("host", "shop.example")
+                .send()
+                .await
+                .unwrap();
             assert_eq!(response.status(), status, "join {count}: {response:?}");
         }
     }
@@ -182,18 +276,29 @@ async fn a_certificate_written_at_one_node_answers_at_all() {
     // Its proxy may come after its control plane.
     let ready = eventually("the third node serves", || cluster.get(2, "/readyz")).await;
     let warning = ready["warnings"][0].as_str().unwrap_or_default();
-    assert!(warning.contains("listener \"public\" speaks TLS"), "{ready}");
+    assert!(
+        warning.contains("listener \"public\" speaks TLS"),
+        "{ready}"
+    );
 
     let backend = Backend::start("secure").await;
     let (client, certificate) = made("shop.example");
-    assert_eq!(get(&cluster.nodes[2], 8081, &client, "shop.example").await, None);
+    assert_eq!(
+        get(&cluster.nodes[2], 8081, &client, "shop.example").await,
+        None
+    );
     cluster.put(0, "/v1/services/s", &backend.service()).await;
     cluster.put(0, "/v1/routes/r", &route("/", "s")).await;
     let revision = cluster.put(1, "/v1/certificates/shop", &certificate).await;
     cluster.wait_agreement(&[0, 1, 2], revision).await;
     for node in &cluster.nodes {
-        let answer = get(node, 8081, &client, "shop.example").await.expect("an answer over TLS");
-        assert!(answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("secure"), "{answer}");
+        let answer = get(node, 8081, &client, "shop.example")
+            .await
+            .expect("an answer over TLS");
+        assert!(
+            answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("secure"),
+            "{answer}"
+        );
         assert_eq!(get(node, 8081, &client, "other.example").await, None);
     }
     let ready = cluster.get(2, "/readyz").await.unwrap();
@@ -207,12 +312,27 @@ fn settings_of_tls_that_cannot_be_loaded_are_named() {
     let cut = cluster.path().join("cut.pem");
     fs::write(&cut, "-----BEGIN CERTIFICATE-----\nMIIB\n").unwrap();
     for (settings, words) in [
-        (&*format!("client_ca = {cut:?}"), ["cut.pem is not PEM: line 1: the block is truncated", "`listener[0].tls.client_ca`"]),
+        (
+            &*format!("client_ca = {cut:?}"),
+            [
+                "cut.pem is not PEM: line 1: the block is truncated",
+                "`listener[0].tls.client_ca`",
+            ],
+        ),
         (
             "client_ca = \"/nowhere/ca.pem\"",
-            ["`listener[0].tls.client_ca`: cannot read PEM from /nowhere/ca.pem", "No such file"],
+            [
+                "`listener[0].tls.client_ca`: cannot read PEM from /nowhere/ca.pem",
+                "No such file",
+            ],
         ),
-        ("cipher_suites = [\"RC4\"]", ["`listener[0].tls.cipher_suites`: `RC4`", "TLS_AES_128_GCM_SHA256"]),
+        (
+            "cipher_suites = [\"RC4\"]",
+            [
+                "`listener[0].tls.cipher_suites`: `RC4`",
+                "TLS_AES_128_GCM_SHA256",
+            ],
+        ),
     ] {
         let path = cluster.path().join("wrong.toml");
         fs::write(&path, format!("{config}[listener.tls]\n{settings}\n")).unwrap();

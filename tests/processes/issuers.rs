@@ -19,7 +19,9 @@ use tokio_rustls::TlsAcceptor;
 use crate::harness::{Backend, Cluster, bare, eventually, route};
 
 fn key() -> RsaKeyPair {
-    let der = PrivatePkcs8KeyDer::from_pem_slice(include_bytes!("../../src/proxy/tests/rsa_pkcs8.pem")).unwrap();
+    let der =
+        PrivatePkcs8KeyDer::from_pem_slice(include_bytes!("../../src/proxy/tests/rsa_pkcs8.pem"))
+            .unwrap();
     RsaKeyPair::from_pkcs8(der.secret_pkcs8_der()).unwrap()
 }
 
@@ -34,9 +36,18 @@ fn jwks() -> Value {
 fn sign(header: &Value, issuer: &str, groups: usize) -> String {
     let groups: Vec<String> = (0..groups).map(|number| format!("{number:036}")).collect();
     let claims = json!({"iss": issuer, "aud": "orders", "sub": "ada", "exp": 4_000_000_000.5, "groups": groups});
-    let message = [header, &claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+    let message = [header, &claims]
+        .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
+        .join(".");
     let mut signature = vec![0; key().public().modulus_len()];
-    key().sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), message.as_bytes(), &mut signature).unwrap();
+    key()
+        .sign(
+            &RSA_PKCS1_SHA256,
+            &SystemRandom::new(),
+            message.as_bytes(),
+            &mut signature,
+        )
+        .unwrap();
     format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature))
 }
 
@@ -56,13 +67,28 @@ impl Issuer {
     async fn start() -> Issuer {
         let mut params = rcgen::CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        params.distinguished_name.push(rcgen::DnType::CommonName, "private CA");
-        let authority = rcgen::CertifiedIssuer::self_signed(params, rcgen::KeyPair::generate().unwrap()).unwrap();
+        params
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, "private CA");
+        let authority =
+            rcgen::CertifiedIssuer::self_signed(params, rcgen::KeyPair::generate().unwrap())
+                .unwrap();
         let key = rcgen::KeyPair::generate().unwrap();
-        let certificate = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap().signed_by(&key, &authority).unwrap();
-        let builder = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-        let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
-        let config = builder.with_single_cert(vec![certificate.der().clone()], PrivateKeyDer::Pkcs8(key.serialize_der().into()));
+        let certificate = rcgen::CertificateParams::new(["127.0.0.1".to_owned()])
+            .unwrap()
+            .signed_by(&key, &authority)
+            .unwrap();
+        let builder = rustls::ServerConfig::builder_with_provider(Arc::new(
+            rustls::crypto::ring::default_provider(),
+        ));
+        let builder = builder
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth();
+        let config = builder.with_single_cert(
+            vec![certificate.der().clone()],
+            PrivateKeyDer::Pkcs8(key.serialize_der().into()),
+        );
         let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
@@ -72,7 +98,11 @@ impl Issuer {
                 let _ = serve(&acceptor, stream).await;
             }
         });
-        Issuer { url, authority: authority.pem(), task }
+        Issuer {
+            url,
+            authority: authority.pem(),
+            task,
+        }
     }
 }
 
@@ -89,23 +119,48 @@ async fn serve(acceptor: &TlsAcceptor, stream: TcpStream) -> std::io::Result<()>
     let header = |name: &str| request.lines().find_map(|line| line.strip_prefix(name));
     let host = header("host: ").unwrap_or_default();
     let path = request.split(' ').nth(1).unwrap_or_default();
-    let hops = path.strip_prefix("/hops/").map(|hops| hops.parse::<u8>().unwrap());
+    let hops = path
+        .strip_prefix("/hops/")
+        .map(|hops| hops.parse::<u8>().unwrap());
     let (status, body) = match (path, hops) {
         _ if header("user-agent: raftgate/").is_none() => ("403 Forbidden".to_owned(), Value::Null),
         (_, Some(0)) => ("200 OK".to_owned(), jwks()),
-        (_, Some(hops)) => (format!("302 Found\r\nlocation: /hops/{}", hops - 1), Value::Null),
-        ("/plain", _) => (format!("302 Found\r\nlocation: http://{host}/hops/0?signature=hush"), Value::Null),
-        _ => ("200 OK".to_owned(), json!({"issuer": format!("https://{host}"), "jwks_uri": format!("https://{host}/hops/3")})),
+        (_, Some(hops)) => (
+            format!("302 Found\r\nlocation: /hops/{}", hops - 1),
+            Value::Null,
+        ),
+        ("/plain", _) => (
+            format!("302 Found\r\nlocation: http://{host}/hops/0?signature=hush"),
+            Value::Null,
+        ),
+        _ => (
+            "200 OK".to_owned(),
+            json!({"issuer": format!("https://{host}"), "jwks_uri": format!("https://{host}/hops/3")}),
+        ),
     };
     let body = body.to_string();
-    stream.write_all(format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).as_bytes()).await?;
+    stream
+        .write_all(
+            format!(
+                "HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}",
+                body.len()
+            )
+            .as_bytes(),
+        )
+        .await?;
     stream.shutdown().await
 }
 
 /// Starts a node with an access log, and a route to a backend that responds with its target.
 async fn gateway() -> (Cluster, Backend) {
     let mut cluster = Cluster::prepare_light();
-    cluster.prepare_single("issuers", &format!("\n[access_log]\npath = {:?}\n", cluster.path().join("access.log")));
+    cluster.prepare_single(
+        "issuers",
+        &format!(
+            "\n[access_log]\npath = {:?}\n",
+            cluster.path().join("access.log")
+        ),
+    );
     cluster.nodes[0].start();
     cluster.wait_ready(0).await;
     let router = axum::Router::new().fallback(|uri: http::Uri| async move { uri.to_string() });
@@ -116,7 +171,13 @@ async fn gateway() -> (Cluster, Backend) {
 }
 
 async fn require(cluster: &Cluster, authentication: Value) {
-    cluster.put(0, "/v1/policies/login", &json!({"listeners": ["*"], "authentication": authentication})).await;
+    cluster
+        .put(
+            0,
+            "/v1/policies/login",
+            &json!({"listeners": ["*"], "authentication": authentication}),
+        )
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -124,10 +185,26 @@ async fn keys_are_fetched_with_a_private_ca_and_through_three_redirects() {
     let issuer = Issuer::start().await;
     let (cluster, _backend) = gateway().await;
     let token = token(&issuer.url, 0);
-    let status = async || cluster.client.get(cluster.nodes[0].proxy("/")).bearer_auth(&token).send().await.unwrap().status();
+    let status = async || {
+        cluster
+            .client
+            .get(cluster.nodes[0].proxy("/"))
+            .bearer_auth(&token)
+            .send()
+            .await
+            .unwrap()
+            .status()
+    };
     let tls = json!({"caCertificates": issuer.authority});
-    require(&cluster, json!({"jwt": [{"issuer": issuer.url, "tls": tls}]})).await;
-    eventually("the token passes", || async { (status().await == 200).then_some(()) }).await;
+    require(
+        &cluster,
+        json!({"jwt": [{"issuer": issuer.url, "tls": tls}]}),
+    )
+    .await;
+    eventually("the token passes", || async {
+        (status().await == 200).then_some(())
+    })
+    .await;
 
     let with_url = |path: &str| json!({"issuer": issuer.url, "tls": tls, "jwksUrl": format!("{}{path}", issuer.url)});
     for (jwt, logged) in [
@@ -137,7 +214,10 @@ async fn keys_are_fetched_with_a_private_ca_and_through_three_redirects() {
     ] {
         require(&cluster, json!({"jwt": [jwt]})).await;
         assert_eq!(status().await, 503, "{logged}");
-        eventually(logged, || async { cluster.nodes[0].log().contains(logged).then_some(()) }).await;
+        eventually(logged, || async {
+            cluster.nodes[0].log().contains(logged).then_some(())
+        })
+        .await;
     }
     assert!(!cluster.nodes[0].log().contains("hush"));
 }
@@ -146,14 +226,35 @@ async fn keys_are_fetched_with_a_private_ca_and_through_three_redirects() {
 #[ignore = "needs curl"]
 async fn tokens_of_16_kib_pass_over_both_versions_of_http() {
     let (cluster, _backend) = gateway().await;
-    require(&cluster, json!({"jwt": [{"issuer": "entra", "keys": jwks()}]})).await;
+    require(
+        &cluster,
+        json!({"jwt": [{"issuer": "entra", "keys": jwks()}]}),
+    )
+    .await;
     let token = token("entra", 310);
     assert!(token.len() > 16 * 1024);
-    for (option, expected) in [("--http1.1", "/ 1.1 200"), ("--http2-prior-knowledge", "/ 2 200")] {
+    for (option, expected) in [
+        ("--http1.1", "/ 1.1 200"),
+        ("--http2-prior-knowledge", "/ 2 200"),
+    ] {
         let mut curl = bare("curl");
-        curl.args(["-sS", "-m", "30", option, "-w", " %{http_version} %{http_code}", "--oauth2-bearer", &token]);
+        curl.args([
+            "-sS",
+            "-m",
+            "30",
+            option,
+            "-w",
+            " %{http_version} %{http_code}",
+            "--oauth2-bearer",
+            &token,
+        ]);
         let output = curl.arg(cluster.nodes[0].proxy("/")).output().unwrap();
-        assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{}", String::from_utf8_lossy(&output.stderr));
+        assert_eq!(
+            String::from_utf8_lossy(&output.stdout),
+            expected,
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
     }
 }
 
@@ -161,16 +262,33 @@ async fn tokens_of_16_kib_pass_over_both_versions_of_http() {
 async fn credentials_in_the_query_are_never_logged() {
     const KEY: &str = "8SxLpGq4kWn0ZbHyEvUc";
     let (cluster, _backend) = gateway().await;
-    cluster.put(0, "/v1/consumers/acme", &json!({"apiKeys": [{"name": "ci", "key": KEY}]})).await;
-    let jwt = json!({"issuer": "login", "keys": jwks(), "queryParam": "token", "forward": false});
-    require(&cluster, json!({"jwt": [jwt], "apiKey": {"queryParam": "key"}})).await;
-    let redirect =
-        json!({"type": "RequestRedirect", "requestRedirect": {"path": {"type": "ReplaceFullPath", "replaceFullPath": "/"}}});
     cluster
-        .put(0, "/v1/routes/old", &json!({"rules": [{"matches": [{"path": {"value": "/old"}}], "filters": [redirect]}]}))
+        .put(
+            0,
+            "/v1/consumers/acme",
+            &json!({"apiKeys": [{"name": "ci", "key": KEY}]}),
+        )
+        .await;
+    let jwt = json!({"issuer": "login", "keys": jwks(), "queryParam": "token", "forward": false});
+    require(
+        &cluster,
+        json!({"jwt": [jwt], "apiKey": {"queryParam": "key"}}),
+    )
+    .await;
+    let redirect = json!({"type": "RequestRedirect", "requestRedirect": {"path": {"type": "ReplaceFullPath", "replaceFullPath": "/"}}});
+    cluster
+        .put(
+            0,
+            "/v1/routes/old",
+            &json!({"rules": [{"matches": [{"path": {"value": "/old"}}], "filters": [redirect]}]}),
+        )
         .await;
     let token = token("login", 0);
-    let client = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none()).build().unwrap();
+    let client = reqwest::Client::builder()
+        .no_proxy()
+        .redirect(reqwest::redirect::Policy::none())
+        .build()
+        .unwrap();
     let mut shown = String::new();
     for credential in [format!("token={token}"), format!("key={KEY}")] {
         for (path, suffix, status) in [("/", "", 200), ("/", "x", 401), ("/old", "", 302)] {
@@ -178,32 +296,66 @@ async fn credentials_in_the_query_are_never_logged() {
             let response = client.get(&url).send().await.unwrap();
             assert_eq!(response.status(), status);
             shown += &response.text().await.unwrap();
-            let (status, explained) = cluster.call(0, Method::POST, "/v1/explain", &json!({"url": url})).await.unwrap();
+            let (status, explained) = cluster
+                .call(0, Method::POST, "/v1/explain", &json!({"url": url}))
+                .await
+                .unwrap();
             assert_eq!(status, 200);
             shown += &explained.to_string();
         }
     }
     let entries = || fs::read_to_string(cluster.path().join("access.log")).unwrap();
-    eventually("the log is written", || async { (entries().lines().count() >= 6).then_some(()) }).await;
+    eventually("the log is written", || async {
+        (entries().lines().count() >= 6).then_some(())
+    })
+    .await;
     for text in [shown, entries(), cluster.nodes[0].log()] {
-        assert!(!text.contains(KEY) && !text.contains(&token[..60]), "{text}");
+        assert!(
+            !text.contains(KEY) && !text.contains(&token[..60]),
+            "{text}"
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn credentials_that_other_gateways_have_mishandled() {
     let (cluster, _backend) = gateway().await;
-    cluster.put(0, "/v1/consumers/ada", &json!({"passwords": [{"username": "ada", "password": "pass:word:é"}]})).await;
-    require(&cluster, json!({"basic": {}, "jwt": [{"issuer": "login", "keys": jwks()}]})).await;
+    cluster
+        .put(
+            0,
+            "/v1/consumers/ada",
+            &json!({"passwords": [{"username": "ada", "password": "pass:word:é"}]}),
+        )
+        .await;
+    require(
+        &cluster,
+        json!({"basic": {}, "jwt": [{"issuer": "login", "keys": jwks()}]}),
+    )
+    .await;
     let basic = |pair: &str| format!("Basic {}", STANDARD.encode(pair));
     for (case, authorization, status) in [
         ("colons in a password", basic("ada:pass:word:é"), 200),
         ("a password cut at its colon", basic("ada:pass"), 401),
-        ("a scheme in lower case", format!("bearer {}", token("login", 0)), 200),
-        ("a token without kid", format!("Bearer {}", sign(&json!({"alg": "RS256"}), "login", 0)), 200),
-        ("a token without alg", format!("Bearer {}", sign(&json!({"Alg": "RS256"}), "login", 0)), 401),
+        (
+            "a scheme in lower case",
+            format!("bearer {}", token("login", 0)),
+            200,
+        ),
+        (
+            "a token without kid",
+            format!("Bearer {}", sign(&json!({"alg": "RS256"}), "login", 0)),
+            200,
+        ),
+        (
+            "a token without alg",
+            format!("Bearer {}", sign(&json!({"Alg": "RS256"}), "login", 0)),
+            401,
+        ),
     ] {
-        let request = cluster.client.get(cluster.nodes[0].proxy("/")).header("authorization", authorization);
+        let request = cluster
+            .client
+            .get(cluster.nodes[0].proxy("/"))
+            .header("authorization", authorization);
         assert_eq!(request.send().await.unwrap().status(), status, "{case}");
     }
 }

@@ -24,8 +24,13 @@ async fn start_with_dns(cluster: &mut Cluster, before: &str) {
     let node = &mut cluster.nodes[0];
     let settings = node.dir.join("resolv.conf");
     fs::write(&settings, format!("{before}nameserver {}\n", node.host)).unwrap();
-    let program = format!("mount --bind '{}' /etc/resolv.conf && exec \"$@\"", settings.display());
-    node.wrapper = ["unshare", "--mount", "sh", "-c", &program, "sh"].map(str::to_owned).to_vec();
+    let program = format!(
+        "mount --bind '{}' /etc/resolv.conf && exec \"$@\"",
+        settings.display()
+    );
+    node.wrapper = ["unshare", "--mount", "sh", "-c", &program, "sh"]
+        .map(str::to_owned)
+        .to_vec();
     node.start();
     cluster.wait_ready(0).await;
 }
@@ -35,16 +40,33 @@ async fn start_with_dns(cluster: &mut Cluster, before: &str) {
 async fn names_that_no_dns_server_answers_for_cost_other_services_nothing() {
     let mut cluster = Cluster::prepare_light();
     // It takes questions and never answers.
-    let server = UdpSocket::bind((cluster.nodes[0].host.as_str(), 53)).expect("only root may listen on port 53");
+    let server = UdpSocket::bind((cluster.nodes[0].host.as_str(), 53))
+        .expect("only root may listen on port 53");
     start_with_dns(&mut cluster, "").await;
 
     let backend = Backend::start("good").await;
     let port = backend.address.rsplit(':').next().unwrap();
     let addresses = (0..DEAD).map(|number| json!({"address": format!("dead-{number}.example:80")}));
-    cluster.put(0, "/v1/services/dead", &json!({"endpoints": addresses.collect::<Vec<_>>()})).await;
-    cluster.put(0, "/v1/services/good", &json!({"endpoints": [{"address": format!("localhost:{port}")}]})).await;
-    cluster.put(0, "/v1/routes/dead", &route("/dead", "dead")).await;
-    let revision = cluster.put(0, "/v1/routes/good", &route("/good", "good")).await;
+    cluster
+        .put(
+            0,
+            "/v1/services/dead",
+            &json!({"endpoints": addresses.collect::<Vec<_>>()}),
+        )
+        .await;
+    cluster
+        .put(
+            0,
+            "/v1/services/good",
+            &json!({"endpoints": [{"address": format!("localhost:{port}")}]}),
+        )
+        .await;
+    cluster
+        .put(0, "/v1/routes/dead", &route("/dead", "dead"))
+        .await;
+    let revision = cluster
+        .put(0, "/v1/routes/good", &route("/good", "good"))
+        .await;
     cluster.wait_agreement(&[0], revision).await;
 
     let ask = |path: &str| {
@@ -57,7 +79,10 @@ async fn names_that_no_dns_server_answers_for_cost_other_services_nothing() {
     let answers = join_all((0..8).map(|_| ask("/good"))).await;
     assert_eq!(answers, [200; 8]);
     server.set_nonblocking(true).unwrap();
-    eventually("the names were asked for", || async { server.recv(&mut [0; 512]).ok() }).await;
+    eventually("the names were asked for", || async {
+        server.recv(&mut [0; 512]).ok()
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -103,19 +128,49 @@ async fn a_name_is_followed_under_traffic(program: &'static str) {
     server.start();
     // The first server is silent, and the real one refuses the search domain.
     let _silent_server = UdpSocket::bind((host(8), 53)).unwrap();
-    start_with_dns(&mut cluster, &format!("search refused.example\noptions ndots:5\nnameserver {}\n", host(8))).await;
-    cluster.put(0, "/v1/services/app", &json!({"endpoints": [{"address": format!("app.test:{port}")}]})).await;
+    start_with_dns(
+        &mut cluster,
+        &format!(
+            "search refused.example\noptions ndots:5\nnameserver {}\n",
+            host(8)
+        ),
+    )
+    .await;
+    cluster
+        .put(
+            0,
+            "/v1/services/app",
+            &json!({"endpoints": [{"address": format!("app.test:{port}")}]}),
+        )
+        .await;
     let revision = cluster.put(0, "/v1/routes/app", &route("/", "app")).await;
     cluster.wait_agreement(&[0], revision).await;
     let url = cluster.nodes[0].proxy("/");
-    let body = || async { cluster.client.get(&url).send().await.unwrap().text().await.unwrap() };
+    let body = || async {
+        cluster
+            .client
+            .get(&url)
+            .send()
+            .await
+            .unwrap()
+            .text()
+            .await
+            .unwrap()
+    };
     let answered_by = |expected: &'static str| {
         let body = &body;
         eventually("the name's new addresses are used", move || async move {
-            join_all((0..8).map(|_| body())).await.iter().all(|body| body == expected).then_some(())
+            join_all((0..8).map(|_| body()))
+                .await
+                .iter()
+                .all(|body| body == expected)
+                .then_some(())
         })
     };
-    eventually("the name has an address", || async { (body().await == "old").then_some(()) }).await;
+    eventually("the name has an address", || async {
+        (body().await == "old").then_some(())
+    })
+    .await;
 
     // It moves, and no request fails.
     let traffic = Traffic::start(url.clone(), |status, _, body| match (status, body) {
@@ -133,14 +188,25 @@ async fn a_name_is_followed_under_traffic(program: &'static str) {
     let traffic = Traffic::start(url.clone(), expect_body("new"));
     server.set(&[host(9), host(11)], 3);
     let log = || async {
-        cluster.nodes[0].log().contains(&format!("app.test:{port} ({}): no connection in time", host(9))).then_some(())
+        cluster.nodes[0]
+            .log()
+            .contains(&format!(
+                "app.test:{port} ({}): no connection in time",
+                host(9)
+            ))
+            .then_some(())
     };
     eventually("the silent address was tried", log).await;
     assert_eq!(traffic.finish().await.1, [""; 0]);
 
     // The last addresses stay while no server answers, and one that comes back is believed.
-    let traffic =
-        Traffic::start(url.clone(), |status, _, _| if status == StatusCode::OK { Ok(()) } else { Err(status.to_string()) });
+    let traffic = Traffic::start(url.clone(), |status, _, _| {
+        if status == StatusCode::OK {
+            Ok(())
+        } else {
+            Err(status.to_string())
+        }
+    });
     server.stop();
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     let numbers = 100..160;
@@ -150,10 +216,18 @@ async fn a_name_is_followed_under_traffic(program: &'static str) {
     }
     server.set(&numbers.clone().map(host).collect::<Vec<_>>(), 4);
     server.start();
-    eventually("the server is asked again", || async { (body().await != "new").then_some(()) }).await;
+    eventually("the server is asked again", || async {
+        (body().await != "new").then_some(())
+    })
+    .await;
     let mut seen = BTreeSet::new();
     while seen.len() < numbers.len() {
-        seen.extend(join_all((0..8).map(|_| body())).await.into_iter().filter(|body| body != "new"));
+        seen.extend(
+            join_all((0..8).map(|_| body()))
+                .await
+                .into_iter()
+                .filter(|body| body != "new"),
+        );
     }
     assert_eq!(seen, numbers.map(|number| number.to_string()).collect());
     assert_eq!(traffic.finish().await.1, [""; 0]);

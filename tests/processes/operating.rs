@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{TraceService, TraceServiceServer};
+use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{
+    TraceService, TraceServiceServer,
+};
 use opentelemetry_proto::tonic::collector::trace::v1::{
     ExportTracePartialSuccess, ExportTraceServiceRequest, ExportTraceServiceResponse,
 };
@@ -22,7 +24,10 @@ const ACCESS_LOG: &str = "[access_log]\npath = \"$DIR/access.log\"\n";
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash and curl"]
 async fn the_access_log_is_reopened_and_names_the_client() {
-    let cluster = Cluster::start_single(&format!("trusted_proxies = [\"::ffff:127.0.0.0/104\"]\n{ACCESS_LOG}")).await;
+    let cluster = Cluster::start_single(&format!(
+        "trusted_proxies = [\"::ffff:127.0.0.0/104\"]\n{ACCESS_LOG}"
+    ))
+    .await;
     for signal in ["HUP", "USR1"] {
         let script = format!(
             "mv access.log old.log; kill -{signal} {}; soon test -e access.log
@@ -30,7 +35,9 @@ async fn the_access_log_is_reopened_and_names_the_client() {
              soon grep {signal} access.log; cat access.log; ! grep {signal} old.log",
             cluster.nodes[0].pid()
         );
-        cluster.expect(&script, 0, &[r#""client":"192.0.2.1","peer":"127.0.0.1""#]).await;
+        cluster
+            .expect(&script, 0, &[r#""client":"192.0.2.1","peer":"127.0.0.1""#])
+            .await;
     }
 }
 
@@ -45,7 +52,9 @@ async fn a_full_disk_has_whole_lines_and_the_rest_is_counted() {
         counted() { curl -s 127.0.0.1:9081/metrics | grep -x "raftgate_access_log_dropped_total $((100 - $(wc -l <small/log)))"; }
         soon test -s small/log; soon counted
         echo "torn: $(grep -vc '^{.*}$' small/log || true)""#;
-    Cluster::prepare_light().expect_isolated(script, &["torn: 0", "access log not written"]).await;
+    Cluster::prepare_light()
+        .expect_isolated(script, &["torn: 0", "access log not written"])
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -76,7 +85,11 @@ async fn a_refused_response_has_its_cause_in_header_and_logs() {
     let cluster = Cluster::start_single(ACCESS_LOG).await;
     for (name, headers, cause) in [
         ("folded", "A: b\r\n c", "folded over several lines"),
-        ("doubled", "Transfer-Encoding: chunked, chunked", "not a single chunked"),
+        (
+            "doubled",
+            "Transfer-Encoding: chunked, chunked",
+            "not a single chunked",
+        ),
         ("control", "A: \x01", "invalid header value"),
     ] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -84,7 +97,10 @@ async fn a_refused_response_has_its_cause_in_header_and_logs() {
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 if stream.read(&mut [0; 4096]).await.unwrap() > 0 {
-                    stream.write_all(format!("HTTP/1.1 200 OK\r\n{headers}\r\n\r\n").as_bytes()).await.unwrap();
+                    stream
+                        .write_all(format!("HTTP/1.1 200 OK\r\n{headers}\r\n\r\n").as_bytes())
+                        .await
+                        .unwrap();
                 }
             }
         });
@@ -102,9 +118,12 @@ async fn a_refused_response_has_its_cause_in_header_and_logs() {
 #[ignore = "needs bash and script"]
 async fn no_color_holds_for_a_node_on_a_terminal() {
     let cluster = Cluster::prepare_light();
-    let serve = "on_terminal 'raftgate serve --config node1/node.toml --stop-with-stdin </dev/null'";
+    let serve =
+        "on_terminal 'raftgate serve --config node1/node.toml --stop-with-stdin </dev/null'";
     cluster.expect(serve, 0, &["stopped", "\x1b["]).await;
-    cluster.expect(&format!("NO_COLOR=1 {serve}"), 0, &["stopped", "!\x1b["]).await;
+    cluster
+        .expect(&format!("NO_COLOR=1 {serve}"), 0, &["stopped", "!\x1b["])
+        .await;
 }
 
 /// Rejects spans of unknown methods. Like real ones it accepts messages of up to 4 MiB.
@@ -112,19 +131,36 @@ struct Collector(mpsc::UnboundedSender<Request<ExportTraceServiceRequest>>);
 
 #[tonic::async_trait]
 impl TraceService for Collector {
-    async fn export(&self, request: Request<ExportTraceServiceRequest>) -> Result<Response<ExportTraceServiceResponse>, Status> {
+    async fn export(
+        &self,
+        request: Request<ExportTraceServiceRequest>,
+    ) -> Result<Response<ExportTraceServiceResponse>, Status> {
         let spans = &request.get_ref().resource_spans[0].scope_spans[0].spans;
         let rejected_spans = spans.iter().filter(|span| span.name == "HTTP").count() as i64;
         self.0.send(request).unwrap();
         // A slow collector, so that the spans of a burst pile up.
-        tokio::time::sleep(Duration::from_millis(if rejected_spans > 0 { 2000 } else { 0 })).await;
-        let partial_success = Some(ExportTracePartialSuccess { rejected_spans, error_message: "not wanted".into() });
-        Ok(Response::new(ExportTraceServiceResponse { partial_success }))
+        tokio::time::sleep(Duration::from_millis(if rejected_spans > 0 {
+            2000
+        } else {
+            0
+        }))
+        .await;
+        let partial_success = Some(ExportTracePartialSuccess {
+            rejected_spans,
+            error_message: "not wanted".into(),
+        });
+        Ok(Response::new(ExportTraceServiceResponse {
+            partial_success,
+        }))
     }
 }
 
 fn attribute<'a>(attributes: &'a [KeyValue], key: &str) -> &'a str {
-    match attributes.iter().find(|pair| pair.key == key).and_then(|pair| pair.value.as_ref()?.value.as_ref()) {
+    match attributes
+        .iter()
+        .find(|pair| pair.key == key)
+        .and_then(|pair| pair.value.as_ref()?.value.as_ref())
+    {
         Some(Value::StringValue(text)) => text,
         other => panic!("{key}: {other:?}"),
     }
@@ -133,32 +169,66 @@ fn attribute<'a>(attributes: &'a [KeyValue], key: &str) -> &'a str {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash and curl"]
 async fn spans_follow_the_conventions_and_only_accepted_ones_count() {
-    let (listener, (sender, mut requests)) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), mpsc::unbounded_channel());
+    let (listener, (sender, mut requests)) = (
+        TcpListener::bind("127.0.0.1:0").await.unwrap(),
+        mpsc::unbounded_channel(),
+    );
     let mut cluster = Cluster::prepare_light();
-    cluster.prepare_single("spans", &format!("[tracing]\notlp_endpoint = \"http://{}\"", listener.local_addr().unwrap()));
-    let server = tonic::transport::Server::builder().add_service(TraceServiceServer::new(Collector(sender)));
+    cluster.prepare_single(
+        "spans",
+        &format!(
+            "[tracing]\notlp_endpoint = \"http://{}\"",
+            listener.local_addr().unwrap()
+        ),
+    );
+    let server =
+        tonic::transport::Server::builder().add_service(TraceServiceServer::new(Collector(sender)));
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
     cluster.nodes[0].environment = vec![
-        ("OTEL_RESOURCE_ATTRIBUTES", "team=a%2Cb, service.name=edge".into()),
+        (
+            "OTEL_RESOURCE_ATTRIBUTES",
+            "team=a%2Cb, service.name=edge".into(),
+        ),
         ("OTEL_EXPORTER_OTLP_HEADERS", "token=a%20b=".into()),
     ];
     cluster.nodes[0].start();
     cluster.wait_ready(0).await;
     let parent = "traceparent: 00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-03";
     cluster
-        .expect(&format!("curl -sX PROPFIND $PROXY -H '{parent}' -H 'tracestate: a=1' -H 'tracestate: b=2'"), 0, &["404"])
+        .expect(
+            &format!(
+                "curl -sX PROPFIND $PROXY -H '{parent}' -H 'tracestate: a=1' -H 'tracestate: b=2'"
+            ),
+            0,
+            &["404"],
+        )
         .await;
-    let request = tokio::time::timeout(PATIENCE, requests.recv()).await.unwrap().unwrap();
+    let request = tokio::time::timeout(PATIENCE, requests.recv())
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(request.metadata().get("token").unwrap(), "a b=");
     let spans = &request.get_ref().resource_spans[0];
-    let (resource, span) = (&spans.resource.as_ref().unwrap().attributes, &spans.scope_spans[0].spans[0]);
-    assert_eq!(["team", "service.name"].map(|key| attribute(resource, key)), ["a,b", "edge"]);
-    assert_eq!((&*span.name, &*span.trace_state, span.flags), ("HTTP", "a=1,b=2", 0x303));
-    let methods = ["http.request.method", "http.request.method_original"].map(|key| attribute(&span.attributes, key));
+    let (resource, span) = (
+        &spans.resource.as_ref().unwrap().attributes,
+        &spans.scope_spans[0].spans[0],
+    );
+    assert_eq!(
+        ["team", "service.name"].map(|key| attribute(resource, key)),
+        ["a,b", "edge"]
+    );
+    assert_eq!(
+        (&*span.name, &*span.trace_state, span.flags),
+        ("HTTP", "a=1,b=2", 0x303)
+    );
+    let methods = ["http.request.method", "http.request.method_original"]
+        .map(|key| attribute(&span.attributes, key));
     assert_eq!(methods, ["_OTHER", "PROPFIND"]);
     let script = r#"
         curl -s "$PROXY/$(printf %08000d 0)/[1-600]" >/dev/null
         spans() { curl -s $RAFTGATE_SERVER/metrics | grep "^raftgate_spans_total.*$1"; }
         soon spans 'exported"} 600$'; spans failed; grep 'not exported' node1/log"#;
-    cluster.expect(script, 0, &["failed\"} 1\n", "not wanted"]).await;
+    cluster
+        .expect(script, 0, &["failed\"} 1\n", "not wanted"])
+        .await;
 }

@@ -24,8 +24,16 @@ fn start(cluster: &Cluster) -> Child {
     );
     fs::write(node.config_file(), config).unwrap();
     let mut command = tokio::process::Command::from(bare(&node.program));
-    command.args(["serve", "--config"]).arg(node.config_file()).kill_on_drop(true);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+    command
+        .args(["serve", "--config"])
+        .arg(node.config_file())
+        .kill_on_drop(true);
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap()
 }
 
 fn terminate(child: &Child) {
@@ -34,13 +42,30 @@ fn terminate(child: &Child) {
 }
 
 async fn counted(cluster: &Cluster, name: &str) -> Option<u64> {
-    let text = cluster.client.get(cluster.nodes[0].admin("/metrics")).send().await.ok()?.text().await.ok()?;
-    text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
+    let text = cluster
+        .client
+        .get(cluster.nodes[0].admin("/metrics"))
+        .send()
+        .await
+        .ok()?
+        .text()
+        .await
+        .ok()?;
+    text.lines()
+        .find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
 }
 
 fn check_whole(output: &Output) {
-    let (entries, log) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(entries.lines().all(|line| serde_json::from_str::<Value>(line).is_ok()), "{entries}");
+    let (entries, log) = (
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr),
+    );
+    assert!(
+        entries
+            .lines()
+            .all(|line| serde_json::from_str::<Value>(line).is_ok()),
+        "{entries}"
+    );
     let begins = |line: &str| line.starts_with("20") && line.as_bytes().get(10) == Some(&b'T');
     let cut = log.lines().find(|line| !begins(line));
     assert!(cut.is_none() && log.ends_with('\n'), "{cut:?}");
@@ -54,14 +79,22 @@ async fn a_node_serves_and_stops_while_nobody_reads_what_it_writes() {
     let url = cluster.nodes[0].proxy("/nothing");
     eventually("output that is dropped", || async {
         let answers = join_all((0..512).map(|_| cluster.client.get(&url).send())).await;
-        assert!(answers.iter().all(|answer| answer.as_ref().is_ok_and(|answer| answer.status() == 404)), "{answers:?}");
+        assert!(
+            answers
+                .iter()
+                .all(|answer| answer.as_ref().is_ok_and(|answer| answer.status() == 404)),
+            "{answers:?}"
+        );
         let log = counted(&cluster, "raftgate_log_dropped_total").await?;
         let entries = counted(&cluster, "raftgate_access_log_dropped_total").await?;
         (log > 0 && entries > 0).then_some(())
     })
     .await;
     terminate(&child);
-    let status = timeout(Duration::from_secs(15), child.wait()).await.expect("it stops without a reader").unwrap();
+    let status = timeout(Duration::from_secs(15), child.wait())
+        .await
+        .expect("it stops without a reader")
+        .unwrap();
     assert_eq!(status.code(), Some(0));
     // What stood in the pipes all the while.
     check_whole(&child.wait_with_output().await.unwrap());
@@ -71,13 +104,29 @@ async fn a_node_serves_and_stops_while_nobody_reads_what_it_writes() {
     let pid = child.id().unwrap();
     let reading = tokio::spawn(child.wait_with_output());
     cluster.wait_ready(0).await;
-    let last = cluster.client.get(cluster.nodes[0].proxy("/last")).send().await.unwrap();
+    let last = cluster
+        .client
+        .get(cluster.nodes[0].proxy("/last"))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(last.status(), 404);
-    kill_process(Pid::from_raw(pid.try_into().unwrap()).unwrap(), Signal::TERM).unwrap();
+    kill_process(
+        Pid::from_raw(pid.try_into().unwrap()).unwrap(),
+        Signal::TERM,
+    )
+    .unwrap();
     let output = timeout(PATIENCE, reading).await.unwrap().unwrap().unwrap();
     assert_eq!(output.status.code(), Some(0));
     check_whole(&output);
-    assert!(String::from_utf8_lossy(&output.stdout).trim_end().lines().last().unwrap().contains("/last"));
+    assert!(
+        String::from_utf8_lossy(&output.stdout)
+            .trim_end()
+            .lines()
+            .last()
+            .unwrap()
+            .contains("/last")
+    );
     assert!(String::from_utf8_lossy(&output.stderr).contains("stopped"));
 }
 
@@ -89,12 +138,21 @@ async fn a_demo_stops_and_tidies_up_while_nobody_reads_what_it_prints() {
     // It fills the pipe and waits, until the reader is gone.
     let filling = std::thread::spawn(move || full.write_all(&[b'\n'; 4 << 20]));
     let mut command = tokio::process::Command::from(bare(&cluster.nodes[0].program));
-    command.arg("demo").env("TMPDIR", cluster.path()).kill_on_drop(true).stdin(Stdio::null()).stdout(stdout);
+    command
+        .arg("demo")
+        .env("TMPDIR", cluster.path())
+        .kill_on_drop(true)
+        .stdin(Stdio::null())
+        .stdout(stdout);
     let mut child = command.stderr(Stdio::null()).spawn().unwrap();
     drop(command);
     let directories = || {
-        let entries = fs::read_dir(cluster.path()).unwrap().map(|entry| entry.unwrap().path());
-        entries.filter(|path| path.to_string_lossy().contains("raftgate-demo-")).collect::<Vec<_>>()
+        let entries = fs::read_dir(cluster.path())
+            .unwrap()
+            .map(|entry| entry.unwrap().path());
+        entries
+            .filter(|path| path.to_string_lossy().contains("raftgate-demo-"))
+            .collect::<Vec<_>>()
     };
     eventually("a node of the demo is ready", || async {
         let log = fs::read_to_string(directories().first()?.join("node1.log")).ok()?;
@@ -102,7 +160,10 @@ async fn a_demo_stops_and_tidies_up_while_nobody_reads_what_it_prints() {
     })
     .await;
     terminate(&child);
-    let status = timeout(PATIENCE, child.wait()).await.expect("it stops without a reader").unwrap();
+    let status = timeout(PATIENCE, child.wait())
+        .await
+        .expect("it stops without a reader")
+        .unwrap();
     assert_eq!((status.code(), directories()), (Some(0), Vec::new()));
     drop(reader);
     assert!(filling.join().unwrap().is_err());

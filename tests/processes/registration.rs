@@ -15,34 +15,73 @@ const PATH: &str = "/v1/services/orders/endpoints";
 /// The addresses that a node has for the service.
 async fn addresses(cluster: &Cluster, index: usize) -> Option<Vec<String>> {
     let answer = cluster.get(index, PATH).await?;
-    Some(answer["endpoints"].as_array()?.iter().map(|endpoint| endpoint["address"].as_str().unwrap().to_owned()).collect())
+    Some(
+        answer["endpoints"]
+            .as_array()?
+            .iter()
+            .map(|endpoint| endpoint["address"].as_str().unwrap().to_owned())
+            .collect(),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn registered_endpoints_are_served_everywhere_until_they_stop_renewing() {
     let mut cluster = Cluster::start().await;
     let (one, two) = (Backend::start("one").await, Backend::start("two").await);
-    cluster.put(0, "/v1/services/orders", &json!({"endpoints": []})).await;
-    let revision = cluster.put(0, "/v1/routes/orders", &route("/", "orders")).await;
+    cluster
+        .put(0, "/v1/services/orders", &json!({"endpoints": []}))
+        .await;
+    let revision = cluster
+        .put(0, "/v1/routes/orders", &route("/", "orders"))
+        .await;
     cluster.wait_agreement(&[0, 1, 2], revision).await;
-    let level = || async { (cluster.get(1, "/v1/cluster").await?["featureLevel"] == json!(FEATURE_LEVEL_MAX)).then_some(()) };
+    let level = || async {
+        (cluster.get(1, "/v1/cluster").await?["featureLevel"] == json!(FEATURE_LEVEL_MAX))
+            .then_some(())
+    };
     eventually("the highest feature level", level).await;
     let register = async |index: usize, id: &str, body: Value| {
-        cluster.call(index, Method::PUT, &format!("{PATH}/{id}"), &body).await.unwrap()
+        cluster
+            .call(index, Method::PUT, &format!("{PATH}/{id}"), &body)
+            .await
+            .unwrap()
     };
     let (status, answer) = register(1, "a", json!({"address": one.address, "ttl": "5s"})).await;
-    assert_eq!((status, &answer["changed"], &answer["confirmed"]), (StatusCode::CREATED, &json!(true), &json!(true)), "{answer}");
+    assert_eq!(
+        (status, &answer["changed"], &answer["confirmed"]),
+        (StatusCode::CREATED, &json!(true), &json!(true)),
+        "{answer}"
+    );
     // The node that answered serves it, and the others do in a moment.
-    let body =
-        async |index: usize| cluster.client.get(cluster.nodes[index].proxy("/")).send().await.unwrap().text().await.unwrap();
+    let body = async |index: usize| {
+        cluster
+            .client
+            .get(cluster.nodes[index].proxy("/"))
+            .send()
+            .await
+            .unwrap()
+            .text()
+            .await
+            .unwrap()
+    };
     assert_eq!(body(1).await, "one");
     for index in 0..3 {
-        eventually("it is served", || async { (body(index).await == "one").then_some(()) }).await;
+        eventually("it is served", || async {
+            (body(index).await == "one").then_some(())
+        })
+        .await;
     }
     // It is no configuration, and the nodes agree on it.
-    assert_eq!(cluster.get(2, "/v1/cluster").await.unwrap()["revision"], revision);
+    assert_eq!(
+        cluster.get(2, "/v1/cluster").await.unwrap()["revision"],
+        revision
+    );
     let (status, answer) = register(2, "a", json!({"address": one.address, "ttl": "5000ms"})).await;
-    assert_eq!((status, &answer["changed"]), (StatusCode::OK, &json!(false)), "{answer}");
+    assert_eq!(
+        (status, &answer["changed"]),
+        (StatusCode::OK, &json!(false)),
+        "{answer}"
+    );
 
     // One moves to another address and one drains, under traffic, while the leader dies.
     let url = cluster.nodes[1].proxy("/");
@@ -52,19 +91,34 @@ async fn registered_endpoints_are_served_everywhere_until_they_stop_renewing() {
     });
     wait_for_answers(std::slice::from_ref(&traffic), 20).await;
     register(1, "b", json!({"address": two.address, "ttl": "1h"})).await;
-    register(1, "a", json!({"address": one.address, "ttl": "5s", "status": "Draining"})).await;
-    assert!([body(1).await, body(1).await, body(1).await].iter().all(|body| body == "two"));
+    register(
+        1,
+        "a",
+        json!({"address": one.address, "ttl": "5s", "status": "Draining"}),
+    )
+    .await;
+    assert!(
+        [body(1).await, body(1).await, body(1).await]
+            .iter()
+            .all(|body| body == "two")
+    );
     let digests = async || {
         let mut digests = Vec::new();
         for index in 0..3 {
             digests.push(cluster.get(index, "/v1/cluster").await?["stateDigest"].clone());
         }
-        digests.windows(2).all(|pair| pair[0] == pair[1]).then_some(())
+        digests
+            .windows(2)
+            .all(|pair| pair[0] == pair[1])
+            .then_some(())
     };
     eventually("all nodes have the same", digests).await;
     let leader = cluster.leader(1).await;
     // The one that stops renewing goes, and the other stays.
-    eventually("the lease ends", || async { (addresses(&cluster, 1).await? == [two.address.clone()]).then_some(()) }).await;
+    eventually("the lease ends", || async {
+        (addresses(&cluster, 1).await? == [two.address.clone()]).then_some(())
+    })
+    .await;
     assert_eq!(traffic.finish().await.1, [""; 0]);
     if leader != 1 {
         cluster.nodes[leader].kill();
@@ -81,12 +135,30 @@ async fn registered_endpoints_are_served_everywhere_until_they_stop_renewing() {
     let (code, text) = cluster.command(1, "endpoint delete orders b").await;
     assert!(code == Some(0) && text.contains("removed"), "{text}");
     assert_eq!(addresses(&cluster, 1).await.unwrap(), [""; 0]);
-    let (code, text) = cluster.command(1, &format!("endpoint set orders c --address {} --ttl 10s", one.address)).await;
+    let (code, text) = cluster
+        .command(
+            1,
+            &format!("endpoint set orders c --address {} --ttl 10s", one.address),
+        )
+        .await;
     assert!(code == Some(0) && text.contains("registered"), "{text}");
-    assert_eq!(cluster.client.get(cluster.nodes[1].proxy("/")).send().await.unwrap().text().await.unwrap(), "one");
+    assert_eq!(
+        cluster
+            .client
+            .get(cluster.nodes[1].proxy("/"))
+            .send()
+            .await
+            .unwrap()
+            .text()
+            .await
+            .unwrap(),
+        "one"
+    );
     // A service that is made anew begins without them.
     cluster.command(1, "delete service orders").await;
-    cluster.put(1, "/v1/services/orders", &json!({"endpoints": []})).await;
+    cluster
+        .put(1, "/v1/services/orders", &json!({"endpoints": []}))
+        .await;
     assert_eq!(addresses(&cluster, 1).await.unwrap(), [""; 0]);
 }
 
@@ -95,104 +167,232 @@ async fn registered_endpoints_are_served_everywhere_until_they_stop_renewing() {
 async fn a_registration_that_waits_is_served_by_all_nodes() {
     let cluster = Cluster::start().await;
     let backend = Backend::start("one").await;
-    cluster.put(0, "/v1/services/orders", &json!({"endpoints": []})).await;
-    cluster.put(0, "/v1/routes/orders?wait=live", &route("/", "orders")).await;
-    let (path, body) = (format!("{PATH}/a?wait=live"), json!({"address": backend.address}));
-    let is_taken = || async { cluster.call(0, Method::PUT, &path, &body).await?.0.is_success().then_some(()) };
+    cluster
+        .put(0, "/v1/services/orders", &json!({"endpoints": []}))
+        .await;
+    cluster
+        .put(0, "/v1/routes/orders?wait=live", &route("/", "orders"))
+        .await;
+    let (path, body) = (
+        format!("{PATH}/a?wait=live"),
+        json!({"address": backend.address}),
+    );
+    let is_taken = || async {
+        cluster
+            .call(0, Method::PUT, &path, &body)
+            .await?
+            .0
+            .is_success()
+            .then_some(())
+    };
     eventually("the feature level is there", is_taken).await;
-    for (turn, (method, expected)) in [(Method::DELETE, 503), (Method::PUT, 200)].into_iter().cycle().take(12).enumerate() {
+    for (turn, (method, expected)) in [(Method::DELETE, 503), (Method::PUT, 200)]
+        .into_iter()
+        .cycle()
+        .take(12)
+        .enumerate()
+    {
         let (_, response) = cluster.call(turn % 3, method, &path, &body).await.unwrap();
-        assert_eq!((&response["changed"], &response["live"]), (&json!(true), &json!(true)), "{response}");
+        assert_eq!(
+            (&response["changed"], &response["live"]),
+            (&json!(true), &json!(true)),
+            "{response}"
+        );
         for node in &cluster.nodes {
-            let status = cluster.client.get(node.proxy("/")).send().await.unwrap().status();
+            let status = cluster
+                .client
+                .get(node.proxy("/"))
+                .send()
+                .await
+                .unwrap()
+                .status();
             assert_eq!(status, expected, "turn {turn}, node {}", node.id);
         }
     }
-    cluster.expect("raftgate endpoint delete orders a --wait", 0, &["removed", "live on 3 of 3 members"]).await;
+    cluster
+        .expect(
+            "raftgate endpoint delete orders a --wait",
+            0,
+            &["removed", "live on 3 of 3 members"],
+        )
+        .await;
 
     // A node that does not respond is named, and does not hold up the others.
     let leader = cluster.leader(0).await;
     let paused = &cluster.nodes[(leader + 1) % 3];
     paused.signal(Signal::STOP);
-    let (code, text) = cluster.command(leader, &format!("endpoint set orders a --address {} --wait", backend.address)).await;
-    assert!(code == Some(0) && text.contains(&format!("node {}: ", paused.id)) && text.contains("live on 2 of 3"), "{text}");
+    let (code, text) = cluster
+        .command(
+            leader,
+            &format!("endpoint set orders a --address {} --wait", backend.address),
+        )
+        .await;
+    assert!(
+        code == Some(0)
+            && text.contains(&format!("node {}: ", paused.id))
+            && text.contains("live on 2 of 3"),
+        "{text}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs node and python3"]
 async fn the_examples_of_the_manual_register_and_leave() {
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/registration.md")).unwrap();
+    let page =
+        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/registration.md")).unwrap();
     let mut cluster = Cluster::prepare_light();
     let token = "\n[[admin.tokens]]\nname = \"ops\"\ntoken = \"o\"\n[[admin.tokens]]\nname = \"orders\"\ntoken = \"s\"\nrole = \"endpoints\"\nservices = [\"orders\"]\n";
     cluster.prepare_single("registration", token);
     cluster.nodes[0].start();
     let url = |path: &str| cluster.nodes[0].admin(path);
-    let ready = || async { cluster.client.get(url("/readyz")).send().await.ok()?.error_for_status().ok() };
+    let ready = || async {
+        cluster
+            .client
+            .get(url("/readyz"))
+            .send()
+            .await
+            .ok()?
+            .error_for_status()
+            .ok()
+    };
     eventually("the node is ready", ready).await;
     let call = async |method: Method, path: &str, token: &str, body: &Value| {
-        cluster.client.request(method, url(path)).bearer_auth(token).json(body).send().await.unwrap().status()
+        cluster
+            .client
+            .request(method, url(path))
+            .bearer_auth(token)
+            .json(body)
+            .send()
+            .await
+            .unwrap()
+            .status()
     };
     let service = json!({"endpoints": []});
-    assert_eq!(call(Method::PUT, "/v1/services/orders", "s", &service).await, StatusCode::FORBIDDEN);
-    assert_eq!(call(Method::PUT, "/v1/services/orders", "o", &service).await, StatusCode::CREATED);
+    assert_eq!(
+        call(Method::PUT, "/v1/services/orders", "s", &service).await,
+        StatusCode::FORBIDDEN
+    );
+    assert_eq!(
+        call(Method::PUT, "/v1/services/orders", "o", &service).await,
+        StatusCode::CREATED
+    );
     let other = json!({"address": "a:1"});
-    assert_eq!(call(Method::PUT, "/v1/services/other/endpoints/a", "s", &other).await, StatusCode::FORBIDDEN);
+    assert_eq!(
+        call(Method::PUT, "/v1/services/other/endpoints/a", "s", &other).await,
+        StatusCode::FORBIDDEN
+    );
 
     let count = || async {
-        let answer = cluster.client.get(url(PATH)).bearer_auth("s").send().await.ok()?;
-        Some(answer.json::<Value>().await.ok()?["endpoints"].as_array()?.len())
+        let answer = cluster
+            .client
+            .get(url(PATH))
+            .bearer_auth("s")
+            .send()
+            .await
+            .ok()?;
+        Some(
+            answer.json::<Value>().await.ok()?["endpoints"]
+                .as_array()?
+                .len(),
+        )
     };
     for (language, interpreter) in [("python", "python3"), ("javascript", "node")] {
-        let program = page.split(&format!("```{language}\n")).nth(1).unwrap().split("```").next().unwrap();
+        let program = page
+            .split(&format!("```{language}\n"))
+            .nth(1)
+            .unwrap()
+            .split("```")
+            .next()
+            .unwrap();
         let file = cluster.path().join(language);
         fs::write(&file, program).unwrap();
         let mut command = std::process::Command::new(interpreter);
         // The first address answers nothing: the next one is tried.
-        command.arg(&file).env("GATEWAY", format!("http://127.0.0.1:1,{}", url(""))).env("TOKEN", "s").env("PORT", "0");
-        let mut process = command.spawn().unwrap_or_else(|error| panic!("cannot start {interpreter}: {error}"));
-        eventually("the service is registered", || async { (count().await? == 1).then_some(()) }).await;
-        rustix::process::kill_process(rustix::process::Pid::from_child(&process), Signal::TERM).unwrap();
+        command
+            .arg(&file)
+            .env("GATEWAY", format!("http://127.0.0.1:1,{}", url("")))
+            .env("TOKEN", "s")
+            .env("PORT", "0");
+        let mut process = command
+            .spawn()
+            .unwrap_or_else(|error| panic!("cannot start {interpreter}: {error}"));
+        eventually("the service is registered", || async {
+            (count().await? == 1).then_some(())
+        })
+        .await;
+        rustix::process::kill_process(rustix::process::Pid::from_child(&process), Signal::TERM)
+            .unwrap();
         assert!(process.wait().unwrap().code() == Some(0), "{language}");
-        assert_eq!(count().await, Some(0), "{language}: it is gone before the process ends");
+        assert_eq!(
+            count().await,
+            Some(0),
+            "{language}: it is gone before the process ends"
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn renewals_need_no_quorum_and_no_lease_ends_early_because_of_it() {
     let mut cluster = Cluster::start_with(Load::Light).await;
-    cluster.put(0, "/v1/services/orders", &json!({"endpoints": []})).await;
+    cluster
+        .put(0, "/v1/services/orders", &json!({"endpoints": []}))
+        .await;
     let body = json!({"address": "127.0.0.1:1", "ttl": "5s"});
     let register = async |cluster: &Cluster, id: &str| {
-        let request = cluster.client.put(cluster.nodes[0].admin(&format!("{PATH}/{id}"))).header("raftgate-timeout", "1s");
+        let request = cluster
+            .client
+            .put(cluster.nodes[0].admin(&format!("{PATH}/{id}")))
+            .header("raftgate-timeout", "1s");
         request.json(&body).send().await.unwrap().status()
     };
     let is_registered = async |cluster: &Cluster| register(cluster, "a").await.is_success();
-    eventually("the feature level is there", || async { is_registered(&cluster).await.then_some(()) }).await;
-    let log_index = async |cluster: &Cluster| cluster.get(0, "/v1/cluster").await.unwrap()["lastLogIndex"].as_u64().unwrap();
+    eventually("the feature level is there", || async {
+        is_registered(&cluster).await.then_some(())
+    })
+    .await;
+    let log_index = async |cluster: &Cluster| {
+        cluster.get(0, "/v1/cluster").await.unwrap()["lastLogIndex"]
+            .as_u64()
+            .unwrap()
+    };
     let before = log_index(&cluster).await;
     for _ in 0..50 {
         assert_eq!(register(&cluster, "a").await, StatusCode::OK);
     }
-    assert!(log_index(&cluster).await <= before + 2, "renewals are not logged");
+    assert!(
+        log_index(&cluster).await <= before + 2,
+        "renewals are not logged"
+    );
 
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
-    eventually("the quorum is gone", || async { (cluster.get(0, "/v1/cluster").await?["quorum"] == json!(false)).then_some(()) })
-        .await;
+    eventually("the quorum is gone", || async {
+        (cluster.get(0, "/v1/cluster").await?["quorum"] == json!(false)).then_some(())
+    })
+    .await;
     // Longer than the endpoint's time.
     for _ in 0..6 {
         assert_eq!(register(&cluster, "a").await, StatusCode::OK);
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    assert_eq!(register(&cluster, "b").await, StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(
+        register(&cluster, "b").await,
+        StatusCode::SERVICE_UNAVAILABLE
+    );
     cluster.nodes[1].start();
     cluster.nodes[2].start();
     cluster.wait_ready(1).await;
     let index = log_index(&cluster).await;
     assert_eq!(register(&cluster, "a").await, StatusCode::OK);
-    eventually("there is a leader again", || async { is_registered(&cluster).await.then_some(()) }).await;
+    eventually("there is a leader again", || async {
+        is_registered(&cluster).await.then_some(())
+    })
+    .await;
     let present = addresses(&cluster, 1).await.unwrap();
     assert_eq!(present, ["127.0.0.1:1"], "log index {index}");
     // Nobody renews it any more.
-    eventually("the lease ends", || async { addresses(&cluster, 1).await?.is_empty().then_some(()) }).await;
+    eventually("the lease ends", || async {
+        addresses(&cluster, 1).await?.is_empty().then_some(())
+    })
+    .await;
 }

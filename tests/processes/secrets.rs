@@ -25,18 +25,39 @@ struct Made {
 
 fn made(host: &str) -> Made {
     let key = KeyPair::generate().unwrap();
-    let chain = CertificateParams::new(vec![host.to_owned()]).unwrap().self_signed(&key).unwrap().pem();
+    let chain = CertificateParams::new(vec![host.to_owned()])
+        .unwrap()
+        .self_signed(&key)
+        .unwrap()
+        .pem();
     let pem = key.serialize_pem();
-    let lines = pem.lines().filter(|line| line.len() > 30 && !line.starts_with('-')).map(|line| line.as_bytes().to_vec());
+    let lines = pem
+        .lines()
+        .filter(|line| line.len() > 30 && !line.starts_with('-'))
+        .map(|line| line.as_bytes().to_vec());
     // The private scalar, which the certificate does not hold.
-    let der = STANDARD.decode(pem.lines().filter(|line| !line.starts_with('-')).collect::<String>()).unwrap();
+    let der = STANDARD
+        .decode(
+            pem.lines()
+                .filter(|line| !line.starts_with('-'))
+                .collect::<String>(),
+        )
+        .unwrap();
     let traces = lines.take(1).chain([der[36..68].to_vec()]).collect();
     let chain_line = chain.lines().nth(3).unwrap().to_owned();
-    Made { spec: json!({"certificate": chain, "privateKey": pem}), chain_line, traces }
+    Made {
+        spec: json!({"certificate": chain, "privateKey": pem}),
+        chain_line,
+        traces,
+    }
 }
 
 fn files(dir: &Path, found: &mut Vec<PathBuf>) {
-    for path in fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path()) {
+    for path in fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .map(|entry| entry.unwrap().path())
+    {
         if path.is_dir() {
             files(&path, found);
         } else {
@@ -53,7 +74,11 @@ fn holds(path: &Path, what: &[u8]) -> bool {
 /// A certificate with so much text before its chain that some seventy of them are more than one transaction.
 fn padded(number: usize, made: &Made, letter: &str) -> (String, Value) {
     let mut spec = made.spec.clone();
-    spec["certificate"] = json!(format!("{}\n{}", letter.repeat(62_000), spec["certificate"].as_str().unwrap()));
+    spec["certificate"] = json!(format!(
+        "{}\n{}",
+        letter.repeat(62_000),
+        spec["certificate"].as_str().unwrap()
+    ));
     (format!("pad-{number}"), spec)
 }
 
@@ -61,13 +86,25 @@ fn padded(number: usize, made: &Made, letter: &str) -> (String, Value) {
 async fn save_history(cluster: &Cluster) -> PathBuf {
     let list = cluster.get(0, "/v1/revisions?limit=1000").await.unwrap();
     let revisions = list["items"].as_array().unwrap();
-    assert!(revisions.len() > 3 && list.get("continue").is_none(), "{} revisions", revisions.len());
+    assert!(
+        revisions.len() > 3 && list.get("continue").is_none(),
+        "{} revisions",
+        revisions.len()
+    );
     let mut texts = vec![list.to_string()];
     for revision in revisions {
         let (kept, number) = (!revision["changes"].is_null(), &revision["revision"]);
-        let one = cluster.client.get(cluster.nodes[0].admin(&format!("/v1/revisions/{number}"))).send().await.unwrap();
+        let one = cluster
+            .client
+            .get(cluster.nodes[0].admin(&format!("/v1/revisions/{number}")))
+            .send()
+            .await
+            .unwrap();
         let one = one.text().await.unwrap();
-        assert!(!one.contains("\"sealed\"") && one.contains("secretDigest") == kept, "{one}");
+        assert!(
+            !one.contains("\"sealed\"") && one.contains("secretDigest") == kept,
+            "{one}"
+        );
         texts.push(one);
     }
     let path = cluster.nodes[0].dir.join("history.json");
@@ -77,19 +114,29 @@ async fn save_history(cluster: &Cluster) -> PathBuf {
 
 async fn save_backup(cluster: &Cluster) -> PathBuf {
     let path = cluster.nodes[0].dir.join("all.backup");
-    let (code, text) = cluster.command(0, &format!("backup {}", path.display())).await;
+    let (code, text) = cluster
+        .command(0, &format!("backup {}", path.display()))
+        .await;
     assert_eq!(code, Some(0), "{text}");
     path
 }
 
 /// Makes a sealing key, as an operator would; a second time the file is left alone.
 pub(crate) async fn new_key(path: &Path) {
-    let run = || tokio::process::Command::new(env!("CARGO_BIN_EXE_raftgate")).args(["secrets", "new-key"]).arg(path).output();
+    let run = || {
+        tokio::process::Command::new(env!("CARGO_BIN_EXE_raftgate"))
+            .args(["secrets", "new-key"])
+            .arg(path)
+            .output()
+    };
     let output = run().await.unwrap();
     assert!(output.status.success(), "{output:?}");
     let again = run().await.unwrap();
     let text = String::from_utf8_lossy(&again.stderr).into_owned();
-    assert!(again.status.code() == Some(1) && text.contains("exists"), "{text}");
+    assert!(
+        again.status.code() == Some(1) && text.contains("exists"),
+        "{text}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -100,35 +147,63 @@ async fn no_byte_of_a_private_key_stays_on_any_disk() {
     new_key(&other).await;
     for (index, node) in cluster.nodes.iter_mut().enumerate() {
         let key = if index == 2 { &other } else { &shared };
-        node.environment = vec![("RAFTGATE_SECRETS__KEY_FILE", key.clone()), ("RAFTGATE_LOG", PathBuf::from("debug"))];
+        node.environment = vec![
+            ("RAFTGATE_SECRETS__KEY_FILE", key.clone()),
+            ("RAFTGATE_LOG", PathBuf::from("debug")),
+        ];
         node.start();
     }
     for index in 0..3 {
         cluster.wait_ready(index).await;
     }
     eventually("the highest feature level", || async {
-        (cluster.get(2, "/v1/cluster").await?["featureLevel"] == json!(FEATURE_LEVEL_MAX)).then_some(())
+        (cluster.get(2, "/v1/cluster").await?["featureLevel"] == json!(FEATURE_LEVEL_MAX))
+            .then_some(())
     })
     .await;
 
     // By each way in, at any node that has the key; the last one is staged.
     let certificates = ["one.example", "two.example", "three.example"].map(made);
-    cluster.put(0, "/v1/certificates/one", &certificates[0].spec).await;
-    let operation = json!({"op": "put", "kind": "Certificate", "name": "two", "spec": certificates[1].spec});
-    let (status, answer) = cluster.call(1, Method::POST, "/v1/transactions", &json!({"operations": [operation]})).await.unwrap();
+    cluster
+        .put(0, "/v1/certificates/one", &certificates[0].spec)
+        .await;
+    let operation =
+        json!({"op": "put", "kind": "Certificate", "name": "two", "spec": certificates[1].spec});
+    let (status, answer) = cluster
+        .call(
+            1,
+            Method::POST,
+            "/v1/transactions",
+            &json!({"operations": [operation]}),
+        )
+        .await
+        .unwrap();
     assert_eq!(status, StatusCode::OK, "{answer}");
     let three = json!({"kind": "Certificate", "name": "three", "spec": certificates[2].spec});
     let pads = (0..PADS).map(|number| padded(number, &certificates[2], "a"));
     let pads = pads.map(|(name, spec)| json!({"kind": "Certificate", "name": name, "spec": spec}));
     let items: Vec<Value> = std::iter::once(three).chain(pads).collect();
-    let (status, answer) = cluster.call(0, Method::PUT, "/v1/config", &json!({"items": items})).await.unwrap();
-    assert_eq!((status, &answer["operations"]["put"]), (StatusCode::OK, &json!(PADS + 1)), "{answer}");
+    let (status, answer) = cluster
+        .call(0, Method::PUT, "/v1/config", &json!({"items": items}))
+        .await
+        .unwrap();
+    assert_eq!(
+        (status, &answer["operations"]["put"]),
+        (StatusCode::OK, &json!(PADS + 1)),
+        "{answer}"
+    );
     let revision = answer["revision"].as_u64().unwrap();
     cluster.wait_agreement(&[0, 1, 2], revision).await;
     for number in 0.. {
         assert!(number < 2 * PADS, "no snapshot was made");
-        let (name, spec) = padded(number % PADS, &certificates[2], if number < PADS { "b" } else { "c" });
-        cluster.put(0, &format!("/v1/certificates/{name}"), &spec).await;
+        let (name, spec) = padded(
+            number % PADS,
+            &certificates[2],
+            if number < PADS { "b" } else { "c" },
+        );
+        cluster
+            .put(0, &format!("/v1/certificates/{name}"), &spec)
+            .await;
         if cluster.get(0, "/v1/cluster").await.unwrap()["snapshotIndex"].as_u64() > Some(0) {
             break;
         }
@@ -136,29 +211,69 @@ async fn no_byte_of_a_private_key_stays_on_any_disk() {
 
     // The command line takes what it shows for what it is.
     for (name, certificate) in ["one", "two", "three"].iter().zip(&certificates) {
-        let (code, yaml) = cluster.command(1, &format!("get certificate {name} -o yaml")).await;
-        assert!(code == Some(0) && yaml.contains("secretDigest") && !yaml.contains("sealed"), "{yaml}");
+        let (code, yaml) = cluster
+            .command(1, &format!("get certificate {name} -o yaml"))
+            .await;
+        assert!(
+            code == Some(0) && yaml.contains("secretDigest") && !yaml.contains("sealed"),
+            "{yaml}"
+        );
         let file = cluster.path().join("certificate.yaml");
         fs::write(&file, &yaml).unwrap();
         let before = cluster.table(1).await.unwrap();
-        let (code, text) = cluster.command(1, &format!("apply -f {}", file.display())).await;
+        let (code, text) = cluster
+            .command(1, &format!("apply -f {}", file.display()))
+            .await;
         assert_eq!(code, Some(0), "{text}");
         assert_eq!(cluster.table(1).await.unwrap().0, before.0, "{text}");
-        let sent = certificate.spec["privateKey"].as_str().unwrap().lines().nth(1).unwrap();
+        let sent = certificate.spec["privateKey"]
+            .as_str()
+            .unwrap()
+            .lines()
+            .nth(1)
+            .unwrap();
         assert!(!yaml.contains(sent) && !text.contains(sent), "{yaml}");
     }
     let (code, text) = cluster.command(0, "get certificates").await;
-    assert!(code == Some(0) && text.contains("three.example") && text.contains("4096-01-01"), "{text}");
+    assert!(
+        code == Some(0) && text.contains("three.example") && text.contains("4096-01-01"),
+        "{text}"
+    );
 
     // The node with another key keeps all of it, and says why it serves none.
     let good = cluster.get(1, "/v1/table").await.unwrap();
-    assert_eq!((&good["certificates"], &good["notCompiledCount"]), (&json!(PADS + 3), &json!(0)), "{good}");
+    assert_eq!(
+        (&good["certificates"], &good["notCompiledCount"]),
+        (&json!(PADS + 3), &json!(0)),
+        "{good}"
+    );
     let blind = cluster.get(2, "/v1/table").await.unwrap();
-    assert_eq!((&blind["certificates"], &blind["notCompiledCount"]), (&json!(0), &json!(PADS + 3)), "{blind}");
-    assert!(blind["notCompiled"][0]["reason"].as_str().unwrap().contains("which this node does not have"), "{blind}");
+    assert_eq!(
+        (&blind["certificates"], &blind["notCompiledCount"]),
+        (&json!(0), &json!(PADS + 3)),
+        "{blind}"
+    );
+    assert!(
+        blind["notCompiled"][0]["reason"]
+            .as_str()
+            .unwrap()
+            .contains("which this node does not have"),
+        "{blind}"
+    );
     assert_eq!(blind["digest"], good["digest"]);
-    let metrics = cluster.client.get(cluster.nodes[0].admin("/metrics")).send().await.unwrap().text().await.unwrap();
-    let expiry = metrics.lines().filter(|line| line.starts_with("raftgate_certificate_expiry_seconds{")).count();
+    let metrics = cluster
+        .client
+        .get(cluster.nodes[0].admin("/metrics"))
+        .send()
+        .await
+        .unwrap()
+        .text()
+        .await
+        .unwrap();
+    let expiry = metrics
+        .lines()
+        .filter(|line| line.starts_with("raftgate_certificate_expiry_seconds{"))
+        .count();
     assert_eq!(expiry, PADS + 3, "{metrics}");
 
     // History and backup, as the API gives them, are searched like what stands on the disks.
@@ -167,20 +282,46 @@ async fn no_byte_of_a_private_key_stays_on_any_disk() {
     let stopped: Vec<_> = cluster.nodes.iter_mut().map(Node::stop).collect();
     assert_eq!(stopped, [Some(0); 3]);
     let mut found = Vec::new();
-    cluster.nodes.iter().for_each(|node| files(&node.dir, &mut found));
+    cluster
+        .nodes
+        .iter()
+        .for_each(|node| files(&node.dir, &mut found));
     for (index, certificate) in certificates.iter().enumerate() {
         for trace in &certificate.traces {
             let leak = found.iter().find(|path| holds(path, trace));
-            assert_eq!(leak, None, "certificate {index}: {:?}", String::from_utf8_lossy(trace));
+            assert_eq!(
+                leak,
+                None,
+                "certificate {index}: {:?}",
+                String::from_utf8_lossy(trace)
+            );
         }
         // What is no secret is found: the files are read as they should be, snapshots too.
         let chain = certificate.chain_line.as_bytes();
-        assert!(found.iter().any(|path| holds(path, chain)), "certificate {index}");
-        let is_snapshot = |path: &&PathBuf| path.parent().is_some_and(|parent| parent.ends_with("snapshots"));
-        assert!(found.iter().filter(is_snapshot).any(|path| holds(path, chain)), "certificate {index} is in no snapshot");
+        assert!(
+            found.iter().any(|path| holds(path, chain)),
+            "certificate {index}"
+        );
+        let is_snapshot = |path: &&PathBuf| {
+            path.parent()
+                .is_some_and(|parent| parent.ends_with("snapshots"))
+        };
+        assert!(
+            found
+                .iter()
+                .filter(is_snapshot)
+                .any(|path| holds(path, chain)),
+            "certificate {index} is in no snapshot"
+        );
         let json = serde_json::to_vec(&certificate.chain_line).unwrap();
-        assert!(holds(&read[0], &json[1..json.len() - 1]), "certificate {index} is not in history");
-        assert!(holds(&read[1], chain), "certificate {index} is not in the backup");
+        assert!(
+            holds(&read[0], &json[1..json.len() - 1]),
+            "certificate {index} is not in history"
+        );
+        assert!(
+            holds(&read[1], chain),
+            "certificate {index} is not in the backup"
+        );
     }
 
     // From the disk they come alive again; a key file that is gone is told at once.
@@ -192,9 +333,16 @@ async fn no_byte_of_a_private_key_stays_on_any_disk() {
     fs::remove_file(&shared).unwrap();
     let config = fs::read_to_string(cluster.nodes[1].config_file()).unwrap();
     let with_key = cluster.path().join("node2.toml");
-    fs::write(&with_key, format!("{config}[secrets]\nkey_file = {shared:?}\n")).unwrap();
+    fs::write(
+        &with_key,
+        format!("{config}[secrets]\nkey_file = {shared:?}\n"),
+    )
+    .unwrap();
     let (code, text) = Node::start_and_fail(&with_key);
-    assert!(code == Some(1) && text.contains("`secrets`: key file") && text.contains("No such file"), "{text}");
+    assert!(
+        code == Some(1) && text.contains("`secrets`: key file") && text.contains("No such file"),
+        "{text}"
+    );
 }
 
 /// Waits until the nodes serve every certificate that they know, and know one.
@@ -215,7 +363,10 @@ async fn members_without_a_key_file_make_a_key_and_share_it() {
     let path = "/v1/certificates/shop";
     eventually("a private key is taken", || async {
         let (status, answer) = cluster.call(1, Method::PUT, path, &made.spec).await?;
-        assert!(status.is_success() || answer.to_string().contains("no key to encrypt it with"), "{answer}");
+        assert!(
+            status.is_success() || answer.to_string().contains("no key to encrypt it with"),
+            "{answer}"
+        );
         status.is_success().then_some(())
     })
     .await;
@@ -224,24 +375,57 @@ async fn members_without_a_key_file_make_a_key_and_share_it() {
     // Who comes later gets the key, and so does a cluster that is made of a backup.
     let joined = cluster.join(0);
     served(&cluster, &[joined]).await;
-    let (backup, key) = (cluster.path().join("all.backup"), cluster.path().join("exported"));
-    let (code, text) = cluster.command(0, &format!("backup {}", backup.display())).await;
+    let (backup, key) = (
+        cluster.path().join("all.backup"),
+        cluster.path().join("exported"),
+    );
+    let (code, text) = cluster
+        .command(0, &format!("backup {}", backup.display()))
+        .await;
     assert!(code == Some(0) && text.contains("secrets export"), "{text}");
     let run = |arguments: &[&str], config: &Path| {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_raftgate"));
-        let output = command.args(arguments).arg("--config").arg(config).output().unwrap();
+        let output = command
+            .args(arguments)
+            .arg("--config")
+            .arg(config)
+            .output()
+            .unwrap();
         assert!(output.status.success(), "{output:?}");
     };
-    run(&["secrets", "export", key.to_str().unwrap()], &cluster.nodes[2].config_file());
+    run(
+        &["secrets", "export", key.to_str().unwrap()],
+        &cluster.nodes[2].config_file(),
+    );
     let text = fs::read_to_string(&key).unwrap();
-    let traces = [text.trim().as_bytes().to_vec(), STANDARD.decode(text.trim()).unwrap()];
+    let traces = [
+        text.trim().as_bytes().to_vec(),
+        STANDARD.decode(text.trim()).unwrap(),
+    ];
     let mut paths = vec![backup.clone()];
-    cluster.nodes.iter().for_each(|node| files(&node.data_dir(), &mut paths));
-    let holders: Vec<_> = paths.iter().filter(|path| traces.iter().any(|trace| holds(path, trace))).collect();
-    assert!(holders.len() == 4 && holders.iter().all(|path| path.ends_with("cluster-keys.json")), "{holders:?}");
+    cluster
+        .nodes
+        .iter()
+        .for_each(|node| files(&node.data_dir(), &mut paths));
+    let holders: Vec<_> = paths
+        .iter()
+        .filter(|path| traces.iter().any(|trace| holds(path, trace)))
+        .collect();
+    assert!(
+        holders.len() == 4
+            && holders
+                .iter()
+                .all(|path| path.ends_with("cluster-keys.json")),
+        "{holders:?}"
+    );
 
     let mut new = Cluster::prepare();
-    let restored = ["restore", backup.to_str().unwrap(), "--key-file", key.to_str().unwrap()];
+    let restored = [
+        "restore",
+        backup.to_str().unwrap(),
+        "--key-file",
+        key.to_str().unwrap(),
+    ];
     run(&restored, &new.nodes[0].config_file());
     new.nodes[0].start();
     served(&new, &[0]).await;

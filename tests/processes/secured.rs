@@ -29,8 +29,9 @@ impl Cluster {
             authority.certify(node.id, &node.host, &tls);
             let (peer, admin) = settings(&tls);
             let text = fs::read_to_string(node.config_file()).unwrap();
-            let text =
-                text.replace("[cluster]\n", &format!("[cluster]\n{peer}")).replace("[admin]\n", &format!("[admin]\n{admin}"));
+            let text = text
+                .replace("[cluster]\n", &format!("[cluster]\n{peer}"))
+                .replace("[admin]\n", &format!("[admin]\n{admin}"));
             fs::write(node.config_file(), text).unwrap();
             node.scheme = "https";
         }
@@ -45,7 +46,9 @@ impl Cluster {
         let node = &self.nodes[index];
         let taken = |section: &str| {
             let log = node.log();
-            let lines = log.lines().filter(|line| line.contains("changed certificates are used"));
+            let lines = log
+                .lines()
+                .filter(|line| line.contains("changed certificates are used"));
             lines.filter(|line| line.contains(section)).count()
         };
         let before = ["cluster.tls", "admin.tls"].map(taken);
@@ -70,49 +73,106 @@ async fn a_cluster_over_tls_takes_a_new_ca_while_it_runs() {
     }
     let mut revision = 0;
     for index in 0..3 {
-        revision = cluster.put(index, "/v1/routes/a", &route(&format!("/{index}"), "none")).await;
+        revision = cluster
+            .put(index, "/v1/routes/a", &route(&format!("/{index}"), "none"))
+            .await;
     }
     cluster.wait_agreement(&[0, 1, 2], revision).await;
     let (code, status) = cluster.command(1, "cluster status -o json").await;
     assert_eq!(code, Some(0), "{status}");
     let status: Value = serde_json::from_str(&status).unwrap();
-    assert_eq!(status["members"][0]["adminAddress"], json!(format!("https://{}:9081", cluster.nodes[0].host)));
+    assert_eq!(
+        status["members"][0]["adminAddress"],
+        json!(format!("https://{}:9081", cluster.nodes[0].host))
+    );
 
     // Whoever shows nothing is asked for something, and clear text gets no answer.
     let table = cluster.nodes[0].admin("/v1/table");
-    assert_eq!(authority.client(false).get(&table).send().await.unwrap().status(), StatusCode::UNAUTHORIZED);
-    let clear = builder(&ClientFiles::default()).timeout(Duration::from_secs(10)).build().unwrap();
-    assert!(clear.get(table.replace("https:", "http:")).send().await.is_err());
-    assert!(clear.get(&table).send().await.is_err(), "a CA that this client does not know");
+    assert_eq!(
+        authority
+            .client(false)
+            .get(&table)
+            .send()
+            .await
+            .unwrap()
+            .status(),
+        StatusCode::UNAUTHORIZED
+    );
+    let clear = builder(&ClientFiles::default())
+        .timeout(Duration::from_secs(10))
+        .build()
+        .unwrap();
+    assert!(
+        clear
+            .get(table.replace("https:", "http:"))
+            .send()
+            .await
+            .is_err()
+    );
+    assert!(
+        clear.get(&table).send().await.is_err(),
+        "a CA that this client does not know"
+    );
 
     // The new CA beside the old, new certificates, the new CA alone: each on one node after the other.
     let next = Authority::create(cluster.path().join("next"));
     for index in 0..3 {
-        cluster.renew(index, |tls| replace(&tls.join("ca.pem"), &(authority.ca() + &next.ca()))).await;
+        cluster
+            .renew(index, |tls| {
+                replace(&tls.join("ca.pem"), &(authority.ca() + &next.ca()))
+            })
+            .await;
     }
     for index in 0..3 {
         let Node { id, host, .. } = &cluster.nodes[index];
-        cluster.renew(index, |tls| next.certify(*id, host, &tls)).await;
+        cluster
+            .renew(index, |tls| next.certify(*id, host, &tls))
+            .await;
     }
     cluster.client = next.client(true);
     cluster.environment = next.environment().to_vec();
     for index in 0..3 {
-        cluster.renew(index, |tls| replace(&tls.join("ca.pem"), &next.ca())).await;
-        revision = cluster.put(index, "/v1/routes/a", &route(&format!("/next-{index}"), "none")).await;
+        cluster
+            .renew(index, |tls| replace(&tls.join("ca.pem"), &next.ca()))
+            .await;
+        revision = cluster
+            .put(
+                index,
+                "/v1/routes/a",
+                &route(&format!("/next-{index}"), "none"),
+            )
+            .await;
     }
-    assert!(authority.client(true).get(&table).send().await.is_err(), "the old CA counts no more");
+    assert!(
+        authority.client(true).get(&table).send().await.is_err(),
+        "the old CA counts no more"
+    );
 
     // Connections that stood go on, so what is new shows where nodes meet again.
     for index in 0..3 {
         assert_eq!(cluster.nodes[index].stop(), Some(0));
         cluster.nodes[index].start();
         cluster.wait_ready(index).await;
-        revision = cluster.put(index, "/v1/routes/a", &route(&format!("/again-{index}"), "none")).await;
+        revision = cluster
+            .put(
+                index,
+                "/v1/routes/a",
+                &route(&format!("/again-{index}"), "none"),
+            )
+            .await;
     }
     cluster.wait_agreement(&[0, 1, 2], revision).await;
-    let warned = cluster.nodes.iter().flat_map(|node| node.log().lines().map(str::to_owned).collect::<Vec<_>>());
-    let refused: Vec<_> = warned.filter(|line| line.contains("connection of a peer refused")).collect();
-    assert!(refused.is_empty(), "no peer was refused at any time: {refused:?}");
+    let warned = cluster
+        .nodes
+        .iter()
+        .flat_map(|node| node.log().lines().map(str::to_owned).collect::<Vec<_>>());
+    let refused: Vec<_> = warned
+        .filter(|line| line.contains("connection of a peer refused"))
+        .collect();
+    assert!(
+        refused.is_empty(),
+        "no peer was refused at any time: {refused:?}"
+    );
 }
 
 #[tokio::test]
@@ -123,10 +183,26 @@ async fn files_that_do_not_fit_are_refused_with_key_and_file() {
     let (cert, key) = (good("node.pem"), good("node-key.pem"));
     let other = |name: &str| fs::read_to_string(authority.path(name)).unwrap();
     let script = [
-        (Some(other("node2.pem")), Some(other("node2-key.pem")), &["`node_id`", "is 1", "is for node 2"][..]),
-        (Some(cert.clone()), Some(other("node2-key.pem")), &["`cluster.tls.key`", "node-key.pem", "is not the key"]),
-        (Some(cert.clone()), None, &["`cluster.tls.key`", "node-key.pem", "cannot be read"]),
-        (Some("hello".to_owned()), Some(key), &["`cluster.tls.cert`", "node.pem", "no certificate in PEM"]),
+        (
+            Some(other("node2.pem")),
+            Some(other("node2-key.pem")),
+            &["`node_id`", "is 1", "is for node 2"][..],
+        ),
+        (
+            Some(cert.clone()),
+            Some(other("node2-key.pem")),
+            &["`cluster.tls.key`", "node-key.pem", "is not the key"],
+        ),
+        (
+            Some(cert.clone()),
+            None,
+            &["`cluster.tls.key`", "node-key.pem", "cannot be read"],
+        ),
+        (
+            Some("hello".to_owned()),
+            Some(key),
+            &["`cluster.tls.cert`", "node.pem", "no certificate in PEM"],
+        ),
         (
             Some(other("client-tester.pem")),
             Some(other("client-tester-key.pem")),
@@ -143,7 +219,10 @@ async fn files_that_do_not_fit_are_refused_with_key_and_file() {
         let (code, message) = Node::start_and_fail(&cluster.nodes[0].config_file());
         assert_eq!(code, Some(1), "{message}");
         for word in words {
-            assert!(message.contains(word), "{word:?} is not in the message:\n{message}");
+            assert!(
+                message.contains(word),
+                "{word:?} is not in the message:\n{message}"
+            );
         }
         assert!(!message.contains("panicked"), "{message}");
     }

@@ -17,9 +17,21 @@ soon() { for _ in $(seq 600); do "$@" >/dev/null 2>&1 && return; sleep 0.05; don
 async fn run(cluster: &Cluster, wrapper: &[&str], script: &str) -> (Option<i32>, String) {
     let programs = Path::new(env!("CARGO_BIN_EXE_raftgate")).parent().unwrap();
     let mut command = tokio::process::Command::from(bare("timeout"));
-    command.arg("120").args(wrapper).args(["bash", "-c", &format!("{PRELUDE}{script}")]).current_dir(cluster.path());
-    command.env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").unwrap())).env_remove("NO_COLOR");
-    command.env("RAFTGATE_SERVER", cluster.nodes[0].admin("")).env("PROXY", cluster.nodes[0].proxy("")).env("no_proxy", "*");
+    command
+        .arg("120")
+        .args(wrapper)
+        .args(["bash", "-c", &format!("{PRELUDE}{script}")])
+        .current_dir(cluster.path());
+    command
+        .env(
+            "PATH",
+            format!("{}:{}", programs.display(), std::env::var("PATH").unwrap()),
+        )
+        .env_remove("NO_COLOR");
+    command
+        .env("RAFTGATE_SERVER", cluster.nodes[0].admin(""))
+        .env("PROXY", cluster.nodes[0].proxy(""))
+        .env("no_proxy", "*");
     let output = command.stdin(Stdio::null()).output().await.unwrap();
     // A script may ignore the failure of a command, but not its absence.
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -31,17 +43,25 @@ async fn run(cluster: &Cluster, wrapper: &[&str], script: &str) -> (Option<i32>,
 fn judge(script: &str, (found, text): (Option<i32>, String), code: i32, parts: &[&str]) {
     assert_eq!(found, Some(code), "{script}\n{text}");
     for part in parts {
-        let holds = part.strip_prefix('!').map_or_else(|| text.contains(part), |absent| !text.contains(absent));
+        let holds = part
+            .strip_prefix('!')
+            .map_or_else(|| text.contains(part), |absent| !text.contains(absent));
         assert!(holds, "{script}\nexpected: {part}\n{text}");
     }
-    assert!(text.is_empty() || text.ends_with('\n'), "{script}\nno newline after: {text}");
+    assert!(
+        text.is_empty() || text.ends_with('\n'),
+        "{script}\nno newline after: {text}"
+    );
 }
 
 impl Cluster {
     /// A running cluster of one node; `rest` follows its listener in the configuration.
     pub(crate) async fn start_single(rest: &str) -> Cluster {
         let mut cluster = Cluster::prepare_light();
-        cluster.prepare_single("single", &rest.replace("$DIR", &cluster.path().to_string_lossy()));
+        cluster.prepare_single(
+            "single",
+            &rest.replace("$DIR", &cluster.path().to_string_lossy()),
+        );
         cluster.nodes[0].start();
         cluster.wait_ready(0).await;
         cluster
@@ -59,10 +79,18 @@ impl Cluster {
 
     /// The same with its own network and mounts, where the default ports are free. Each command must succeed.
     pub(crate) async fn expect_isolated(&self, script: &str, parts: &[&str]) {
-        let (wrapper, begin) = (["unshare", "--map-root-user", "--net", "--mount"], "unset RAFTGATE_SERVER; ip link set lo up");
+        let (wrapper, begin) = (
+            ["unshare", "--map-root-user", "--net", "--mount"],
+            "unset RAFTGATE_SERVER; ip link set lo up",
+        );
         let (code, text) = run(self, &wrapper, begin).await;
-        assert_eq!(code, Some(0), "this test needs `ip` and the right to create namespaces: {text}");
-        let script = format!("{begin}; trap 'echo \"failed: $BASH_COMMAND\"; exit 1' ERR\n{script}");
+        assert_eq!(
+            code,
+            Some(0),
+            "this test needs `ip` and the right to create namespaces: {text}"
+        );
+        let script =
+            format!("{begin}; trap 'echo \"failed: $BASH_COMMAND\"; exit 1' ERR\n{script}");
         judge(&script, run(self, &wrapper, &script).await, 0, parts);
     }
 }

@@ -5,17 +5,30 @@ use std::ffi::OsString;
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::harness::{Cluster, Load, PATIENCE, Traffic, eventually, expect_body, large_transaction};
+use crate::harness::{
+    Cluster, Load, PATIENCE, Traffic, eventually, expect_body, large_transaction,
+};
 use crate::writer::{wait_for_traffic, with_backend};
 
 /// The names of a node's snapshot files with this suffix: `tmp` while one arrives, `snapshot` once it is complete.
 fn snapshot_files(cluster: &Cluster, index: usize, suffix: &str) -> BTreeSet<OsString> {
-    let files = fs::read_dir(cluster.nodes[index].data_dir().join("snapshots")).into_iter().flatten().flatten();
-    files.filter(|file| file.path().extension() == Some(suffix.as_ref())).map(|file| file.file_name()).collect()
+    let files = fs::read_dir(cluster.nodes[index].data_dir().join("snapshots"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    files
+        .filter(|file| file.path().extension() == Some(suffix.as_ref()))
+        .map(|file| file.file_name())
+        .collect()
 }
 
 async fn index_of(cluster: &Cluster, node: usize, what: &str) -> u64 {
-    cluster.get(node, "/v1/cluster").await.expect("the cluster's status")[what].as_u64().unwrap()
+    cluster
+        .get(node, "/v1/cluster")
+        .await
+        .expect("the cluster's status")[what]
+        .as_u64()
+        .unwrap()
 }
 
 /// Changes of 500 kB, until the leader's log no longer has what the node lacks.
@@ -41,7 +54,9 @@ async fn kill_during_transfer(cluster: &mut Cluster, leader: usize, away: usize)
         let complete = snapshot_files(cluster, away, "snapshot");
         cluster.nodes[away].start();
         let start = Instant::now();
-        while snapshot_files(cluster, away, "tmp").is_empty() && snapshot_files(cluster, away, "snapshot") == complete {
+        while snapshot_files(cluster, away, "tmp").is_empty()
+            && snapshot_files(cluster, away, "snapshot") == complete
+        {
             assert!(start.elapsed() < PATIENCE, "no snapshot arrives");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -67,19 +82,49 @@ async fn a_node_that_is_killed_while_a_snapshot_arrives_gets_it_anew_and_proxies
 
     cluster.nodes[away].start();
     let url = cluster.nodes[away].proxy("/steady");
-    eventually("it proxies", || async { cluster.client.get(&url).send().await.ok()?.error_for_status().ok() }).await;
+    eventually("it proxies", || async {
+        cluster
+            .client
+            .get(&url)
+            .send()
+            .await
+            .ok()?
+            .error_for_status()
+            .ok()
+    })
+    .await;
     let traffic = [Traffic::start(url, expect_body("backend"))];
     cluster.wait_agreement(&[0, 1, 2], revision).await;
     wait_for_traffic(&traffic).await;
-    assert!(index_of(&cluster, away, "snapshotIndex").await > had, "it can only have come by a snapshot");
-    eventually("nothing is left of the broken one", || async { snapshot_files(&cluster, away, "tmp").is_empty().then_some(()) })
-        .await;
+    assert!(
+        index_of(&cluster, away, "snapshotIndex").await > had,
+        "it can only have come by a snapshot"
+    );
+    eventually("nothing is left of the broken one", || async {
+        snapshot_files(&cluster, away, "tmp")
+            .is_empty()
+            .then_some(())
+    })
+    .await;
     // It counts again: with the leader gone, its vote is needed.
     let [traffic] = traffic;
     let (good, failures) = traffic.finish().await;
-    assert!(failures.is_empty(), "{} of {good} failed: {:?}", failures.len(), failures.first());
+    assert!(
+        failures.is_empty(),
+        "{} of {good} failed: {:?}",
+        failures.len(),
+        failures.first()
+    );
     cluster.nodes[leader].kill();
-    let revision = cluster.put(away, "/v1/routes/after", &crate::harness::route("/after", "backend")).await;
-    let other = (0..3).find(|&index| index != leader && index != away).unwrap();
+    let revision = cluster
+        .put(
+            away,
+            "/v1/routes/after",
+            &crate::harness::route("/after", "backend"),
+        )
+        .await;
+    let other = (0..3)
+        .find(|&index| index != leader && index != away)
+        .unwrap();
     cluster.wait_agreement(&[away, other], revision).await;
 }

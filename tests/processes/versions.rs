@@ -14,7 +14,11 @@ const NEXT_LEVEL: u32 = FEATURE_LEVEL_MAX + 1;
 /// Returns the program of the next version, which `.ci/run` builds next to this one.
 fn next_version() -> PathBuf {
     let next = PathBuf::from(env!("CARGO_BIN_EXE_raftgate")).with_file_name("raftgate-next");
-    assert!(next.exists(), "{} is missing: build raftgate with --features next-format, and copy it there", next.display());
+    assert!(
+        next.exists(),
+        "{} is missing: build raftgate with --features next-format, and copy it there",
+        next.display()
+    );
     next
 }
 
@@ -38,9 +42,15 @@ async fn one_state(cluster: &Cluster) {
         for index in 0..3 {
             let status = cluster.get(index, "/v1/cluster").await?;
             assert_eq!(status["diverged"], serde_json::Value::Null, "{status}");
-            digests.push((status["appliedIndex"].as_u64()?, status["stateDigest"].as_str()?.to_owned()));
+            digests.push((
+                status["appliedIndex"].as_u64()?,
+                status["stateDigest"].as_str()?.to_owned(),
+            ));
         }
-        digests.windows(2).all(|pair| pair[0] == pair[1]).then_some(())
+        digests
+            .windows(2)
+            .all(|pair| pair[0] == pair[1])
+            .then_some(())
     })
     .await;
 }
@@ -51,37 +61,83 @@ async fn two_versions_agree_until_all_know_the_next_level() {
     let next = next_version();
     let mut cluster = Cluster::start().await;
     for number in 0..30 {
-        cluster.put(number % 3, &format!("/v1/routes/r{number}"), &route(&format!("/r/{number}"), "none")).await;
+        cluster
+            .put(
+                number % 3,
+                &format!("/v1/routes/r{number}"),
+                &route(&format!("/r/{number}"), "none"),
+            )
+            .await;
     }
     let new = cluster.leader(0).await;
     let old = (new + 1) % 3;
     upgrade(&mut cluster, new, &next).await;
     for number in 0..30 {
-        cluster.put(number % 3, &format!("/v1/routes/s{number}"), &route(&format!("/s/{number}"), "none")).await;
+        cluster
+            .put(
+                number % 3,
+                &format!("/v1/routes/s{number}"),
+                &route(&format!("/s/{number}"), "none"),
+            )
+            .await;
     }
     one_state(&cluster).await;
 
     // The new command is refused at a node that knows it, until the cluster is raised; and it cannot be while some do not know it.
     let note = json!({"text": "hello"});
-    let (status, problem) = cluster.call(new, Method::PUT, "/v1/note", &note).await.unwrap();
-    assert_eq!((status, &problem["outcome"]), (StatusCode::CONFLICT, &json!("notApplied")), "{problem}");
-    assert!(problem["detail"].to_string().contains(&format!("raise-feature-level {NEXT_LEVEL}")), "{problem}");
-    let (code, text) = cluster.command(new, &format!("cluster raise-feature-level {NEXT_LEVEL}")).await;
-    assert!(code == Some(1) && text.contains("upgrade it first"), "{text}");
-    let (code, text) = cluster.command(old, &format!("cluster raise-feature-level {NEXT_LEVEL}")).await;
-    assert!(code == Some(1) && text.contains(&format!("knows feature levels up to {FEATURE_LEVEL_MAX}")), "{text}");
+    let (status, problem) = cluster
+        .call(new, Method::PUT, "/v1/note", &note)
+        .await
+        .unwrap();
+    assert_eq!(
+        (status, &problem["outcome"]),
+        (StatusCode::CONFLICT, &json!("notApplied")),
+        "{problem}"
+    );
+    assert!(
+        problem["detail"]
+            .to_string()
+            .contains(&format!("raise-feature-level {NEXT_LEVEL}")),
+        "{problem}"
+    );
+    let (code, text) = cluster
+        .command(new, &format!("cluster raise-feature-level {NEXT_LEVEL}"))
+        .await;
+    assert!(
+        code == Some(1) && text.contains("upgrade it first"),
+        "{text}"
+    );
+    let (code, text) = cluster
+        .command(old, &format!("cluster raise-feature-level {NEXT_LEVEL}"))
+        .await;
+    assert!(
+        code == Some(1)
+            && text.contains(&format!("knows feature levels up to {FEATURE_LEVEL_MAX}")),
+        "{text}"
+    );
     one_state(&cluster).await;
 
     for index in (0..3).filter(|&index| index != new) {
         upgrade(&mut cluster, index, &next).await;
     }
-    let (code, text) = cluster.command(old, &format!("cluster raise-feature-level {NEXT_LEVEL}")).await;
-    assert!(code == Some(0) && text.contains(&format!("feature level {NEXT_LEVEL}")), "{text}");
-    let (status, answer) = cluster.call(old, Method::PUT, "/v1/note", &note).await.unwrap();
+    let (code, text) = cluster
+        .command(old, &format!("cluster raise-feature-level {NEXT_LEVEL}"))
+        .await;
+    assert!(
+        code == Some(0) && text.contains(&format!("feature level {NEXT_LEVEL}")),
+        "{text}"
+    );
+    let (status, answer) = cluster
+        .call(old, Method::PUT, "/v1/note", &note)
+        .await
+        .unwrap();
     assert_eq!(status, StatusCode::OK, "{answer}");
     one_state(&cluster).await;
     let status = cluster.get(new, "/v1/cluster").await.unwrap();
-    assert_eq!((&status["note"], &status["featureLevel"]), (&json!("hello"), &json!(NEXT_LEVEL)));
+    assert_eq!(
+        (&status["note"], &status["featureLevel"]),
+        (&json!("hello"), &json!(NEXT_LEVEL))
+    );
 
     // There is no way back to a version that does not know the level: it says so, serves what it has, and votes no more.
     assert_eq!(cluster.nodes[old].stop(), Some(0));
@@ -109,15 +165,22 @@ async fn a_new_cluster_serves_the_kinds_of_the_level_that_all_its_members_know()
     let cluster = Cluster::start().await;
     let calls = json!({"rules": [{"matches": [{"method": {"service": "shop.Orders"}}], "backendRefs": [{"name": "none"}]}]});
     eventually("the highest feature level", || async {
-        (cluster.get(2, "/v1/cluster").await?["featureLevel"] == json!(FEATURE_LEVEL_MAX)).then_some(())
+        (cluster.get(2, "/v1/cluster").await?["featureLevel"] == json!(FEATURE_LEVEL_MAX))
+            .then_some(())
     })
     .await;
     let revision = cluster.put(1, "/v1/grpcroutes/calls", &calls).await;
     cluster.wait_agreement(&[0, 1, 2], revision).await;
     let (code, text) = cluster.command(2, "get grpcroutes").await;
     assert!(code == Some(0) && text.contains("calls"), "{text}");
-    let answer = cluster.client.post(cluster.nodes[0].proxy("/shop.Orders/Get")).header("content-type", "application/grpc");
+    let answer = cluster
+        .client
+        .post(cluster.nodes[0].proxy("/shop.Orders/Get"))
+        .header("content-type", "application/grpc");
     let answer = answer.send().await.unwrap();
-    assert_eq!((answer.status(), &answer.headers()["grpc-status"]), (StatusCode::OK, &"14".parse().unwrap()));
+    assert_eq!(
+        (answer.status(), &answer.headers()["grpc-status"]),
+        (StatusCode::OK, &"14".parse().unwrap())
+    );
     one_state(&cluster).await;
 }

@@ -38,7 +38,11 @@ impl Acknowledged {
     /// The longest time without an acknowledgement that ends in the two seconds after `moment`.
     pub(crate) fn longest_gap_after(&self, moment: Instant) -> Duration {
         let ends = |time: &Instant| *time > moment && *time < moment + Duration::from_secs(2);
-        let gaps = self.times.windows(2).filter(|pair| ends(&pair[1])).map(|pair| pair[1].duration_since(pair[0].max(moment)));
+        let gaps = self
+            .times
+            .windows(2)
+            .filter(|pair| ends(&pair[1]))
+            .map(|pair| pair[1].duration_since(pair[0].max(moment)));
         gaps.max().expect("writes go on within two seconds")
     }
 }
@@ -63,21 +67,31 @@ impl Writer {
         let (stopped, counted) = (Arc::clone(&stop), Arc::clone(&count));
         let task = tokio::spawn(async move {
             // A client of its own for each node, and short deadlines: a dead node must not hold up the others' writes.
-            let client = builder(&ClientFiles::default()).timeout(Duration::from_secs(10)).build().unwrap();
+            let client = builder(&ClientFiles::default())
+                .timeout(Duration::from_secs(10))
+                .build()
+                .unwrap();
             let mut tasks = tokio::task::JoinSet::new();
             let mut ticks = tokio::time::interval(Duration::from_millis(20));
-            let slots: Vec<_> = bases.iter().map(|_| Arc::new(Semaphore::new(IN_FLIGHT_MAX))).collect();
+            let slots: Vec<_> = bases
+                .iter()
+                .map(|_| Arc::new(Semaphore::new(IN_FLIGHT_MAX)))
+                .collect();
             while !stopped.load(Ordering::Relaxed) {
                 ticks.tick().await;
                 let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
                 let name = format!("r{number}");
                 let path = format!("/written/{number}");
                 let node = fastrand::usize(..bases.len());
-                let Ok(slot) = Arc::clone(&slots[node]).try_acquire_owned() else { continue };
+                let Ok(slot) = Arc::clone(&slots[node]).try_acquire_owned() else {
+                    continue;
+                };
                 let base = bases[node].clone();
                 let (client, counted) = (client.clone(), Arc::clone(&counted));
                 tasks.spawn(async move {
-                    let mut request = client.put(format!("{base}/v1/routes/{name}")).json(&route(&path, "backend"));
+                    let mut request = client
+                        .put(format!("{base}/v1/routes/{name}"))
+                        .json(&route(&path, "backend"));
                     if is_idempotent {
                         request = request.header("idempotency-key", &name);
                     }
@@ -87,12 +101,16 @@ impl Writer {
                         Ok(answer) => {
                             let status = answer.status();
                             counted.fetch_add(u64::from(status.is_success()), Ordering::Relaxed);
-                            (Some(status), answer.json::<Value>().await.unwrap_or(Value::Null))
+                            (
+                                Some(status),
+                                answer.json::<Value>().await.unwrap_or(Value::Null),
+                            )
                         }
                         // Refused by the kernel: nobody listens there, nothing was sent.
-                        Err(error) if error.is_connect() => {
-                            (Some(StatusCode::SERVICE_UNAVAILABLE), json!({"outcome": "notApplied"}))
-                        }
+                        Err(error) if error.is_connect() => (
+                            Some(StatusCode::SERVICE_UNAVAILABLE),
+                            json!({"outcome": "notApplied"}),
+                        ),
                         Err(_) => (None, Value::Null),
                     };
                     (name, path, outcome, Instant::now())
@@ -103,26 +121,35 @@ impl Writer {
                 let (name, path, (status, body), time) = done.unwrap();
                 match status {
                     Some(status) if status.is_success() => {
-                        acknowledged.revisions.push(body["revision"].as_u64().unwrap());
+                        acknowledged
+                            .revisions
+                            .push(body["revision"].as_u64().unwrap());
                         acknowledged.times.push(time);
                         acknowledged.routes.insert(name, path);
                     }
                     Some(_) if body["outcome"] == "notApplied" => acknowledged.refused += 1,
                     Some(_) if body["outcome"] == "unknown" => acknowledged.unknown += 1,
                     None => acknowledged.unknown += 1,
-                    Some(status) => panic!("a failed write must say what became of it: {status} {body}"),
+                    Some(status) => {
+                        panic!("a failed write must say what became of it: {status} {body}")
+                    }
                 }
             }
             acknowledged.times.sort();
             acknowledged
         });
-        Writer { stop, acknowledged: count, task }
+        Writer {
+            stop,
+            acknowledged: count,
+            task,
+        }
     }
 
     /// Waits until `more` further writes are acknowledged.
     pub(crate) async fn wait_for(&self, more: u64) {
         let acknowledged = self.acknowledged.load(Ordering::Relaxed) + more;
-        let enough = || async { (self.acknowledged.load(Ordering::Relaxed) > acknowledged).then_some(()) };
+        let enough =
+            || async { (self.acknowledged.load(Ordering::Relaxed) > acknowledged).then_some(()) };
         eventually("enough acknowledged writes", enough).await;
     }
 
@@ -133,18 +160,31 @@ impl Writer {
 }
 
 /// Every acknowledged change is there, at every node of `indexes`, and every acknowledged revision was given once.
-pub(crate) async fn check_nothing_lost(cluster: &Cluster, indexes: &[usize], acknowledged: &Acknowledged) {
+pub(crate) async fn check_nothing_lost(
+    cluster: &Cluster,
+    indexes: &[usize],
+    acknowledged: &Acknowledged,
+) {
     let mut revisions = acknowledged.revisions.clone();
     revisions.sort_unstable();
     revisions.dedup();
-    assert_eq!(revisions.len(), acknowledged.revisions.len(), "a revision was acknowledged twice");
+    assert_eq!(
+        revisions.len(),
+        acknowledged.revisions.len(),
+        "a revision was acknowledged twice"
+    );
     for &index in indexes {
         let mut found = BTreeMap::new();
         let mut next = String::new();
         loop {
-            let page = cluster.get(index, &format!("/v1/routes?limit=500{next}")).await.expect("a page of routes");
+            let page = cluster
+                .get(index, &format!("/v1/routes?limit=500{next}"))
+                .await
+                .expect("a page of routes");
             for item in page["items"].as_array().unwrap() {
-                let value = item["spec"]["rules"][0]["matches"][0]["path"]["value"].as_str().unwrap_or_default();
+                let value = item["spec"]["rules"][0]["matches"][0]["path"]["value"]
+                    .as_str()
+                    .unwrap_or_default();
                 found.insert(item["name"].as_str().unwrap().to_owned(), value.to_owned());
             }
             match page["continue"].as_str() {
@@ -153,7 +193,12 @@ pub(crate) async fn check_nothing_lost(cluster: &Cluster, indexes: &[usize], ack
             }
         }
         for (name, path) in &acknowledged.routes {
-            assert_eq!(found.get(name), Some(path), "node {}: {name} was acknowledged", index + 1);
+            assert_eq!(
+                found.get(name),
+                Some(path),
+                "node {}: {name} was acknowledged",
+                index + 1
+            );
         }
     }
 }
@@ -161,8 +206,12 @@ pub(crate) async fn check_nothing_lost(cluster: &Cluster, indexes: &[usize], ack
 pub(crate) async fn with_backend(load: Load) -> (Cluster, Backend) {
     let backend = Backend::start("backend").await;
     let cluster = Cluster::start_with(load).await;
-    cluster.put(0, "/v1/services/backend", &backend.service()).await;
-    let revision = cluster.put(1, "/v1/routes/steady", &route("/steady", "backend")).await;
+    cluster
+        .put(0, "/v1/services/backend", &backend.service())
+        .await;
+    let revision = cluster
+        .put(1, "/v1/routes/steady", &route("/steady", "backend"))
+        .await;
     cluster.wait_agreement(&[0, 1, 2], revision).await;
     (cluster, backend)
 }

@@ -54,7 +54,12 @@ impl Disk {
             random,
             lost_batches: 0,
         };
-        Disk { node, honesty, record, content: Arc::new(Mutex::new(content)) }
+        Disk {
+            node,
+            honesty,
+            record,
+            content: Arc::new(Mutex::new(content)),
+        }
     }
 
     fn content(&self) -> MutexGuard<'_, Content> {
@@ -95,7 +100,10 @@ fn change(pairs: &mut BTreeMap<Key, Vec<u8>>, batch: Batch) {
 
 impl LogFile for Disk {
     fn apply(&self, batch: Batch) -> io::Result<()> {
-        self.record.note(self.node, format_args!("disk: {} changes", batch.changes.len()));
+        self.record.note(
+            self.node,
+            format_args!("disk: {} changes", batch.changes.len()),
+        );
         let mut content = self.content();
         change(&mut content.visible, batch.clone());
         content.unsynced.push(batch);
@@ -105,15 +113,24 @@ impl LogFile for Disk {
     fn sync(&self) -> BoxFuture<'_, io::Result<()>> {
         let (covered, takes) = {
             let mut content = self.content();
-            let micros = if content.slow { SLOW_SYNC_MICROS } else { SYNC_MICROS };
-            (content.unsynced.len(), Duration::from_micros(content.random.u64(micros)))
+            let micros = if content.slow {
+                SLOW_SYNC_MICROS
+            } else {
+                SYNC_MICROS
+            };
+            (
+                content.unsynced.len(),
+                Duration::from_micros(content.random.u64(micros)),
+            )
         };
         async move {
             tokio::time::sleep(takes).await;
             if self.honesty == Honesty::Honest {
                 let mut content = self.content();
                 let batches: Vec<Batch> = content.unsynced.drain(..covered).collect();
-                batches.into_iter().for_each(|batch| change(&mut content.durable, batch));
+                batches
+                    .into_iter()
+                    .for_each(|batch| change(&mut content.durable, batch));
             }
             self.record.note(self.node, "disk: synced");
             Ok(())
@@ -126,7 +143,12 @@ impl LogFile for Disk {
     }
 
     fn pairs(&self, keys: RangeInclusive<Key>, backwards: bool) -> Pairs {
-        let mut found: Vec<_> = self.content().visible.range(keys).map(|(key, value)| Ok((key.clone(), value.clone()))).collect();
+        let mut found: Vec<_> = self
+            .content()
+            .visible
+            .range(keys)
+            .map(|(key, value)| Ok((key.clone(), value.clone())))
+            .collect();
         if backwards {
             found.reverse();
         }
@@ -134,6 +156,11 @@ impl LogFile for Disk {
     }
 
     fn disk_bytes(&self) -> io::Result<u64> {
-        Ok(self.content().visible.values().map(|value| value.len() as u64).sum())
+        Ok(self
+            .content()
+            .visible
+            .values()
+            .map(|value| value.len() as u64)
+            .sum())
     }
 }

@@ -18,8 +18,15 @@
 //! RAFTGATE_SIMULATION_SEEDS=17..18 cargo test --test simulation       # one again
 //! ```
 
-#![expect(clippy::unwrap_used, reason = "in a test an unexpected answer is a failure")]
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a test harness of its own")]
+#![expect(
+    clippy::unwrap_used,
+    reason = "in a test an unexpected answer is a failure"
+)]
+#![expect(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "a test harness of its own"
+)]
 
 mod client;
 mod disk;
@@ -46,12 +53,16 @@ const ASKED_WRONGLY: u8 = 2;
 
 /// What was asked for; an error where it is no range, or an empty one.
 fn seeds() -> Result<Range<u64>, String> {
-    let Some(text) = std::env::var_os(SEEDS_VARIABLE) else { return Ok(SEEDS) };
+    let Some(text) = std::env::var_os(SEEDS_VARIABLE) else {
+        return Ok(SEEDS);
+    };
     let range = text.to_str().and_then(|text| text.split_once(".."));
     let range = range.and_then(|(start, end)| Some(start.parse().ok()?..end.parse().ok()?));
     range
         .filter(|range: &Range<u64>| !range.is_empty())
-        .ok_or_else(|| format!("{SEEDS_VARIABLE} is a range such as 0..5000 with a seed in it, found {text:?}"))
+        .ok_or_else(|| {
+            format!("{SEEDS_VARIABLE} is a range such as 0..5000 with a seed in it, found {text:?}")
+        })
 }
 
 /// What a test binary is asked by people and by cargo.
@@ -87,16 +98,33 @@ struct Arguments {
 
 impl Arguments {
     fn choose(&self, name: &str) -> bool {
-        let fits = |filter: &String| if self.exact { name == filter } else { name.contains(filter.as_str()) };
-        !self.ignored && (self.filters.is_empty() || self.filters.iter().any(fits)) && !self.skip.iter().any(fits)
+        let fits = |filter: &String| {
+            if self.exact {
+                name == filter
+            } else {
+                name.contains(filter.as_str())
+            }
+        };
+        !self.ignored
+            && (self.filters.is_empty() || self.filters.iter().any(fits))
+            && !self.skip.iter().any(fits)
     }
 }
 
 /// What is checked, by name.
 const CHECKS: [(&str, fn()); 3] = [
-    ("every_seed_keeps_what_was_promised", every_seed_keeps_what_was_promised),
-    ("a_seed_gives_the_same_trace_again", a_seed_gives_the_same_trace_again),
-    ("a_disk_that_forgets_what_it_synced_is_found", a_disk_that_forgets_what_it_synced_is_found),
+    (
+        "every_seed_keeps_what_was_promised",
+        every_seed_keeps_what_was_promised,
+    ),
+    (
+        "a_seed_gives_the_same_trace_again",
+        a_seed_gives_the_same_trace_again,
+    ),
+    (
+        "a_disk_that_forgets_what_it_synced_is_found",
+        a_disk_that_forgets_what_it_synced_is_found,
+    ),
 ];
 
 /// Answers as a test binary does: status 0 where all chosen checks passed, 101 where one failed, 2 where it was asked wrongly. libtest is of
@@ -106,7 +134,10 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let arguments = Arguments::parse();
-    let chosen: Vec<_> = CHECKS.into_iter().filter(|(name, _)| arguments.choose(name)).collect();
+    let chosen: Vec<_> = CHECKS
+        .into_iter()
+        .filter(|(name, _)| arguments.choose(name))
+        .collect();
     if arguments.list {
         chosen.iter().for_each(|(name, _)| println!("{name}: test"));
         if arguments.format == "pretty" {
@@ -125,25 +156,49 @@ fn main() -> ExitCode {
         println!("test {name} ... {}", if passed { "ok" } else { "FAILED" });
         failed += usize::from(!passed);
     }
-    let (word, passed, left_out) =
-        (if failed == 0 { "ok" } else { "FAILED" }, chosen.len() - failed, CHECKS.len() - chosen.len());
+    let (word, passed, left_out) = (
+        if failed == 0 { "ok" } else { "FAILED" },
+        chosen.len() - failed,
+        CHECKS.len() - chosen.len(),
+    );
     println!("test result: {word}. {passed} passed; {failed} failed; {left_out} filtered out");
-    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::from(FAILED) }
+    if failed == 0 {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::from(FAILED)
+    }
 }
 
 fn every_seed_keeps_what_was_promised() {
     let seeds = seeds().unwrap();
     let count = seeds.end - seeds.start;
-    let (failed, report) = run_all(&Work { seeds, honesty: Honesty::Honest, trace: None });
+    let (failed, report) = run_all(&Work {
+        seeds,
+        honesty: Honesty::Honest,
+        trace: None,
+    });
     println!("{count} seeds: {report:?}");
     for (seed, reason) in &failed {
-        println!("seed {seed}: {reason}\n  again: {SEEDS_VARIABLE}={seed}..{} cargo test --test simulation", seed + 1);
+        println!(
+            "seed {seed}: {reason}\n  again: {SEEDS_VARIABLE}={seed}..{} cargo test --test simulation",
+            seed + 1
+        );
     }
     assert!(failed.is_empty(), "{} seeds failed", failed.len());
     // A simulation in which little happens shows little.
-    assert!(report.acknowledged > 50 * count && report.reads > 20 * count, "{report:?}");
+    assert!(
+        report.acknowledged > 50 * count && report.reads > 20 * count,
+        "{report:?}"
+    );
     if count >= 50 {
-        let seen = [report.crashes, report.partitions, report.slow_disks, report.lost_batches, report.snapshots, report.unknown];
+        let seen = [
+            report.crashes,
+            report.partitions,
+            report.slow_disks,
+            report.lost_batches,
+            report.snapshots,
+            report.unknown,
+        ];
         assert!(seen.iter().all(|&seen| seen > 0), "{report:?}");
     }
 }
@@ -155,21 +210,51 @@ fn a_seed_gives_the_same_trace_again() {
     for seed in seeds.clone().take(seeds.count().div_ceil(100)) {
         let [first, second] = ["first", "second"].map(|name| {
             let path = directory.path().join(name);
-            let (failed, _) = run_all(&Work { seeds: seed..seed + 1, honesty: Honesty::Honest, trace: Some(path.clone()) });
+            let (failed, _) = run_all(&Work {
+                seeds: seed..seed + 1,
+                honesty: Honesty::Honest,
+                trace: Some(path.clone()),
+            });
             assert!(failed.is_empty(), "{failed:?}");
             std::fs::read_to_string(path).unwrap()
         });
-        let differs = first.lines().zip(second.lines()).position(|(one, other)| one != other);
+        let differs = first
+            .lines()
+            .zip(second.lines())
+            .position(|(one, other)| one != other);
         if let Some(at) = differs {
-            let around = |trace: &str| trace.lines().skip(at.saturating_sub(3)).take(5).collect::<Vec<_>>().join("\n");
-            panic!("seed {seed}, line {at}:\n{}\n--- and\n{}", around(&first), around(&second));
+            let around = |trace: &str| {
+                trace
+                    .lines()
+                    .skip(at.saturating_sub(3))
+                    .take(5)
+                    .collect::<Vec<_>>()
+                    .join("\n")
+            };
+            panic!(
+                "seed {seed}, line {at}:\n{}\n--- and\n{}",
+                around(&first),
+                around(&second)
+            );
         }
         assert_eq!(first.len(), second.len(), "seed {seed}");
-        assert!(first.lines().count() > 1000, "seed {seed}: {}", first.lines().count());
+        assert!(
+            first.lines().count() > 1000,
+            "seed {seed}: {}",
+            first.lines().count()
+        );
     }
 }
 
 fn a_disk_that_forgets_what_it_synced_is_found() {
-    let finds = |seed| !run_all(&Work { seeds: seed..seed + 2, honesty: Honesty::Forgetful, trace: None }).0.is_empty();
+    let finds = |seed| {
+        !run_all(&Work {
+            seeds: seed..seed + 2,
+            honesty: Honesty::Forgetful,
+            trace: None,
+        })
+        .0
+        .is_empty()
+    };
     assert!((0..20).step_by(2).any(finds), "no seed has found it");
 }

@@ -59,14 +59,17 @@ pub(crate) async fn run(place: Arc<Place>) -> turmoil::Result {
     place.record.note(place.id, format_args!("start {start}"));
     let listener = TcpListener::bind(("0.0.0.0", PEER_PORT)).await?;
     let incoming = stream::unfold(listener, |listener| async move {
-        let accepted = listener.accept().await.map(|(stream, _)| Connection::new(stream));
+        let accepted = listener
+            .accept()
+            .await
+            .map(|(stream, _)| Connection::new(stream));
         Some((accepted, listener))
     });
-    let transport =
-        Transport::custom(
-            incoming,
-            |host, port| async move { Ok(Connection::new(TcpStream::connect((host.as_str(), port)).await?)) },
-        );
+    let transport = Transport::custom(incoming, |host, port| async move {
+        Ok(Connection::new(
+            TcpStream::connect((host.as_str(), port)).await?,
+        ))
+    });
     let metrics = Metrics::new();
     let options = StoreOptions {
         dir: place.directory.clone(),
@@ -75,7 +78,10 @@ pub(crate) async fn run(place: Arc<Place>) -> turmoil::Result {
         feature_level_max: FEATURE_LEVEL_MAX,
         metrics: metrics.clone(),
     };
-    let simulated = Simulated { file: Arc::new(place.disk.clone()), snapshot_log_bytes: SNAPSHOT_LOG_BYTES };
+    let simulated = Simulated {
+        file: Arc::new(place.disk.clone()),
+        snapshot_log_bytes: SNAPSHOT_LOG_BYTES,
+    };
     let opened = store::open_simulated(options, simulated)?;
     let live = Arc::new(Live::new());
     let node = Node::start(NodeOptions {
@@ -96,7 +102,12 @@ pub(crate) async fn run(place: Arc<Place>) -> turmoil::Result {
     *place.running.lock().unwrap() = Some((node.clone(), Arc::clone(&live)));
 
     let (begin, may_begin) = oneshot::channel();
-    tokio::spawn(Publisher::follow(node.states(), may_begin, Arc::clone(&live), metrics.clone()));
+    tokio::spawn(Publisher::follow(
+        node.states(),
+        may_begin,
+        Arc::clone(&live),
+        metrics.clone(),
+    ));
     tokio::spawn(follow_applied(Arc::clone(&place), node.clone(), metrics));
     tokio::spawn(follow_published(Arc::clone(&place), Arc::clone(&live)));
     for number in 0..CLIENTS {
@@ -124,12 +135,22 @@ async fn follow_applied(place: Arc<Place>, node: Node, metrics: Metrics) {
     loop {
         let (revision, log_id, digest) = {
             let applied = applied.borrow_and_update();
-            (applied.state.revision(), applied.log_id, applied.state.digest())
+            (
+                applied.state.revision(),
+                applied.log_id,
+                applied.state.digest(),
+            )
         };
-        place.record.note(place.id, format_args!("applied {log_id:?}: revision {revision}"));
+        place.record.note(
+            place.id,
+            format_args!("applied {log_id:?}: revision {revision}"),
+        );
         place.record.digest(place.id, revision, digest);
         if revision < last {
-            place.record.broken(format!("I3: node {} went from revision {last} back to {revision}", place.id));
+            place.record.broken(format!(
+                "I3: node {} went from revision {last} back to {revision}",
+                place.id
+            ));
         }
         last = revision;
         let installed = metrics.raft_snapshots_installed.get();
@@ -149,10 +170,17 @@ async fn follow_published(place: Arc<Place>, live: Arc<Live>) {
     let mut last = Revision::ZERO;
     while published.changed().await.is_ok() {
         let published = *published.borrow_and_update();
-        place.record.note(place.id, format_args!("published {}", published.revision));
-        place.record.digest(place.id, published.revision, published.digest);
+        place
+            .record
+            .note(place.id, format_args!("published {}", published.revision));
+        place
+            .record
+            .digest(place.id, published.revision, published.digest);
         if published.revision < last {
-            place.record.broken(format!("I3: node {} published {last}, then {}", place.id, published.revision));
+            place.record.broken(format!(
+                "I3: node {} published {last}, then {}",
+                place.id, published.revision
+            ));
         }
         last = published.revision;
     }

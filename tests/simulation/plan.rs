@@ -31,7 +31,13 @@ pub(crate) fn make(random: &mut fastrand::Rng, nodes: &[NodeId]) -> Vec<(Duratio
     if random.u8(..3) == 0 {
         // Away for so long that the others purge what it lacks: it must take a snapshot. No other fault brings it back.
         let away = nodes.remove(random.usize(..nodes.len()));
-        both(&mut acts, Duration::from_millis(random.u64(250..450)), LENGTH, Act::Crash(away), Act::Start(away));
+        both(
+            &mut acts,
+            Duration::from_millis(random.u64(250..450)),
+            LENGTH,
+            Act::Crash(away),
+            Act::Start(away),
+        );
     }
     let mut at = Duration::from_millis(random.u64(500..2_000));
     while at < LENGTH {
@@ -44,17 +50,32 @@ pub(crate) fn make(random: &mut fastrand::Rng, nodes: &[NodeId]) -> Vec<(Duratio
                 let count = [1, 1, 2, nodes.len()][random.usize(..4)];
                 for &id in &order[..count] {
                     acts.push((at, Act::Crash(id)));
-                    acts.push((end + Duration::from_millis(random.u64(..200)), Act::Start(id)));
+                    acts.push((
+                        end + Duration::from_millis(random.u64(..200)),
+                        Act::Start(id),
+                    ));
                 }
             }
-            4 => both(&mut acts, at, end, Act::Cut(one, other), Act::Mend(one, other)),
+            4 => both(
+                &mut acts,
+                at,
+                end,
+                Act::Cut(one, other),
+                Act::Mend(one, other),
+            ),
             5 | 6 => {
                 for &id in &order[1..] {
                     both(&mut acts, at, end, Act::Cut(one, id), Act::Mend(one, id));
                     both(&mut acts, at, end, Act::Cut(id, one), Act::Mend(id, one));
                 }
             }
-            7 => both(&mut acts, at, end, Act::Latency(one, other, random.u64(20..300)), Act::Latency(one, other, LATENCY_MS)),
+            7 => both(
+                &mut acts,
+                at,
+                end,
+                Act::Latency(one, other, random.u64(20..300)),
+                Act::Latency(one, other, LATENCY_MS),
+            ),
             _ => both(&mut acts, at, end, Act::SlowDisk(one), Act::FastDisk(one)),
         }
         at += Duration::from_millis(random.u64(200..1_800));

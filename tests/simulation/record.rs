@@ -19,7 +19,11 @@ pub(crate) struct Attempt {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Asked {
     /// Gives each key the tag; where `at` is given, only if the first key stands at that revision.
-    Put { keys: Vec<u64>, tag: String, at: Option<Revision> },
+    Put {
+        keys: Vec<u64>,
+        tag: String,
+        at: Option<Revision>,
+    },
     /// Removes the key.
     Delete { key: u64 },
     /// A linearizable read.
@@ -69,13 +73,21 @@ impl Record {
     pub(crate) fn begin(&self, node: u64, asked: Asked) -> usize {
         self.note(node, format_args!("ask {asked:?}"));
         let mut inner = self.inner();
-        inner.attempts.push(Attempt { asked, begin: now(), end: None, seen: Seen::Unknown });
+        inner.attempts.push(Attempt {
+            asked,
+            begin: now(),
+            end: None,
+            seen: Seen::Unknown,
+        });
         inner.attempts.len() - 1
     }
 
     pub(crate) fn end(&self, node: u64, attempt: usize, seen: Seen) {
         match &seen {
-            Seen::State(state) => self.note(node, format_args!("answer {attempt}: state {}", state.revision())),
+            Seen::State(state) => self.note(
+                node,
+                format_args!("answer {attempt}: state {}", state.revision()),
+            ),
             seen => self.note(node, format_args!("answer {attempt}: {seen:?}")),
         }
         let attempt = &mut self.inner().attempts[attempt];
@@ -87,7 +99,9 @@ impl Record {
         let mut inner = self.inner();
         let (known, holder) = *inner.digests.entry(revision).or_insert((digest, node));
         if known != digest {
-            inner.broken.push(format!("I4: revision {revision} has one digest on node {holder} and another on node {node}"));
+            inner.broken.push(format!(
+                "I4: revision {revision} has one digest on node {holder} and another on node {node}"
+            ));
         }
     }
 

@@ -37,8 +37,20 @@ pub(crate) fn run_all(work: &Work) -> (BTreeMap<u64, String>, Report) {
     let count = thread::available_parallelism().map_or(1, usize::from) as u64;
     let all = work.seeds.end - work.seeds.start;
     let part = |number: u64| work.seeds.start + all * number / count;
-    let parts = (0..count).map(|number| part(number)..part(number + 1)).filter(|seeds| !seeds.is_empty());
-    let children: Vec<_> = parts.map(|seeds| (seeds.clone(), start(&Work { seeds, ..work.clone() }))).collect();
+    let parts = (0..count)
+        .map(|number| part(number)..part(number + 1))
+        .filter(|seeds| !seeds.is_empty());
+    let children: Vec<_> = parts
+        .map(|seeds| {
+            (
+                seeds.clone(),
+                start(&Work {
+                    seeds,
+                    ..work.clone()
+                }),
+            )
+        })
+        .collect();
     let (mut failed, mut report) = (BTreeMap::new(), Report::default());
     for (seeds, mut child) in children {
         let mut next = seeds.start;
@@ -69,7 +81,9 @@ fn start(work: &Work) -> Child {
 
 /// Runs what this process was started for; false where it was started for something else.
 pub(crate) fn serve() -> bool {
-    let Ok(work) = std::env::var(WORK_VARIABLE) else { return false };
+    let Ok(work) = std::env::var(WORK_VARIABLE) else {
+        return false;
+    };
     let work: Work = serde_json::from_str(&work).unwrap();
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(0));
     for seed in work.seeds {
@@ -83,7 +97,10 @@ pub(crate) fn serve() -> bool {
             }
             ended.report
         });
-        println!("{}", serde_json::to_string(&Finished { seed, ended }).unwrap());
+        println!(
+            "{}",
+            serde_json::to_string(&Finished { seed, ended }).unwrap()
+        );
     }
     true
 }

@@ -63,10 +63,14 @@ pub(crate) fn run(seed: u64, honesty: Honesty) -> Result<Ended, String> {
     // openraft's and our own randomness.
     fastrand::seed(seed);
     let mut random = fastrand::Rng::with_seed(seed);
-    let directory = tempfile::Builder::new().prefix("raftgate-simulation-").tempdir_in(scratch()).unwrap();
+    let directory = tempfile::Builder::new()
+        .prefix("raftgate-simulation-")
+        .tempdir_in(scratch())
+        .unwrap();
     let record = Record::default();
     let quiet = Arc::new(AtomicBool::new(false));
-    let members: BTreeMap<NodeId, String> = NODES.iter().map(|&id| (id, node::address(id))).collect();
+    let members: BTreeMap<NodeId, String> =
+        NODES.iter().map(|&id| (id, node::address(id))).collect();
     let mut sim = Builder::new()
         .simulation_duration(Duration::from_secs(600))
         .tick_duration(TICK)
@@ -91,7 +95,13 @@ pub(crate) fn run(seed: u64, honesty: Honesty) -> Result<Ended, String> {
         places.insert(id, Arc::clone(&place));
         sim.host(node::host(id), move || node::run(Arc::clone(&place)));
     }
-    let mut world = World { sim, places, record, down: BTreeSet::new(), report: Report::default() };
+    let mut world = World {
+        sim,
+        places,
+        record,
+        down: BTreeSet::new(),
+        report: Report::default(),
+    };
     world.inject(plan::make(&mut random, &NODES))?;
     quiet.store(true, Ordering::Relaxed);
     world.recover()?;
@@ -102,7 +112,11 @@ pub(crate) fn run(seed: u64, honesty: Honesty) -> Result<Ended, String> {
 /// Where the small files and snapshots stand: in memory where there is such a place.
 fn scratch() -> PathBuf {
     let memory = Path::new("/dev/shm");
-    if memory.is_dir() { memory.to_path_buf() } else { std::env::temp_dir() }
+    if memory.is_dir() {
+        memory.to_path_buf()
+    } else {
+        std::env::temp_dir()
+    }
 }
 
 struct World<'a> {
@@ -115,7 +129,10 @@ struct World<'a> {
 
 impl World<'_> {
     fn step(&mut self) -> Result<(), String> {
-        self.sim.step().map(drop).map_err(|error| format!("a node ended: {error}"))
+        self.sim
+            .step()
+            .map(drop)
+            .map_err(|error| format!("a node ended: {error}"))
     }
 
     fn inject(&mut self, acts: Vec<(Duration, Act)>) -> Result<(), String> {
@@ -158,7 +175,8 @@ impl World<'_> {
             Act::FastDisk(id) => self.places[&id].disk.set_slow(false),
             Act::Latency(one, other, millis) => {
                 let most = Duration::from_millis(millis);
-                self.sim.set_link_max_message_latency(node::host(one), node::host(other), most);
+                self.sim
+                    .set_link_max_message_latency(node::host(one), node::host(other), most);
             }
         }
     }
@@ -176,7 +194,10 @@ impl World<'_> {
         let healed = self.sim.elapsed();
         while !self.is_whole() {
             if self.sim.elapsed() > healed + RECOVERY_MAX {
-                return Err(format!("I8: not whole {RECOVERY_MAX:?} after everything was healed: {}", self.describe()));
+                return Err(format!(
+                    "I8: not whole {RECOVERY_MAX:?} after everything was healed: {}",
+                    self.describe()
+                ));
             }
             self.step()?;
         }
@@ -189,27 +210,54 @@ impl World<'_> {
         let mut leaders = BTreeSet::new();
         for place in self.places.values() {
             let running = place.running.lock().unwrap();
-            let Some((node, live)) = &*running else { return false };
+            let Some((node, live)) = &*running else {
+                return false;
+            };
             let status = node.status();
             leaders.insert(status.leader);
             let applied = node.applied().borrow().clone();
-            seen.insert((applied.log_id, applied.state.revision(), live.load().revision));
+            seen.insert((
+                applied.log_id,
+                applied.state.revision(),
+                live.load().revision,
+            ));
         }
-        let open = self.record.attempts().iter().any(|attempt| attempt.end.is_none() && attempt.begin > plan::LENGTH);
-        leaders.len() == 1 && !leaders.contains(&None) && seen.len() == 1 && seen.iter().all(|seen| seen.1 == seen.2) && !open
+        let open = self
+            .record
+            .attempts()
+            .iter()
+            .any(|attempt| attempt.end.is_none() && attempt.begin > plan::LENGTH);
+        leaders.len() == 1
+            && !leaders.contains(&None)
+            && seen.len() == 1
+            && seen.iter().all(|seen| seen.1 == seen.2)
+            && !open
     }
 
     fn describe(&self) -> String {
         let describe = |place: &Arc<Place>| {
             let running = place.running.lock().unwrap();
-            let Some((node, live)) = &*running else { return format!("node {} does not run", place.id) };
+            let Some((node, live)) = &*running else {
+                return format!("node {} does not run", place.id);
+            };
             let (status, applied) = (node.status(), node.applied().borrow().clone());
-            let (leader, revision, log_id, table) =
-                (status.leader, applied.state.revision(), applied.log_id, live.load().revision);
+            let (leader, revision, log_id, table) = (
+                status.leader,
+                applied.state.revision(),
+                applied.log_id,
+                live.load().revision,
+            );
             let failed = node.storage_failed().borrow().clone();
-            format!("node {}: leader {leader:?}, {log_id:?}, revision {revision}, table {table}, storage {failed:?}", place.id)
+            format!(
+                "node {}: leader {leader:?}, {log_id:?}, revision {revision}, table {table}, storage {failed:?}",
+                place.id
+            )
         };
-        self.places.values().map(describe).collect::<Vec<_>>().join("; ")
+        self.places
+            .values()
+            .map(describe)
+            .collect::<Vec<_>>()
+            .join("; ")
     }
 
     fn end(mut self) -> Ended {
@@ -223,8 +271,15 @@ impl World<'_> {
             };
             *count += 1;
         }
-        self.report.lost_batches = self.places.values().map(|place| place.disk.lost_batches()).sum();
+        self.report.lost_batches = self
+            .places
+            .values()
+            .map(|place| place.disk.lost_batches())
+            .sum();
         self.report.snapshots = self.record.snapshots();
-        Ended { trace: self.record.take_trace(), report: self.report }
+        Ended {
+            trace: self.record.take_trace(),
+            report: self.report,
+        }
     }
 }

@@ -46,10 +46,18 @@ pub(crate) struct Availability {
 }
 
 /// Judges every proxied request.
-pub(crate) fn check(operations: &[Operation<'_>], effects: &Effects<'_>, faults: &Faults<'_>) -> Availability {
+pub(crate) fn check(
+    operations: &[Operation<'_>],
+    effects: &Effects<'_>,
+    faults: &Faults<'_>,
+) -> Availability {
     let signs = Signs::gather(operations);
     let changes = Changes::gather(effects, operations);
-    let last = operations.iter().map(|operation| operation.end.unwrap_or(operation.invoke).time).max().unwrap_or(0);
+    let last = operations
+        .iter()
+        .map(|operation| operation.end.unwrap_or(operation.invoke).time)
+        .max()
+        .unwrap_or(0);
     let mut found = Availability {
         findings: [Finding::of("I6", 0, "", &[]), Finding::of("I7", 0, "", &[])],
         requests: 0,
@@ -60,81 +68,142 @@ pub(crate) fn check(operations: &[Operation<'_>], effects: &Effects<'_>, faults:
     let (mut in_faults, mut in_changes) = (0, 0);
     let (mut of_faults, mut of_changes) = (Vec::new(), Vec::new());
     for operation in operations {
-        let Op::Request { key, .. } = operation.invoke.op else { continue };
-        let (begin, end) = (operation.invoke.time, operation.end.map_or(last, |end| end.time));
+        let Op::Request { key, .. } = operation.invoke.op else {
+            continue;
+        };
+        let (begin, end) = (
+            operation.invoke.time,
+            operation.end.map_or(last, |end| end.time),
+        );
         if operation.end.is_none() && end < begin + PATIENCE_NANOS {
             continue;
         }
         found.requests += 1;
-        let fault = faults.windows.iter().find(|window| window.effect.is_some() && window.overlaps(begin, end));
+        let fault = faults
+            .windows
+            .iter()
+            .find(|window| window.effect.is_some() && window.overlaps(begin, end));
         let changing = changes.any(begin, end);
         let Some(why) = failure(operation) else {
-            in_faults += u64::from(fault.is_some() || cold_starts.iter().any(|span| span.contains(&begin)));
+            in_faults +=
+                u64::from(fault.is_some() || cold_starts.iter().any(|span| span.contains(&begin)));
             in_changes += u64::from(changing);
             continue;
         };
         found.failed += 1;
-        if faults.windows.iter().any(|window| excuses(window, operation, (begin, end), &signs)) {
+        if faults
+            .windows
+            .iter()
+            .any(|window| excuses(window, operation, (begin, end), &signs))
+        {
             found.excused += 1;
             continue;
         }
-        let what = format!("{}: a request for route {key} failed: {why}", operation.place());
+        let what = format!(
+            "{}: a request for route {key} failed: {why}",
+            operation.place()
+        );
         match (fault, changing) {
-            (Some(window), _) => of_faults.push(format!("{what}, which {} does not excuse", window.name)),
+            (Some(window), _) => {
+                of_faults.push(format!("{what}, which {} does not excuse", window.name))
+            }
             (None, true) => of_changes.push(format!("{what}, while the table changed")),
             (None, false) => of_faults.push(format!("{what}, with no fault and no change")),
         }
     }
     found.findings = [
-        Finding::of("I6", in_faults, "requests answered during faults", &of_faults),
-        Finding::of("I7", in_changes, "requests answered while the table changed", &of_changes),
+        Finding::of(
+            "I6",
+            in_faults,
+            "requests answered during faults",
+            &of_faults,
+        ),
+        Finding::of(
+            "I7",
+            in_changes,
+            "requests answered while the table changed",
+            &of_changes,
+        ),
     ];
     if found.excused > 0 && found.findings[0].outcome != Outcome::Fail {
         let excused = found.excused;
-        found.findings[0]
-            .detail
-            .push_str(&format!(", {excused} failed at nodes that were down or for backends that were broken"));
+        found.findings[0].detail.push_str(&format!(
+            ", {excused} failed at nodes that were down or for backends that were broken"
+        ));
     }
     found
 }
 
 /// The first seconds after each fault that ended all nodes that get requests.
 fn cold_starts(operations: &[Operation<'_>], faults: &Faults<'_>) -> Vec<Range<u64>> {
-    let requests = operations.iter().filter(|operation| matches!(operation.invoke.op, Op::Request { .. }));
+    let requests = operations
+        .iter()
+        .filter(|operation| matches!(operation.invoke.op, Op::Request { .. }));
     let nodes: BTreeSet<u32> = requests.filter_map(Operation::node).collect();
     let ended_all = |window: &&Window<'_>| {
-        window.class == Class::Down && window.effect.is_some() && nodes.iter().all(|node| window.hits(*node))
+        window.class == Class::Down
+            && window.effect.is_some()
+            && nodes.iter().all(|node| window.hits(*node))
     };
-    faults.windows.iter().filter(ended_all).map(|window| window.end..window.end.saturating_add(START_NANOS)).collect()
+    faults
+        .windows
+        .iter()
+        .filter(ended_all)
+        .map(|window| window.end..window.end.saturating_add(START_NANOS))
+        .collect()
 }
 
 /// Why a request failed; none for one that was served.
 fn failure(operation: &Operation<'_>) -> Option<String> {
     match operation.op() {
-        Op::Request { answer: Some(answer), .. } if operation.is_ok() => {
-            (answer.status >= 500).then(|| answer.status.to_string())
-        }
+        Op::Request {
+            answer: Some(answer),
+            ..
+        } if operation.is_ok() => (answer.status >= 500).then(|| answer.status.to_string()),
         _ => {
             let error = operation.end.and_then(|end| end.error.as_deref());
-            Some(error.unwrap_or(if operation.outcome() == Kind::Fail { "refused" } else { "no answer" }).to_owned())
+            Some(
+                error
+                    .unwrap_or(if operation.outcome() == Kind::Fail {
+                        "refused"
+                    } else {
+                        "no answer"
+                    })
+                    .to_owned(),
+            )
         }
     }
 }
 
-fn excuses(window: &Window<'_>, operation: &Operation<'_>, (begin, end): (u64, u64), signs: &Signs) -> bool {
-    let Some(node) = operation.node() else { return false };
+fn excuses(
+    window: &Window<'_>,
+    operation: &Operation<'_>,
+    (begin, end): (u64, u64),
+    signs: &Signs,
+) -> bool {
+    let Some(node) = operation.node() else {
+        return false;
+    };
     let until_up = || signs.up_after(node, window.end);
     let echo = window.end.saturating_add(ECHO_NANOS);
     let on = |from: u64, to: u64| from <= end && begin <= to;
     match window.class {
-        Class::Down | Class::Data | Class::Removed => window.hits(node) && on(window.begin, until_up()),
+        Class::Down | Class::Data | Class::Removed => {
+            window.hits(node) && on(window.begin, until_up())
+        }
         // One that does not say when which node was down, as where it went wrong in between, lasts for all of them.
-        Class::Restart if window.downs.is_empty() => window.hits(node) && window.begin <= begin && on(window.begin, until_up()),
+        Class::Restart if window.downs.is_empty() => {
+            window.hits(node) && window.begin <= begin && on(window.begin, until_up())
+        }
         Class::Restart => {
             let nanos = |millis: u64| millis.saturating_mul(1_000_000);
-            window.downs.iter().any(|down| down.node == node && (nanos(down.begin)..=nanos(down.end)).contains(&begin))
+            window.downs.iter().any(|down| {
+                down.node == node && (nanos(down.begin)..=nanos(down.end)).contains(&begin)
+            })
         }
-        Class::Disk => window.hits(node) && window.healing < u64::MAX && on(window.healing, until_up()),
+        Class::Disk => {
+            window.hits(node) && window.healing < u64::MAX && on(window.healing, until_up())
+        }
         Class::Paused => window.hits(node) && on(window.begin, echo),
         Class::Backend => {
             let right = matches!(operation.op(), Op::Request { answer: Some(answer), .. } if blames(window, answer));
@@ -157,9 +226,19 @@ const UPSTREAM_ERRORS: [&str; 7] = [
 
 /// Whether an answer says that it failed because of one of the window's backends. A window that names none is of all.
 fn blames(window: &Window<'_>, answer: &Answered) -> bool {
-    let Some((error, service)) = answer.upstream_error().filter(|_| (502..=504).contains(&answer.status)) else { return false };
-    let mut broken = window.detail.split([' ', ',', ':']).filter(|word| word.starts_with("backend-")).peekable();
-    UPSTREAM_ERRORS.contains(&error) && (broken.peek().is_none() || broken.any(|backend| backend == service))
+    let Some((error, service)) = answer
+        .upstream_error()
+        .filter(|_| (502..=504).contains(&answer.status))
+    else {
+        return false;
+    };
+    let mut broken = window
+        .detail
+        .split([' ', ',', ':'])
+        .filter(|word| word.starts_with("backend-"))
+        .peekable();
+    UPSTREAM_ERRORS.contains(&error)
+        && (broken.peek().is_none() || broken.any(|backend| backend == service))
 }
 
 /// When nodes showed that they serve.
@@ -182,7 +261,9 @@ impl Signs {
     fn up_after(&self, node: u32, start: u64) -> u64 {
         let latest = start.saturating_add(START_NANOS);
         let times = self.0.get(&node).map_or(&[][..], Vec::as_slice);
-        times.get(times.partition_point(|time| *time < start)).map_or(latest, |first| latest.min(*first))
+        times
+            .get(times.partition_point(|time| *time < start))
+            .map_or(latest, |first| latest.min(*first))
     }
 }
 
@@ -191,12 +272,18 @@ struct Changes(Vec<(u64, u64)>);
 
 impl Changes {
     fn gather(effects: &Effects<'_>, operations: &[Operation<'_>]) -> Changes {
-        let times: HashMap<u64, u64> =
-            operations.iter().filter_map(|operation| operation.end).map(|end| (end.index, end.time)).collect();
+        let times: HashMap<u64, u64> = operations
+            .iter()
+            .filter_map(|operation| operation.end)
+            .map(|end| (end.index, end.time))
+            .collect();
         let changed = effects.all.iter().filter(|effect| effect.happened());
         let mut spans: Vec<(u64, u64)> = changed
             .map(|effect| {
-                let end = times.get(&effect.end).copied().unwrap_or(effect.first.invoke.time);
+                let end = times
+                    .get(&effect.end)
+                    .copied()
+                    .unwrap_or(effect.first.invoke.time);
                 (effect.first.invoke.time, end.saturating_add(PUBLISH_NANOS))
             })
             .collect();
@@ -211,7 +298,9 @@ impl Changes {
 
     fn any(&self, begin: u64, end: u64) -> bool {
         let before = self.0.partition_point(|(from, _)| *from <= end);
-        before.checked_sub(1).is_some_and(|last| self.0[last].1 >= begin)
+        before
+            .checked_sub(1)
+            .is_some_and(|last| self.0[last].1 >= begin)
     }
 }
 
@@ -226,20 +315,31 @@ mod tests {
     /// Requests before, during and after a fault of a node. What happens during it is told by the caller.
     fn around(fault: &str, tell: impl Fn(&mut HistoryBuilder)) -> HistoryBuilder {
         let mut story = HistoryBuilder::new();
-        story.ok(0, write(&[(1, 10)], 1)).wait(5_000).run(1, NODE, Kind::Ok, request(1, 1, 10)).fault(fault, &[NODE]).wait(1_000);
+        story
+            .ok(0, write(&[(1, 10)], 1))
+            .wait(5_000)
+            .run(1, NODE, Kind::Ok, request(1, 1, 10))
+            .fault(fault, &[NODE])
+            .wait(1_000);
         tell(&mut story);
-        story.run(2, 1, Kind::Ok, request(1, 1, 10)).wait(1_000).heal(fault, &[NODE]).wait(500).run(
-            2,
-            NODE,
-            Kind::Ok,
-            request(1, 1, 10),
-        );
+        story
+            .run(2, 1, Kind::Ok, request(1, 1, 10))
+            .wait(1_000)
+            .heal(fault, &[NODE])
+            .wait(500)
+            .run(2, NODE, Kind::Ok, request(1, 1, 10));
         story
     }
 
     #[test]
     fn a_node_that_cannot_answer_is_excused_and_no_other() {
-        for fault in ["kill-leader", "power-cut", "pause", "rolling-restart", "flip-bit"] {
+        for fault in [
+            "kill-leader",
+            "power-cut",
+            "pause",
+            "rolling-restart",
+            "flip-bit",
+        ] {
             around(fault, |story| {
                 story.run(1, NODE, Kind::Fail, request(1, 1, 10));
             })
@@ -257,7 +357,13 @@ mod tests {
 
     #[test]
     fn what_breaks_only_the_control_plane_excuses_nothing() {
-        for fault in ["partition-leader", "clock-jump", "disk-full", "slow-link", "a fault that nobody knows"] {
+        for fault in [
+            "partition-leader",
+            "clock-jump",
+            "disk-full",
+            "slow-link",
+            "a fault that nobody knows",
+        ] {
             let failed = around(fault, |story| {
                 story.run(1, NODE, Kind::Ok, refused(1, 503, Some(1)));
             });
@@ -275,33 +381,57 @@ mod tests {
         let late = |millis: u64| {
             let mut story = around("kill", |_| ());
             // The last request of it was served: whatever fails from there on is not excused.
-            story.wait(millis).run(1, NODE, Kind::Fail, request(1, 1, 10));
+            story
+                .wait(millis)
+                .run(1, NODE, Kind::Fail, request(1, 1, 10));
             story
         };
         late(0).is("I6", Outcome::Fail, "with no fault and no change");
         let mut slow = HistoryBuilder::new();
-        slow.run(1, NODE, Kind::Ok, request(1, 0, 10)).fault("kill", &[NODE]).heal("kill", &[NODE]).wait(4_900);
-        slow.run(1, NODE, Kind::Fail, request(1, 1, 10)).is("I6", Outcome::NotTested, "");
-        slow.wait(200).run(1, NODE, Kind::Fail, request(1, 1, 10)).is("I6", Outcome::Fail, "");
+        slow.run(1, NODE, Kind::Ok, request(1, 0, 10))
+            .fault("kill", &[NODE])
+            .heal("kill", &[NODE])
+            .wait(4_900);
+        slow.run(1, NODE, Kind::Fail, request(1, 1, 10))
+            .is("I6", Outcome::NotTested, "");
+        slow.wait(200)
+            .run(1, NODE, Kind::Fail, request(1, 1, 10))
+            .is("I6", Outcome::Fail, "");
     }
 
     #[test]
     fn a_fault_of_all_nodes_is_judged_by_the_requests_after_their_start() {
-        for (nodes, millis, outcome) in
-            [(&[1, NODE][..], 100, Outcome::Pass), (&[1, NODE], 5_100, Outcome::NotTested), (&[NODE], 100, Outcome::NotTested)]
-        {
+        for (nodes, millis, outcome) in [
+            (&[1, NODE][..], 100, Outcome::Pass),
+            (&[1, NODE], 5_100, Outcome::NotTested),
+            (&[NODE], 100, Outcome::NotTested),
+        ] {
             let mut story = HistoryBuilder::new();
-            story.run(2, 1, Kind::Ok, request(1, 0, 10)).wait(100).fault("kill", nodes);
-            story.run(1, NODE, Kind::Fail, request(1, 0, 10)).heal("kill", nodes).wait(millis);
-            story.run(1, NODE, Kind::Ok, request(1, 0, 10)).is("I6", outcome, "");
+            story
+                .run(2, 1, Kind::Ok, request(1, 0, 10))
+                .wait(100)
+                .fault("kill", nodes);
+            story
+                .run(1, NODE, Kind::Fail, request(1, 0, 10))
+                .heal("kill", nodes)
+                .wait(millis);
+            story
+                .run(1, NODE, Kind::Ok, request(1, 0, 10))
+                .is("I6", outcome, "");
         }
     }
 
     #[test]
     fn what_was_under_way_is_finished_before_a_restart_in_good_order() {
-        for (fault, outcome) in [("rolling-restart", Outcome::Fail), ("kill", Outcome::NotTested)] {
+        for (fault, outcome) in [
+            ("rolling-restart", Outcome::Fail),
+            ("kill", Outcome::NotTested),
+        ] {
             let mut story = HistoryBuilder::new();
-            story.begin(1, NODE, &request(1, 0, 10)).fault(fault, &[NODE]).end(1, NODE, Kind::Fail, request(1, 0, 10));
+            story
+                .begin(1, NODE, &request(1, 0, 10))
+                .fault(fault, &[NODE])
+                .end(1, NODE, Kind::Fail, request(1, 0, 10));
             story.heal(fault, &[NODE]).is("I6", outcome, "");
         }
     }
@@ -325,8 +455,15 @@ mod tests {
                 &[1, 2],
                 "node 1: down from 10 to 50 ms, stopped after 5 ms; node 2: down from 60 to 99 ms",
             );
-            story.wait(at - 2).run(1, node, Kind::Fail, request(1, 1, 10)).wait(500 - at);
-            story.heal_told("rolling-upgrade", &[1, 2], "node 1: down from 240 to 260 ms");
+            story
+                .wait(at - 2)
+                .run(1, node, Kind::Fail, request(1, 1, 10))
+                .wait(500 - at);
+            story.heal_told(
+                "rolling-upgrade",
+                &[1, 2],
+                "node 1: down from 240 to 260 ms",
+            );
             story.is("I6", outcome, "");
         }
     }
@@ -334,32 +471,66 @@ mod tests {
     #[test]
     fn broken_backends_excuse_the_answers_that_say_so() {
         for (answer, outcome) in [
-            (failed_upstream(1, 502, 1, "connection_refused", "backend-2"), Outcome::Pass),
-            (failed_upstream(1, 504, 1, "http_response_timeout", "backend-2"), Outcome::Pass),
+            (
+                failed_upstream(1, 502, 1, "connection_refused", "backend-2"),
+                Outcome::Pass,
+            ),
+            (
+                failed_upstream(1, 504, 1, "http_response_timeout", "backend-2"),
+                Outcome::Pass,
+            ),
             // Not the status, not the error, not the backend of a broken one; or nobody is blamed.
-            (failed_upstream(1, 500, 1, "connection_refused", "backend-2"), Outcome::Fail),
-            (failed_upstream(1, 502, 1, "proxy_internal_error", "backend-2"), Outcome::Fail),
-            (failed_upstream(1, 502, 1, "connection_refused", "backend-3"), Outcome::Fail),
+            (
+                failed_upstream(1, 500, 1, "connection_refused", "backend-2"),
+                Outcome::Fail,
+            ),
+            (
+                failed_upstream(1, 502, 1, "proxy_internal_error", "backend-2"),
+                Outcome::Fail,
+            ),
+            (
+                failed_upstream(1, 502, 1, "connection_refused", "backend-3"),
+                Outcome::Fail,
+            ),
             (refused(1, 502, Some(1)), Outcome::Fail),
         ] {
             let mut story = HistoryBuilder::new();
-            story.ok(0, write(&[(1, 10)], 1)).wait(5_000).ok(1, request(1, 1, 10));
             story
-                .fault_told("flapping-backends", &[], "backend-0, backend-2: [Gone, Resets]")
+                .ok(0, write(&[(1, 10)], 1))
+                .wait(5_000)
+                .ok(1, request(1, 1, 10));
+            story
+                .fault_told(
+                    "flapping-backends",
+                    &[],
+                    "backend-0, backend-2: [Gone, Resets]",
+                )
                 .wait(1_000)
                 .ok(1, request(1, 1, 10));
-            story.ok(1, answer).heal("flapping-backends", &[]).is("I6", outcome, "");
+            story
+                .ok(1, answer)
+                .heal("flapping-backends", &[])
+                .is("I6", outcome, "");
         }
     }
 
     #[test]
     fn a_change_fails_no_request() {
         let mut story = HistoryBuilder::new();
-        story.begin(0, 1, &write(&[(1, 10)], 1)).run(1, NODE, Kind::Ok, request(1, 1, 10));
-        story.end(0, 1, Kind::Ok, write(&[(1, 10)], 1)).is("I7", Outcome::Pass, "1 requests");
-        story.wait(500).run(1, NODE, Kind::Ok, refused(1, 502, Some(1))).is("I7", Outcome::Fail, "502, while the table changed");
+        story
+            .begin(0, 1, &write(&[(1, 10)], 1))
+            .run(1, NODE, Kind::Ok, request(1, 1, 10));
+        story
+            .end(0, 1, Kind::Ok, write(&[(1, 10)], 1))
+            .is("I7", Outcome::Pass, "1 requests");
+        story
+            .wait(500)
+            .run(1, NODE, Kind::Ok, refused(1, 502, Some(1)))
+            .is("I7", Outcome::Fail, "502, while the table changed");
         story.is("I6", Outcome::NotTested, "");
-        story.wait(5_000).run(1, NODE, Kind::Ok, refused(1, 502, Some(1)));
+        story
+            .wait(5_000)
+            .run(1, NODE, Kind::Ok, refused(1, 502, Some(1)));
         story.is("I6", Outcome::Fail, "with no fault and no change");
     }
 }

@@ -41,8 +41,16 @@ impl Effect<'_> {
 
     /// Words for it: `the write of 3=12 (events 4-9, process 2 at node 1)`.
     pub(crate) fn name(&self) -> String {
-        let writes = self.writes.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" ");
-        let revision = self.revision.map(|revision| format!(", revision {revision}")).unwrap_or_default();
+        let writes = self
+            .writes
+            .iter()
+            .map(|(key, value)| format!("{key}={value}"))
+            .collect::<Vec<_>>()
+            .join(" ");
+        let revision = self
+            .revision
+            .map(|revision| format!(", revision {revision}"))
+            .unwrap_or_default();
         format!("the write of {writes} ({}{revision})", self.first.place())
     }
 
@@ -70,13 +78,24 @@ pub(crate) struct Effects<'a> {
 impl<'a> Effects<'a> {
     /// Gathers the writes, and from the reads what revisions they had.
     pub(crate) fn gather(operations: &[Operation<'a>]) -> Effects<'a> {
-        let mut effects = Effects { all: Vec::new(), by_value: HashMap::new(), wrong: Vec::new() };
+        let mut effects = Effects {
+            all: Vec::new(),
+            by_value: HashMap::new(),
+            wrong: Vec::new(),
+        };
         let mut by_idempotency: HashMap<&str, usize> = HashMap::new();
         for operation in operations {
-            if let Op::Write { writes, preconditions, idempotency_key, .. } = &operation.invoke.op {
+            if let Op::Write {
+                writes,
+                preconditions,
+                idempotency_key,
+                ..
+            } = &operation.invoke.op
+            {
                 let key = idempotency_key.as_deref();
                 let known = key.and_then(|key| by_idempotency.get(key).copied());
-                let at = known.unwrap_or_else(|| effects.add(*operation, writes, preconditions, key));
+                let at =
+                    known.unwrap_or_else(|| effects.add(*operation, writes, preconditions, key));
                 if let Some(key) = key {
                     by_idempotency.insert(key, at);
                 }
@@ -105,7 +124,11 @@ impl<'a> Effects<'a> {
         for write in writes {
             if let Some(before) = self.by_value.insert(*write, at) {
                 let (key, value) = write;
-                self.wrong.push(format!("{} was written before by {}: {key}={value}", first.place(), self.all[before].name()));
+                self.wrong.push(format!(
+                    "{} was written before by {}: {key}={value}",
+                    first.place(),
+                    self.all[before].name()
+                ));
             }
         }
         self.all.push(Effect {
@@ -138,7 +161,9 @@ impl<'a> Effects<'a> {
         effect.attempts += 1;
         effect.begin = effect.begin.min(operation.begin());
         effect.possible |= operation.outcome() != Kind::Fail;
-        if let Op::Write { made: Some(made), .. } = operation.op()
+        if let Op::Write {
+            made: Some(made), ..
+        } = operation.op()
             && operation.is_ok()
         {
             effect.acknowledged = true;
@@ -152,7 +177,10 @@ impl<'a> Effects<'a> {
 
     fn see(&mut self, operation: &Operation<'a>) {
         match operation.op() {
-            Op::Read { keys, seen: Some(seen) } => {
+            Op::Read {
+                keys,
+                seen: Some(seen),
+            } => {
                 for (key, item) in keys.iter().zip(&seen.items) {
                     if let Some((revision, value)) = item {
                         self.learn(*key, *value, *revision, operation);
@@ -164,7 +192,10 @@ impl<'a> Effects<'a> {
                     self.learn(*key, *value, *revision, operation);
                 }
             }
-            Op::Request { key, answer: Some(answer) } => {
+            Op::Request {
+                key,
+                answer: Some(answer),
+            } => {
                 if let (Some(value), Some(revision)) = (answer.value, answer.revision)
                     && let Some(at) = self.writer(*key, value)
                 {

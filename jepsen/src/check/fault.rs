@@ -63,7 +63,10 @@ const CLASSES: [(&str, Class); 26] = [
 
 /// What a fault's name means.
 pub(crate) fn class_of(name: &str) -> Class {
-    CLASSES.iter().find(|(word, _)| name.contains(word)).map_or(Class::Other, |(_, class)| *class)
+    CLASSES
+        .iter()
+        .find(|(word, _)| name.contains(word))
+        .map_or(Class::Other, |(_, class)| *class)
 }
 
 /// One fault, from where it was asked for to where it was healed. Times in nanoseconds since the test began.
@@ -109,28 +112,68 @@ impl<'a> Faults<'a> {
     pub(crate) fn gather(operations: &[Operation<'a>]) -> Faults<'a> {
         let mut windows: Vec<Window<'a>> = Vec::new();
         for operation in operations {
-            let Op::Fault { heals: false, .. } = operation.invoke.op else { continue };
-            // Which nodes it met may be known only from its effect.
-            let Op::Fault { name, nodes, detail, .. } = operation.end.map_or(&operation.invoke.op, |end| &end.op) else {
+            let Op::Fault { heals: false, .. } = operation.invoke.op else {
                 continue;
             };
-            let effect = operation.end.filter(|end| end.kind == Kind::Ok).map(|end| end.time);
+            // Which nodes it met may be known only from its effect.
+            let Op::Fault {
+                name,
+                nodes,
+                detail,
+                ..
+            } = operation.end.map_or(&operation.invoke.op, |end| &end.op)
+            else {
+                continue;
+            };
+            let effect = operation
+                .end
+                .filter(|end| end.kind == Kind::Ok)
+                .map(|end| end.time);
             // One that certainly did not happen is over with its answer.
-            let end = operation.end.filter(|end| end.kind == Kind::Fail).map_or(u64::MAX, |end| end.time);
+            let end = operation
+                .end
+                .filter(|end| end.kind == Kind::Fail)
+                .map_or(u64::MAX, |end| end.time);
             let begin = operation.invoke.time;
             let (class, downs) = (class_of(name), Down::all_in(detail));
-            windows.push(Window { name, class, nodes, detail, begin, downs, effect, healing: end, end });
+            windows.push(Window {
+                name,
+                class,
+                nodes,
+                detail,
+                begin,
+                downs,
+                effect,
+                healing: end,
+                end,
+            });
         }
         for operation in operations {
-            let Op::Fault { name: healed, nodes: healed_nodes, heals: true, .. } = &operation.invoke.op else { continue };
-            let done = operation.end.filter(|end| end.kind == Kind::Ok).map_or(u64::MAX, |end| end.time);
+            let Op::Fault {
+                name: healed,
+                nodes: healed_nodes,
+                heals: true,
+                ..
+            } = &operation.invoke.op
+            else {
+                continue;
+            };
+            let done = operation
+                .end
+                .filter(|end| end.kind == Kind::Ok)
+                .map_or(u64::MAX, |end| end.time);
             let downs = match operation.end.map(|end| &end.op) {
                 Some(Op::Fault { detail, .. }) => Down::all_in(detail),
                 _ => Vec::new(),
             };
             for window in &mut windows {
-                let meets = healed_nodes.is_empty() || healed_nodes.iter().any(|node| window.hits(*node));
-                if window.name == healed && meets && window.begin <= operation.invoke.time && window.end == u64::MAX {
+                let meets =
+                    healed_nodes.is_empty() || healed_nodes.iter().any(|node| window.hits(*node));
+                if window.name == healed
+                    && meets
+                    && window.begin <= operation.invoke.time
+                    && window.end == u64::MAX
+                {
                     window.healing = window.healing.min(operation.invoke.time);
                     window.end = done;
                     window.downs.extend(&downs);
@@ -142,14 +185,20 @@ impl<'a> Faults<'a> {
 
     /// Whether a fault of a class ever met a node.
     pub(crate) fn ever_hit(&self, node: u32, class: Class) -> bool {
-        self.windows.iter().any(|window| window.class == class && window.effect.is_some() && window.hits(node))
+        self.windows
+            .iter()
+            .any(|window| window.class == class && window.effect.is_some() && window.hits(node))
     }
 
     /// When each node was first meant to go down and come up again.
     pub(crate) fn first_restarts(&self) -> HashMap<u32, u64> {
         let mut first = HashMap::new();
         let restarts = |class| matches!(class, Class::Down | Class::Data | Class::Restart);
-        for window in self.windows.iter().filter(|window| window.effect.is_some() && restarts(window.class)) {
+        for window in self
+            .windows
+            .iter()
+            .filter(|window| window.effect.is_some() && restarts(window.class))
+        {
             for node in window.nodes {
                 let begin = first.entry(*node).or_insert(window.begin);
                 *begin = window.begin.min(*begin);
@@ -161,17 +210,25 @@ impl<'a> Faults<'a> {
     /// The nodes that have to answer at the end: all but those that left, lost their data, or were never healed.
     pub(crate) fn survivors(&self, nodes: u32) -> Vec<u32> {
         let away = |node: u32| {
-            self.windows.iter().filter(|window| window.effect.is_some() && window.hits(node)).any(|window| match window.class {
-                Class::Data | Class::Removed => window.end == u64::MAX,
-                _ => false,
-            })
+            self.windows
+                .iter()
+                .filter(|window| window.effect.is_some() && window.hits(node))
+                .any(|window| match window.class {
+                    Class::Data | Class::Removed => window.end == u64::MAX,
+                    _ => false,
+                })
         };
         (1..=nodes).filter(|node| !away(*node)).collect()
     }
 
     /// When the last of the faults was healed, if all were.
     pub(crate) fn last_heal(&self) -> Option<u64> {
-        self.windows.iter().filter(|window| window.effect.is_some()).map(|window| window.end).max().filter(|end| *end < u64::MAX)
+        self.windows
+            .iter()
+            .filter(|window| window.effect.is_some())
+            .map(|window| window.end)
+            .max()
+            .filter(|end| *end < u64::MAX)
     }
 }
 
@@ -224,9 +281,21 @@ mod tests {
             .fault("clock", &[1]);
         let (operations, _) = pair(&story.events);
         let faults = Faults::gather(&operations);
-        let ends: Vec<_> = faults.windows.iter().map(|window| (window.name, window.effect.is_some(), window.end)).collect();
+        let ends: Vec<_> = faults
+            .windows
+            .iter()
+            .map(|window| (window.name, window.effect.is_some(), window.end))
+            .collect();
         let open = u64::MAX;
-        assert_eq!(ends, [("kill", true, open), ("kill", true, 5_000_000), ("pause", false, 7_000_000), ("clock", true, open)]);
+        assert_eq!(
+            ends,
+            [
+                ("kill", true, open),
+                ("kill", true, 5_000_000),
+                ("pause", false, 7_000_000),
+                ("clock", true, open)
+            ]
+        );
         assert_eq!(faults.last_heal(), None);
         assert_eq!(faults.survivors(3), [1, 2, 3]);
     }
@@ -234,7 +303,10 @@ mod tests {
     #[test]
     fn a_node_that_left_need_not_answer() {
         let mut story = HistoryBuilder::new();
-        story.fault("remove", &[3]).fault("wipe", &[2]).heal("wipe", &[2]);
+        story
+            .fault("remove", &[3])
+            .fault("wipe", &[2])
+            .heal("wipe", &[2]);
         let (operations, _) = pair(&story.events);
         assert_eq!(Faults::gather(&operations).survivors(3), [1, 2]);
     }

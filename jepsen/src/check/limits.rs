@@ -55,7 +55,9 @@ fn covers(window: &Window<'_>, time: f64) -> bool {
 /// How many times the limit may pass at `time`.
 fn allowance(windows: &[Window<'_>], time: f64, nodes: u32) -> f64 {
     let mut present = windows.iter().filter(|window| covers(window, time));
-    let Some(window) = present.next() else { return 1.0 };
+    let Some(window) = present.next() else {
+        return 1.0;
+    };
     let noticed = window.effect.map_or(f64::MAX, seconds) + NOTICED_WITHIN;
     let is_steady = present.next().is_none() && (noticed..seconds(window.healing)).contains(&time);
     match window.name {
@@ -66,7 +68,11 @@ fn allowance(windows: &[Window<'_>], time: f64, nodes: u32) -> f64 {
                 1.5
             }
         }
-        "partition-leader-minority" | "partition-leader-majority" | "partition-bridge" if is_steady => 1.5,
+        "partition-leader-minority" | "partition-leader-majority" | "partition-bridge"
+            if is_steady =>
+        {
+            1.5
+        }
         _ => nodes.into(),
     }
 }
@@ -74,8 +80,12 @@ fn allowance(windows: &[Window<'_>], time: f64, nodes: u32) -> f64 {
 /// The burst that one bucket would have needed for the flood, and when.
 fn burst_needed(samples: &[Sample], windows: &[Window<'_>], nodes: u32) -> (f64, f64) {
     let (mut level, mut before, mut worst) = (0.0_f64, 0.0, (0.0, 0.0));
-    for sample in samples.iter().filter(|sample| sample.role == Role::Flood && sample.passed) {
-        let leaked = (sample.time - before) * f64::from(RATE) * allowance(windows, sample.time, nodes);
+    for sample in samples
+        .iter()
+        .filter(|sample| sample.role == Role::Flood && sample.passed)
+    {
+        let leaked =
+            (sample.time - before) * f64::from(RATE) * allowance(windows, sample.time, nodes);
         (level, before) = ((level - leaked).max(0.0) + 1.0, sample.time);
         if level > worst.0 {
             worst = (level, sample.time);
@@ -88,7 +98,10 @@ fn burst_needed(samples: &[Sample], windows: &[Window<'_>], nodes: u32) -> (f64,
 fn all_forgot(windows: &[Window<'_>], nodes: u32) -> f64 {
     let mut remembering: Vec<u32> = (1..=nodes).collect();
     for (index, window) in windows.iter().enumerate() {
-        if !windows[..index].iter().any(|earlier| covers(earlier, seconds(window.begin))) {
+        if !windows[..index]
+            .iter()
+            .any(|earlier| covers(earlier, seconds(window.begin)))
+        {
             remembering = (1..=nodes).collect();
         }
         if !matches!(window.class, Class::Other | Class::Paused) {
@@ -105,7 +118,9 @@ fn all_forgot(windows: &[Window<'_>], nodes: u32) -> f64 {
 pub(crate) fn check(samples: &[Sample], history: &[Event], nodes: u32) -> Verdict {
     let (operations, _) = pair(history);
     let mut windows = Faults::gather(&operations).windows;
-    windows.retain(|window| window.class != Class::Backend && !matches!(window.name, "leader-transfer" | "clock-jump"));
+    windows.retain(|window| {
+        window.class != Class::Backend && !matches!(window.name, "leader-transfer" | "clock-jump")
+    });
     judge(samples, &windows, nodes)
 }
 
@@ -116,23 +131,67 @@ fn judge(samples: &[Sample], windows: &[Window<'_>], nodes: u32) -> Verdict {
         + (members - 1.0) * f64::from(RATE) * COUNT_AGE
         + members * f64::from(FLOOD_CLIENTS);
     let (needed, when) = burst_needed(samples, windows, nodes);
-    let flood = format!("the flood needed a burst of {needed:.0} at {when:.1} s, and the bound is {bound:.0}");
-    let mut violations: Vec<String> = (needed > bound).then(|| flood.clone()).into_iter().collect();
+    let flood = format!(
+        "the flood needed a burst of {needed:.0} at {when:.1} s, and the bound is {bound:.0}"
+    );
+    let mut violations: Vec<String> = (needed > bound)
+        .then(|| flood.clone())
+        .into_iter()
+        .collect();
     let forgot = all_forgot(windows, nodes);
-    let calm = || samples.iter().filter(|sample| !windows.iter().any(|window| covers(window, sample.time)));
-    violations.extend(calm().filter_map(|&Sample { role, node, time, passed }| match role {
-        Role::Polite if !passed => Some(format!("node {node} refused a client under the limit at {time:.2} s")),
-        Role::Spent if passed && time < forgot => Some(format!("node {node} granted a used-up quota again at {time:.2} s")),
-        _ => None,
-    }));
-    let refused = samples.iter().filter(|sample| sample.role == Role::Polite && !sample.passed).count();
-    let what = format!("responses; {flood}; {refused} requests under the limit were refused around faults");
-    let Finding { mut outcome, mut detail, .. } = Finding::of(LIMITS, samples.len() as u64, &what, &violations);
+    let calm = || {
+        samples
+            .iter()
+            .filter(|sample| !windows.iter().any(|window| covers(window, sample.time)))
+    };
+    violations.extend(calm().filter_map(
+        |&Sample {
+             role,
+             node,
+             time,
+             passed,
+         }| match role {
+            Role::Polite if !passed => Some(format!(
+                "node {node} refused a client under the limit at {time:.2} s"
+            )),
+            Role::Spent if passed && time < forgot => Some(format!(
+                "node {node} granted a used-up quota again at {time:.2} s"
+            )),
+            _ => None,
+        },
+    ));
+    let refused = samples
+        .iter()
+        .filter(|sample| sample.role == Role::Polite && !sample.passed)
+        .count();
+    let what = format!(
+        "responses; {flood}; {refused} requests under the limit were refused around faults"
+    );
+    let Finding {
+        mut outcome,
+        mut detail,
+        ..
+    } = Finding::of(LIMITS, samples.len() as u64, &what, &violations);
     let was_seen = |wanted| calm().any(|sample| (sample.role, sample.passed) == wanted);
-    if outcome != Outcome::Fail && ![(Role::Polite, true), (Role::Flood, true), (Role::Flood, false)].into_iter().all(was_seen) {
-        (outcome, detail) = (Outcome::Unknown, "no client under and over the limit was seen outside of faults".to_owned());
+    if outcome != Outcome::Fail
+        && ![
+            (Role::Polite, true),
+            (Role::Flood, true),
+            (Role::Flood, false),
+        ]
+        .into_iter()
+        .all(was_seen)
+    {
+        (outcome, detail) = (
+            Outcome::Unknown,
+            "no client under and over the limit was seen outside of faults".to_owned(),
+        );
     }
-    Verdict { name: LIMITS.to_owned(), outcome, detail }
+    Verdict {
+        name: LIMITS.to_owned(),
+        outcome,
+        detail,
+    }
 }
 
 #[cfg(test)]
@@ -159,10 +218,28 @@ mod tests {
     /// A flood of 400 requests per second for 20 s. Every fourth passes, and from 5 s to 10 s every `nth`.
     fn samples(nth: u32) -> Vec<Sample> {
         let flood = (0..8000).map(|index| {
-            let passed = index % if (2000..4000).contains(&index) { nth } else { 4 } == 0;
-            Sample { role: Role::Flood, node: 1, time: f64::from(index) / 400.0, passed }
+            let passed = index
+                % if (2000..4000).contains(&index) {
+                    nth
+                } else {
+                    4
+                }
+                == 0;
+            Sample {
+                role: Role::Flood,
+                node: 1,
+                time: f64::from(index) / 400.0,
+                passed,
+            }
         });
-        flood.chain([Sample { role: Role::Polite, node: 1, time: 20.0, passed: true }]).collect()
+        flood
+            .chain([Sample {
+                role: Role::Polite,
+                node: 1,
+                time: 20.0,
+                passed: true,
+            }])
+            .collect()
     }
 
     #[test]
@@ -176,7 +253,11 @@ mod tests {
             (fault("loss", &[]), 2, Outcome::Pass),
             (fault("loss", &[]), 1, Outcome::Fail),
         ] {
-            assert_eq!(judge(&samples(nth), &windows, 3).outcome, expected, "{windows:?} {nth}");
+            assert_eq!(
+                judge(&samples(nth), &windows, 3).outcome,
+                expected,
+                "{windows:?} {nth}"
+            );
         }
         assert_eq!(judge(&[], &[], 3).outcome, Outcome::Unknown);
     }
@@ -190,8 +271,21 @@ mod tests {
             (Role::Spent, true, 14.0, &[1, 2], Outcome::Fail),
             (Role::Spent, true, 14.0, &[1, 2, 3], Outcome::Pass),
         ] {
-            let samples = [samples(4), vec![Sample { role, node: 1, time, passed }]].concat();
-            assert_eq!(judge(&samples, &fault("kill", killed), 3).outcome, expected, "{role:?} {time} {killed:?}");
+            let samples = [
+                samples(4),
+                vec![Sample {
+                    role,
+                    node: 1,
+                    time,
+                    passed,
+                }],
+            ]
+            .concat();
+            assert_eq!(
+                judge(&samples, &fault("kill", killed), 3).outcome,
+                expected,
+                "{role:?} {time} {killed:?}"
+            );
         }
     }
 }

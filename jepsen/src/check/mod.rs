@@ -69,7 +69,11 @@ struct Finding {
 
 impl Finding {
     fn new(invariant: &'static str, outcome: Outcome, detail: impl Into<String>) -> Finding {
-        Finding { invariant, outcome, detail: detail.into() }
+        Finding {
+            invariant,
+            outcome,
+            detail: detail.into(),
+        }
     }
 
     /// Fails with the first violations; without any it passes, where something was looked at.
@@ -78,9 +82,22 @@ impl Finding {
             (0, 0) => Finding::new(invariant, Outcome::NotTested, format!("no {what}")),
             (0, _) => Finding::new(invariant, Outcome::Pass, format!("{looked_at} {what}")),
             (count, _) => {
-                let shown = violations.iter().take(SHOWN_MAX).map(String::as_str).collect::<Vec<_>>().join("; ");
-                let more = if count > SHOWN_MAX { format!("; and {} more", count - SHOWN_MAX) } else { String::new() };
-                Finding::new(invariant, Outcome::Fail, format!("{count} violations: {shown}{more}"))
+                let shown = violations
+                    .iter()
+                    .take(SHOWN_MAX)
+                    .map(String::as_str)
+                    .collect::<Vec<_>>()
+                    .join("; ");
+                let more = if count > SHOWN_MAX {
+                    format!("; and {} more", count - SHOWN_MAX)
+                } else {
+                    String::new()
+                };
+                Finding::new(
+                    invariant,
+                    Outcome::Fail,
+                    format!("{count} violations: {shown}{more}"),
+                )
             }
         }
     }
@@ -94,16 +111,33 @@ pub(crate) fn judge(test: &Test, history: &[Event]) -> Results {
     let timeline = Timeline::build(&effects);
     let faults = Faults::gather(&operations);
     let left = operation::left(&operations);
-    let nodes: Vec<u32> = faults.survivors(test.nodes).into_iter().filter(|node| !left.contains(node)).collect();
+    let nodes: Vec<u32> = faults
+        .survivors(test.nodes)
+        .into_iter()
+        .filter(|node| !left.contains(node))
+        .collect();
     let (lost_of_routes, replayed) = replay::check(&operations, &effects, &timeline);
     let set = set::check(test, &operations, &effects, &nodes);
     let mut availability = availability::check(&operations, &effects, &faults);
-    for finding in availability.findings.iter_mut().filter(|finding| finding.outcome == Outcome::Fail) {
+    for finding in availability
+        .findings
+        .iter_mut()
+        .filter(|finding| finding.outcome == Outcome::Fail)
+    {
         // Excuses nothing.
-        finding.detail.push_str(&complete::of_worst_stall(complete::stalls(history).iter()));
+        finding
+            .detail
+            .push_str(&complete::of_worst_stall(complete::stalls(history).iter()));
     }
     let recovery = recovery::check(&operations, &faults, &nodes, complete::stalls(history));
-    let numbers = numbers::of(&operations, &effects, &faults, &availability, &recovery, lost_of_routes + set.lost);
+    let numbers = numbers::of(
+        &operations,
+        &effects,
+        &faults,
+        &availability,
+        &recovery,
+        lost_of_routes + set.lost,
+    );
     let mut findings = vec![
         Finding::of("history", history.len() as u64, "events", &wrong),
         complete::check(history),
@@ -127,7 +161,10 @@ pub(crate) fn judge(test: &Test, history: &[Event]) -> Results {
     verdicts.extend(complete::own_verdicts(test, history));
     if complete::check(history).outcome == Outcome::Pass {
         require_own_invariant(&mut verdicts, test.workload);
-        must_be_judged(&mut verdicts, faults.windows.iter().any(|window| window.effect.is_some()));
+        must_be_judged(
+            &mut verdicts,
+            faults.windows.iter().any(|window| window.effect.is_some()),
+        );
     }
     Results { verdicts, numbers }
 }
@@ -136,8 +173,14 @@ pub(crate) fn judge(test: &Test, history: &[Event]) -> Results {
 pub(crate) fn judge_again(test: &Test, history: &[Event]) -> Results {
     let mut results = judge(test, history);
     if complete::check(history).outcome != Outcome::Pass {
-        let wanting = |verdict: &&mut Verdict| verdict.outcome == Outcome::Fail && NEED_THE_END.contains(&verdict.name.as_str());
-        results.verdicts.iter_mut().filter(wanting).for_each(|verdict| verdict.outcome = Outcome::Unknown);
+        let wanting = |verdict: &&mut Verdict| {
+            verdict.outcome == Outcome::Fail && NEED_THE_END.contains(&verdict.name.as_str())
+        };
+        results
+            .verdicts
+            .iter_mut()
+            .filter(wanting)
+            .for_each(|verdict| verdict.outcome = Outcome::Unknown);
     }
     results
 }
@@ -155,7 +198,10 @@ fn require_own_invariant(verdicts: &mut [Verdict], workload: Workload) {
         Workload::Endpoints => report::FINAL,
         Workload::Limits => report::LIMITS,
     };
-    for verdict in verdicts.iter_mut().filter(|verdict| verdict.name == own && verdict.outcome == Outcome::NotTested) {
+    for verdict in verdicts
+        .iter_mut()
+        .filter(|verdict| verdict.name == own && verdict.outcome == Outcome::NotTested)
+    {
         verdict.outcome = Outcome::Fail;
         verdict.detail.push_str("; this workload must test it");
     }
@@ -163,8 +209,13 @@ fn require_own_invariant(verdicts: &mut [Verdict], workload: Workload) {
 
 /// Of a whole history it is unknown what every test judges and this one has nothing to say about. One that was cut short is no pass anyway.
 fn must_be_judged(verdicts: &mut [Verdict], had_faults: bool) {
-    let must = |name: &str| IN_EVERY_TEST.contains(&name) || (had_faults && IN_EVERY_FAULT.contains(&name));
-    for verdict in verdicts.iter_mut().filter(|verdict| verdict.outcome == Outcome::NotTested && must(&verdict.name)) {
+    let must = |name: &str| {
+        IN_EVERY_TEST.contains(&name) || (had_faults && IN_EVERY_FAULT.contains(&name))
+    };
+    for verdict in verdicts
+        .iter_mut()
+        .filter(|verdict| verdict.outcome == Outcome::NotTested && must(&verdict.name))
+    {
         verdict.outcome = Outcome::Unknown;
         verdict.detail = format!("{} {UNJUDGED}", verdict.detail);
     }
@@ -175,13 +226,28 @@ fn verdicts(findings: Vec<Finding>) -> Vec<Verdict> {
     let mut by_name: BTreeMap<(usize, &str), Vec<Finding>> = BTreeMap::new();
     for finding in findings {
         // I2 before I10; the run itself last.
-        let order = finding.invariant.strip_prefix('I').and_then(|number| number.parse().ok()).unwrap_or(usize::MAX);
-        by_name.entry((order, finding.invariant)).or_default().push(finding);
+        let order = finding
+            .invariant
+            .strip_prefix('I')
+            .and_then(|number| number.parse().ok())
+            .unwrap_or(usize::MAX);
+        by_name
+            .entry((order, finding.invariant))
+            .or_default()
+            .push(finding);
     }
     let verdict = |((_, name), mut findings): ((usize, &str), Vec<Finding>)| {
         findings.sort_by_key(|finding| rank(finding.outcome));
-        let detail = findings.iter().map(|finding| finding.detail.as_str()).collect::<Vec<_>>().join(". ");
-        Verdict { name: name.to_owned(), outcome: findings[0].outcome, detail }
+        let detail = findings
+            .iter()
+            .map(|finding| finding.detail.as_str())
+            .collect::<Vec<_>>()
+            .join(". ");
+        Verdict {
+            name: name.to_owned(),
+            outcome: findings[0].outcome,
+            detail,
+        }
     };
     by_name.into_iter().map(verdict).collect()
 }
@@ -198,5 +264,10 @@ fn rank(outcome: Outcome) -> u8 {
 
 /// Whether the run passes: all verdicts are `Pass` or `NotTested`, and at least one is `Pass`.
 pub(crate) fn overall(results: &Results) -> Outcome {
-    results.verdicts.iter().map(|verdict| verdict.outcome).min_by_key(|outcome| rank(*outcome)).unwrap_or(Outcome::NotTested)
+    results
+        .verdicts
+        .iter()
+        .map(|verdict| verdict.outcome)
+        .min_by_key(|outcome| rank(*outcome))
+        .unwrap_or(Outcome::NotTested)
 }

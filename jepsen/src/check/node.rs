@@ -16,7 +16,9 @@ pub(crate) fn digests(operations: &[Operation<'_>]) -> Finding {
     let mut compared = 0;
     let mut violations = Vec::new();
     for operation in operations.iter().filter(|operation| operation.is_ok()) {
-        let Op::Poll { seen: Some(seen) } = operation.op() else { continue };
+        let Op::Poll { seen: Some(seen) } = operation.op() else {
+            continue;
+        };
         match first.get(&seen.revision) {
             None => {
                 first.insert(seen.revision, (&seen.digest, operation));
@@ -25,13 +27,20 @@ pub(crate) fn digests(operations: &[Operation<'_>]) -> Finding {
                 compared += 1;
                 if *digest != seen.digest {
                     let (one, other) = (by.place(), operation.place());
-                    violations
-                        .push(format!("revision {} has digest {digest} ({one}) and {} ({other})", seen.revision, seen.digest));
+                    violations.push(format!(
+                        "revision {} has digest {digest} ({one}) and {} ({other})",
+                        seen.revision, seen.digest
+                    ));
                 }
             }
         }
     }
-    Finding::of("I4", compared, "digests compared at equal revisions", &violations)
+    Finding::of(
+        "I4",
+        compared,
+        "digests compared at equal revisions",
+        &violations,
+    )
 }
 
 /// What one life of a node has served.
@@ -63,18 +72,33 @@ pub(crate) fn served(operations: &[Operation<'_>], faults: &Faults<'_>) -> Findi
     let mut violations = Vec::new();
     within_lives(&answers, &mut violations);
     across_lives(&answers, faults, &mut violations);
-    Finding::of("I3", answers.len() as u64, "served revisions that never went back", &violations)
+    Finding::of(
+        "I3",
+        answers.len() as u64,
+        "served revisions that never went back",
+        &violations,
+    )
 }
 
 fn answer<'a>(operation: &'a Operation<'a>) -> Option<Served<'a>> {
     let (life, revision) = match operation.op() {
         Op::Poll { seen: Some(seen) } => (seen.life, seen.revision),
         // An error may come from before there was a table.
-        Op::Request { answer: Some(answer), .. } if answer.status < 500 => (answer.life, answer.revision?),
+        Op::Request {
+            answer: Some(answer),
+            ..
+        } if answer.status < 500 => (answer.life, answer.revision?),
         _ => return None,
     };
     let end = operation.end.filter(|_| operation.is_ok())?;
-    Some(Served { begin: operation.invoke, end, node: operation.node()?, life, revision, operation })
+    Some(Served {
+        begin: operation.invoke,
+        end,
+        node: operation.node()?,
+        life,
+        revision,
+        operation,
+    })
 }
 
 fn within_lives(answers: &[Served<'_>], violations: &mut Vec<String>) {
@@ -113,7 +137,12 @@ fn across_lives(answers: &[Served<'_>], faults: &Faults<'_>, violations: &mut Ve
     let mut ended: Vec<&Served<'_>> = answers.iter().collect();
     ended.sort_by_key(|answer| answer.end.index);
     for answer in &ended {
-        let new = Life { revision: 0, place: 0, last: 0, saved: 0 };
+        let new = Life {
+            revision: 0,
+            place: 0,
+            last: 0,
+            saved: 0,
+        };
         let life = lives.entry((answer.node, answer.life)).or_insert(new);
         life.last = life.last.max(answer.end.time);
         if answer.revision > life.revision {
@@ -128,8 +157,13 @@ fn across_lives(answers: &[Served<'_>], faults: &Faults<'_>, violations: &mut Ve
         }
     }
     for answer in &ended {
-        let before = answer.life.checked_sub(1).and_then(|life| lives.get(&(answer.node, life)));
-        let Some(before) = before.filter(|_| !faults.ever_hit(answer.node, Class::Data)) else { continue };
+        let before = answer
+            .life
+            .checked_sub(1)
+            .and_then(|life| lives.get(&(answer.node, life)));
+        let Some(before) = before.filter(|_| !faults.ever_hit(answer.node, Class::Data)) else {
+            continue;
+        };
         if answer.revision < before.saved {
             violations.push(format!(
                 "{} was served revision {} in life {}, and life {} had served {} more than 200 ms before its end",
@@ -152,21 +186,42 @@ mod tests {
     #[test]
     fn equal_revisions_have_equal_digests() {
         let mut story = HistoryBuilder::new();
-        story.run(0, 1, Kind::Ok, poll(1, "a", 1)).run(0, 2, Kind::Ok, poll(2, "b", 1)).is("I4", Outcome::NotTested, "");
-        story.run(0, 3, Kind::Ok, poll(1, "a", 2)).is("I4", Outcome::Pass, "1 digests");
+        story
+            .run(0, 1, Kind::Ok, poll(1, "a", 1))
+            .run(0, 2, Kind::Ok, poll(2, "b", 1))
+            .is("I4", Outcome::NotTested, "");
+        story
+            .run(0, 3, Kind::Ok, poll(1, "a", 2))
+            .is("I4", Outcome::Pass, "1 digests");
         story.run(0, 3, Kind::Ok, poll(2, "c", 2));
-        story.is("I4", Outcome::Fail, "revision 2 has digest b (events 2-3, process 0 at node 2) and c (events 6-7");
+        story.is(
+            "I4",
+            Outcome::Fail,
+            "revision 2 has digest b (events 2-3, process 0 at node 2) and c (events 6-7",
+        );
     }
 
     #[test]
     fn a_life_never_goes_back() {
         let mut story = HistoryBuilder::new();
-        story.run(0, 1, Kind::Ok, poll(5, "a", 1)).run(0, 2, Kind::Ok, poll(4, "b", 1));
-        story.begin(1, 1, &poll(6, "c", 1)).run(0, 1, Kind::Ok, poll(7, "d", 1)).end(1, 1, Kind::Ok, poll(6, "c", 1));
+        story
+            .run(0, 1, Kind::Ok, poll(5, "a", 1))
+            .run(0, 2, Kind::Ok, poll(4, "b", 1));
+        story
+            .begin(1, 1, &poll(6, "c", 1))
+            .run(0, 1, Kind::Ok, poll(7, "d", 1))
+            .end(1, 1, Kind::Ok, poll(6, "c", 1));
         story.is("I3", Outcome::Pass, "4 served revisions");
-        story.run(0, 1, Kind::Ok, poll(6, "c", 1)).is("I3", Outcome::Fail, "was served revision 6, after");
+        story.run(0, 1, Kind::Ok, poll(6, "c", 1)).is(
+            "I3",
+            Outcome::Fail,
+            "was served revision 6, after",
+        );
         let mut story = HistoryBuilder::new();
-        story.ok(3, write(&[(1, 10)], 5)).run(0, 1, Kind::Ok, poll(6, "a", 1)).run(0, 1, Kind::Ok, request(1, 5, 10));
+        story
+            .ok(3, write(&[(1, 10)], 5))
+            .run(0, 1, Kind::Ok, poll(6, "a", 1))
+            .run(0, 1, Kind::Ok, request(1, 5, 10));
         story.is("I3", Outcome::Fail, "in the same life");
     }
 
@@ -185,7 +240,11 @@ mod tests {
         };
         lives("kill", 9).is("I3", Outcome::Pass, "");
         lives("kill", 6).is("I3", Outcome::Pass, "");
-        lives("kill", 4).is("I3", Outcome::Fail, "and life 1 had served 5 more than 200 ms before its end");
+        lives("kill", 4).is(
+            "I3",
+            Outcome::Fail,
+            "and life 1 had served 5 more than 200 ms before its end",
+        );
         lives("truncate", 4).is("I3", Outcome::Pass, "");
     }
 }

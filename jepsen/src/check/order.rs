@@ -16,12 +16,30 @@ use crate::history::Op;
 type Floor = Option<(u64, usize)>;
 
 /// Checks that revisions are unique and grow in real time.
-pub(crate) fn check(operations: &[Operation<'_>], effects: &Effects<'_>, faults: &Faults<'_>) -> [Finding; 2] {
-    let mut found = Found { restarts: faults.first_restarts(), violations: repeated(effects), ..Found::default() };
+pub(crate) fn check(
+    operations: &[Operation<'_>],
+    effects: &Effects<'_>,
+    faults: &Faults<'_>,
+) -> [Finding; 2] {
+    let mut found = Found {
+        restarts: faults.first_restarts(),
+        violations: repeated(effects),
+        ..Found::default()
+    };
     sweep(operations, effects, &mut found);
     [
-        Finding::of("I2", found.looked_at, "answers in the order of their revisions", &found.violations),
-        Finding::of("I3", found.after_restart, "admin reads of restarted nodes up to date", &found.stale_after_restart),
+        Finding::of(
+            "I2",
+            found.looked_at,
+            "answers in the order of their revisions",
+            &found.violations,
+        ),
+        Finding::of(
+            "I3",
+            found.after_restart,
+            "admin reads of restarted nodes up to date",
+            &found.stale_after_restart,
+        ),
     ]
 }
 
@@ -52,7 +70,9 @@ fn repeated(effects: &Effects<'_>) -> Vec<String> {
     let mut violations = Vec::new();
     let mut made: HashMap<u64, usize> = HashMap::new();
     for (at, effect) in effects.all.iter().enumerate() {
-        let Some(revision) = effect.revision else { continue };
+        let Some(revision) = effect.revision else {
+            continue;
+        };
         if let Some(before) = made.insert(revision, at) {
             violations.push(format!(
                 "revision {revision} was made twice, by {} and by {}",
@@ -86,7 +106,9 @@ fn sweep(operations: &[Operation<'_>], effects: &Effects<'_>, found: &mut Found)
             }
             continue;
         }
-        let Some((revision, changed)) = answered_at(operation.op()) else { continue };
+        let Some((revision, changed)) = answered_at(operation.op()) else {
+            continue;
+        };
         found.looked_at += 1;
         // A changing write is judged below, once, from its first attempt on: a retry is told the revision that it made long ago.
         if !changed {
@@ -103,7 +125,11 @@ fn sweep(operations: &[Operation<'_>], effects: &Effects<'_>, found: &mut Found)
             && let Some(Some((least, by))) = of_writes.get(&effect.begin)
             && revision <= *least
         {
-            found.violations.push(format!("{} began after {} was at revision {least}", effect.name(), operations[*by].place()));
+            found.violations.push(format!(
+                "{} began after {} was at revision {least}",
+                effect.name(),
+                operations[*by].place()
+            ));
         }
     }
 }
@@ -112,9 +138,13 @@ fn sweep(operations: &[Operation<'_>], effects: &Effects<'_>, found: &mut Found)
 /// node has, which may be old: they say nothing here.
 fn answered_at(op: &Op) -> Option<(u64, bool)> {
     match op {
-        Op::Read { seen: Some(seen), .. } => Some((seen.revision, false)),
+        Op::Read {
+            seen: Some(seen), ..
+        } => Some((seen.revision, false)),
         Op::ReadAll { seen: Some(seen) } => Some((seen.revision, false)),
-        Op::Write { made: Some(made), .. } => Some((made.revision, made.changed)),
+        Op::Write {
+            made: Some(made), ..
+        } => Some((made.revision, made.changed)),
         _ => None,
     }
 }
@@ -128,28 +158,52 @@ mod tests {
     #[test]
     fn overlapping_operations_may_come_in_any_order() {
         let mut story = HistoryBuilder::new();
-        story.begin(0, 1, &write(&[(1, 10)], 2)).begin(1, 2, &write(&[(1, 11)], 1));
-        story.begin(2, 3, &read(1, 0, None)).end(0, 1, Kind::Ok, write(&[(1, 10)], 2));
-        story.end(1, 2, Kind::Ok, write(&[(1, 11)], 1)).end(2, 3, Kind::Ok, read(1, 0, None));
-        story.ok(3, read(1, 2, Some((2, 10)))).is("I2", Outcome::Pass, "4 answers");
+        story
+            .begin(0, 1, &write(&[(1, 10)], 2))
+            .begin(1, 2, &write(&[(1, 11)], 1));
+        story
+            .begin(2, 3, &read(1, 0, None))
+            .end(0, 1, Kind::Ok, write(&[(1, 10)], 2));
+        story
+            .end(1, 2, Kind::Ok, write(&[(1, 11)], 1))
+            .end(2, 3, Kind::Ok, read(1, 0, None));
+        story
+            .ok(3, read(1, 2, Some((2, 10))))
+            .is("I2", Outcome::Pass, "4 answers");
     }
 
     #[test]
     fn a_read_after_an_answer_is_not_older() {
         let mut story = HistoryBuilder::new();
         story.ok(0, write(&[(1, 10)], 4)).ok(1, read(2, 3, None));
-        story.is("I2", Outcome::Fail, "stale: events 2-3, process 1 at node 1 was answered at revision 3, after events 0-1");
+        story.is(
+            "I2",
+            Outcome::Fail,
+            "stale: events 2-3, process 1 at node 1 was answered at revision 3, after events 0-1",
+        );
         let mut story = HistoryBuilder::new();
-        story.ok(0, read(1, 5, None)).ok(1, read(2, 4, None)).is("I2", Outcome::Fail, "stale");
+        story
+            .ok(0, read(1, 5, None))
+            .ok(1, read(2, 4, None))
+            .is("I2", Outcome::Fail, "stale");
     }
 
     #[test]
     fn a_restarted_node_answers_from_all_that_was_acknowledged() {
         for (read_at, outcome) in [(4, Outcome::Pass), (3, Outcome::Fail)] {
             let mut story = HistoryBuilder::new();
-            story.ok(0, write(&[(1, 10)], 4)).fault("power-cut-one", &[2]).heal("power-cut-one", &[2]);
-            story.run(1, 1, Kind::Ok, read(2, 4, None)).is("I3", Outcome::NotTested, "no admin reads of restarted nodes");
-            story.run(1, 2, Kind::Ok, read(2, read_at, None)).is("I3", outcome, "");
+            story
+                .ok(0, write(&[(1, 10)], 4))
+                .fault("power-cut-one", &[2])
+                .heal("power-cut-one", &[2]);
+            story.run(1, 1, Kind::Ok, read(2, 4, None)).is(
+                "I3",
+                Outcome::NotTested,
+                "no admin reads of restarted nodes",
+            );
+            story
+                .run(1, 2, Kind::Ok, read(2, read_at, None))
+                .is("I3", outcome, "");
         }
     }
 
@@ -157,24 +211,38 @@ mod tests {
     fn a_write_after_an_answer_makes_a_later_revision() {
         let mut story = HistoryBuilder::new();
         story.ok(0, read(2, 5, None)).ok(1, write(&[(1, 10)], 5));
-        story.is("I2", Outcome::Fail, "began after events 0-1, process 0 at node 1 was at revision 5");
+        story.is(
+            "I2",
+            Outcome::Fail,
+            "began after events 0-1, process 0 at node 1 was at revision 5",
+        );
     }
 
     #[test]
     fn no_two_writes_make_one_revision() {
         let mut story = HistoryBuilder::new();
-        story.begin(0, 1, &write(&[(1, 10)], 1)).begin(1, 1, &write(&[(2, 11)], 1));
-        story.end(0, 1, Kind::Ok, write(&[(1, 10)], 1)).end(1, 1, Kind::Ok, write(&[(2, 11)], 1));
+        story
+            .begin(0, 1, &write(&[(1, 10)], 1))
+            .begin(1, 1, &write(&[(2, 11)], 1));
+        story
+            .end(0, 1, Kind::Ok, write(&[(1, 10)], 1))
+            .end(1, 1, Kind::Ok, write(&[(2, 11)], 1));
         story.is("I2", Outcome::Fail, "revision 1 was made twice");
     }
 
     #[test]
     fn a_write_of_unknown_outcome_has_its_place_too() {
         let mut story = HistoryBuilder::new();
-        story.ok(0, read(2, 5, None)).run(1, 1, Kind::Info, write(&[(1, 10)], 0)).ok(0, read(1, 7, Some((6, 10))));
+        story
+            .ok(0, read(2, 5, None))
+            .run(1, 1, Kind::Info, write(&[(1, 10)], 0))
+            .ok(0, read(1, 7, Some((6, 10))));
         story.is("I2", Outcome::Pass, "");
         let mut story = HistoryBuilder::new();
-        story.ok(0, read(2, 5, None)).run(1, 1, Kind::Info, write(&[(1, 10)], 0)).ok(0, read(1, 7, Some((4, 10))));
+        story
+            .ok(0, read(2, 5, None))
+            .run(1, 1, Kind::Info, write(&[(1, 10)], 0))
+            .ok(0, read(1, 7, Some((4, 10))));
         story.is("I2", Outcome::Fail, "began after");
     }
 }

@@ -29,12 +29,20 @@ pub(crate) struct Recovery {
 }
 
 /// Measures every recovery, and judges each that was measured, and that the last one was complete.
-pub(crate) fn check(operations: &[Operation<'_>], faults: &Faults<'_>, nodes: &[u32], stalls: &[Stall]) -> Recovery {
+pub(crate) fn check(
+    operations: &[Operation<'_>],
+    faults: &Faults<'_>,
+    nodes: &[u32],
+    stalls: &[Stall],
+) -> Recovery {
     let spans = spans(faults);
     let is_answer = |op: &Op| matches!(op, Op::Read { .. } | Op::ReadAll { .. } | Op::Write { .. });
-    let answered = operations.iter().filter(|operation| operation.is_ok() && is_answer(operation.op()));
-    let mut answers: Vec<(u64, &Operation<'_>)> =
-        answered.filter_map(|operation| Some((operation.end?.time, operation))).collect();
+    let answered = operations
+        .iter()
+        .filter(|operation| operation.is_ok() && is_answer(operation.op()));
+    let mut answers: Vec<(u64, &Operation<'_>)> = answered
+        .filter_map(|operation| Some((operation.end?.time, operation)))
+        .collect();
     answers.sort_by_key(|(time, _)| *time);
     let mut violations = Vec::new();
     let mut times = Vec::new();
@@ -45,43 +53,86 @@ pub(crate) fn check(operations: &[Operation<'_>], faults: &Faults<'_>, nodes: &[
                 let took = when - healed;
                 times.push(seconds(took));
                 if took > RECOVERY_NANOS_MAX {
-                    violations.push(format!("{:.1} s from the end of the faults at {:.1} s", seconds(took), seconds(*healed)));
+                    violations.push(format!(
+                        "{:.1} s from the end of the faults at {:.1} s",
+                        seconds(took),
+                        seconds(*healed)
+                    ));
                 }
             }
             Err(missing) if next.is_none() => {
-                violations.push(format!("after the last fault, healed at {:.1} s: {missing}", seconds(*healed)));
+                violations.push(format!(
+                    "after the last fault, healed at {:.1} s: {missing}",
+                    seconds(*healed)
+                ));
             }
             Err(_) => {}
         }
     }
-    violations.extend(unread(operations, spans.last().map_or(u64::MAX, |(_, healed)| *healed)));
+    violations.extend(unread(
+        operations,
+        spans.last().map_or(u64::MAX, |(_, healed)| *healed),
+    ));
     let finding = Finding::of("I8", times.len() as u64, "recoveries in time", &violations);
     times.sort_by(f64::total_cmp);
     let write_gaps = write_gaps(operations, &spans);
     let (rolling_gap, rolling) = rolling_restarts(operations, faults, stalls);
-    Recovery { finding, times, write_gaps, rolling_gap, rolling }
+    Recovery {
+        finding,
+        times,
+        write_gaps,
+        rolling_gap,
+        rolling,
+    }
 }
 
 /// Each node hands its leadership over before it stops: no time without a write is longer than the bound, where nothing else is broken.
 /// When the machine did not let the suite run meanwhile is said beside it, and excuses nothing.
-fn rolling_restarts(operations: &[Operation<'_>], faults: &Faults<'_>, stalls: &[Stall]) -> (Option<f64>, Finding) {
-    let rolling = |window: &&Window<'_>| window.effect.is_some() && window.name.starts_with("rolling");
+fn rolling_restarts(
+    operations: &[Operation<'_>],
+    faults: &Faults<'_>,
+    stalls: &[Stall],
+) -> (Option<f64>, Finding) {
+    let rolling =
+        |window: &&Window<'_>| window.effect.is_some() && window.name.starts_with("rolling");
     let alone = |window: &&Window<'_>| {
-        !faults.windows.iter().any(|other| other.begin != window.begin && other.overlaps(window.begin, window.end))
+        !faults
+            .windows
+            .iter()
+            .any(|other| other.begin != window.begin && other.overlaps(window.begin, window.end))
     };
-    let ended = faults.windows.iter().filter(rolling).filter(alone).filter(|window| window.end < u64::MAX);
+    let ended = faults
+        .windows
+        .iter()
+        .filter(rolling)
+        .filter(alone)
+        .filter(|window| window.end < u64::MAX);
     let spans: Vec<(u64, u64)> = ended.map(|window| (window.begin, window.end)).collect();
     let gaps = write_gaps(operations, &spans);
     let too_long = gaps.iter().filter(|gap| **gap > ROLLING_GAP_SECONDS_MAX);
-    let too_long: Vec<String> = too_long.map(|gap| format!("no write for {:.0} ms", gap * 1e3)).collect();
-    let mut finding = Finding::of("rolling", gaps.len() as u64, "rolling restarts with writes going on", &too_long);
+    let too_long: Vec<String> = too_long
+        .map(|gap| format!("no write for {:.0} ms", gap * 1e3))
+        .collect();
+    let mut finding = Finding::of(
+        "rolling",
+        gaps.len() as u64,
+        "rolling restarts with writes going on",
+        &too_long,
+    );
     if let Some(greatest) = gaps.last() {
-        finding.detail.push_str(&format!(", longest time without a write {:.0} ms", greatest * 1e3));
+        finding.detail.push_str(&format!(
+            ", longest time without a write {:.0} ms",
+            greatest * 1e3
+        ));
     }
     let meets = |stall: &&Stall| {
-        spans.iter().any(|(begin, end)| stall.begin <= *end && *begin <= stall.begin.saturating_add(stall.length))
+        spans.iter().any(|(begin, end)| {
+            stall.begin <= *end && *begin <= stall.begin.saturating_add(stall.length)
+        })
     };
-    finding.detail.push_str(&complete::of_worst_stall(stalls.iter().filter(meets)));
+    finding
+        .detail
+        .push_str(&complete::of_worst_stall(stalls.iter().filter(meets)));
     (gaps.last().copied(), finding)
 }
 
@@ -90,7 +141,16 @@ fn spans(faults: &Faults<'_>) -> Vec<(u64, u64)> {
     let mut on: Vec<(u64, u64)> = faults
         .windows
         .iter()
-        .filter_map(|window| Some((window.begin, if window.end == u64::MAX { window.effect? } else { window.end })))
+        .filter_map(|window| {
+            Some((
+                window.begin,
+                if window.end == u64::MAX {
+                    window.effect?
+                } else {
+                    window.end
+                },
+            ))
+        })
         .collect();
     on.sort_unstable();
     let mut spans: Vec<(u64, u64)> = Vec::new();
@@ -105,11 +165,18 @@ fn spans(faults: &Faults<'_>) -> Vec<(u64, u64)> {
 
 /// When a write and a read at each node, all begun after `healed`, had succeeded; or what had not by the `next` fault, or ever. Answers are
 /// sorted by their times.
-fn recovered(answers: &[(u64, &Operation<'_>)], nodes: &[u32], healed: u64, next: Option<u64>) -> Result<u64, String> {
+fn recovered(
+    answers: &[(u64, &Operation<'_>)],
+    nodes: &[u32],
+    healed: u64,
+    next: Option<u64>,
+) -> Result<u64, String> {
     let mut waited: BTreeSet<u32> = nodes.iter().copied().collect();
     let mut wrote = false;
     let from = answers.partition_point(|(time, _)| *time < healed);
-    let until_next = answers[from..].iter().take_while(|(time, _)| next.is_none_or(|next| *time <= next));
+    let until_next = answers[from..]
+        .iter()
+        .take_while(|(time, _)| next.is_none_or(|next| *time <= next));
     for (time, operation) in until_next.filter(|(_, operation)| operation.invoke.time >= healed) {
         match (operation.op(), operation.node()) {
             (Op::Write { .. }, _) => wrote = true,
@@ -122,7 +189,10 @@ fn recovered(answers: &[(u64, &Operation<'_>)], nodes: &[u32], healed: u64, next
             return Ok(*time);
         }
     }
-    let mut missing: Vec<String> = waited.iter().map(|node| format!("no read at node {node}")).collect();
+    let mut missing: Vec<String> = waited
+        .iter()
+        .map(|node| format!("no read at node {node}"))
+        .collect();
     if !wrote {
         missing.insert(0, "no write".to_owned());
     }
@@ -135,7 +205,9 @@ fn unread(operations: &[Operation<'_>], healed: u64) -> Option<String> {
     let mut answered: BTreeSet<Key> = BTreeSet::new();
     for operation in operations {
         match operation.op() {
-            Op::Read { keys, .. } if operation.invoke.time >= healed && operation.is_ok() => answered.extend(keys),
+            Op::Read { keys, .. } if operation.invoke.time >= healed && operation.is_ok() => {
+                answered.extend(keys)
+            }
             Op::Read { keys, .. } => asked.extend(keys),
             Op::ReadAll { seen: Some(_) } if operation.invoke.time >= healed => return None,
             _ => {}
@@ -143,18 +215,33 @@ fn unread(operations: &[Operation<'_>], healed: u64) -> Option<String> {
     }
     let missing: Vec<String> = asked.difference(&answered).map(Key::to_string).collect();
     let lacks = healed < u64::MAX && !missing.is_empty();
-    lacks.then(|| format!("no read succeeded after the last fault of route {}", missing.join(", ")))
+    lacks.then(|| {
+        format!(
+            "no read succeeded after the last fault of route {}",
+            missing.join(", ")
+        )
+    })
 }
 
 /// The longest time without a successful write that touches each span; without one at all, none.
 fn write_gaps(operations: &[Operation<'_>], spans: &[(u64, u64)]) -> Vec<f64> {
-    let is_write = |operation: &&Operation<'_>| operation.is_ok() && matches!(operation.op(), Op::Write { .. });
-    let mut ends: Vec<u64> = operations.iter().filter(is_write).filter_map(|operation| Some(operation.end?.time)).collect();
+    let is_write = |operation: &&Operation<'_>| {
+        operation.is_ok() && matches!(operation.op(), Op::Write { .. })
+    };
+    let mut ends: Vec<u64> = operations
+        .iter()
+        .filter(is_write)
+        .filter_map(|operation| Some(operation.end?.time))
+        .collect();
     ends.sort_unstable();
     let gap = |&(begin, end): &(u64, u64)| {
         let from = ends.partition_point(|time| *time < begin).saturating_sub(1);
         let to = (ends.partition_point(|time| *time <= end) + 1).min(ends.len());
-        ends.get(from..to)?.windows(2).map(|pair| pair[1] - pair[0]).max().map(seconds)
+        ends.get(from..to)?
+            .windows(2)
+            .map(|pair| pair[1] - pair[0])
+            .max()
+            .map(seconds)
     };
     let mut gaps: Vec<f64> = spans.iter().filter_map(gap).collect();
     gaps.sort_by(f64::total_cmp);
@@ -162,7 +249,10 @@ fn write_gaps(operations: &[Operation<'_>], spans: &[(u64, u64)]) -> Vec<f64> {
 }
 
 /// Seconds of nanoseconds.
-#[expect(clippy::cast_precision_loss, reason = "times of a test are far below 2^53 ns times a thousand")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "times of a test are far below 2^53 ns times a thousand"
+)]
 pub(super) fn seconds(nanos: u64) -> f64 {
     nanos as f64 / 1e9
 }
@@ -189,7 +279,11 @@ mod tests {
 
     fn number(story: &HistoryBuilder, name: &str) -> Option<f64> {
         let results = crate::check::judge(&register(), &story.events);
-        results.numbers.iter().find(|(known, _)| known == name).map(|(_, number)| *number)
+        results
+            .numbers
+            .iter()
+            .find(|(known, _)| known == name)
+            .map(|(_, number)| *number)
     }
 
     #[test]
@@ -217,12 +311,10 @@ mod tests {
             "no write, no read at node 1, no read at node 2, no read at node 3 succeeded",
         );
         let one_node_short = after_a_fault(|story| {
-            story.ok(1, write(&[(1, 20)], 2)).run(2, 1, Kind::Ok, read(1, 2, Some((2, 20)))).run(
-                2,
-                2,
-                Kind::Ok,
-                read(1, 2, Some((2, 20))),
-            );
+            story
+                .ok(1, write(&[(1, 20)], 2))
+                .run(2, 1, Kind::Ok, read(1, 2, Some((2, 20))))
+                .run(2, 2, Kind::Ok, read(1, 2, Some((2, 20))));
             story.run(2, 3, Kind::Fail, read(1, 2, None));
         });
         one_node_short.is("I8", Outcome::Fail, ": no read at node 3 succeeded");
@@ -232,30 +324,58 @@ mod tests {
                 story.run(2, node, Kind::Ok, read(1, 2, Some((2, 20))));
             });
         });
-        late.is("I8", Outcome::Fail, "31.0 s from the end of the faults at 3.0 s");
+        late.is(
+            "I8",
+            Outcome::Fail,
+            "31.0 s from the end of the faults at 3.0 s",
+        );
     }
 
     #[test]
     fn writes_go_on_in_a_rolling_restart() {
         let restart = |fault: &str, millis: u64| {
             let mut story = HistoryBuilder::new();
-            story.ok(0, write(&[(1, 10)], 1)).fault(fault, &[1]).wait(millis).ok(0, write(&[(1, 20)], 2)).heal(fault, &[1]);
+            story
+                .ok(0, write(&[(1, 10)], 1))
+                .fault(fault, &[1])
+                .wait(millis)
+                .ok(0, write(&[(1, 20)], 2))
+                .heal(fault, &[1]);
             story.ok(0, write(&[(1, 30)], 3));
             story
         };
-        restart("rolling-restart", 150).is("rolling", Outcome::Pass, "1 rolling restarts with writes going on, longest");
+        restart("rolling-restart", 150).is(
+            "rolling",
+            Outcome::Pass,
+            "1 rolling restarts with writes going on, longest",
+        );
         restart("rolling-upgrade", 250).is("rolling", Outcome::Fail, "no write for 254 ms");
         restart("kill", 250).is("rolling", Outcome::NotTested, "");
-        assert_eq!(number(&restart("rolling-restart", 150), "write gap rolling max s"), Some(0.154));
+        assert_eq!(
+            number(&restart("rolling-restart", 150), "write gap rolling max s"),
+            Some(0.154)
+        );
         // A machine that did not let the suite run excuses nothing, and is named.
         let mut starved = restart("rolling-upgrade", 250);
-        let stall = |begin: u64, length: u64| Stall { begin: begin * 1_000_000, length: length * 1_000_000 };
+        let stall = |begin: u64, length: u64| Stall {
+            begin: begin * 1_000_000,
+            length: length * 1_000_000,
+        };
         starved.over_with(Vec::new(), vec![stall(10, 240), stall(900, 400)]);
-        starved.is("rolling", Outcome::Fail, "kept the suite itself waiting for up to 240 ms (at 0.0 s)");
+        starved.is(
+            "rolling",
+            Outcome::Fail,
+            "kept the suite itself waiting for up to 240 ms (at 0.0 s)",
+        );
         // A leader that is killed meanwhile cannot hand anything over.
         let mut mixed = restart("rolling-restart", 250);
         mixed.events.truncate(4);
-        mixed.fault("kill", &[2]).heal("kill", &[2]).wait(250).ok(0, write(&[(1, 20)], 2)).heal("rolling-restart", &[1]);
+        mixed
+            .fault("kill", &[2])
+            .heal("kill", &[2])
+            .wait(250)
+            .ok(0, write(&[(1, 20)], 2))
+            .heal("rolling-restart", &[1]);
         mixed.is("rolling", Outcome::NotTested, "");
     }
 
@@ -267,13 +387,22 @@ mod tests {
                 story.run(2, node, Kind::Ok, read(2, 2, Some((2, 20))));
             });
         });
-        forgotten.is("I8", Outcome::Fail, "no read succeeded after the last fault of route 1");
+        forgotten.is(
+            "I8",
+            Outcome::Fail,
+            "no read succeeded after the last fault of route 1",
+        );
     }
 
     #[test]
     fn a_fault_that_was_not_healed_is_not_recovered_from() {
         let mut story = HistoryBuilder::new();
-        story.ok(0, write(&[(1, 10)], 1)).is("I8", Outcome::NotTested, "");
-        story.fault("partition", &[1]).nemesis("partition", &[1], true, Kind::Fail).is("I8", Outcome::Fail, "");
+        story
+            .ok(0, write(&[(1, 10)], 1))
+            .is("I8", Outcome::NotTested, "");
+        story
+            .fault("partition", &[1])
+            .nemesis("partition", &[1], true, Kind::Fail)
+            .is("I8", Outcome::Fail, "");
     }
 }

@@ -39,7 +39,12 @@ impl Timeline {
             for &(key, value) in effect.writes {
                 if effect.happened() {
                     let revision = effect.revision.unwrap_or(effect.latest);
-                    by_key.entry(key).or_default().push(Entry { revision, exact: effect.revision.is_some(), effect: at, value });
+                    by_key.entry(key).or_default().push(Entry {
+                        revision,
+                        exact: effect.revision.is_some(),
+                        effect: at,
+                        value,
+                    });
                 }
                 if effect.possible && effect.revision.is_none() {
                     unsure.insert(key);
@@ -51,7 +56,11 @@ impl Timeline {
             entries.sort_unstable();
             born.insert((entries[0].revision, *key));
         }
-        Timeline { by_key, born, unsure }
+        Timeline {
+            by_key,
+            born,
+            unsure,
+        }
     }
 
     /// What a route held at a revision.
@@ -63,7 +72,9 @@ impl Timeline {
 
     /// How many routes existed at a revision, and which.
     pub(crate) fn existing(&self, revision: u64) -> impl Iterator<Item = Key> + '_ {
-        self.born.range(..=(revision, Key::MAX)).map(|(_, key)| *key)
+        self.born
+            .range(..=(revision, Key::MAX))
+            .map(|(_, key)| *key)
     }
 
     /// Whether a write of this route may have happened that nobody saw.

@@ -48,7 +48,11 @@ pub(crate) struct Wish {
 impl Wish {
     /// Whatever stands there now.
     pub(crate) fn blind(writes: Vec<(Key, Value)>) -> Wish {
-        Wish { writes, preconditions: Vec::new(), idempotency_key: None }
+        Wish {
+            writes,
+            preconditions: Vec::new(),
+            idempotency_key: None,
+        }
     }
 }
 
@@ -56,9 +60,16 @@ impl Client {
     /// A client with connections of its own.
     pub(crate) fn new(cluster: &Arc<Cluster>, recorder: &Arc<Recorder>) -> anyhow::Result<Client> {
         let builder = http::builder(CONNECT_TIMEOUT, CLIENT_TIMEOUT);
-        let http = builder.redirect(reqwest::redirect::Policy::none()).build()?;
+        let http = builder
+            .redirect(reqwest::redirect::Policy::none())
+            .build()?;
         let process = recorder.new_process();
-        Ok(Client { cluster: Arc::clone(cluster), recorder: Arc::clone(recorder), http, process })
+        Ok(Client {
+            cluster: Arc::clone(cluster),
+            recorder: Arc::clone(recorder),
+            http,
+            process,
+        })
     }
 
     /// Writes through a node.
@@ -77,7 +88,10 @@ impl Client {
 
     /// Reads routes that are all of one pair, or one route.
     pub(crate) async fn read(&mut self, node: u32, keys: &[Key]) -> Option<Read> {
-        let op = |seen| Op::Read { keys: keys.to_vec(), seen };
+        let op = |seen| Op::Read {
+            keys: keys.to_vec(),
+            seen,
+        };
         self.invoke(node, op(None));
         let path = match keys {
             [only] => format!("/v1/routes/{}", routes::name(*only)),
@@ -101,7 +115,9 @@ impl Client {
         let op = |seen| Op::Poll { seen };
         self.invoke(node, op(None));
         let life = self.cluster.node(node).life();
-        let answer = self.send(self.request(node, Method::GET, "/v1/table")).await;
+        let answer = self
+            .send(self.request(node, Method::GET, "/v1/table"))
+            .await;
         let polled = answer.and_then(|answer| self.same_life(node, life)?.polled(&answer));
         self.end_read(node, polled, op)
     }
@@ -112,7 +128,9 @@ impl Client {
         self.invoke(node, op(None));
         let life = self.cluster.node(node).life();
         let url = format!("http://{}/", self.cluster.node(node).proxy);
-        let answer = self.send(self.http.get(url).header("host", routes::hostname(key))).await;
+        let answer = self
+            .send(self.http.get(url).header("host", routes::hostname(key)))
+            .await;
         let answered = answer.and_then(|answer| Ok(self.same_life(node, life)?.answered(&answer)));
         self.end_read(node, answered, op)
     }
@@ -138,7 +156,12 @@ impl Client {
     }
 
     /// Nothing changes by a read: one without an answer certainly did nothing.
-    fn end_read<T: Clone>(&mut self, node: u32, seen: Result<T, Failure>, op: impl Fn(Option<T>) -> Op) -> Option<T> {
+    fn end_read<T: Clone>(
+        &mut self,
+        node: u32,
+        seen: Result<T, Failure>,
+        op: impl Fn(Option<T>) -> Op,
+    ) -> Option<T> {
         match seen {
             Ok(seen) => {
                 self.end(node, Kind::Ok, op(Some(seen.clone())), None);
@@ -153,19 +176,27 @@ impl Client {
 
     fn request(&self, node: u32, method: Method, path: &str) -> reqwest::RequestBuilder {
         let url = format!("http://{}{path}", self.cluster.node(node).admin);
-        self.http.request(method, url).header("raftgate-timeout", GATEWAY_TIMEOUT)
+        self.http
+            .request(method, url)
+            .header("raftgate-timeout", GATEWAY_TIMEOUT)
     }
 
     /// One route is a PUT with a condition, anything else a transaction.
     fn write_request(&self, node: u32, wish: &Wish) -> reqwest::RequestBuilder {
         let alone = match (wish.writes.as_slice(), wish.preconditions.as_slice()) {
             (&[(key, value)], []) => Some((key, value, None)),
-            (&[(key, value)], &[(same, revision)]) if same == key => Some((key, value, Some(revision))),
+            (&[(key, value)], &[(same, revision)]) if same == key => {
+                Some((key, value, Some(revision)))
+            }
             _ => None,
         };
         let request = match alone {
             Some((key, value, condition)) => {
-                let request = self.request(node, Method::PUT, &format!("/v1/routes/{}", routes::name(key)));
+                let request = self.request(
+                    node,
+                    Method::PUT,
+                    &format!("/v1/routes/{}", routes::name(key)),
+                );
                 let request = match condition {
                     None => request,
                     Some(0) => request.header("if-none-match", "*"),
@@ -173,7 +204,9 @@ impl Client {
                 };
                 request.json(&routes::spec(key, value))
             }
-            None => self.request(node, Method::POST, "/v1/transactions").json(&transaction(wish)),
+            None => self
+                .request(node, Method::POST, "/v1/transactions")
+                .json(&transaction(wish)),
         };
         match &wish.idempotency_key {
             Some(key) => request.header("idempotency-key", key),
@@ -185,7 +218,11 @@ impl Client {
         let answer = request.send().await.map_err(|error| Failure::of(&error))?;
         let (status, headers) = (answer.status(), answer.headers().clone());
         let bytes = answer.bytes().await.map_err(|error| Failure::of(&error))?;
-        Ok(Answer { status, headers, body: serde_json::from_slice(&bytes).unwrap_or(Json::Null) })
+        Ok(Answer {
+            status,
+            headers,
+            body: serde_json::from_slice(&bytes).unwrap_or(Json::Null),
+        })
     }
 }
 
@@ -199,15 +236,22 @@ impl Life {
             return Err(Failure::unknown("the node serves no table yet"));
         }
         let seen = table["revision"].as_u64().zip(table["digest"].as_str());
-        let (revision, digest) = seen.ok_or_else(|| Failure::unknown(format!("not a table: {table}")))?;
-        Ok(Polled { revision, digest: digest.to_owned(), life: self.0 })
+        let (revision, digest) =
+            seen.ok_or_else(|| Failure::unknown(format!("not a table: {table}")))?;
+        Ok(Polled {
+            revision,
+            digest: digest.to_owned(),
+            life: self.0,
+        })
     }
 
     fn answered(&self, answer: &Answer) -> Answered {
         Answered {
             status: answer.status.as_u16(),
             revision: answer.revision(),
-            value: answer.header(routes::VALUE_HEADER).and_then(|text| text.parse().ok()),
+            value: answer
+                .header(routes::VALUE_HEADER)
+                .and_then(|text| text.parse().ok()),
             backend: answer.header(routes::BACKEND_HEADER).map(str::to_owned),
             proxy_status: answer.header("proxy-status").map(str::to_owned),
             life: self.0,
@@ -227,7 +271,11 @@ fn transaction(wish: &Wish) -> Json {
 }
 
 /// Waits until the service that each backend is exists.
-pub(crate) async fn put_service(cluster: &Cluster, name: &str, address: &str) -> anyhow::Result<()> {
+pub(crate) async fn put_service(
+    cluster: &Cluster,
+    name: &str,
+    address: &str,
+) -> anyhow::Result<()> {
     let body = json!({"endpoints": [{"address": address}]});
     let path = format!("/v1/services/{name}");
     let (status, answer) = cluster.call(1, Method::PUT, &path, &body).await?;

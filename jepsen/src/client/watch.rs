@@ -40,15 +40,26 @@ pub(crate) struct WatchRequest {
 
 impl Client {
     /// Opens a stream, runs `on_open`, and then reads the stream until it ends.
-    pub(crate) async fn watch(&mut self, request: WatchRequest, on_open: impl Future<Output = ()>) -> Option<Watched> {
-        let op = |seen| Op::Watch { after: request.after, until: request.until, seen };
+    pub(crate) async fn watch(
+        &mut self,
+        request: WatchRequest,
+        on_open: impl Future<Output = ()>,
+    ) -> Option<Watched> {
+        let op = |seen| Op::Watch {
+            after: request.after,
+            until: request.until,
+            seen,
+        };
         self.invoke(request.node, op(None));
         let watched = match self.open(request).await {
             Ok(response) if response.status() == StatusCode::OK => {
                 on_open.await;
                 Ok(read(response, request).await)
             }
-            Ok(response) if response.status() == StatusCode::GONE => Ok(Watched { deliveries: Vec::new(), end: WatchEnd::Gone }),
+            Ok(response) if response.status() == StatusCode::GONE => Ok(Watched {
+                deliveries: Vec::new(),
+                end: WatchEnd::Gone,
+            }),
             Ok(response) => Err(Failure::unknown(format!("status {}", response.status()))),
             Err(failure) => Err(failure),
         };
@@ -58,13 +69,20 @@ impl Client {
     async fn open(&self, request: WatchRequest) -> Result<Response, Failure> {
         let url = format!("http://{}/v1/watch", self.cluster.node(request.node).admin);
         let builder = match request.format {
-            Format::Events => self.http.get(url).header("accept", "text/event-stream").header("last-event-id", request.after),
-            Format::Lines => {
-                self.http.get(format!("{url}?fromRevision={}", request.after)).header("accept", "application/x-ndjson")
-            }
+            Format::Events => self
+                .http
+                .get(url)
+                .header("accept", "text/event-stream")
+                .header("last-event-id", request.after),
+            Format::Lines => self
+                .http
+                .get(format!("{url}?fromRevision={}", request.after))
+                .header("accept", "application/x-ndjson"),
         };
         let response = timeout(CLIENT_TIMEOUT, builder.timeout(STREAM_TIMEOUT).send()).await;
-        response.map_err(|_| Failure::unknown("no response headers in time"))?.map_err(|error| Failure::of(&error))
+        response
+            .map_err(|_| Failure::unknown("no response headers in time"))?
+            .map_err(|error| Failure::of(&error))
     }
 }
 
@@ -73,7 +91,11 @@ async fn read(mut response: Response, request: WatchRequest) -> Watched {
     let mut decoder = Decoder::new(request.format);
     while let Ok(Ok(Some(chunk))) = timeout_at(deadline, response.chunk()).await {
         decoder.push(&chunk);
-        let last = decoder.watched.deliveries.last().map(|delivery| delivery.revision);
+        let last = decoder
+            .watched
+            .deliveries
+            .last()
+            .map(|delivery| delivery.revision);
         let is_complete = request.until.is_some() && last >= request.until;
         if is_complete || decoder.watched.end != WatchEnd::Closed {
             break;
@@ -91,7 +113,14 @@ struct Decoder {
 
 impl Decoder {
     fn new(format: Format) -> Decoder {
-        Decoder { format, pending: Vec::new(), watched: Watched { deliveries: Vec::new(), end: WatchEnd::Closed } }
+        Decoder {
+            format,
+            pending: Vec::new(),
+            watched: Watched {
+                deliveries: Vec::new(),
+                end: WatchEnd::Closed,
+            },
+        }
     }
 
     fn push(&mut self, chunk: &[u8]) {
@@ -103,9 +132,14 @@ impl Decoder {
         let mut searched = self.pending.len().saturating_sub(separator.len());
         self.pending.extend_from_slice(chunk);
         while self.watched.end == WatchEnd::Closed
-            && let Some(offset) = self.pending[searched..].windows(separator.len()).position(|bytes| bytes == separator)
+            && let Some(offset) = self.pending[searched..]
+                .windows(separator.len())
+                .position(|bytes| bytes == separator)
         {
-            let message: Vec<u8> = self.pending.drain(..searched + offset + separator.len()).collect();
+            let message: Vec<u8> = self
+                .pending
+                .drain(..searched + offset + separator.len())
+                .collect();
             searched = 0;
             if self.decode(&message).is_none() {
                 self.watched.end = WatchEnd::Malformed;
@@ -120,7 +154,11 @@ impl Decoder {
             return Some(());
         }
         let field = |name: &str| message.lines().find_map(|line| line.strip_prefix(name));
-        let data = if self.format == Format::Events { field("data: ")? } else { message };
+        let data = if self.format == Format::Events {
+            field("data: ")?
+        } else {
+            message
+        };
         let data: Json = serde_json::from_str(data).ok()?;
         if data["gone"] == true {
             self.watched.end = WatchEnd::Gone;
@@ -132,9 +170,18 @@ impl Decoder {
             return None;
         }
         let changes = data["changes"].as_array().into_iter().flatten();
-        let routes = changes.map(|change| json!({"name": change["name"], "revision": revision, "spec": change["after"]}));
-        let writes = routes.filter_map(|route| routes::read(&route)).map(|item| (item.key, item.value)).collect();
-        self.watched.deliveries.push(Delivery { revision, digest: data["digest"].as_str()?.to_owned(), writes });
+        let routes = changes.map(
+            |change| json!({"name": change["name"], "revision": revision, "spec": change["after"]}),
+        );
+        let writes = routes
+            .filter_map(|route| routes::read(&route))
+            .map(|item| (item.key, item.value))
+            .collect();
+        self.watched.deliveries.push(Delivery {
+            revision,
+            digest: data["digest"].as_str()?.to_owned(),
+            writes,
+        });
         Some(())
     }
 }
@@ -145,22 +192,57 @@ mod tests {
 
     #[test]
     fn messages_are_decoded_at_any_chunk_size() {
-        let change = json!({"kind": "Route", "name": routes::name(3), "after": routes::spec(3, 30)});
+        let change =
+            json!({"kind": "Route", "name": routes::name(3), "after": routes::spec(3, 30)});
         let data = json!({"revision": 7, "digest": "d", "changes": [change]});
         let event = format!("id: 7\nevent: revision\ndata: {data}\n\n");
         for (format, text, end) in [
-            (Format::Lines, format!("\n{data}\n{{\"revision\":8"), WatchEnd::Closed),
-            (Format::Lines, format!("{data}\n{{\"gone\":true}}\n"), WatchEnd::Gone),
-            (Format::Lines, format!("{data}\nnot JSON\n{data}\n"), WatchEnd::Malformed),
-            (Format::Events, format!(":\n\n{event}{}\n", event.trim()), WatchEnd::Closed),
-            (Format::Events, format!("{event}event: gone\ndata: {{\"gone\":true}}\n\n"), WatchEnd::Gone),
-            (Format::Events, format!("{event}id: 6\ndata: {data}\n\n"), WatchEnd::Malformed),
+            (
+                Format::Lines,
+                format!("\n{data}\n{{\"revision\":8"),
+                WatchEnd::Closed,
+            ),
+            (
+                Format::Lines,
+                format!("{data}\n{{\"gone\":true}}\n"),
+                WatchEnd::Gone,
+            ),
+            (
+                Format::Lines,
+                format!("{data}\nnot JSON\n{data}\n"),
+                WatchEnd::Malformed,
+            ),
+            (
+                Format::Events,
+                format!(":\n\n{event}{}\n", event.trim()),
+                WatchEnd::Closed,
+            ),
+            (
+                Format::Events,
+                format!("{event}event: gone\ndata: {{\"gone\":true}}\n\n"),
+                WatchEnd::Gone,
+            ),
+            (
+                Format::Events,
+                format!("{event}id: 6\ndata: {data}\n\n"),
+                WatchEnd::Malformed,
+            ),
         ] {
             for size in [1, 2, 7, text.len()] {
                 let mut decoder = Decoder::new(format);
-                text.as_bytes().chunks(size).for_each(|chunk| decoder.push(chunk));
-                let deliveries = vec![Delivery { revision: 7, digest: "d".to_owned(), writes: vec![(3, 30)] }];
-                assert_eq!(decoder.watched, Watched { deliveries, end }, "{text:?} in chunks of {size}");
+                text.as_bytes()
+                    .chunks(size)
+                    .for_each(|chunk| decoder.push(chunk));
+                let deliveries = vec![Delivery {
+                    revision: 7,
+                    digest: "d".to_owned(),
+                    writes: vec![(3, 30)],
+                }];
+                assert_eq!(
+                    decoder.watched,
+                    Watched { deliveries, end },
+                    "{text:?} in chunks of {size}"
+                );
             }
         }
     }

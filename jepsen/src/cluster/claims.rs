@@ -22,7 +22,10 @@ impl Claims {
             return Err(*id);
         }
         taken.extend(nodes);
-        Ok(Claim { nodes: nodes.to_vec(), claims: self.clone() })
+        Ok(Claim {
+            nodes: nodes.to_vec(),
+            claims: self.clone(),
+        })
     }
 }
 

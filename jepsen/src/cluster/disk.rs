@@ -28,21 +28,39 @@ impl Disk {
     /// A directory without powers.
     pub(crate) fn plain(directory: PathBuf) -> anyhow::Result<Disk> {
         std::fs::create_dir_all(&directory)?;
-        Ok(Disk { directory, image: None, mounted: AtomicBool::new(false), frozen: AtomicBool::new(false) })
+        Ok(Disk {
+            directory,
+            image: None,
+            mounted: AtomicBool::new(false),
+            frozen: AtomicBool::new(false),
+        })
     }
 
     /// A new file system in `image`, mounted at `directory`.
     pub(crate) async fn format(image: PathBuf, directory: PathBuf) -> anyhow::Result<Disk> {
         std::fs::create_dir_all(&directory)?;
-        let file = std::fs::File::create(&image).with_context(|| format!("create {}", image.display()))?;
+        let file =
+            std::fs::File::create(&image).with_context(|| format!("create {}", image.display()))?;
         file.set_len(IMAGE_BYTES)?;
         // No blocks are kept back for root, so that a full disk is full for the node too.
-        let options = ["-q", "-F", "-m", "0", "-E", "lazy_itable_init=0,lazy_journal_init=0"];
+        let options = [
+            "-q",
+            "-F",
+            "-m",
+            "0",
+            "-E",
+            "lazy_itable_init=0,lazy_journal_init=0",
+        ];
         let mut arguments: Vec<&str> = options.to_vec();
         let text = image.to_string_lossy().into_owned();
         arguments.push(&text);
         run("mkfs.ext4", &arguments).await?;
-        let disk = Disk { directory, image: Some(image), mounted: AtomicBool::new(false), frozen: AtomicBool::new(false) };
+        let disk = Disk {
+            directory,
+            image: Some(image),
+            mounted: AtomicBool::new(false),
+            frozen: AtomicBool::new(false),
+        };
         disk.mount().await?;
         Ok(disk)
     }
@@ -61,7 +79,11 @@ impl Disk {
     pub(crate) async fn mount(&self) -> anyhow::Result<()> {
         if let Some(image) = &self.image {
             let directory = self.directory.to_string_lossy().into_owned();
-            run("mount", &["-o", "loop", &image.to_string_lossy(), &directory]).await?;
+            run(
+                "mount",
+                &["-o", "loop", &image.to_string_lossy(), &directory],
+            )
+            .await?;
             self.mounted.store(true, Ordering::SeqCst);
         }
         Ok(())
@@ -89,14 +111,29 @@ impl Disk {
     /// Fills it to the last block, and makes sure that nothing can be added.
     pub(crate) async fn fill(&self) -> anyhow::Result<()> {
         let path = self.directory.join(FILLER);
-        let free = run("stat", &["-f", "-c", "%a %S", &self.directory.to_string_lossy()]).await?;
-        let numbers: Vec<u64> = free.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+        let free = run(
+            "stat",
+            &["-f", "-c", "%a %S", &self.directory.to_string_lossy()],
+        )
+        .await?;
+        let numbers: Vec<u64> = free
+            .split_whitespace()
+            .filter_map(|word| word.parse().ok())
+            .collect();
         let bytes = numbers.iter().product::<u64>();
         // In steps, for the tree of the file's extents takes blocks too.
         for part in [bytes * 9 / 10, bytes / 20, bytes / 50, bytes / 100] {
-            let _ =
-                run("fallocate", &["-o", &size_of(&path).to_string(), "-l", &part.max(1).to_string(), &path.to_string_lossy()])
-                    .await;
+            let _ = run(
+                "fallocate",
+                &[
+                    "-o",
+                    &size_of(&path).to_string(),
+                    "-l",
+                    &part.max(1).to_string(),
+                    &path.to_string_lossy(),
+                ],
+            )
+            .await;
         }
         let full = tokio::task::spawn_blocking(move || fill_up(&path)).await?;
         anyhow::ensure!(full?, "the disk takes more although it was filled");
@@ -105,13 +142,16 @@ impl Disk {
 
     /// Removes what filled it.
     pub(crate) fn empty(&self) -> anyhow::Result<()> {
-        std::fs::remove_file(self.directory.join(FILLER)).context("remove the file that fills the disk")
+        std::fs::remove_file(self.directory.join(FILLER))
+            .context("remove the file that fills the disk")
     }
 
     /// Stops every write until [`Disk::thaw`].
     pub(crate) async fn freeze(&self) -> anyhow::Result<()> {
         self.frozen.store(true, Ordering::SeqCst);
-        run("fsfreeze", &["-f", &self.directory.to_string_lossy()]).await.map(drop)
+        run("fsfreeze", &["-f", &self.directory.to_string_lossy()])
+            .await
+            .map(drop)
     }
 
     /// Whether it is frozen: a second freeze is refused.
@@ -133,12 +173,26 @@ impl Disk {
         if self.frozen.load(Ordering::SeqCst) {
             self.thaw().await?;
         }
-        if self.directory.join(FILLER).exists() { self.empty() } else { Ok(()) }
+        if self.directory.join(FILLER).exists() {
+            self.empty()
+        } else {
+            Ok(())
+        }
     }
 
     /// The device's numbers, as the block layer's controls take them: `7:3`.
     pub(crate) async fn device(&self) -> anyhow::Result<String> {
-        let source = run("findmnt", &["-n", "-o", "MAJ:MIN", "--target", &self.directory.to_string_lossy()]).await?;
+        let source = run(
+            "findmnt",
+            &[
+                "-n",
+                "-o",
+                "MAJ:MIN",
+                "--target",
+                &self.directory.to_string_lossy(),
+            ],
+        )
+        .await?;
         Ok(source.trim().to_owned())
     }
 }
@@ -147,10 +201,16 @@ impl Drop for Disk {
     /// A frozen file system outlives its mount: whatever happened, it is thawed, and unmounted when its last user is gone.
     fn drop(&mut self) {
         if self.frozen.load(Ordering::SeqCst) {
-            let _ = Command::new("fsfreeze").arg("-u").arg(&self.directory).status();
+            let _ = Command::new("fsfreeze")
+                .arg("-u")
+                .arg(&self.directory)
+                .status();
         }
         if self.mounted.load(Ordering::SeqCst) {
-            let _ = Command::new("umount").arg("-l").arg(&self.directory).status();
+            let _ = Command::new("umount")
+                .arg("-l")
+                .arg(&self.directory)
+                .status();
         }
     }
 }
@@ -162,7 +222,10 @@ fn size_of(path: &Path) -> u64 {
 /// Appends until the disk refuses; true once it does.
 fn fill_up(path: &Path) -> std::io::Result<bool> {
     use std::io::Write as _;
-    let mut file = std::fs::File::options().append(true).create(true).open(path)?;
+    let mut file = std::fs::File::options()
+        .append(true)
+        .create(true)
+        .open(path)?;
     // Far more than the steps before left over.
     for _ in 0..64 * 1024 {
         if let Err(error) = file.write_all(&[0u8; 4096]).and_then(|()| file.sync_data()) {

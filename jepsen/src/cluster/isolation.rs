@@ -20,15 +20,31 @@ pub(crate) enum Isolation {
 }
 
 /// Programs without which there are no namespaces.
-const TOOLS: [&str; 10] =
-    ["setpriv", "unshare", "nsenter", "ip", "nft", "mount", "mkfs.ext4", "fsfreeze", "fallocate", "findmnt"];
+const TOOLS: [&str; 10] = [
+    "setpriv",
+    "unshare",
+    "nsenter",
+    "ip",
+    "nft",
+    "mount",
+    "mkfs.ext4",
+    "fsfreeze",
+    "fallocate",
+    "findmnt",
+];
 
 impl Isolation {
     /// What the machine allows, and why not more.
     pub(crate) fn choose() -> (Isolation, String) {
         match refusal() {
-            None => (Isolation::Namespaces, "network namespaces with nftables, an ext4 image for each node".to_owned()),
-            Some(reason) => (Isolation::Loopback, format!("loopback addresses with a TCP proxy for each link ({reason})")),
+            None => (
+                Isolation::Namespaces,
+                "network namespaces with nftables, an ext4 image for each node".to_owned(),
+            ),
+            Some(reason) => (
+                Isolation::Loopback,
+                format!("loopback addresses with a TCP proxy for each link ({reason})"),
+            ),
         }
     }
 
@@ -50,10 +66,16 @@ fn refusal() -> Option<String> {
         return Some(format!("not installed: {}", missing.join(", ")));
     }
     let trial = "mount -t tmpfs none /mnt && ip link add trial type bridge && nft add table inet trial && ls /dev/loop-control";
-    let tried = unshare().args(["sh", "-c", trial]).stdin(Stdio::null()).output();
+    let tried = unshare()
+        .args(["sh", "-c", trial])
+        .stdin(Stdio::null())
+        .output();
     match tried {
         Ok(output) if output.status.success() => None,
-        Ok(output) => Some(format!("a trial failed: {}", String::from_utf8_lossy(&output.stderr).trim())),
+        Ok(output) => Some(format!(
+            "a trial failed: {}",
+            String::from_utf8_lossy(&output.stderr).trim()
+        )),
         Err(error) => Some(format!("a trial failed: {error}")),
     }
 }
@@ -89,5 +111,7 @@ pub(crate) fn inside(executable: &Path) -> Command {
 pub(crate) async fn prepare_inside() -> anyhow::Result<()> {
     run("ip", &["link", "set", "lo", "up"]).await?;
     std::fs::create_dir_all("/run/netns").context("make /run/netns")?;
-    run("mount", &["-t", "tmpfs", "none", "/run/netns"]).await.map(drop)
+    run("mount", &["-t", "tmpfs", "none", "/run/netns"])
+        .await
+        .map(drop)
 }

@@ -41,8 +41,15 @@ struct Present {
 impl State {
     /// A sound link.
     pub(super) fn new() -> State {
-        let present = watch::Sender::new(Present { rule: Rule::SOUND, waves: 0 });
-        State { present, met: Mutex::default(), free_at: Mutex::default() }
+        let present = watch::Sender::new(Present {
+            rule: Rule::SOUND,
+            waves: 0,
+        });
+        State {
+            present,
+            met: Mutex::default(),
+            free_at: Mutex::default(),
+        }
     }
 
     /// Makes this its rule.
@@ -61,7 +68,10 @@ impl State {
     }
 
     fn count(&self, bytes: usize) {
-        *self.met.lock().unwrap_or_else(PoisonError::into_inner) += Met { pieces: 1, bytes: bytes as u64 };
+        *self.met.lock().unwrap_or_else(PoisonError::into_inner) += Met {
+            pieces: 1,
+            bytes: bytes as u64,
+        };
     }
 
     /// When so many more bytes have passed a link of this rate.
@@ -69,7 +79,8 @@ impl State {
         let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         let begin = free_at.map_or(now, |free_at| free_at.max(now));
-        let end = begin + Duration::from_secs_f64(bytes as f64 / f64::from(bytes_per_second.max(1)));
+        let end =
+            begin + Duration::from_secs_f64(bytes as f64 / f64::from(bytes_per_second.max(1)));
         *free_at = Some(end);
         end
     }
@@ -93,7 +104,13 @@ pub(super) async fn join(outer: TcpStream, inner: TcpStream, there: &State, back
     let was_silent = end != End::Silenced && other.silence_ends().await;
     if was_silent || end == End::Silenced {
         // A write half that is dropped alone sends an orderly end.
-        for stream in [outer_read.reunite(outer_write), inner_read.reunite(inner_write)].into_iter().flatten() {
+        for stream in [
+            outer_read.reunite(outer_write),
+            inner_read.reunite(inner_write),
+        ]
+        .into_iter()
+        .flatten()
+        {
             let _ = stream.set_zero_linger();
         }
     }
@@ -127,14 +144,21 @@ struct Way<'a> {
 impl<'a> Way<'a> {
     fn new(state: &'a State) -> Way<'a> {
         let present = *state.present.borrow();
-        Way { state, born: present.rule.half_open.then_some(present.waves) }
+        Way {
+            state,
+            born: present.rule.half_open.then_some(present.waves),
+        }
     }
 
     fn is_silent(&self, present: &Present) -> bool {
         present.rule.half_open && self.born != Some(present.waves)
     }
 
-    async fn pump(&self, from: &mut (impl AsyncRead + Unpin), to: &mut (impl AsyncWrite + Unpin)) -> End {
+    async fn pump(
+        &self,
+        from: &mut (impl AsyncRead + Unpin),
+        to: &mut (impl AsyncWrite + Unpin),
+    ) -> End {
         let (pieces, arrived) = mpsc::channel(PIECES_MAX);
         let reading = async {
             self.read(from, pieces).await;
@@ -151,7 +175,11 @@ impl<'a> Way<'a> {
         let mut buffer = vec![0; PIECE_BYTES];
         while let Ok(count @ 1..) = from.read(&mut buffer).await {
             let delay = self.state.present.borrow().rule.delay;
-            let piece = Piece { due: Instant::now() + delay, is_delayed: !delay.is_zero(), bytes: buffer[..count].to_vec() };
+            let piece = Piece {
+                due: Instant::now() + delay,
+                is_delayed: !delay.is_zero(),
+                bytes: buffer[..count].to_vec(),
+            };
             if pieces.send(piece).await.is_err() {
                 return;
             }
@@ -159,9 +187,18 @@ impl<'a> Way<'a> {
     }
 
     /// Passes pieces as the rule says: late, not before a cut is healed, slowly, in part, or not at all.
-    async fn pass(&self, mut arrived: mpsc::Receiver<Piece>, to: &mut (impl AsyncWrite + Unpin)) -> End {
+    async fn pass(
+        &self,
+        mut arrived: mpsc::Receiver<Piece>,
+        to: &mut (impl AsyncWrite + Unpin),
+    ) -> End {
         let mut presents = self.state.present.subscribe();
-        while let Some(Piece { due, is_delayed, bytes }) = arrived.recv().await {
+        while let Some(Piece {
+            due,
+            is_delayed,
+            bytes,
+        }) = arrived.recv().await
+        {
             // Be it over by now, behind another.
             if is_delayed {
                 self.state.count(bytes.len());
@@ -170,7 +207,11 @@ impl<'a> Way<'a> {
             if presents.borrow_and_update().rule.cut {
                 self.state.count(bytes.len());
             }
-            if presents.wait_for(|present| !present.rule.cut).await.is_err() {
+            if presents
+                .wait_for(|present| !present.rule.cut)
+                .await
+                .is_err()
+            {
                 return End::Broken;
             }
             let present = *presents.borrow_and_update();
@@ -191,7 +232,11 @@ impl<'a> Way<'a> {
                 return End::Broken;
             }
         }
-        if self.silence_ends().await { End::Silenced } else { End::Closed }
+        if self.silence_ends().await {
+            End::Silenced
+        } else {
+            End::Closed
+        }
     }
 
     /// Passes one piece, as slowly as the link is. A rule that is lifted lets the rest go at once.
@@ -202,7 +247,9 @@ impl<'a> Way<'a> {
         to: &mut (impl AsyncWrite + Unpin),
     ) -> io::Result<()> {
         while !bytes.is_empty() {
-            let Some(rate) = presents.borrow_and_update().rule.bytes_per_second else { return to.write_all(bytes).await };
+            let Some(rate) = presents.borrow_and_update().rule.bytes_per_second else {
+                return to.write_all(bytes).await;
+            };
             let (segment, rest) = bytes.split_at(bytes.len().min(SEGMENT_BYTES));
             let free_at = self.state.reserve(segment.len(), rate);
             self.state.count(segment.len());

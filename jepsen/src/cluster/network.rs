@@ -35,18 +35,30 @@ pub(crate) struct Rule {
 
 impl Rule {
     /// Nothing arrives.
-    pub(crate) const CUT: Rule = Rule { cut: true, ..Rule::SOUND };
+    pub(crate) const CUT: Rule = Rule {
+        cut: true,
+        ..Rule::SOUND
+    };
 
     /// Everything arrives.
-    pub(crate) const SOUND: Rule =
-        Rule { cut: false, loss_percent: 0, delay: Duration::ZERO, bytes_per_second: None, torn_percent: 0, half_open: false };
+    pub(crate) const SOUND: Rule = Rule {
+        cut: false,
+        loss_percent: 0,
+        delay: Duration::ZERO,
+        bytes_per_second: None,
+        torn_percent: 0,
+        half_open: false,
+    };
 
     fn worst(self, other: Rule) -> Rule {
         Rule {
             cut: self.cut || other.cut,
             loss_percent: self.loss_percent.max(other.loss_percent),
             delay: self.delay.max(other.delay),
-            bytes_per_second: [self.bytes_per_second, other.bytes_per_second].into_iter().flatten().min(),
+            bytes_per_second: [self.bytes_per_second, other.bytes_per_second]
+                .into_iter()
+                .flatten()
+                .min(),
             torn_percent: self.torn_percent.max(other.torn_percent),
             half_open: self.half_open || other.half_open,
         }
@@ -69,7 +81,11 @@ impl AddAssign for Met {
 
 impl fmt::Display for Met {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} packets or pieces of {} bytes", self.pieces, self.bytes)
+        write!(
+            f,
+            "{} packets or pieces of {} bytes",
+            self.pieces, self.bytes
+        )
     }
 }
 
@@ -125,11 +141,19 @@ impl Held {
 impl Network {
     /// A sound network.
     pub(crate) fn new(means: Means) -> Network {
-        Network { means, held: Mutex::default() }
+        Network {
+            means,
+            held: Mutex::default(),
+        }
     }
 
     /// Directs what a node sends to the peer addresses of two others.
-    pub(crate) async fn direct(&self, sender: u32, pair: (u32, u32), direction: Direction) -> anyhow::Result<()> {
+    pub(crate) async fn direct(
+        &self,
+        sender: u32,
+        pair: (u32, u32),
+        direction: Direction,
+    ) -> anyhow::Result<()> {
         match &self.means {
             Means::Namespaces(namespaces) => namespaces.direct(sender, pair, direction).await,
             Means::Links(_) => anyhow::bail!("proxies of connections cannot swap addresses"),
@@ -187,8 +211,13 @@ impl Network {
 pub(crate) fn partition(nodes: &[u32], groups: &[&[u32]]) -> Rules {
     let group = |node: u32| groups.iter().position(|group| group.contains(&node));
     let apart = |a: u32, b: u32| a != b && (group(a).is_none() || group(a) != group(b));
-    let pairs = nodes.iter().flat_map(|&a| nodes.iter().map(move |&b| (a, b)));
-    pairs.filter(|&(a, b)| apart(a, b)).map(|link| (link, Rule::CUT)).collect()
+    let pairs = nodes
+        .iter()
+        .flat_map(|&a| nodes.iter().map(move |&b| (a, b)));
+    pairs
+        .filter(|&(a, b)| apart(a, b))
+        .map(|link| (link, Rule::CUT))
+        .collect()
 }
 
 #[cfg(test)]
@@ -208,16 +237,33 @@ mod tests {
     #[test]
     fn a_link_suffers_the_worst_of_all_rules() {
         let mut held = Held::default();
-        let slow = Rule { delay: Duration::from_millis(50), bytes_per_second: Some(9), ..Rule::SOUND };
-        let slower = Rule { bytes_per_second: Some(7), torn_percent: 3, half_open: true, ..Rule::SOUND };
-        held.rules.insert(Token(1), Rules::from([((1, 2), Rule::CUT)]));
-        held.rules.insert(Token(2), Rules::from([((1, 2), slow), ((2, 1), slow)]));
+        let slow = Rule {
+            delay: Duration::from_millis(50),
+            bytes_per_second: Some(9),
+            ..Rule::SOUND
+        };
+        let slower = Rule {
+            bytes_per_second: Some(7),
+            torn_percent: 3,
+            half_open: true,
+            ..Rule::SOUND
+        };
+        held.rules
+            .insert(Token(1), Rules::from([((1, 2), Rule::CUT)]));
+        held.rules
+            .insert(Token(2), Rules::from([((1, 2), slow), ((2, 1), slow)]));
         held.rules.insert(Token(3), Rules::from([((1, 3), slow)]));
         held.rules.insert(Token(4), Rules::from([((1, 3), slower)]));
         let effective = held.effective();
         assert_eq!(effective[&(1, 2)], Rule { cut: true, ..slow });
         assert_eq!(effective[&(2, 1)], slow);
-        assert_eq!(effective[&(1, 3)], Rule { delay: slow.delay, ..slower });
+        assert_eq!(
+            effective[&(1, 3)],
+            Rule {
+                delay: slow.delay,
+                ..slower
+            }
+        );
         held.rules.remove(&Token(1));
         assert!(!held.effective()[&(1, 2)].cut);
     }

@@ -68,7 +68,9 @@ pub(crate) const PROXY_PORT: u16 = 8081;
 impl Node {
     /// A node that does not run yet.
     pub(crate) fn new(place: NodeLocation) -> anyhow::Result<Node> {
-        let address = |port: u16| -> anyhow::Result<SocketAddr> { Ok(format!("{}:{port}", place.host).parse()?) };
+        let address = |port: u16| -> anyhow::Result<SocketAddr> {
+            Ok(format!("{}:{port}", place.host).parse()?)
+        };
         Ok(Node {
             id: place.id,
             admin: address(ADMIN_PORT)?,
@@ -102,43 +104,76 @@ impl Node {
     }
 
     /// Starts it, with these arguments of `serve` beside the configuration, and these variables. An error where it runs already.
-    pub(crate) async fn start(&self, binary: &Path, arguments: &[String], variables: &[(&str, &str)]) -> anyhow::Result<()> {
+    pub(crate) async fn start(
+        &self,
+        binary: &Path,
+        arguments: &[String],
+        variables: &[(&str, &str)],
+    ) -> anyhow::Result<()> {
         let mut process = self.process.lock().await;
         if let Some(before) = process.as_mut() {
-            let Some(status) = before.try_wait()? else { bail!("node {} runs already", self.id) };
+            let Some(status) = before.try_wait()? else {
+                bail!("node {} runs already", self.id)
+            };
             // The new process takes its place: nobody could see any more how it ended.
             if !self.is_ours(status) {
-                self.passed_over.lock().unwrap_or_else(PoisonError::into_inner).push(self.tell_end(status));
+                self.passed_over
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .push(self.tell_end(status));
             }
         }
         let log = File::options().create(true).append(true).open(&self.log)?;
-        let mut words = self.wrapper.iter().map(String::as_str).chain([binary.to_str().context("a path in UTF-8")?]);
+        let mut words = self
+            .wrapper
+            .iter()
+            .map(String::as_str)
+            .chain([binary.to_str().context("a path in UTF-8")?]);
         let mut command = Command::new(words.next().context("a program")?);
-        command.args(words).args(["serve", "--config"]).arg(self.config()).args(arguments);
-        command.envs(self.environment.iter().map(|(name, value)| (name, value))).envs(variables.iter().copied());
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).kill_on_drop(true);
+        command
+            .args(words)
+            .args(["serve", "--config"])
+            .arg(self.config())
+            .args(arguments);
+        command
+            .envs(self.environment.iter().map(|(name, value)| (name, value)))
+            .envs(variables.iter().copied());
+        command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .kill_on_drop(true);
         // A group of its own: ctrl-c at the terminal is for the suite, which ends its nodes itself.
         command.process_group(0);
         self.life.fetch_add(1, Ordering::SeqCst);
         self.killed.store(false, Ordering::SeqCst);
-        *process = Some(command.spawn().with_context(|| format!("start node {}", self.id))?);
+        *process = Some(
+            command
+                .spawn()
+                .with_context(|| format!("start node {}", self.id))?,
+        );
         Ok(())
     }
 
     /// Sends a signal to its process.
     pub(crate) async fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         let process = self.process.lock().await;
-        let pid = pid_of(process.as_ref()).with_context(|| format!("node {} does not run", self.id))?;
-        self.killed.fetch_or(signal == Signal::KILL, Ordering::SeqCst);
+        let pid =
+            pid_of(process.as_ref()).with_context(|| format!("node {} does not run", self.id))?;
+        self.killed
+            .fetch_or(signal == Signal::KILL, Ordering::SeqCst);
         kill_process(pid, signal).with_context(|| format!("{signal:?} to node {}", self.id))
     }
 
     /// Waits for its process to end; gives the exit code, none after a signal.
     pub(crate) async fn wait(&self, patience: Duration) -> anyhow::Result<Option<i32>> {
         let mut process = self.process.lock().await;
-        let Some(running) = process.as_mut() else { bail!("node {} does not run", self.id) };
+        let Some(running) = process.as_mut() else {
+            bail!("node {} does not run", self.id)
+        };
         let ended = timeout(patience, running.wait()).await;
-        let status = ended.with_context(|| format!("node {} did not end within {patience:?}", self.id))??;
+        let status = ended
+            .with_context(|| format!("node {} did not end within {patience:?}", self.id))??;
         *process = None;
         Ok(status.code())
     }
@@ -177,14 +212,24 @@ impl Node {
 
     /// Every process of the node so far that ended although nothing of the suite ended it, with its last words.
     pub(crate) async fn ends_by_itself(&self) -> Vec<String> {
-        let now = self.ended_by_itself().await.map(|status| self.tell_end(status));
-        let passed_over = self.passed_over.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = self
+            .ended_by_itself()
+            .await
+            .map(|status| self.tell_end(status));
+        let passed_over = self
+            .passed_over
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         passed_over.iter().cloned().chain(now).collect()
     }
 
     /// How its process ended, in words, before another one runs.
     pub(crate) fn tell_end(&self, status: ExitStatus) -> String {
-        format!("node {} has ended by itself ({status}): {}", self.id, self.last_words())
+        format!(
+            "node {} has ended by itself ({status}): {}",
+            self.id,
+            self.last_words()
+        )
     }
 
     /// How long its log is.
@@ -213,15 +258,21 @@ impl Node {
 
     /// Whether the kernel holds its process stopped.
     pub(crate) async fn is_stopped(&self) -> bool {
-        let Some(pid) = self.pid().await else { return false };
+        let Some(pid) = self.pid().await else {
+            return false;
+        };
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         // The state follows the name in brackets, which may hold anything.
-        stat.rsplit_once(')').is_some_and(|(_, rest)| rest.trim_start().starts_with(['T', 't']))
+        stat.rsplit_once(')')
+            .is_some_and(|(_, rest)| rest.trim_start().starts_with(['T', 't']))
     }
 }
 
 fn pid_of(process: Option<&Child>) -> Option<Pid> {
-    process.and_then(Child::id).and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw)
+    process
+        .and_then(Child::id)
+        .and_then(|id| i32::try_from(id).ok())
+        .and_then(Pid::from_raw)
 }
 
 #[cfg(test)]
@@ -250,7 +301,11 @@ mod tests {
         node.start(Path::new("/bin/ls"), &[], &[]).await.unwrap();
         let ended = crate::cluster::wait_for(DEATH_TIMEOUT, || node.ended_by_itself()).await;
         assert_eq!(ended.and_then(|status| status.code()), Some(2));
-        assert!(node.last_words().contains("--config"), "{}", node.last_words());
+        assert!(
+            node.last_words().contains("--config"),
+            "{}",
+            node.last_words()
+        );
         node.wait(DEATH_TIMEOUT).await.unwrap();
         assert!(node.ended_by_itself().await.is_none());
         // What the kernel or somebody else kills counts, what the suite kills does not.
@@ -260,7 +315,12 @@ mod tests {
             let pid = node.pid().await.unwrap();
             match by_suite {
                 true => drop(node.signal(Signal::KILL).await),
-                false => drop(Command::new("kill").args(["-9", &pid.to_string()]).status().await),
+                false => drop(
+                    Command::new("kill")
+                        .args(["-9", &pid.to_string()])
+                        .status()
+                        .await,
+                ),
             }
             let ended = wait_ended(&node).await;
             assert_eq!(ended.is_some(), !by_suite, "{ended:?}");
@@ -272,11 +332,20 @@ mod tests {
     async fn a_start_does_not_hide_how_the_process_before_it_ended() {
         let directory = tempfile::tempdir().unwrap();
         // Whatever it is told to do, it says so and fails.
-        let node = node_in(directory.path(), &["sh", "-c", "echo its disk is dead; exit 7"]);
+        let node = node_in(
+            directory.path(),
+            &["sh", "-c", "echo its disk is dead; exit 7"],
+        );
         node.start(Path::new("/bin/ls"), &[], &[]).await.unwrap();
-        assert_eq!(wait_ended(&node).await.and_then(|status| status.code()), Some(7));
+        assert_eq!(
+            wait_ended(&node).await.and_then(|status| status.code()),
+            Some(7)
+        );
         let told = node.ends_by_itself().await;
-        assert_eq!(told, ["node 1 has ended by itself (exit status: 7): its disk is dead"]);
+        assert_eq!(
+            told,
+            ["node 1 has ended by itself (exit status: 7): its disk is dead"]
+        );
         node.start(Path::new("/bin/ls"), &[], &[]).await.unwrap();
         assert_eq!(node.ends_by_itself().await[..1], told);
         wait_ended(&node).await;

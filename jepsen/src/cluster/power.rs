@@ -22,7 +22,9 @@ pub(crate) struct Switch(File);
 impl Switch {
     /// Opens the root of a mounted file system.
     pub(crate) fn open(mount: &Path) -> anyhow::Result<Switch> {
-        Ok(Switch(File::open(mount).with_context(|| format!("open {}", mount.display()))?))
+        Ok(Switch(
+            File::open(mount).with_context(|| format!("open {}", mount.display()))?,
+        ))
     }
 
     /// Cuts.
@@ -30,7 +32,8 @@ impl Switch {
     pub(crate) fn cut(&self) -> anyhow::Result<()> {
         // SAFETY: the opcode is ext4's own and the kernel reads one u32 behind the pointer, which `Setter` gives it; other file systems
         // answer ENOTTY.
-        unsafe { ioctl(self.0.as_fd(), Setter::<SHUTDOWN, u32>::new(NO_LOG_FLUSH)) }.context("EXT4_IOC_SHUTDOWN")
+        unsafe { ioctl(self.0.as_fd(), Setter::<SHUTDOWN, u32>::new(NO_LOG_FLUSH)) }
+            .context("EXT4_IOC_SHUTDOWN")
     }
 }
 

@@ -18,11 +18,23 @@ pub(crate) async fn run<S: AsRef<OsStr>>(program: &str, arguments: &[S]) -> anyh
 }
 
 /// The same, with something on its standard input.
-pub(crate) async fn run_with<S: AsRef<OsStr>>(program: &str, arguments: &[S], input: &str) -> anyhow::Result<String> {
+pub(crate) async fn run_with<S: AsRef<OsStr>>(
+    program: &str,
+    arguments: &[S],
+    input: &str,
+) -> anyhow::Result<String> {
     let mut command = Command::new(program);
-    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    command
+        .args(arguments)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true);
     let line = || {
-        let words: Vec<_> = arguments.iter().map(|argument| argument.as_ref().to_string_lossy()).collect();
+        let words: Vec<_> = arguments
+            .iter()
+            .map(|argument| argument.as_ref().to_string_lossy())
+            .collect();
         format!("{program} {}", words.join(" "))
     };
     let mut child = command.spawn().with_context(line)?;
@@ -30,9 +42,17 @@ pub(crate) async fn run_with<S: AsRef<OsStr>>(program: &str, arguments: &[S], in
     // A command that does not read its input ends the pipe; its status tells whether that was right.
     let _ = stdin.write_all(input.as_bytes()).await;
     drop(stdin);
-    let output = timeout(COMMAND_TIMEOUT, child.wait_with_output()).await.with_context(line)?.with_context(line)?;
+    let output = timeout(COMMAND_TIMEOUT, child.wait_with_output())
+        .await
+        .with_context(line)?
+        .with_context(line)?;
     if !output.status.success() {
-        bail!("{}: {}: {}", line(), output.status, String::from_utf8_lossy(&output.stderr).trim());
+        bail!(
+            "{}: {}: {}",
+            line(),
+            output.status,
+            String::from_utf8_lossy(&output.stderr).trim()
+        );
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

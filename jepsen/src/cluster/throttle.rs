@@ -31,15 +31,24 @@ impl Throttle {
         let group = PathBuf::from(CONTROLLER).join(format!("raftgate-jepsen-{pid}-{}", node.id));
         std::fs::create_dir_all(&group).with_context(|| format!("make {}", group.display()))?;
         let throttle = Throttle { group, device };
-        throttle.write("blkio.throttle.write_iops_device", &format!("{} {writes_a_second}", throttle.device))?;
+        throttle.write(
+            "blkio.throttle.write_iops_device",
+            &format!("{} {writes_a_second}", throttle.device),
+        )?;
         throttle.write("cgroup.procs", &pid.to_string())?;
         Ok(throttle)
     }
 
     /// Writes that went through the limit.
     pub(crate) fn served(&self) -> u64 {
-        let text = std::fs::read_to_string(self.group.join("blkio.throttle.io_serviced")).unwrap_or_default();
-        let line = |line: &str| line.strip_prefix(&format!("{} Write ", self.device))?.trim().parse::<u64>().ok();
+        let text = std::fs::read_to_string(self.group.join("blkio.throttle.io_serviced"))
+            .unwrap_or_default();
+        let line = |line: &str| {
+            line.strip_prefix(&format!("{} Write ", self.device))?
+                .trim()
+                .parse::<u64>()
+                .ok()
+        };
         text.lines().find_map(line).unwrap_or(0)
     }
 
@@ -52,7 +61,8 @@ impl Throttle {
 impl Drop for Throttle {
     fn drop(&mut self) {
         // The process, if it still lives, goes back to where it came from; an empty group can be removed.
-        let processes = std::fs::read_to_string(self.group.join("cgroup.procs")).unwrap_or_default();
+        let processes =
+            std::fs::read_to_string(self.group.join("cgroup.procs")).unwrap_or_default();
         for pid in processes.lines() {
             let _ = std::fs::write(format!("{CONTROLLER}/cgroup.procs"), pid);
         }

@@ -28,7 +28,12 @@ pub(crate) enum Edn {
 impl Edn {
     /// A map with keywords as keys.
     pub(crate) fn map<const N: usize>(entries: [(&str, Edn); N]) -> Edn {
-        Edn::Map(entries.into_iter().map(|(name, value)| (Edn::keyword(name), value)).collect())
+        Edn::Map(
+            entries
+                .into_iter()
+                .map(|(name, value)| (Edn::keyword(name), value))
+                .collect(),
+        )
     }
 
     /// A keyword.

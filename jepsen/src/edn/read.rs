@@ -19,7 +19,11 @@ pub(crate) fn parse(text: &str) -> Result<Edn, Error> {
     let mut reader = Reader { text, at: 0 };
     let value = reader.value(0)?;
     reader.skip_blanks();
-    if reader.at < text.len() { Err(reader.error("more after the value")) } else { Ok(value) }
+    if reader.at < text.len() {
+        Err(reader.error("more after the value"))
+    } else {
+        Ok(value)
+    }
 }
 
 struct Reader<'a> {
@@ -29,7 +33,10 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn error(&self, problem: &'static str) -> Error {
-        Error { column: self.at + 1, problem }
+        Error {
+            column: self.at + 1,
+            problem,
+        }
     }
 
     fn peek(&self) -> Option<char> {
@@ -43,7 +50,10 @@ impl<'a> Reader<'a> {
     }
 
     fn skip_blanks(&mut self) {
-        while self.peek().is_some_and(|character| character.is_whitespace() || character == ',') {
+        while self
+            .peek()
+            .is_some_and(|character| character.is_whitespace() || character == ',')
+        {
             self.next();
         }
     }
@@ -62,9 +72,15 @@ impl<'a> Reader<'a> {
                 let mut items = self.sequence('}', depth)?.into_iter();
                 let mut entries = Vec::with_capacity(items.len() / 2);
                 while let Some(key) = items.next() {
-                    let value = items.next().ok_or(Error { column: begin + 1, problem: "a map has a key without a value" })?;
+                    let value = items.next().ok_or(Error {
+                        column: begin + 1,
+                        problem: "a map has a key without a value",
+                    })?;
                     if entries.iter().any(|(known, _)| *known == key) {
-                        return Err(Error { column: begin + 1, problem: "a map has a key twice" });
+                        return Err(Error {
+                            column: begin + 1,
+                            problem: "a map has a key twice",
+                        });
                     }
                     entries.push((key, value));
                 }
@@ -94,7 +110,10 @@ impl<'a> Reader<'a> {
         self.next();
         let mut text = String::new();
         loop {
-            match self.next().ok_or_else(|| self.error("a text is not closed"))? {
+            match self
+                .next()
+                .ok_or_else(|| self.error("a text is not closed"))?
+            {
                 '"' => return Ok(Edn::Text(text)),
                 '\\' => text.push(self.escape()?),
                 plain => text.push(plain),
@@ -110,8 +129,12 @@ impl<'a> Reader<'a> {
             Some('r') => Ok('\r'),
             Some('t') => Ok('\t'),
             Some('u') => {
-                let digits = self.text.get(self.at..self.at + 4).ok_or_else(|| self.error("\\u needs four digits"))?;
-                let code = u32::from_str_radix(digits, 16).map_err(|_| self.error("\\u needs four digits"))?;
+                let digits = self
+                    .text
+                    .get(self.at..self.at + 4)
+                    .ok_or_else(|| self.error("\\u needs four digits"))?;
+                let code = u32::from_str_radix(digits, 16)
+                    .map_err(|_| self.error("\\u needs four digits"))?;
                 self.at += 4;
                 char::from_u32(code).ok_or_else(|| self.error("\\u names no character"))
             }
@@ -121,12 +144,16 @@ impl<'a> Reader<'a> {
 
     fn atom(&mut self) -> Result<Edn, Error> {
         let begin = self.at;
-        while self.peek().is_some_and(|c| !c.is_whitespace() && !matches!(c, ',' | '[' | ']' | '{' | '}' | '(' | ')' | '"' | ';'))
-        {
+        while self.peek().is_some_and(|c| {
+            !c.is_whitespace() && !matches!(c, ',' | '[' | ']' | '{' | '}' | '(' | ')' | '"' | ';')
+        }) {
             self.next();
         }
         let word: &'a str = &self.text[begin..self.at];
-        let error = |problem| Error { column: begin + 1, problem };
+        let error = |problem| Error {
+            column: begin + 1,
+            problem,
+        };
         match word {
             "" => Err(error("a form that is not known")),
             "nil" => Ok(Edn::Nil),
@@ -146,7 +173,11 @@ impl<'a> Reader<'a> {
 
 fn number(word: &str) -> Option<Edn> {
     let digits = word.strip_suffix('N').unwrap_or(word);
-    if !digits.strip_prefix(['-', '+']).unwrap_or(digits).starts_with(|c: char| c.is_ascii_digit()) {
+    if !digits
+        .strip_prefix(['-', '+'])
+        .unwrap_or(digits)
+        .starts_with(|c: char| c.is_ascii_digit())
+    {
         return None;
     }
     match digits.parse() {
@@ -194,7 +225,11 @@ mod tests {
             ("\"\\ud800\"", 8),
             ("\"\\u00é\"", 4),
         ] {
-            assert_eq!(parse(text).map_err(|error| error.column), Err(column), "{text}");
+            assert_eq!(
+                parse(text).map_err(|error| error.column),
+                Err(column),
+                "{text}"
+            );
         }
         assert!(parse(&"[".repeat(100_000)).is_err());
     }

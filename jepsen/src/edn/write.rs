@@ -12,7 +12,9 @@ impl Display for Edn {
             Edn::Int(number) if i64::try_from(*number).is_ok() => write!(out, "{number}"),
             Edn::Int(number) => write!(out, "{number}N"),
             Edn::Float(number) if number.is_nan() => out.write_str("##NaN"),
-            Edn::Float(number) if number.is_infinite() => out.write_str(if *number > 0.0 { "##Inf" } else { "##-Inf" }),
+            Edn::Float(number) if number.is_infinite() => {
+                out.write_str(if *number > 0.0 { "##Inf" } else { "##-Inf" })
+            }
             Edn::Float(number) => write!(out, "{number:?}"),
             Edn::Text(text) => write_text(text, out),
             Edn::Keyword(name) => write!(out, ":{name}"),

@@ -67,7 +67,14 @@ impl<'a> Act<'a> {
     /// It has not begun.
     pub(crate) fn new(stage: &'a FaultContext, planned: Planned) -> Act<'a> {
         let rng = Rng::with_seed(planned.seed);
-        Act { stage, planned, rng, nodes: Vec::new(), claim: None, phase: Phase::Waiting }
+        Act {
+            stage,
+            planned,
+            rng,
+            nodes: Vec::new(),
+            claim: None,
+            phase: Phase::Waiting,
+        }
     }
 
     /// The cluster.
@@ -83,7 +90,12 @@ impl<'a> Act<'a> {
 
     /// Members in an order of this act's own.
     pub(crate) fn shuffled(&mut self, but: Option<u32>) -> Vec<u32> {
-        let mut members: Vec<u32> = self.cluster().members().into_iter().filter(|&id| Some(id) != but).collect();
+        let mut members: Vec<u32> = self
+            .cluster()
+            .members()
+            .into_iter()
+            .filter(|&id| Some(id) != but)
+            .collect();
         self.rng.shuffle(&mut members);
         members
     }
@@ -98,8 +110,11 @@ impl<'a> Act<'a> {
     /// Takes these nodes for itself: their processes and disks are this act's until it ends.
     pub(crate) fn claim(&mut self, nodes: Vec<u32>) -> Result<(), FaultError> {
         let claim = self.cluster().claims.take(&nodes);
-        self.claim =
-            Some(claim.map_err(|taken| FaultError::Missed(format!("node {taken} has another fault, or joins or leaves")))?);
+        self.claim = Some(claim.map_err(|taken| {
+            FaultError::Missed(format!(
+                "node {taken} has another fault, or joins or leaves"
+            ))
+        })?);
         self.nodes = nodes;
         Ok(())
     }
@@ -117,7 +132,10 @@ impl<'a> Act<'a> {
         if node.runs().await {
             return Ok(node.signal(signal).await?);
         }
-        Err(FaultError::Ended(format!("node {id} has ended by itself: {}", node.last_words())))
+        Err(FaultError::Ended(format!(
+            "node {id} has ended by itself: {}",
+            node.last_words()
+        )))
     }
 
     /// The first of its nodes that has ended by itself: then whatever went wrong with it is no failure of the suite.
@@ -215,30 +233,50 @@ impl<'a> Act<'a> {
             if !cluster.node(id).runs().await {
                 return Some(false);
             }
-            cluster.get(id, "/livez").await.or(cluster.get(id, "/v1/table").await).map(|_| true)
+            cluster
+                .get(id, "/livez")
+                .await
+                .or(cluster.get(id, "/v1/table").await)
+                .map(|_| true)
         });
         match alive.await {
             Some(true) => Ok(()),
             Some(false) => {
                 let words = cluster.node(id).last_words();
-                Err(FaultError::Ended(format!("node {id} ended by itself after its start: {words}")))
+                Err(FaultError::Ended(format!(
+                    "node {id} ended by itself after its start: {words}"
+                )))
             }
-            None => Err(FaultError::Product(format!("node {id} did not answer within {START_PATIENCE:?} of its start"))),
+            None => Err(FaultError::Product(format!(
+                "node {id} did not answer within {START_PATIENCE:?} of its start"
+            ))),
         }
     }
 
     fn record(&self, kind: Kind, heals: bool, detail: String, error: Option<String>) {
-        let op = Op::Fault { name: self.planned.fault.name().to_owned(), nodes: self.nodes.clone(), heals, detail };
+        let op = Op::Fault {
+            name: self.planned.fault.name().to_owned(),
+            nodes: self.nodes.clone(),
+            heals,
+            detail,
+        };
         let recorder = &self.stage.scene.recorder;
         match kind {
             Kind::Invoke => recorder.invoke(Process::Nemesis, None, op),
-            Kind::Ok | Kind::Fail | Kind::Info => recorder.end(Process::Nemesis, kind, None, op, error),
+            Kind::Ok | Kind::Fail | Kind::Info => {
+                recorder.end(Process::Nemesis, kind, None, op, error)
+            }
         }
     }
 }
 
 /// Waits until a node says that its control plane is ready; one that is not, or not before the time for faults is over, meets no fault.
-async fn ready(cluster: &Cluster, id: u32, patience: Duration, is_over: impl Fn() -> bool) -> Result<(), FaultError> {
+async fn ready(
+    cluster: &Cluster,
+    id: u32,
+    patience: Duration,
+    is_over: impl Fn() -> bool,
+) -> Result<(), FaultError> {
     let ready = wait_for(patience, || async {
         if is_over() {
             return Some(false);
@@ -247,8 +285,12 @@ async fn ready(cluster: &Cluster, id: u32, patience: Duration, is_over: impl Fn(
     });
     match ready.await {
         Some(true) => Ok(()),
-        Some(false) => Err(FaultError::Missed(format!("node {id} was not ready before the time for faults was over"))),
-        None => Err(FaultError::Missed(format!("node {id} was not ready within {patience:?}"))),
+        Some(false) => Err(FaultError::Missed(format!(
+            "node {id} was not ready before the time for faults was over"
+        ))),
+        None => Err(FaultError::Missed(format!(
+            "node {id} was not ready within {patience:?}"
+        ))),
     }
 }
 
@@ -269,7 +311,9 @@ mod tests {
             let (mut stream, _) = listener.accept().await.unwrap();
             status = left.next().copied().unwrap_or(status);
             let _ = stream.read(&mut [0; 4096]).await;
-            let text = format!("HTTP/1.1 {status} x\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{{}}");
+            let text = format!(
+                "HTTP/1.1 {status} x\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{{}}"
+            );
             let _ = stream.write_all(text.as_bytes()).await;
         }
     }
@@ -279,15 +323,22 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         for (statuses, is_ready) in [([503, 503, 200], true), ([503, 503, 503], false)] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let cluster = rehearsal::cluster(directory.path(), listener.local_addr().unwrap()).await;
-            let patience = if is_ready { Duration::from_secs(60) } else { Duration::from_millis(300) };
+            let cluster =
+                rehearsal::cluster(directory.path(), listener.local_addr().unwrap()).await;
+            let patience = if is_ready {
+                Duration::from_secs(60)
+            } else {
+                Duration::from_millis(300)
+            };
             let waited = tokio::select! {
                 waited = ready(&cluster, 1, patience, || false) => waited,
                 () = answer(listener, &statuses) => unreachable!("it answers for ever"),
             };
             match waited {
                 Ok(()) => assert!(is_ready),
-                Err(FaultError::Missed(why)) => assert!(!is_ready && why.contains("node 1 was not ready"), "{why}"),
+                Err(FaultError::Missed(why)) => {
+                    assert!(!is_ready && why.contains("node 1 was not ready"), "{why}")
+                }
                 Err(other) => panic!("{other}"),
             }
         }
@@ -310,8 +361,25 @@ mod tests {
         act.gave_up("late");
         let events = stage.scene.recorder.events();
         let kinds: Vec<Kind> = events.iter().map(|event| event.kind).collect();
-        assert_eq!(kinds, [Kind::Invoke, Kind::Fail, Kind::Invoke, Kind::Ok, Kind::Invoke, Kind::Ok]);
-        assert_eq!(events[1].error.as_deref(), Some("the cuts were 71 ms apart"));
-        assert!(events.iter().all(|event| matches!(&event.op, Op::Fault { nodes, .. } if *nodes == [1])));
+        assert_eq!(
+            kinds,
+            [
+                Kind::Invoke,
+                Kind::Fail,
+                Kind::Invoke,
+                Kind::Ok,
+                Kind::Invoke,
+                Kind::Ok
+            ]
+        );
+        assert_eq!(
+            events[1].error.as_deref(),
+            Some("the cuts were 71 ms apart")
+        );
+        assert!(
+            events
+                .iter()
+                .all(|event| matches!(&event.op, Op::Fault { nodes, .. } if *nodes == [1]))
+        );
     }
 }

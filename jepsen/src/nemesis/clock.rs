@@ -17,7 +17,8 @@ const PATIENCE: Duration = Duration::from_secs(5);
 pub(super) async fn jump(act: &mut Act<'_>) -> Result<(), FaultError> {
     let victims = victims(act).await?;
     act.claim(victims)?;
-    let seconds = act.rng.i64(JUMP_SECONDS.0..=JUMP_SECONDS.1) * if act.rng.bool() { 1 } else { -1 };
+    let seconds =
+        act.rng.i64(JUMP_SECONDS.0..=JUMP_SECONDS.1) * if act.rng.bool() { 1 } else { -1 };
     act.begin(format!("{seconds:+} s"));
     let (cluster, id) = (act.cluster(), act.nodes[0]);
     set(cluster, id, seconds)?;
@@ -29,10 +30,14 @@ pub(super) async fn jump(act: &mut Act<'_>) -> Result<(), FaultError> {
     }
     set(cluster, id, 0)?;
     if !seen {
-        return Err(FaultError::Missed("the node's tables have the true date".to_owned()));
+        return Err(FaultError::Missed(
+            "the node's tables have the true date".to_owned(),
+        ));
     }
     if !shows(cluster, id, 0).await {
-        return Err(FaultError::Missed("the node's tables have a false date still".to_owned()));
+        return Err(FaultError::Missed(
+            "the node's tables have a false date still".to_owned(),
+        ));
     }
     act.healed("");
     Ok(())
@@ -49,5 +54,12 @@ fn set(cluster: &Cluster, id: u32, seconds: i64) -> anyhow::Result<()> {
 /// Whether the node comes to date its tables so much off.
 async fn shows(cluster: &Cluster, id: u32, seconds: i64) -> bool {
     let near = |offset: i64| (offset - seconds).abs() <= TOLERANCE_SECONDS;
-    wait_for(PATIENCE, || async { cluster.clock_offset(id).await.filter(|&offset| near(offset)) }).await.is_some()
+    wait_for(PATIENCE, || async {
+        cluster
+            .clock_offset(id)
+            .await
+            .filter(|&offset| near(offset))
+    })
+    .await
+    .is_some()
 }

@@ -73,7 +73,9 @@ const POINTS: [(&str, Way); 23] = [
 pub(super) fn refusal(program: &Path) -> Option<String> {
     // One that cannot be read is another error, of its start.
     let bytes = std::fs::read(program).ok()?;
-    let holds = bytes.windows(BUILT.len()).any(|window| window == BUILT.as_bytes());
+    let holds = bytes
+        .windows(BUILT.len())
+        .any(|window| window == BUILT.as_bytes());
     (!holds).then(|| {
         let program = program.display();
         format!(
@@ -94,13 +96,27 @@ pub(super) async fn crash(act: &mut Act<'_>) -> Result<(), FaultError> {
         fall_behind(act, victim).await?;
     }
     act.kill(victim).await?;
-    let later = if way == Way::Work { act.rng.u32(..PASSINGS) } else { 0 };
-    let action = if later == 0 { "return".to_owned() } else { format!("{later}*off->return") };
+    let later = if way == Way::Work {
+        act.rng.u32(..PASSINGS)
+    } else {
+        0
+    };
+    let action = if later == 0 {
+        "return".to_owned()
+    } else {
+        format!("{later}*off->return")
+    };
     let cluster = act.cluster();
     let heard = cluster.node(victim).log_bytes();
-    cluster.start_armed(victim, &format!("{point}={action}")).await?;
+    cluster
+        .start_armed(victim, &format!("{point}={action}"))
+        .await?;
     let passed = pass(act, victim, way).await;
-    let ended = wait_for(PATIENCE, || async { (!cluster.node(victim).runs().await).then_some(()) }).await.is_some();
+    let ended = wait_for(PATIENCE, || async {
+        (!cluster.node(victim).runs().await).then_some(())
+    })
+    .await
+    .is_some();
     let said = cluster.node(victim).log_after(heard);
     if ended {
         cluster.node(victim).wait(DEATH_PATIENCE).await?;
@@ -116,14 +132,20 @@ pub(super) async fn crash(act: &mut Act<'_>) -> Result<(), FaultError> {
     let words = cluster.node(victim).last_words();
     act.start(victim).await?;
     if !said.contains(BUILT) {
-        return Err(FaultError::NotInjectable("this program was built without crash points".to_owned()));
+        return Err(FaultError::NotInjectable(
+            "this program was built without crash points".to_owned(),
+        ));
     }
     if ended && !at_point {
-        return Err(FaultError::Ended(format!("node {victim} ended by itself, not at {point}: {words}")));
+        return Err(FaultError::Ended(format!(
+            "node {victim} ended by itself, not at {point}: {words}"
+        )));
     }
     passed?;
     if !at_point {
-        return Err(FaultError::Missed(format!("{point} was not passed within {PATIENCE:?}")));
+        return Err(FaultError::Missed(format!(
+            "{point} was not passed within {PATIENCE:?}"
+        )));
     }
     act.healed("");
     Ok(())
@@ -136,7 +158,9 @@ async fn pass(act: &mut Act<'_>, victim: u32, way: Way) -> Result<(), FaultError
         let answers = cluster.get(victim, "/readyz/control").await.is_some();
         (answers || !cluster.node(victim).runs().await).then_some(())
     });
-    up.await.ok_or_else(|| FaultError::Missed(format!("node {victim} was not ready within {PATIENCE:?}")))?;
+    up.await.ok_or_else(|| {
+        FaultError::Missed(format!("node {victim} was not ready within {PATIENCE:?}"))
+    })?;
     match way {
         Way::Work | Way::Install => Ok(()),
         Way::Vote => {
@@ -161,10 +185,16 @@ async fn pass(act: &mut Act<'_>, victim: u32, way: Way) -> Result<(), FaultError
                 // A leader that has just come to it has no quorum that it knows of, and takes nothing.
                 act.hold_for(SETTLED).await;
                 // Writes on both sides of the cut: some stand in the node's log and nowhere else.
-                let (token, ()) = tokio::join!(isolate(cluster, victim), write_in_vain(cluster, victim));
+                let (token, ()) =
+                    tokio::join!(isolate(cluster, victim), write_in_vain(cluster, victim));
                 act.hold_for(CUT_OFF).await;
                 cluster.network.restore(token?).await?;
-                if wait_for(SETTLED, || async { (!cluster.node(victim).runs().await).then_some(()) }).await.is_some() {
+                if wait_for(SETTLED, || async {
+                    (!cluster.node(victim).runs().await).then_some(())
+                })
+                .await
+                .is_some()
+                {
                     break;
                 }
             }
@@ -174,10 +204,17 @@ async fn pass(act: &mut Act<'_>, victim: u32, way: Way) -> Result<(), FaultError
             let target = act.shuffled(Some(victim))[0];
             lead(act, target).await?;
             for change in ["demote", "promote"] {
-                let other = act.shuffled(Some(target)).into_iter().find(|&id| id != victim).unwrap_or(victim);
+                let other = act
+                    .shuffled(Some(target))
+                    .into_iter()
+                    .find(|&id| id != victim)
+                    .unwrap_or(victim);
                 let path = format!("/v1/cluster/members/{other}/{change}");
                 // The node that ends may be the one that would have answered.
-                let _ = act.cluster().call(target, Method::POST, &path, &json!({})).await;
+                let _ = act
+                    .cluster()
+                    .call(target, Method::POST, &path, &json!({}))
+                    .await;
             }
             Ok(())
         }
@@ -188,7 +225,8 @@ async fn write_in_vain(cluster: &Cluster, id: u32) {
     let nothing = json!({"endpoints": []});
     for number in 0..LOST_WRITES {
         let path = format!("/v1/services/of-a-lost-leader-{number}");
-        let _ = tokio::time::timeout(LOST_WRITE, cluster.call(id, Method::PUT, &path, &nothing)).await;
+        let _ =
+            tokio::time::timeout(LOST_WRITE, cluster.call(id, Method::PUT, &path, &nothing)).await;
     }
 }
 
@@ -200,11 +238,19 @@ async fn lead(act: &Act<'_>, id: u32) -> Result<(), FaultError> {
         if leader == id {
             return Some(());
         }
-        let _ = cluster.call(leader, Method::POST, "/v1/cluster/leader", &json!({"id": id})).await;
+        let _ = cluster
+            .call(
+                leader,
+                Method::POST,
+                "/v1/cluster/leader",
+                &json!({"id": id}),
+            )
+            .await;
         // A node that has ended at its point leads nobody.
         (!cluster.node(id).runs().await).then_some(())
     });
-    led.await.ok_or_else(|| FaultError::Missed(format!("node {id} did not lead within {PATIENCE:?}")))
+    led.await
+        .ok_or_else(|| FaultError::Missed(format!("node {id} did not lead within {PATIENCE:?}")))
 }
 
 /// Cuts the node off until the others have purged what it lacks.

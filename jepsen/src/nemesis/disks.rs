@@ -29,7 +29,9 @@ pub(super) async fn power_cut(act: &mut Act<'_>) -> Result<(), FaultError> {
             Some(apart) => act.missed(&apart),
         }
     }
-    cut_and_restart(act).await?.map_or(Ok(()), |apart| Err(FaultError::Missed(apart)))
+    cut_and_restart(act)
+        .await?
+        .map_or(Ok(()), |apart| Err(FaultError::Missed(apart)))
 }
 
 /// One try, after which all nodes run again. Gives why it was not one cut, where it was not.
@@ -40,8 +42,12 @@ async fn cut_and_restart(act: &mut Act<'_>) -> Result<Option<String>, FaultError
     for &id in &act.nodes {
         switches.push(cluster.node(id).disk.switch()?);
     }
-    let in_flight = wait_for(WRITE_PATIENCE, || async { Some(recorder.writes_in_flight()).filter(|&writes| writes > 0) }).await;
-    let in_flight = in_flight.ok_or_else(|| FaultError::Missed("no write was in flight".to_owned()))?;
+    let in_flight = wait_for(WRITE_PATIENCE, || async {
+        Some(recorder.writes_in_flight()).filter(|&writes| writes > 0)
+    })
+    .await;
+    let in_flight =
+        in_flight.ok_or_else(|| FaultError::Missed("no write was in flight".to_owned()))?;
     let spread = spread(&cut_all(switches)?);
     for &id in &act.nodes {
         act.signal(id, Signal::KILL).await?;
@@ -55,7 +61,10 @@ async fn cut_and_restart(act: &mut Act<'_>) -> Result<Option<String>, FaultError
     }
     let apart = apart(act.nodes.len(), spread);
     if alive.is_empty() && apart.is_none() {
-        act.took_effect(format!("spread {} us, {in_flight} writes in flight; disks dead, processes gone", spread.as_micros()));
+        act.took_effect(format!(
+            "spread {} us, {in_flight} writes in flight; disks dead, processes gone",
+            spread.as_micros()
+        ));
         act.hold().await;
         act.heal();
     }
@@ -65,7 +74,9 @@ async fn cut_and_restart(act: &mut Act<'_>) -> Result<Option<String>, FaultError
     }
     restart(act).await?;
     if !alive.is_empty() {
-        return Err(FaultError::Missed(format!("the disks of nodes {alive:?} still take writes")));
+        return Err(FaultError::Missed(format!(
+            "the disks of nodes {alive:?} still take writes"
+        )));
     }
     if apart.is_none() {
         act.healed("");
@@ -85,9 +96,14 @@ fn cut_all(switches: Vec<Switch>) -> anyhow::Result<Vec<Cut>> {
             let begin = Instant::now();
             switch.cut().map(|()| (begin, Instant::now()))
         };
-        let threads: Vec<_> = switches.into_iter().map(|switch| scope.spawn(move || cut(switch))).collect();
+        let threads: Vec<_> = switches
+            .into_iter()
+            .map(|switch| scope.spawn(move || cut(switch)))
+            .collect();
         let join = |thread: std::thread::ScopedJoinHandle<'_, anyhow::Result<Cut>>| {
-            thread.join().map_err(|_| anyhow::anyhow!("a thread that cuts the power panicked"))?
+            thread
+                .join()
+                .map_err(|_| anyhow::anyhow!("a thread that cuts the power panicked"))?
         };
         threads.into_iter().map(join).collect()
     })
@@ -95,14 +111,24 @@ fn cut_all(switches: Vec<Switch>) -> anyhow::Result<Vec<Cut>> {
 
 /// The longest time that may have passed between two of the cuts, by the threads that made them: whoever waits for them may itself be late.
 fn spread(cuts: &[Cut]) -> Duration {
-    let (first, last) = (cuts.iter().map(|(begin, _)| *begin).min(), cuts.iter().map(|(_, end)| *end).max());
-    first.zip(last).map_or(Duration::ZERO, |(first, last)| last - first)
+    let (first, last) = (
+        cuts.iter().map(|(begin, _)| *begin).min(),
+        cuts.iter().map(|(_, end)| *end).max(),
+    );
+    first
+        .zip(last)
+        .map_or(Duration::ZERO, |(first, last)| last - first)
 }
 
 /// Why these cuts were not one of several nodes, where they were not.
 fn apart(nodes: usize, spread: Duration) -> Option<String> {
-    (nodes > 1 && spread > SPREAD_MAX)
-        .then(|| format!("the cuts were {} ms apart, more than {} ms", spread.as_millis(), SPREAD_MAX.as_millis()))
+    (nodes > 1 && spread > SPREAD_MAX).then(|| {
+        format!(
+            "the cuts were {} ms apart, more than {} ms",
+            spread.as_millis(),
+            SPREAD_MAX.as_millis()
+        )
+    })
 }
 
 /// Fills a disk; later frees it and restarts the node.
@@ -118,13 +144,18 @@ pub(super) async fn fill(act: &mut Act<'_>) -> Result<(), FaultError> {
         act.hold().await;
         act.heal();
     }
-    let failed = cluster.get(id, "/v1/cluster").await.map(|status| !status["storageFailed"].is_null());
+    let failed = cluster
+        .get(id, "/v1/cluster")
+        .await
+        .map(|status| !status["storageFailed"].is_null());
     disk.empty()?;
     filled?;
     // Its storage has failed for as long as the process lives.
     act.kill(id).await?;
     act.start(id).await?;
-    act.healed(format!("freed and restarted; the node had said that its storage failed: {failed:?}"));
+    act.healed(format!(
+        "freed and restarted; the node had said that its storage failed: {failed:?}"
+    ));
     Ok(())
 }
 
@@ -144,7 +175,9 @@ pub(super) async fn freeze(act: &mut Act<'_>) -> Result<(), FaultError> {
     disk.thaw().await?;
     frozen?;
     if !is_frozen {
-        return Err(FaultError::Missed("the file system was not frozen".to_owned()));
+        return Err(FaultError::Missed(
+            "the file system was not frozen".to_owned(),
+        ));
     }
     act.healed("");
     Ok(())
@@ -157,7 +190,10 @@ pub(super) async fn slow(act: &mut Act<'_>) -> Result<(), FaultError> {
     let rate = act.rng.u32(SLOW_WRITES_A_SECOND.0..=SLOW_WRITES_A_SECOND.1);
     act.begin(format!("{rate} writes a second"));
     let throttle = Throttle::limit(act.cluster().node(act.nodes[0]), rate).await?;
-    let served = wait_for(WRITE_PATIENCE, || async { Some(throttle.served()).filter(|&served| served > 0) }).await;
+    let served = wait_for(WRITE_PATIENCE, || async {
+        Some(throttle.served()).filter(|&served| served > 0)
+    })
+    .await;
     if served.is_none() {
         return Err(FaultError::Missed("no write came to the limit".to_owned()));
     }
@@ -177,7 +213,12 @@ mod tests {
     #[test]
     fn cuts_that_are_too_far_apart_are_not_one() {
         let start = Instant::now();
-        let cut = |begin, end| (start + Duration::from_millis(begin), start + Duration::from_millis(end));
+        let cut = |begin, end| {
+            (
+                start + Duration::from_millis(begin),
+                start + Duration::from_millis(end),
+            )
+        };
         for (cuts, apart_ms) in [
             (vec![cut(0, 3), cut(1, 50), cut(2, 9)], None),
             (vec![cut(0, 3), cut(48, 51)], Some(51)),
@@ -186,7 +227,8 @@ mod tests {
             // One alone is a cut however long it takes.
             (vec![cut(0, 400)], None),
         ] {
-            let told = apart_ms.map(|ms: u64| format!("the cuts were {ms} ms apart, more than 50 ms"));
+            let told =
+                apart_ms.map(|ms: u64| format!("the cuts were {ms} ms apart, more than 50 ms"));
             assert_eq!(apart(cuts.len(), spread(&cuts)), told);
         }
     }

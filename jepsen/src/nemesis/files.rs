@@ -67,7 +67,9 @@ pub(super) async fn wipe(act: &mut Act<'_>) -> Result<(), FaultError> {
     restore(&kept, &node.data()).await?;
     act.start(id).await?;
     if took_part {
-        return Err(FaultError::Product(format!("node {id} took part under its old id although its data was gone")));
+        return Err(FaultError::Product(format!(
+            "node {id} took part under its old id although its data was gone"
+        )));
     }
     if !refused {
         return Err(FaultError::Product(format!(
@@ -89,7 +91,9 @@ async fn refuses(act: &Act<'_>, id: u32) -> Result<bool, FaultError> {
     });
     match seen.await {
         Some(true) => match cluster.node(id).wait(START_PATIENCE).await? {
-            Some(0) => Err(FaultError::Product(format!("node {id} ended with status 0 instead of an error"))),
+            Some(0) => Err(FaultError::Product(format!(
+                "node {id} ended with status 0 instead of an error"
+            ))),
             _ => Ok(true),
         },
         _ => Ok(false),
@@ -124,10 +128,16 @@ fn damage(data: &Path, rng: &mut Rng) -> anyhow::Result<String> {
     // It is written for people, and never read again.
     files.retain(|path| path.file_name().is_none_or(|name| name != "addresses.json"));
     files.sort();
-    let path = rng.choice(files).context("a data directory without files")?;
+    let path = rng
+        .choice(files)
+        .context("a data directory without files")?;
     let length = fs::metadata(&path)?.len();
     let file = File::options().read(true).write(true).open(&path)?;
-    let name = path.strip_prefix(data).unwrap_or(&path).display().to_string();
+    let name = path
+        .strip_prefix(data)
+        .unwrap_or(&path)
+        .display()
+        .to_string();
     let told = match rng.u32(..3) {
         0 => {
             let lost = rng.u64(1..=length.min(TORN_BYTES_MAX));
@@ -182,7 +192,10 @@ mod tests {
             }
             fs::write(directory.path().join("empty"), b"").unwrap();
             told.push(damage(directory.path(), &mut Rng::with_seed(seed % 6)).unwrap());
-            let changed = ["a", "log/b"].iter().filter(|name| fs::read(directory.path().join(name)).unwrap() != before).count();
+            let changed = ["a", "log/b"]
+                .iter()
+                .filter(|name| fs::read(directory.path().join(name)).unwrap() != before)
+                .count();
             assert_eq!(changed, 1, "{}", told[told.len() - 1]);
         }
         assert_eq!(told[..6], told[6..]);

@@ -25,29 +25,53 @@ const GROWTH_MAX_KIB: u64 = 128 * 1024;
 pub(super) async fn change(act: &mut Act<'_>) -> Result<(), FaultError> {
     let cluster = act.cluster();
     act.nodes = cluster.members();
-    let Some(&through) = act.shuffled(None).first() else { return Err(FaultError::Missed("no members".to_owned())) };
+    let Some(&through) = act.shuffled(None).first() else {
+        return Err(FaultError::Missed("no members".to_owned()));
+    };
     let put = transaction("put");
-    act.begin(format!("{ROUTES} routes in one transaction of {} bytes, through node {through}", put.to_string().len()));
+    act.begin(format!(
+        "{ROUTES} routes in one transaction of {} bytes, through node {through}",
+        put.to_string().len()
+    ));
     let before = resident(cluster).await?;
     let others = routes(cluster, through).await.unwrap_or_default();
     let mut peak = before.clone();
-    let made = watched(cluster, &mut peak, apply(cluster, through, &put, |count| count >= u64::from(ROUTES))).await;
+    let made = watched(
+        cluster,
+        &mut peak,
+        apply(cluster, through, &put, |count| count >= u64::from(ROUTES)),
+    )
+    .await;
     if let Ok(took) = &made {
-        act.took_effect(format!("{others} routes before; all members serve {ROUTES} more after {} ms", took.as_millis()));
+        act.took_effect(format!(
+            "{others} routes before; all members serve {ROUTES} more after {} ms",
+            took.as_millis()
+        ));
         act.hold().await;
         act.heal();
     }
     // An unknown outcome may have made them.
-    let removed =
-        watched(cluster, &mut peak, apply(cluster, through, &transaction("delete"), |count| count < u64::from(ROUTES))).await;
+    let removed = watched(
+        cluster,
+        &mut peak,
+        apply(cluster, through, &transaction("delete"), |count| {
+            count < u64::from(ROUTES)
+        }),
+    )
+    .await;
     made?;
     let took = removed?;
     let growths = growths(&before, &peak);
     if let Some((id, growth)) = growths.iter().find(|(_, growth)| **growth > GROWTH_MAX_KIB) {
         let (growth, most) = (growth / 1024, GROWTH_MAX_KIB / 1024);
-        return Err(FaultError::Product(format!("the memory of node {id} grew by {growth} MiB, more than {most} MiB")));
+        return Err(FaultError::Product(format!(
+            "the memory of node {id} grew by {growth} MiB, more than {most} MiB"
+        )));
     }
-    act.healed(format!("removed after {} ms; KiB resident before {before:?}, growth at most {growths:?}", took.as_millis()));
+    act.healed(format!(
+        "removed after {} ms; KiB resident before {before:?}, growth at most {growths:?}",
+        took.as_millis()
+    ));
     Ok(())
 }
 
@@ -76,15 +100,28 @@ async fn apply(
     is_there: impl Fn(u64) -> bool,
 ) -> Result<Duration, FaultError> {
     let began = Instant::now();
-    let called = cluster.call_within(through, Method::POST, "/v1/transactions", transaction, CALL_PATIENCE).await;
+    let called = cluster
+        .call_within(
+            through,
+            Method::POST,
+            "/v1/transactions",
+            transaction,
+            CALL_PATIENCE,
+        )
+        .await;
     let (status, body) = called.map_err(|error| FaultError::Missed(format!("{error:#}")))?;
     if !(200..300).contains(&status) {
         return Err(FaultError::Missed(format!("{status}: {}", body["detail"])));
     }
     for id in cluster.members() {
-        let live = wait_for(LIVE_PATIENCE, || async { routes(cluster, id).await.filter(|&count| is_there(count)) }).await;
+        let live = wait_for(LIVE_PATIENCE, || async {
+            routes(cluster, id).await.filter(|&count| is_there(count))
+        })
+        .await;
         if live.is_none() {
-            return Err(FaultError::Product(format!("node {id} does not serve the change {LIVE_PATIENCE:?} after it was made")));
+            return Err(FaultError::Product(format!(
+                "node {id} does not serve the change {LIVE_PATIENCE:?} after it was made"
+            )));
         }
     }
     Ok(began.elapsed())
@@ -96,7 +133,11 @@ async fn routes(cluster: &Cluster, id: u32) -> Option<u64> {
 }
 
 /// Keeps each node's most resident memory while something is done.
-async fn watched<T>(cluster: &Cluster, peak: &mut BTreeMap<u32, u64>, work: impl Future<Output = T>) -> T {
+async fn watched<T>(
+    cluster: &Cluster,
+    peak: &mut BTreeMap<u32, u64>,
+    work: impl Future<Output = T>,
+) -> T {
     let mut work = std::pin::pin!(work);
     loop {
         match tokio::time::timeout(SAMPLE_INTERVAL, work.as_mut()).await {
@@ -115,20 +156,42 @@ async fn watched<T>(cluster: &Cluster, peak: &mut BTreeMap<u32, u64>, work: impl
 async fn resident(cluster: &Cluster) -> anyhow::Result<BTreeMap<u32, u64>> {
     let mut found = BTreeMap::new();
     for id in cluster.members() {
-        let Some(pid) = cluster.node(id).pid().await else { continue };
+        let Some(pid) = cluster.node(id).pid().await else {
+            continue;
+        };
         let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
         let resident = resident_kib(&status);
-        found.insert(id, resident.ok_or_else(|| anyhow::anyhow!("/proc/{pid}/status does not tell the resident memory"))?);
+        found.insert(
+            id,
+            resident.ok_or_else(|| {
+                anyhow::anyhow!("/proc/{pid}/status does not tell the resident memory")
+            })?,
+        );
     }
     Ok(found)
 }
 
 fn resident_kib(status: &str) -> Option<u64> {
-    status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix("kB")?.trim().parse().ok())
+    status.lines().find_map(|line| {
+        line.strip_prefix("VmRSS:")?
+            .trim()
+            .strip_suffix("kB")?
+            .trim()
+            .parse()
+            .ok()
+    })
 }
 
 fn growths(before: &BTreeMap<u32, u64>, peak: &BTreeMap<u32, u64>) -> BTreeMap<u32, u64> {
-    before.iter().map(|(id, kib)| (*id, peak.get(id).map_or(0, |most| most.saturating_sub(*kib)))).collect()
+    before
+        .iter()
+        .map(|(id, kib)| {
+            (
+                *id,
+                peak.get(id).map_or(0, |most| most.saturating_sub(*kib)),
+            )
+        })
+        .collect()
 }
 
 #[cfg(test)]
@@ -145,9 +208,18 @@ mod tests {
 
     #[test]
     fn memory_is_read_and_its_growth_is_of_the_peak() {
-        assert_eq!(resident_kib("Name:\tx\nVmHWM:\t  99 kB\nVmRSS:\t   1234 kB\n"), Some(1234));
+        assert_eq!(
+            resident_kib("Name:\tx\nVmHWM:\t  99 kB\nVmRSS:\t   1234 kB\n"),
+            Some(1234)
+        );
         assert_eq!(resident_kib("Name:\tx\n"), None);
-        let (before, peak) = (BTreeMap::from([(1, 100), (2, 100), (3, 100)]), BTreeMap::from([(1, 150), (2, 90)]));
-        assert_eq!(growths(&before, &peak), BTreeMap::from([(1, 50), (2, 0), (3, 0)]));
+        let (before, peak) = (
+            BTreeMap::from([(1, 100), (2, 100), (3, 100)]),
+            BTreeMap::from([(1, 150), (2, 90)]),
+        );
+        assert_eq!(
+            growths(&before, &peak),
+            BTreeMap::from([(1, 50), (2, 0), (3, 0)])
+        );
     }
 }

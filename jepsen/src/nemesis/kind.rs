@@ -114,7 +114,10 @@ pub(crate) const NONE: &str = "none";
 impl Fault {
     /// By its name.
     pub(crate) fn by_name(name: &str) -> Option<Fault> {
-        Fault::ALL.iter().copied().find(|fault| fault.name() == name)
+        Fault::ALL
+            .iter()
+            .copied()
+            .find(|fault| fault.name() == name)
     }
 
     /// Those that `mix` chooses from: quick to begin and to heal, and together a test of everything.
@@ -138,7 +141,10 @@ impl Fault {
 
     /// Whether it is done to connections, by proxies, and not to packets: then nodes have loopback addresses.
     pub(crate) fn is_of_connections(self) -> bool {
-        matches!(self, Fault::Delay | Fault::SlowLink | Fault::CutMidFrame | Fault::HalfOpen)
+        matches!(
+            self,
+            Fault::Delay | Fault::SlowLink | Fault::CutMidFrame | Fault::HalfOpen
+        )
     }
 
     /// How long it lasts, by a draw between 0 and 1.

@@ -18,18 +18,37 @@ pub(super) async fn transfer(act: &mut Act<'_>) -> Result<(), FaultError> {
     act.begin(format!("from node {leader} to node {target}"));
     let cluster = act.cluster();
     let began = Instant::now();
-    let called = cluster.call(leader, Method::POST, "/v1/cluster/leader", &json!({"id": target})).await;
+    let called = cluster
+        .call(
+            leader,
+            Method::POST,
+            "/v1/cluster/leader",
+            &json!({"id": target}),
+        )
+        .await;
     let (status, body) = called.map_err(|error| FaultError::Missed(format!("{error:#}")))?;
     match status {
         200..300 => {}
-        404 | 405 | 501 => return Err(FaultError::NotInjectable("this build has no membership API".to_owned())),
+        404 | 405 | 501 => {
+            return Err(FaultError::NotInjectable(
+                "this build has no membership API".to_owned(),
+            ));
+        }
         _ => return Err(FaultError::Missed(format!("{status}: {}", body["detail"]))),
     }
-    let leads = wait_for(PATIENCE, || async { cluster.leader().await.filter(|&now| now == target) }).await;
+    let leads = wait_for(PATIENCE, || async {
+        cluster.leader().await.filter(|&now| now == target)
+    })
+    .await;
     if leads.is_none() {
-        return Err(FaultError::Missed(format!("node {target} did not lead within {PATIENCE:?}")));
+        return Err(FaultError::Missed(format!(
+            "node {target} did not lead within {PATIENCE:?}"
+        )));
     }
-    act.took_effect(format!("node {target} leads after {} ms", began.elapsed().as_millis()));
+    act.took_effect(format!(
+        "node {target} leads after {} ms",
+        began.elapsed().as_millis()
+    ));
     act.hold().await;
     act.heal();
     act.healed("");

@@ -95,10 +95,14 @@ async fn play_one(stage: &FaultContext, planned: Planned) -> anyhow::Result<()> 
     let mut act = Act::new(stage, planned);
     let act = &mut act;
     let played = match planned.fault {
-        Fault::KillFollower | Fault::KillLeader | Fault::KillMajority | Fault::KillAll => processes::kill(act).await,
+        Fault::KillFollower | Fault::KillLeader | Fault::KillMajority | Fault::KillAll => {
+            processes::kill(act).await
+        }
         Fault::CrashPoint => crash::crash(act).await,
         Fault::RestartLeader => processes::restart_leader(act).await,
-        Fault::PauseFollower | Fault::PauseLeader | Fault::PauseMajority => processes::pause(act).await,
+        Fault::PauseFollower | Fault::PauseLeader | Fault::PauseMajority => {
+            processes::pause(act).await
+        }
         Fault::RollingRestart => processes::rolling_restart(act).await,
         Fault::RollingUpgrade => processes::rolling_upgrade(act).await,
         Fault::PartitionLeaderMinority
@@ -112,7 +116,9 @@ async fn play_one(stage: &FaultContext, planned: Planned) -> anyhow::Result<()> 
         | Fault::CutMidFrame
         | Fault::HalfOpen => splits::split(act).await,
         Fault::PartitionFlapping => splits::flap(act).await,
-        Fault::PowerCutOne | Fault::PowerCutMajority | Fault::PowerCutAll => disks::power_cut(act).await,
+        Fault::PowerCutOne | Fault::PowerCutMajority | Fault::PowerCutAll => {
+            disks::power_cut(act).await
+        }
         Fault::DiskFull => disks::fill(act).await,
         Fault::StuckDisk => disks::freeze(act).await,
         Fault::SlowDisk => disks::slow(act).await,

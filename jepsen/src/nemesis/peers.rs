@@ -18,30 +18,56 @@ pub(super) async fn swap(act: &mut Act<'_>) -> Result<(), FaultError> {
     // What the leader sends goes the wrong way: no other node has so much to say.
     let sender = act.leader().await?;
     let met: Vec<u32> = act.shuffled(Some(sender)).into_iter().take(2).collect();
-    let &[one, other] = met.as_slice() else { return Err(FaultError::Missed("fewer than three members".to_owned())) };
+    let &[one, other] = met.as_slice() else {
+        return Err(FaultError::Missed("fewer than three members".to_owned()));
+    };
     act.nodes = vec![sender, one, other];
-    act.begin(format!("the peer addresses of nodes {one} and {other} are swapped for node {sender}"));
-    let (clusters, before) = (ids(cluster, &act.nodes).await, refusals(cluster, &met).await);
-    cluster.network.direct(sender, (one, other), Direction::Reset).await?;
+    act.begin(format!(
+        "the peer addresses of nodes {one} and {other} are swapped for node {sender}"
+    ));
+    let (clusters, before) = (
+        ids(cluster, &act.nodes).await,
+        refusals(cluster, &met).await,
+    );
+    cluster
+        .network
+        .direct(sender, (one, other), Direction::Reset)
+        .await?;
     act.hold_for(RESET_TIME).await;
-    cluster.network.direct(sender, (one, other), Direction::Swapped).await?;
-    let refused =
-        wait_for(REFUSAL_PATIENCE, || async { Some(refusals(cluster, &met).await).filter(|now| all_grew(&before, now)) });
+    cluster
+        .network
+        .direct(sender, (one, other), Direction::Swapped)
+        .await?;
+    let refused = wait_for(REFUSAL_PATIENCE, || async {
+        Some(refusals(cluster, &met).await).filter(|now| all_grew(&before, now))
+    });
     let refused = refused.await;
     if let Some(now) = &refused {
-        act.took_effect(format!("nodes {met:?} refused messages for each other: {before:?} before, {now:?} now"));
+        act.took_effect(format!(
+            "nodes {met:?} refused messages for each other: {before:?} before, {now:?} now"
+        ));
         act.hold().await;
         act.heal();
     }
-    cluster.network.direct(sender, (one, other), Direction::Reset).await?;
+    cluster
+        .network
+        .direct(sender, (one, other), Direction::Reset)
+        .await?;
     tokio::time::sleep(RESET_TIME).await;
-    cluster.network.direct(sender, (one, other), Direction::Right).await?;
+    cluster
+        .network
+        .direct(sender, (one, other), Direction::Right)
+        .await?;
     if refused.is_none() {
-        return Err(FaultError::Missed(format!("nodes {met:?} counted no refusal: {before:?}")));
+        return Err(FaultError::Missed(format!(
+            "nodes {met:?} counted no refusal: {before:?}"
+        )));
     }
     let after = ids(cluster, &act.nodes).await;
     if after != clusters {
-        return Err(FaultError::Product(format!("ids and members were {clusters:?}, and are {after:?} after swapped addresses")));
+        return Err(FaultError::Product(format!(
+            "ids and members were {clusters:?}, and are {after:?} after swapped addresses"
+        )));
     }
     act.healed("each has its own address again; clusters and members are what they were");
     Ok(())
@@ -65,11 +91,23 @@ fn all_grew(before: &[f64], now: &[f64]) -> bool {
 async fn ids(cluster: &Cluster, nodes: &[u32]) -> Vec<String> {
     let mut known = Vec::new();
     for &id in nodes {
-        let status = wait_for(REFUSAL_PATIENCE, || cluster.get(id, "/v1/cluster")).await.unwrap_or_default();
+        let status = wait_for(REFUSAL_PATIENCE, || cluster.get(id, "/v1/cluster"))
+            .await
+            .unwrap_or_default();
         let members = status["members"].as_array().into_iter().flatten();
-        let members: Vec<String> =
-            members.map(|member| format!("{} {} {}", member["id"], member["role"], member["peerAddress"])).collect();
-        known.push(format!("node {id} of {}: {}", status["clusterId"], members.join(", ")));
+        let members: Vec<String> = members
+            .map(|member| {
+                format!(
+                    "{} {} {}",
+                    member["id"], member["role"], member["peerAddress"]
+                )
+            })
+            .collect();
+        known.push(format!(
+            "node {id} of {}: {}",
+            status["clusterId"],
+            members.join(", ")
+        ));
     }
     known
 }

@@ -30,7 +30,12 @@ pub(crate) struct Plan {
 
 impl Plan {
     /// The plan for these names. An error names the one that does not exist.
-    pub(crate) fn new(nemeses: &[String], seed: u64, length: Duration, usable: impl Fn(Fault) -> bool) -> anyhow::Result<Plan> {
+    pub(crate) fn new(
+        nemeses: &[String],
+        seed: u64,
+        length: Duration,
+        usable: impl Fn(Fault) -> bool,
+    ) -> anyhow::Result<Plan> {
         let mut rng = Rng::with_seed(seed ^ 0x6E65_6D65_7369_7300);
         let mut named = Vec::new();
         let mut lanes = Vec::new();
@@ -38,7 +43,11 @@ impl Plan {
             match name.as_str() {
                 NONE => {}
                 MIX => {
-                    let mixable: Vec<Fault> = Fault::MIXABLE.iter().copied().filter(|&fault| usable(fault)).collect();
+                    let mixable: Vec<Fault> = Fault::MIXABLE
+                        .iter()
+                        .copied()
+                        .filter(|&fault| usable(fault))
+                        .collect();
                     let count = rng.usize(2..=4);
                     lanes.extend((0..count).map(|_| lane(&mut rng, &mixable, length, false)));
                 }
@@ -63,8 +72,15 @@ fn lane(rng: &mut Rng, faults: &[Fault], length: Duration, each_first: bool) -> 
     let mut at = quiet(rng);
     loop {
         let first = faults.get(lane.len()).copied().filter(|_| each_first);
-        let Some(fault) = first.or_else(|| rng.choice(faults.iter().copied())) else { return lane };
-        let planned = Planned { fault, at, length: fault.length(rng.f64()), seed: rng.u64(..) };
+        let Some(fault) = first.or_else(|| rng.choice(faults.iter().copied())) else {
+            return lane;
+        };
+        let planned = Planned {
+            fault,
+            at,
+            length: fault.length(rng.f64()),
+            seed: rng.u64(..),
+        };
         if at + TAIL > length {
             return lane;
         }
@@ -84,7 +100,11 @@ mod tests {
 
     #[test]
     fn a_seed_makes_a_plan_and_another_seed_another() {
-        for names in [&["mix"][..], &["kill-leader", "pause-leader"], &["mix", "loss"]] {
+        for names in [
+            &["mix"][..],
+            &["kill-leader", "pause-leader"],
+            &["mix", "loss"],
+        ] {
             assert_eq!(plan(names, 42), plan(names, 42));
             assert_ne!(plan(names, 42), plan(names, 43));
         }
@@ -93,10 +113,22 @@ mod tests {
     #[test]
     fn every_named_fault_comes_once_before_any_comes_again() {
         let plan = plan(&["kill-leader", "loss", "pause-leader"], 1);
-        let faults: Vec<Fault> = plan.lanes[0].iter().map(|planned| planned.fault).take(3).collect();
+        let faults: Vec<Fault> = plan.lanes[0]
+            .iter()
+            .map(|planned| planned.fault)
+            .take(3)
+            .collect();
         assert_eq!(faults, [Fault::KillLeader, Fault::Loss, Fault::PauseLeader]);
-        assert!(plan.lanes[0].windows(2).all(|pair| pair[0].at + pair[0].length < pair[1].at));
-        assert!(plan.lanes[0].iter().all(|planned| planned.at < Duration::from_secs(57)));
+        assert!(
+            plan.lanes[0]
+                .windows(2)
+                .all(|pair| pair[0].at + pair[0].length < pair[1].at)
+        );
+        assert!(
+            plan.lanes[0]
+                .iter()
+                .all(|planned| planned.at < Duration::from_secs(57))
+        );
     }
 
     #[test]
@@ -109,7 +141,15 @@ mod tests {
 
     #[test]
     fn an_unknown_name_is_an_error_and_what_cannot_be_used_is_left_out() {
-        assert!(Plan::new(&["kill-nobody".to_owned()], 1, Duration::from_secs(9), |_| true).is_err());
+        assert!(
+            Plan::new(
+                &["kill-nobody".to_owned()],
+                1,
+                Duration::from_secs(9),
+                |_| true
+            )
+            .is_err()
+        );
         let none = Plan::new(&["loss".to_owned()], 1, Duration::from_secs(60), |_| false).unwrap();
         assert!(none.lanes.is_empty());
     }

@@ -71,13 +71,20 @@ pub(super) async fn restart_leader(act: &mut Act<'_>) -> Result<(), FaultError> 
     act.claim(victims)?;
     act.begin("SIGKILL while writes are in flight, and a start at once");
     let (cluster, id, recorder) = (act.cluster(), act.nodes[0], &act.stage.scene.recorder);
-    let in_flight = wait_for(WRITE_PATIENCE, || async { Some(recorder.writes_in_flight()).filter(|&writes| writes > 0) }).await;
-    let in_flight = in_flight.ok_or_else(|| FaultError::Missed("no write was in flight".to_owned()))?;
+    let in_flight = wait_for(WRITE_PATIENCE, || async {
+        Some(recorder.writes_in_flight()).filter(|&writes| writes > 0)
+    })
+    .await;
+    let in_flight =
+        in_flight.ok_or_else(|| FaultError::Missed("no write was in flight".to_owned()))?;
     act.kill(id).await?;
     let gone = Instant::now();
     cluster.start(id).await?;
     act.wait_alive(id).await?;
-    act.took_effect(format!("{in_flight} writes in flight; it answered again after {} ms", gone.elapsed().as_millis()));
+    act.took_effect(format!(
+        "{in_flight} writes in flight; it answered again after {} ms",
+        gone.elapsed().as_millis()
+    ));
     act.heal();
     act.healed("");
     act.hold().await;
@@ -88,7 +95,9 @@ async fn refuses_connections(act: &Act<'_>, id: u32) -> Result<(), FaultError> {
     let address = act.cluster().node(id).admin;
     match timeout(SIGNAL_PATIENCE, TcpStream::connect(address)).await {
         Ok(Err(_)) => Ok(()),
-        _ => Err(FaultError::Missed(format!("somebody still listens for node {id} at {address}"))),
+        _ => Err(FaultError::Missed(format!(
+            "somebody still listens for node {id} at {address}"
+        ))),
     }
 }
 
@@ -140,8 +149,10 @@ pub(super) async fn rolling_restart(act: &mut Act<'_>) -> Result<(), FaultError>
 /// The same with another program, and later back.
 pub(super) async fn rolling_upgrade(act: &mut Act<'_>) -> Result<(), FaultError> {
     let settings = &act.cluster().settings;
-    let other =
-        settings.other_binary.as_deref().ok_or_else(|| FaultError::NotInjectable("there is no other build".to_owned()))?;
+    let other = settings
+        .other_binary
+        .as_deref()
+        .ok_or_else(|| FaultError::NotInjectable("there is no other build".to_owned()))?;
     let order = act.shuffled(None);
     act.claim(order)?;
     act.begin("SIGTERM, one by one, and another build");
@@ -159,7 +170,10 @@ pub(super) async fn rolling_upgrade(act: &mut Act<'_>) -> Result<(), FaultError>
 /// All members serve one table of one digest.
 async fn one_table(act: &Act<'_>) -> Result<(), FaultError> {
     // Under writes their revisions differ at most looks, and agree at some.
-    act.cluster().wait_recovered(READY_PATIENCE).await.map_err(FaultError::Product)
+    act.cluster()
+        .wait_recovered(READY_PATIENCE)
+        .await
+        .map_err(FaultError::Product)
 }
 
 /// Restarts each node of the act as this program. Gives when each was down.
@@ -175,7 +189,11 @@ async fn restart_one_by_one(act: &Act<'_>, program: &Path) -> Result<String, Fau
         let stopped = began.elapsed();
         match code {
             Ok(Some(0)) => {}
-            Ok(code) => return Err(FaultError::Product(format!("node {id} ended with {code:?} after SIGTERM"))),
+            Ok(code) => {
+                return Err(FaultError::Product(format!(
+                    "node {id} ended with {code:?} after SIGTERM"
+                )));
+            }
             Err(error) => {
                 act.kill(id).await?;
                 act.start(id).await?;
@@ -187,13 +205,26 @@ async fn restart_one_by_one(act: &Act<'_>, program: &Path) -> Result<String, Fau
         if let Some(running) = cluster.node(id).program().await
             && running != program
         {
-            return Err(FaultError::Missed(format!("node {id} runs {}", running.display())));
+            return Err(FaultError::Missed(format!(
+                "node {id} runs {}",
+                running.display()
+            )));
         }
         let ready = wait_for(READY_PATIENCE, || cluster.get(id, "/readyz/control")).await;
         if ready.is_none() {
-            return Err(FaultError::Product(format!("node {id} was not ready within {READY_PATIENCE:?} of its restart")));
+            return Err(FaultError::Product(format!(
+                "node {id} was not ready within {READY_PATIENCE:?} of its restart"
+            )));
         }
-        told.push(format!("{}, stopped after {} ms", Down { node: id, begin, end: now() }, stopped.as_millis()));
+        told.push(format!(
+            "{}, stopped after {} ms",
+            Down {
+                node: id,
+                begin,
+                end: now()
+            },
+            stopped.as_millis()
+        ));
         act.hold_for(act.planned.length / 3).await;
     }
     Ok(told.join("; "))

@@ -67,5 +67,10 @@ pub(super) fn stage(cluster: Cluster, is_over: bool) -> FaultContext {
 
 /// A fault that is due.
 pub(super) fn planned(fault: Fault, seed: u64) -> Planned {
-    Planned { fault, at: Duration::ZERO, length: Duration::ZERO, seed }
+    Planned {
+        fault,
+        at: Duration::ZERO,
+        length: Duration::ZERO,
+        seed,
+    }
 }

@@ -33,7 +33,11 @@ impl FaultContext {
     /// Nothing is broken yet. `scene.stop` ends the faults, not the clients.
     pub(crate) fn new(scene: TestContext) -> FaultContext {
         let crashes = Arc::new(AtomicUsize::new(scene.seed as usize));
-        FaultContext { scene, notes: Arc::default(), crashes }
+        FaultContext {
+            scene,
+            notes: Arc::default(),
+            crashes,
+        }
     }
 
     /// Whether the time for faults is over.
@@ -43,7 +47,8 @@ impl FaultContext {
 
     /// Waits until so long after the test's beginning, or until the time for faults is over.
     pub(crate) async fn wait_until(&self, at: Duration) {
-        self.sleep(at.saturating_sub(self.scene.recorder.elapsed())).await;
+        self.sleep(at.saturating_sub(self.scene.recorder.elapsed()))
+            .await;
     }
 
     /// Waits so long, or until the time for faults is over.
@@ -76,6 +81,9 @@ impl FaultContext {
 
     /// What was kept.
     pub(crate) fn notes(&self) -> Notes {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.notes
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 }

@@ -28,15 +28,26 @@ pub(super) async fn swap(act: &mut Act<'_>) -> Result<(), FaultError> {
     for _ in 0..WRITERS {
         let mut client = scene.client()?;
         let number = FIRST_NUMBER + act.rng.u32(..1 << 24);
-        let (mut choice, keys, members) = (Choice::new(act.planned.seed, number), keys.clone(), act.nodes.clone());
+        let (mut choice, keys, members) = (
+            Choice::new(act.planned.seed, number),
+            keys.clone(),
+            act.nodes.clone(),
+        );
         let stage = act.stage.clone();
         writers.spawn(async move {
             let mut made = 0u32;
             while Instant::now() < deadline && !stage.is_over() {
-                let (Some(key), Some(node)) = (choice.one_of(&keys), choice.one_of(&members)) else { break };
+                let (Some(key), Some(node)) = (choice.one_of(&keys), choice.one_of(&members))
+                else {
+                    break;
+                };
                 let value = choice.value();
                 let pair = [(key & !1, value), (key | 1, value)];
-                let wish = Wish::blind(if together { pair.to_vec() } else { vec![(key, value)] });
+                let wish = Wish::blind(if together {
+                    pair.to_vec()
+                } else {
+                    vec![(key, value)]
+                });
                 made += u32::from(client.write(node, &wish).await.0 == Kind::Ok);
             }
             made
@@ -45,7 +56,9 @@ pub(super) async fn swap(act: &mut Act<'_>) -> Result<(), FaultError> {
     let made: u32 = writers.join_all().await.into_iter().sum();
     let rate = f64::from(made) / began.elapsed().as_secs_f64();
     if rate < LEAST_A_SECOND {
-        return Err(FaultError::Missed(format!("{made} changes, {rate:.0} a second")));
+        return Err(FaultError::Missed(format!(
+            "{made} changes, {rate:.0} a second"
+        )));
     }
     act.took_effect(format!("{made} changes, {rate:.0} a second"));
     act.heal();

@@ -21,8 +21,15 @@ pub(crate) struct Choice {
 impl Choice {
     /// Of the client with this number. Value 0 is nobody's.
     pub(crate) fn new(seed: u64, client: u32) -> Choice {
-        let rng = Rng::with_seed(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15).wrapping_add(u64::from(client) + 1));
-        Choice { rng, next: Value::from(client) * VALUES_A_CLIENT + 1, client }
+        let rng = Rng::with_seed(
+            seed.wrapping_mul(0x9E37_79B9_7F4A_7C15)
+                .wrapping_add(u64::from(client) + 1),
+        );
+        Choice {
+            rng,
+            next: Value::from(client) * VALUES_A_CLIENT + 1,
+            client,
+        }
     }
 
     /// A value that was never written.
@@ -67,7 +74,15 @@ mod tests {
     use super::*;
 
     fn draw(choice: &mut Choice) -> Vec<u64> {
-        (0..50).flat_map(|_| [choice.value(), u64::from(choice.key(12)), u64::from(choice.percent(30))]).collect()
+        (0..50)
+            .flat_map(|_| {
+                [
+                    choice.value(),
+                    u64::from(choice.key(12)),
+                    u64::from(choice.percent(30)),
+                ]
+            })
+            .collect()
     }
 
     #[test]
@@ -79,8 +94,12 @@ mod tests {
 
     #[test]
     fn no_two_clients_share_a_value() {
-        let values =
-            |client| (0..1000).map(|_| ()).scan(Choice::new(1, client), |choice, ()| Some(choice.value())).collect::<Vec<_>>();
+        let values = |client| {
+            (0..1000)
+                .map(|_| ())
+                .scan(Choice::new(1, client), |choice, ()| Some(choice.value()))
+                .collect::<Vec<_>>()
+        };
         let all: std::collections::BTreeSet<Value> = (0..10).flat_map(values).collect();
         assert_eq!(all.len(), 10_000);
     }

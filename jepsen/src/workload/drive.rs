@@ -26,7 +26,9 @@ pub(crate) async fn initial_writes(scene: &TestContext) -> anyhow::Result<Option
         let wish = Wish::blind(pair.iter().map(|&key| (key, value)).collect());
         let (kind, _) = client.write(1, &wish).await;
         if kind != Kind::Ok {
-            return Ok(Some(format!("the first write of keys {pair:?} ended as {kind:?} although nothing was broken yet")));
+            return Ok(Some(format!(
+                "the first write of keys {pair:?} ended as {kind:?} although nothing was broken yet"
+            )));
         }
     }
     Ok(None)
@@ -75,16 +77,32 @@ pub(crate) async fn proves_each_key(scene: &TestContext) -> anyhow::Result<Vec<S
                 Workload::Txn => vec![Wish::blind(pair.iter().map(|&key| (key, value)).collect())],
                 _ => pair
                     .iter()
-                    .map(|&key| Wish::blind(vec![(key, if key == pair[0] { value } else { choice.value() })]))
+                    .map(|&key| {
+                        Wish::blind(vec![(
+                            key,
+                            if key == pair[0] {
+                                value
+                            } else {
+                                choice.value()
+                            },
+                        )])
+                    })
                     .collect(),
             };
             for wish in wishes {
                 let (kind, _) = client.write(node, &wish).await;
                 if kind != Kind::Ok {
-                    failures.push(format!("a write of {:?} through node {node} ended as {kind:?}", wish.writes));
+                    failures.push(format!(
+                        "a write of {:?} through node {node} ended as {kind:?}",
+                        wish.writes
+                    ));
                 }
             }
-            let reads: Vec<&[u32]> = if scene.workload == Workload::Txn { vec![pair] } else { pair.chunks(1).collect() };
+            let reads: Vec<&[u32]> = if scene.workload == Workload::Txn {
+                vec![pair]
+            } else {
+                pair.chunks(1).collect()
+            };
             for keys in reads {
                 if client.read(node, keys).await.is_none() {
                     failures.push(format!("a read of {keys:?} through node {node} failed"));
@@ -108,8 +126,13 @@ pub(crate) async fn looks_at_each_node(scene: &TestContext) -> anyhow::Result<Ve
         }
         for key in scene.keys() {
             let answered = client.proxied(node, key).await;
-            if answered.as_ref().is_none_or(|answered| answered.status != 200) {
-                failures.push(format!("the proxy of node {node} answered {answered:?} to a request for key {key}"));
+            if answered
+                .as_ref()
+                .is_none_or(|answered| answered.status != 200)
+            {
+                failures.push(format!(
+                    "the proxy of node {node} answered {answered:?} to a request for key {key}"
+                ));
             }
         }
     }

@@ -72,7 +72,11 @@ impl EndpointLog {
     /// Notes a response at `version`. One from a node that lacks the instance's last change says nothing about the present.
     fn acknowledge(&self, identity: u32, version: u64, known: Known) {
         let mut log = self.inner();
-        if log.acknowledged.get(&identity).is_none_or(|newest| *newest <= version) {
+        if log
+            .acknowledged
+            .get(&identity)
+            .is_none_or(|newest| *newest <= version)
+        {
             log.acknowledged.insert(identity, version);
             log.instances.insert(identity, known);
         }
@@ -90,11 +94,24 @@ fn address(identity: u32) -> String {
 /// Makes the service.
 pub(crate) async fn set_up(cluster: &Cluster) -> anyhow::Result<()> {
     let made = wait_for(SETTLE_PATIENCE, || async {
-        let (status, _) = cluster.call(1, Method::PUT, SERVICE, &json!({"endpoints": []})).await.ok()?;
-        let level = cluster.call(1, Method::DELETE, &format!("{SERVICE}/endpoints/none"), &Json::Null).await.ok()?.0;
+        let (status, _) = cluster
+            .call(1, Method::PUT, SERVICE, &json!({"endpoints": []}))
+            .await
+            .ok()?;
+        let level = cluster
+            .call(
+                1,
+                Method::DELETE,
+                &format!("{SERVICE}/endpoints/none"),
+                &Json::Null,
+            )
+            .await
+            .ok()?
+            .0;
         (status < 300 && level == 200).then_some(())
     });
-    made.await.ok_or_else(|| anyhow::anyhow!("the service that instances register with was not made"))
+    made.await
+        .ok_or_else(|| anyhow::anyhow!("the service that instances register with was not made"))
 }
 
 /// One instance, until the test ends. After a change whose outcome is unknown it goes on as another one: the change may come later. After a
@@ -106,7 +123,9 @@ pub(super) async fn run(scene: TestContext, instance: u32) {
     let mut renewals = 0;
     while !scene.stopped() {
         let members = scene.cluster.members();
-        let Some(&node) = members.get(turn % members.len().max(1)) else { return };
+        let Some(&node) = members.get(turn % members.len().max(1)) else {
+            return;
+        };
         turn += 1;
         renewals += 1;
         let mut is_known = true;
@@ -138,16 +157,37 @@ pub(super) async fn run(scene: TestContext, instance: u32) {
 }
 
 /// Status and body of the response, if there is one in time.
-async fn call(scene: &TestContext, node: u32, method: Method, identity: u32, body: &Json) -> Option<(u16, Json)> {
+async fn call(
+    scene: &TestContext,
+    node: u32,
+    method: Method,
+    identity: u32,
+    body: &Json,
+) -> Option<(u16, Json)> {
     let path = format!("{SERVICE}/endpoints/{}", id(identity));
-    let answer = scene.cluster.call_within(node, method, &path, body, PATIENCE);
+    let answer = scene
+        .cluster
+        .call_within(node, method, &path, body, PATIENCE);
     tokio::time::timeout(PATIENCE * 2, answer).await.ok()?.ok()
 }
 
 /// Registers or renews. False: the outcome of a change, or its version, is unknown.
-async fn register(scene: &TestContext, node: u32, identity: u32, drains: bool, is_certain: bool) -> bool {
-    let before = scene.endpoints.inner().instances.get(&identity).copied().unwrap_or(Known::Unsure);
-    let is_renewal = matches!(before, Known::There { drains: as_before, .. } if as_before == drains);
+async fn register(
+    scene: &TestContext,
+    node: u32,
+    identity: u32,
+    drains: bool,
+    is_certain: bool,
+) -> bool {
+    let before = scene
+        .endpoints
+        .inner()
+        .instances
+        .get(&identity)
+        .copied()
+        .unwrap_or(Known::Unsure);
+    let is_renewal =
+        matches!(before, Known::There { drains: as_before, .. } if as_before == drains);
     if !is_renewal {
         scene.endpoints.set(identity, Known::Unsure);
     }
@@ -157,14 +197,23 @@ async fn register(scene: &TestContext, node: u32, identity: u32, drains: bool, i
     if answer.is_none() {
         scene.endpoints.inner().unanswered.insert(identity);
     }
-    let Some((200 | 201, answer)) = answer else { return is_renewal };
+    let Some((200 | 201, answer)) = answer else {
+        return is_renewal;
+    };
     let is_changed = answer["changed"] == true;
     if is_renewal && is_changed {
-        scene.endpoints.inner().wrong.push(format!("{} renewed in time through node {node}, and was not there", id(identity)));
+        scene.endpoints.inner().wrong.push(format!(
+            "{} renewed in time through node {node}, and was not there",
+            id(identity)
+        ));
     }
-    let Some(version) = answer["endpointsVersion"].as_u64() else { return false };
+    let Some(version) = answer["endpointsVersion"].as_u64() else {
+        return false;
+    };
     if !is_renewal && (is_changed || is_certain) {
-        scene.endpoints.acknowledge(identity, version, Known::There { version, drains });
+        scene
+            .endpoints
+            .acknowledge(identity, version, Known::There { version, drains });
     }
     true
 }
@@ -173,9 +222,15 @@ async fn register(scene: &TestContext, node: u32, identity: u32, drains: bool, i
 async fn leave(scene: &TestContext, node: u32, identity: u32) -> bool {
     scene.endpoints.set(identity, Known::Unsure);
     let answer = call(scene, node, Method::DELETE, identity, &Json::Null).await;
-    let Some((200, answer)) = answer else { return false };
-    let Some(version) = answer["endpointsVersion"].as_u64() else { return false };
-    scene.endpoints.acknowledge(identity, version, Known::Gone { version });
+    let Some((200, answer)) = answer else {
+        return false;
+    };
+    let Some(version) = answer["endpointsVersion"].as_u64() else {
+        return false;
+    };
+    scene
+        .endpoints
+        .acknowledge(identity, version, Known::Gone { version });
     true
 }
 
@@ -183,7 +238,11 @@ async fn leave(scene: &TestContext, node: u32, identity: u32) -> bool {
 pub(super) async fn watch(scene: TestContext, node: u32) {
     while !scene.stopped() {
         let before = scene.endpoints.inner().instances.clone();
-        if let Some(list) = scene.cluster.get(node, &format!("{SERVICE}/endpoints")).await {
+        if let Some(list) = scene
+            .cluster
+            .get(node, &format!("{SERVICE}/endpoints"))
+            .await
+        {
             judge(&scene.endpoints, node, &before, &list);
         }
         if let Some(status) = scene.cluster.get(node, "/v1/cluster").await {
@@ -196,34 +255,54 @@ pub(super) async fn watch(scene: TestContext, node: u32) {
 /// What a node listed, by address: whether it drains.
 fn listed(list: &Json) -> BTreeMap<&str, bool> {
     let endpoints = list["endpoints"].as_array().into_iter().flatten();
-    endpoints.filter_map(|endpoint| Some((endpoint["address"].as_str()?, endpoint["weight"] == 0))).collect()
+    endpoints
+        .filter_map(|endpoint| Some((endpoint["address"].as_str()?, endpoint["weight"] == 0)))
+        .collect()
 }
 
 /// Judges the instances that knew the same of themselves before and after the node was asked.
 fn judge(log: &EndpointLog, node: u32, before: &BTreeMap<u32, Known>, list: &Json) {
-    let (Some(version), listed) = (list["endpointsVersion"].as_u64(), listed(list)) else { return };
+    let (Some(version), listed) = (list["endpointsVersion"].as_u64(), listed(list)) else {
+        return;
+    };
     let mut log = log.inner();
-    for (instance, known) in
-        before.iter().filter(|(instance, known)| log.instances.get(instance) == Some(known)).collect::<Vec<_>>()
+    for (instance, known) in before
+        .iter()
+        .filter(|(instance, known)| log.instances.get(instance) == Some(known))
+        .collect::<Vec<_>>()
     {
         let found = listed.get(address(*instance).as_str()).copied();
         let expected = match *known {
-            Known::There { version: since, drains } if since <= version => Some(drains),
+            Known::There {
+                version: since,
+                drains,
+            } if since <= version => Some(drains),
             Known::Gone { version: since } if since <= version => None,
             _ => continue,
         };
         log.looked_at += 1;
         if found != expected {
-            log.wrong
-                .push(format!("node {node} at version {version}: {} is {known:?}, and the node has {found:?}", id(*instance)));
+            log.wrong.push(format!(
+                "node {node} at version {version}: {} is {known:?}, and the node has {found:?}",
+                id(*instance)
+            ));
         }
     }
 }
 
 fn compare(log: &EndpointLog, node: u32, status: &Json) {
-    let Some((version, digest)) = status["endpointsVersion"].as_u64().zip(status["endpointsDigest"].as_str()) else { return };
+    let Some((version, digest)) = status["endpointsVersion"]
+        .as_u64()
+        .zip(status["endpointsDigest"].as_str())
+    else {
+        return;
+    };
     let mut log = log.inner();
-    let known = log.digests.entry(version).or_insert_with(|| digest.to_owned()).clone();
+    let known = log
+        .digests
+        .entry(version)
+        .or_insert_with(|| digest.to_owned())
+        .clone();
     if known != digest {
         log.wrong.push(format!("node {node} has digest {digest} at version {version} of the endpoints, and another had {known}"));
     }
@@ -233,18 +312,29 @@ fn compare(log: &EndpointLog, node: u32, status: &Json) {
 /// before.
 pub(crate) async fn conclude(scene: &TestContext) -> Vec<String> {
     let expected: BTreeMap<String, bool> = LAST.map(|identity| (address(identity), false)).into();
-    let (begun, mut last) = (Instant::now(), "the last endpoints were not looked at".to_owned());
+    let (begun, mut last) = (
+        Instant::now(),
+        "the last endpoints were not looked at".to_owned(),
+    );
     while begun.elapsed() < SETTLE_PATIENCE && !last.is_empty() {
         last.clear();
         for node in scene.cluster.members() {
             for identity in LAST {
                 register(scene, node, identity, false, true).await;
             }
-            let list = scene.cluster.get(node, &format!("{SERVICE}/endpoints")).await.unwrap_or_default();
-            let found: BTreeMap<String, bool> =
-                listed(&list).into_iter().map(|(address, drains)| (address.to_owned(), drains)).collect();
+            let list = scene
+                .cluster
+                .get(node, &format!("{SERVICE}/endpoints"))
+                .await
+                .unwrap_or_default();
+            let found: BTreeMap<String, bool> = listed(&list)
+                .into_iter()
+                .map(|(address, drains)| (address.to_owned(), drains))
+                .collect();
             if found != expected {
-                last = format!("in the end node {node} has the endpoints {found:?}, and there are {expected:?}");
+                last = format!(
+                    "in the end node {node} has the endpoints {found:?}, and there are {expected:?}"
+                );
             }
         }
         tokio::time::sleep(RENEW_INTERVAL).await;
@@ -253,12 +343,17 @@ pub(crate) async fn conclude(scene: &TestContext) -> Vec<String> {
     let mut wrong = std::mem::take(&mut log.wrong);
     let count = wrong.len();
     wrong.truncate(SHOWN_MAX);
-    wrong.extend((count > SHOWN_MAX).then(|| format!("{} more about endpoints", count - SHOWN_MAX)));
+    wrong
+        .extend((count > SHOWN_MAX).then(|| format!("{} more about endpoints", count - SHOWN_MAX)));
     wrong.extend(Some(last).filter(|last| !last.is_empty()));
     if log.looked_at == 0 {
         wrong.push("no list of endpoints could be judged".to_owned());
     }
-    crate::terminal::say!("  {} looks at endpoints, {} versions compared", log.looked_at, log.digests.len());
+    crate::terminal::say!(
+        "  {} looks at endpoints, {} versions compared",
+        log.looked_at,
+        log.digests.len()
+    );
     wrong
 }
 
@@ -272,14 +367,22 @@ mod tests {
     use super::*;
 
     fn list(version: u64, endpoints: &[(u32, u32)]) -> Json {
-        let endpoints = endpoints.iter().map(|(instance, weight)| json!({"address": address(*instance), "weight": weight}));
+        let endpoints = endpoints
+            .iter()
+            .map(|(instance, weight)| json!({"address": address(*instance), "weight": weight}));
         json!({"endpointsVersion": version, "endpoints": endpoints.collect::<Vec<_>>()})
     }
 
     #[test]
     fn a_node_is_judged_by_what_it_could_know() {
         let log = EndpointLog::default();
-        log.set(0, Known::There { version: 5, drains: false });
+        log.set(
+            0,
+            Known::There {
+                version: 5,
+                drains: false,
+            },
+        );
         log.set(1, Known::Gone { version: 7 });
         log.set(2, Known::Unsure);
         let before = log.inner().instances.clone();
@@ -305,17 +408,41 @@ mod tests {
         let log = EndpointLog::default();
         log.acknowledge(0, 6, Known::Gone { version: 6 });
         log.set(0, Known::Unsure);
-        log.acknowledge(0, 5, Known::There { version: 5, drains: false });
+        log.acknowledge(
+            0,
+            5,
+            Known::There {
+                version: 5,
+                drains: false,
+            },
+        );
         assert_eq!(log.inner().instances[&0], Known::Unsure);
-        log.acknowledge(0, 7, Known::There { version: 7, drains: false });
-        assert_eq!(log.inner().instances[&0], Known::There { version: 7, drains: false });
+        log.acknowledge(
+            0,
+            7,
+            Known::There {
+                version: 7,
+                drains: false,
+            },
+        );
+        assert_eq!(
+            log.inner().instances[&0],
+            Known::There {
+                version: 7,
+                drains: false
+            }
+        );
     }
 
     #[test]
     fn equal_versions_have_equal_digests() {
         let log = EndpointLog::default();
         for (node, version, digest) in [(1, 1, "a"), (2, 1, "a"), (1, 2, "b"), (3, 1, "x")] {
-            compare(&log, node, &json!({"endpointsVersion": version, "endpointsDigest": digest}));
+            compare(
+                &log,
+                node,
+                &json!({"endpointsVersion": version, "endpointsDigest": digest}),
+            );
         }
         assert_eq!(log.inner().wrong.len(), 1);
     }

@@ -38,15 +38,29 @@ fn name(role: Role) -> &'static str {
 pub(crate) async fn set_up(cluster: &Cluster) -> anyhow::Result<()> {
     for (role, limit) in [
         (Role::Polite, json!({"requests": RATE, "per": "1s"})),
-        (Role::Flood, json!({"requests": RATE, "per": "1s", "burst": FLOOD_BURST})),
-        (Role::Spent, json!({"requests": 1, "per": "24h", "burst": QUOTA})),
+        (
+            Role::Flood,
+            json!({"requests": RATE, "per": "1s", "burst": FLOOD_BURST}),
+        ),
+        (
+            Role::Spent,
+            json!({"requests": 1, "per": "24h", "burst": QUOTA}),
+        ),
     ] {
         let name = name(role);
         let route = json!({"hostnames": [name], "policies": [name], "rules": [{"backendRefs": [{"name": backend_of(0)}]}]});
         for (kind, spec) in [("policies", json!({"rateLimit": limit})), ("routes", route)] {
             let path = format!("/v1/{kind}/{name}");
-            let put = || async { cluster.call(1, Method::PUT, &path, &spec).await.ok().filter(|(status, _)| *status < 300) };
-            wait_for(SETUP_PATIENCE, put).await.with_context(|| format!("PUT {path}"))?;
+            let put = || async {
+                cluster
+                    .call(1, Method::PUT, &path, &spec)
+                    .await
+                    .ok()
+                    .filter(|(status, _)| *status < 300)
+            };
+            wait_for(SETUP_PATIENCE, put)
+                .await
+                .with_context(|| format!("PUT {path}"))?;
         }
     }
     let client = client()?;
@@ -59,7 +73,9 @@ pub(crate) async fn set_up(cluster: &Cluster) -> anyhow::Result<()> {
             }
             None
         };
-        wait_for(SETUP_PATIENCE, drain).await.with_context(|| format!("use up the daily quota at node {node}"))?;
+        wait_for(SETUP_PATIENCE, drain)
+            .await
+            .with_context(|| format!("use up the daily quota at node {node}"))?;
     }
     Ok(())
 }
@@ -70,8 +86,16 @@ fn client() -> reqwest::Result<Client> {
 
 /// Whether a request reaches the backend or gets 429. `None`: neither.
 async fn passes(client: &Client, cluster: &Cluster, node: u32, role: Role) -> Option<bool> {
-    let response = client.get(format!("http://{}/", cluster.node(node).proxy)).header("host", name(role)).send().await.ok()?;
-    let (status, passed) = (response.status(), response.headers().contains_key(BACKEND_HEADER));
+    let response = client
+        .get(format!("http://{}/", cluster.node(node).proxy))
+        .header("host", name(role))
+        .send()
+        .await
+        .ok()?;
+    let (status, passed) = (
+        response.status(),
+        response.headers().contains_key(BACKEND_HEADER),
+    );
     // Read so that the connection is used again; the headers have decided.
     let _ = response.bytes().await;
     (passed || status == StatusCode::TOO_MANY_REQUESTS).then_some(passed)
@@ -79,10 +103,22 @@ async fn passes(client: &Client, cluster: &Cluster, node: u32, role: Role) -> Op
 
 /// Starts the clients of all roles.
 pub(super) fn start(scene: &TestContext, clients: &mut JoinSet<()>) -> anyhow::Result<()> {
-    clients.spawn(run(scene.clone(), client()?, Role::Polite, None, RATE * 8 / 10));
+    clients.spawn(run(
+        scene.clone(),
+        client()?,
+        Role::Polite,
+        None,
+        RATE * 8 / 10,
+    ));
     for node in 1..=scene.nodes {
         for _ in 0..FLOOD_CLIENTS {
-            clients.spawn(run(scene.clone(), client()?, Role::Flood, Some(node), RATE * 13 / 10 / FLOOD_CLIENTS));
+            clients.spawn(run(
+                scene.clone(),
+                client()?,
+                Role::Flood,
+                Some(node),
+                RATE * 13 / 10 / FLOOD_CLIENTS,
+            ));
         }
         clients.spawn(run(scene.clone(), client()?, Role::Spent, Some(node), 2));
     }
@@ -103,7 +139,12 @@ async fn run(scene: TestContext, client: Client, role: Role, node: Option<u32>, 
         };
         count += 1;
         let mut samples = scene.limits.lock().unwrap_or_else(PoisonError::into_inner);
-        samples.push(Sample { role, node, time: scene.recorder.elapsed().as_secs_f64(), passed });
+        samples.push(Sample {
+            role,
+            node,
+            time: scene.recorder.elapsed().as_secs_f64(),
+            passed,
+        });
     }
 }
 
@@ -111,9 +152,19 @@ async fn run(scene: TestContext, client: Client, role: Role, node: Option<u32>, 
 pub(crate) async fn conclude(scene: &TestContext) -> anyhow::Result<Verdict> {
     let (stopping, stop) = watch::channel(false);
     let mut clients = JoinSet::new();
-    start(&TestContext { stop, ..scene.clone() }, &mut clients)?;
+    start(
+        &TestContext {
+            stop,
+            ..scene.clone()
+        },
+        &mut clients,
+    )?;
     tokio::time::sleep(Duration::from_secs_f64(SETTLES_WITHIN)).await;
     stopping.send_replace(true);
     clients.join_all().await;
-    Ok(limits::check(&scene.limits.lock().unwrap_or_else(PoisonError::into_inner), &scene.recorder.events(), scene.nodes))
+    Ok(limits::check(
+        &scene.limits.lock().unwrap_or_else(PoisonError::into_inner),
+        &scene.recorder.events(),
+        scene.nodes,
+    ))
 }

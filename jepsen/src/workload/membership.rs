@@ -29,9 +29,14 @@ const OPERATOR: u32 = 3_000;
 
 /// Whether the program under test can change its membership; else what to say.
 pub(crate) async fn refusal(cluster: &Cluster) -> Option<String> {
-    let help = Command::new(&cluster.settings.binary).args(["serve", "--help"]).output().await;
+    let help = Command::new(&cluster.settings.binary)
+        .args(["serve", "--help"])
+        .output()
+        .await;
     let knows = help.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains("--join"));
-    (!knows).then(|| "not injectable: this build has no membership API (`serve` has no --join)".to_owned())
+    (!knows).then(|| {
+        "not injectable: this build has no membership API (`serve` has no --join)".to_owned()
+    })
 }
 
 /// What the operator does next.
@@ -57,7 +62,9 @@ impl Change {
             Change::Grow { spare } => format!("grow by node {spare}"),
             Change::Shrink { member } => format!("shrink by node {member}"),
             Change::Replace { member, spare } => format!("replace node {member} by node {spare}"),
-            Change::DemoteAndPromote { member } => format!("demote node {member} and promote it again"),
+            Change::DemoteAndPromote { member } => {
+                format!("demote node {member} and promote it again")
+            }
         }
     }
 
@@ -77,9 +84,15 @@ pub(super) async fn run(scene: TestContext) {
     let mut process = scene.recorder.new_process();
     while !scene.stopped() {
         scene.pause(PAUSE + choice.think()).await;
-        let change = choose(&mut choice, &scene.cluster.members(), spares.last().copied());
+        let change = choose(
+            &mut choice,
+            &scene.cluster.members(),
+            spares.last().copied(),
+        );
         // What a fault has now is left alone; the next choice may be another.
-        let Ok(_claim) = scene.cluster.claims.take(&change.nodes()) else { continue };
+        let Ok(_claim) = scene.cluster.claims.take(&change.nodes()) else {
+            continue;
+        };
         if matches!(change, Change::Grow { .. } | Change::Replace { .. }) {
             spares.pop();
         }
@@ -100,7 +113,10 @@ fn choose(choice: &mut Choice, members: &[u32], spare: Option<u32>) -> Change {
 
 /// Records the change; gives the process that goes on.
 async fn play(scene: &TestContext, process: Process, change: Change) -> Process {
-    let op = Op::Membership { change: change.words(), leaves: change.leaves() };
+    let op = Op::Membership {
+        change: change.words(),
+        leaves: change.leaves(),
+    };
     scene.recorder.invoke(process, None, op.clone());
     match make(&scene.cluster, change).await {
         Ok(()) => {
@@ -108,7 +124,9 @@ async fn play(scene: &TestContext, process: Process, change: Change) -> Process 
             process
         }
         Err(error) => {
-            scene.recorder.end(process, Kind::Info, None, op, Some(error));
+            scene
+                .recorder
+                .end(process, Kind::Info, None, op, Some(error));
             scene.recorder.new_process()
         }
     }
@@ -131,32 +149,64 @@ async fn make(cluster: &Cluster, change: Change) -> Result<(), String> {
 
 /// Starts a spare, which becomes a learner by itself, and promotes it.
 async fn join(cluster: &Cluster, spare: u32) -> Result<(), String> {
-    let through = cluster.members().first().copied().ok_or("there are no members")?;
+    let through = cluster
+        .members()
+        .first()
+        .copied()
+        .ok_or("there are no members")?;
     let address = cluster.node(through).peer.to_string();
-    let started = cluster.start_with(spare, &["--join".to_owned(), address]).await;
+    let started = cluster
+        .start_with(spare, &["--join".to_owned(), address])
+        .await;
     started.map_err(|error| format!("{error:#}"))?;
     // From here on it is healed and restarted as a member is.
     cluster.set_member(spare, true);
-    let learns = wait_for(CHANGE_PATIENCE, || async { role(cluster, spare).await.flatten() }).await;
-    learns.ok_or_else(|| format!("node {spare} did not become a learner within {CHANGE_PATIENCE:?}"))?;
+    let learns = wait_for(CHANGE_PATIENCE, || async {
+        role(cluster, spare).await.flatten()
+    })
+    .await;
+    learns.ok_or_else(|| {
+        format!("node {spare} did not become a learner within {CHANGE_PATIENCE:?}")
+    })?;
     set_role(cluster, spare, "voter").await
 }
 
 async fn set_role(cluster: &Cluster, id: u32, wanted: &str) -> Result<(), String> {
-    change_until(cluster, Method::PATCH, id, &json!({"role": wanted}), |role| role == Some(wanted)).await
+    change_until(
+        cluster,
+        Method::PATCH,
+        id,
+        &json!({"role": wanted}),
+        |role| role == Some(wanted),
+    )
+    .await
 }
 
 /// Removes a member, sees that it knows, and stops it.
 async fn remove(cluster: &Cluster, id: u32) -> Result<(), String> {
-    let removed = change_until(cluster, Method::DELETE, id, &Json::Null, |role| role.is_none()).await;
+    let removed = change_until(cluster, Method::DELETE, id, &Json::Null, |role| {
+        role.is_none()
+    })
+    .await;
     if removed.is_ok() || role(cluster, id).await == Some(None) {
         cluster.set_member(id, false);
     }
     removed?;
-    let knows = wait_for(REMOVAL_PATIENCE, || async { cluster.get(id, "/readyz/control").await.is_none().then_some(()) }).await;
+    let knows = wait_for(REMOVAL_PATIENCE, || async {
+        cluster
+            .get(id, "/readyz/control")
+            .await
+            .is_none()
+            .then_some(())
+    })
+    .await;
     // What its proxy has begun is answered; nothing new comes to one that is no member.
     tokio::time::sleep(LAST_ANSWERS).await;
-    cluster.node(id).kill().await.map_err(|error| format!("{error:#}"))?;
+    cluster
+        .node(id)
+        .kill()
+        .await
+        .map_err(|error| format!("{error:#}"))?;
     knows.ok_or_else(|| format!("node {id} was removed and says that its control plane is ready"))
 }
 
@@ -171,7 +221,14 @@ async fn change_until(
     let last = std::sync::Mutex::new("nobody answered".to_owned());
     let changed = wait_for(CHANGE_PATIENCE, || async {
         let through = cluster.members().into_iter().find(|&member| member != id)?;
-        let asked = cluster.call(through, method.clone(), &format!("/v1/cluster/members/{id}"), body).await;
+        let asked = cluster
+            .call(
+                through,
+                method.clone(),
+                &format!("/v1/cluster/members/{id}"),
+                body,
+            )
+            .await;
         let answer = match asked {
             Ok((status, answer)) => format!("{status} {}", answer["detail"]),
             Err(error) => format!("{error:#}"),
@@ -192,8 +249,14 @@ async fn role(cluster: &Cluster, id: u32) -> Option<Option<String>> {
     let leader = cluster.leader().await?;
     let status = cluster.get(leader, "/v1/cluster").await?;
     let members = status["members"].as_array()?;
-    let member = members.iter().find(|member| member["id"].as_u64() == Some(u64::from(id)));
-    Some(member.and_then(|member| member["role"].as_str()).map(str::to_owned))
+    let member = members
+        .iter()
+        .find(|member| member["id"].as_u64() == Some(u64::from(id)));
+    Some(
+        member
+            .and_then(|member| member["role"].as_str())
+            .map(str::to_owned),
+    )
 }
 
 #[cfg(test)]

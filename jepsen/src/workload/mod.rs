@@ -76,13 +76,18 @@ impl TestContext {
 
     /// A route of `set` exists from now on.
     fn add(&self, key: Key) {
-        self.added.lock().unwrap_or_else(PoisonError::into_inner).push(key);
+        self.added
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(key);
     }
 
     /// Any key whose route exists, if there is one yet.
     fn existing_key(&self, choice: &mut Choice) -> Option<Key> {
         match self.workload {
-            Workload::Set => choice.one_of(&self.added.lock().unwrap_or_else(PoisonError::into_inner)),
+            Workload::Set => {
+                choice.one_of(&self.added.lock().unwrap_or_else(PoisonError::into_inner))
+            }
             _ => Some(choice.key(KEYS)),
         }
     }
@@ -106,19 +111,29 @@ impl TestContext {
 /// Starts all clients of the workload. They end when they are told to stop.
 pub(crate) fn start(scene: &TestContext) -> anyhow::Result<JoinSet<()>> {
     let mut clients = JoinSet::new();
-    let polls = if scene.workload == Workload::Watch { WATCH_INTERVAL } else { POLL_INTERVAL };
+    let polls = if scene.workload == Workload::Watch {
+        WATCH_INTERVAL
+    } else {
+        POLL_INTERVAL
+    };
     for node in 1..=scene.nodes {
         clients.spawn(drive::poll(scene.clone(), scene.client()?, node, polls));
     }
     for index in 0..scene.nodes * CLIENTS_A_NODE {
-        let (scene, client, choice) = (scene.clone(), scene.client()?, Choice::new(scene.seed, index));
+        let (scene, client, choice) = (
+            scene.clone(),
+            scene.client()?,
+            Choice::new(scene.seed, index),
+        );
         match scene.workload {
             Workload::Register | Workload::Watch | Workload::Membership | Workload::Endpoints => {
                 clients.spawn(register::run(scene, client, choice))
             }
             Workload::Txn => clients.spawn(txn::run(scene, client, choice)),
             Workload::Set => clients.spawn(set::run(scene, client, choice)),
-            Workload::Traffic | Workload::Limits => clients.spawn(traffic::write(scene, client, choice)),
+            Workload::Traffic | Workload::Limits => {
+                clients.spawn(traffic::write(scene, client, choice))
+            }
         };
     }
     if scene.workload == Workload::Watch {
@@ -131,7 +146,8 @@ pub(crate) fn start(scene: &TestContext) -> anyhow::Result<JoinSet<()>> {
         clients.spawn(membership::run(scene.clone()));
     }
     if scene.workload == Workload::Endpoints {
-        endpoints::instances().for_each(|instance| _ = clients.spawn(endpoints::run(scene.clone(), instance)));
+        endpoints::instances()
+            .for_each(|instance| _ = clients.spawn(endpoints::run(scene.clone(), instance)));
         (1..=scene.nodes).for_each(|node| _ = clients.spawn(endpoints::watch(scene.clone(), node)));
     }
     if scene.workload == Workload::Limits {

@@ -19,14 +19,18 @@ pub(super) async fn run(scene: TestContext, mut client: Client, mut choice: Choi
     let mut revisions: BTreeMap<Key, u64> = BTreeMap::new();
     while !scene.stopped() {
         let (key, members) = (choice.key(KEYS), scene.cluster.members());
-        let Some(node) = choice.one_of(&members) else { return };
+        let Some(node) = choice.one_of(&members) else {
+            return;
+        };
         if choice.percent(READS) {
             if let Some(read) = client.read(node, &[key]).await {
                 revisions.insert(key, read.items[0].map_or(0, |(revision, _)| revision));
             }
         } else {
             let wish = wish(&mut choice, key, revisions.get(&key).copied());
-            if let Some(revision) = write_until_known(&scene, &mut client, &mut choice, node, &wish).await {
+            if let Some(revision) =
+                write_until_known(&scene, &mut client, &mut choice, node, &wish).await
+            {
                 revisions.insert(key, revision);
             }
         }
@@ -37,6 +41,14 @@ pub(super) async fn run(scene: TestContext, mut client: Client, mut choice: Choi
 fn wish(choice: &mut Choice, key: Key, known: Option<u64>) -> Wish {
     let conditional = choice.percent(CONDITIONAL);
     let idempotency_key = choice.percent(IDEMPOTENT).then(|| choice.idempotency_key());
-    let preconditions = known.filter(|_| conditional).map(|revision| (key, revision)).into_iter().collect();
-    Wish { writes: vec![(key, choice.value())], preconditions, idempotency_key }
+    let preconditions = known
+        .filter(|_| conditional)
+        .map(|revision| (key, revision))
+        .into_iter()
+        .collect();
+    Wish {
+        writes: vec![(key, choice.value())],
+        preconditions,
+        idempotency_key,
+    }
 }

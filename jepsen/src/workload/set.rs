@@ -22,7 +22,9 @@ pub(super) async fn run(scene: TestContext, mut client: Client, mut choice: Choi
     let first = choice.client() * share;
     let mut added = 0;
     while !scene.stopped() {
-        let Some(node) = choice.one_of(&scene.cluster.members()) else { return };
+        let Some(node) = choice.one_of(&scene.cluster.members()) else {
+            return;
+        };
         if choice.percent(READS) || added == share {
             client.read_all(node).await;
         } else if added > 0 && choice.percent(REQUESTS) {
@@ -32,8 +34,15 @@ pub(super) async fn run(scene: TestContext, mut client: Client, mut choice: Choi
             let key = first + added;
             added += 1;
             let idempotency_key = choice.percent(IDEMPOTENT).then(|| choice.idempotency_key());
-            let wish = Wish { writes: vec![(key, choice.value())], preconditions: vec![(key, 0)], idempotency_key };
-            if write_until_known(&scene, &mut client, &mut choice, node, &wish).await.is_some() {
+            let wish = Wish {
+                writes: vec![(key, choice.value())],
+                preconditions: vec![(key, 0)],
+                idempotency_key,
+            };
+            if write_until_known(&scene, &mut client, &mut choice, node, &wish)
+                .await
+                .is_some()
+            {
                 scene.add(key);
             }
         }

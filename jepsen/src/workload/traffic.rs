@@ -31,26 +31,39 @@ const IDEMPOTENT: u32 = 25;
 pub(super) async fn run(scene: TestContext, node: u32) {
     let mut choice = Choice::new(scene.seed, SENDERS + node);
     // One that joins later has to serve from the moment at which it says that it is ready.
-    while node > scene.nodes && !scene.stopped() && scene.cluster.get(node, "/readyz").await.is_none() {
+    while node > scene.nodes
+        && !scene.stopped()
+        && scene.cluster.get(node, "/readyz").await.is_none()
+    {
         scene.pause(LOOK_AGAIN).await;
     }
     let idle: Arc<Mutex<Vec<Client>>> = Arc::default();
     let mut open = JoinSet::new();
-    let mut ticks = tokio::time::interval(if scene.workload == Workload::Traffic { INTERVAL } else { INTERVAL_BESIDE });
+    let mut ticks = tokio::time::interval(if scene.workload == Workload::Traffic {
+        INTERVAL
+    } else {
+        INTERVAL_BESIDE
+    });
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
     while !scene.stopped() {
         ticks.tick().await;
         while open.try_join_next().is_some() {}
-        let Some(key) = scene.existing_key(&mut choice) else { continue };
+        let Some(key) = scene.existing_key(&mut choice) else {
+            continue;
+        };
         if open.len() >= OPEN_MAX || !scene.cluster.members().contains(&node) {
             continue;
         }
         let rested = idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
-        let Some(mut client) = rested.or_else(|| scene.client().ok()) else { continue };
+        let Some(mut client) = rested.or_else(|| scene.client().ok()) else {
+            continue;
+        };
         let idle = Arc::clone(&idle);
         open.spawn(async move {
             client.proxied(node, key).await;
-            idle.lock().unwrap_or_else(PoisonError::into_inner).push(client);
+            idle.lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .push(client);
         });
     }
     while open.join_next().await.is_some() {}
@@ -60,7 +73,9 @@ pub(super) async fn run(scene: TestContext, node: u32) {
 pub(super) async fn write(scene: TestContext, mut client: Client, mut choice: Choice) {
     while !scene.stopped() {
         let key = choice.key(KEYS);
-        let Some(node) = choice.one_of(&scene.cluster.members()) else { return };
+        let Some(node) = choice.one_of(&scene.cluster.members()) else {
+            return;
+        };
         let mut wish = Wish::blind(vec![(key, choice.value())]);
         wish.idempotency_key = choice.percent(IDEMPOTENT).then(|| choice.idempotency_key());
         write_until_known(&scene, &mut client, &mut choice, node, &wish).await;

@@ -17,7 +17,9 @@ pub(super) async fn run(scene: TestContext, mut client: Client, mut choice: Choi
     while !scene.stopped() {
         let pair = choice.key(KEYS / 2) * 2;
         let keys: [Key; 2] = [pair, pair + 1];
-        let Some(node) = choice.one_of(&scene.cluster.members()) else { return };
+        let Some(node) = choice.one_of(&scene.cluster.members()) else {
+            return;
+        };
         if choice.percent(REQUESTS) {
             let key = choice.one_of(&keys).unwrap_or(pair);
             client.proxied(node, key).await;
@@ -28,9 +30,15 @@ pub(super) async fn run(scene: TestContext, mut client: Client, mut choice: Choi
             let mut wish = Wish::blind(keys.map(|key| (key, value)).to_vec());
             wish.idempotency_key = choice.percent(IDEMPOTENT).then(|| choice.idempotency_key());
             if choice.percent(CONDITIONAL) {
-                let Some(read) = client.read(node, &keys).await else { continue };
+                let Some(read) = client.read(node, &keys).await else {
+                    continue;
+                };
                 let revision = |item: &Option<(u64, u64)>| item.map_or(0, |(revision, _)| revision);
-                wish.preconditions = keys.iter().zip(&read.items).map(|(key, item)| (*key, revision(item))).collect();
+                wish.preconditions = keys
+                    .iter()
+                    .zip(&read.items)
+                    .map(|(key, item)| (*key, revision(item)))
+                    .collect();
             }
             write_until_known(&scene, &mut client, &mut choice, node, &wish).await;
         }

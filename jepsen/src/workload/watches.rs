@@ -14,7 +14,11 @@ pub(super) const FIRST_WATCHER: u32 = 3_000;
 /// The client number of the writer in [`conclude`].
 const FINAL_WRITER: u32 = 4_000;
 /// Stream durations: short ones resume often, and long ones are open when a fault begins.
-const DURATIONS: [Duration; 3] = [Duration::from_millis(200), Duration::from_secs(1), Duration::from_secs(3)];
+const DURATIONS: [Duration; 3] = [
+    Duration::from_millis(200),
+    Duration::from_secs(1),
+    Duration::from_secs(3),
+];
 /// The number of old revisions that a final stream requests.
 const FINAL_BACKLOG: u64 = 100;
 /// The time in which a final stream must deliver a new revision.
@@ -24,14 +28,32 @@ const FINAL_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) async fn run(scene: TestContext, mut client: Client, mut choice: Choice) {
     let mut after = 0;
     while !scene.stopped() {
-        let Some(node) = choice.one_of(&scene.cluster.members()) else { return };
-        let format = if choice.percent(50) { Format::Events } else { Format::Lines };
+        let Some(node) = choice.one_of(&scene.cluster.members()) else {
+            return;
+        };
+        let format = if choice.percent(50) {
+            Format::Events
+        } else {
+            Format::Lines
+        };
         let duration = choice.one_of(&DURATIONS).unwrap_or_default();
-        let request = WatchRequest { node, format, after, until: None, duration };
+        let request = WatchRequest {
+            node,
+            format,
+            after,
+            until: None,
+            duration,
+        };
         if let Some(watched) = client.watch(request, async {}).await {
-            after = watched.deliveries.last().map_or(after, |last| last.revision);
+            after = watched
+                .deliveries
+                .last()
+                .map_or(after, |last| last.revision);
             if watched.end == WatchEnd::Gone {
-                after = client.poll(node).await.map_or(after, |polled| polled.revision);
+                after = client
+                    .poll(node)
+                    .await
+                    .map_or(after, |polled| polled.revision);
             }
         }
         scene.pause(choice.think()).await;
@@ -49,15 +71,25 @@ pub(crate) async fn conclude(scene: &TestContext) -> anyhow::Result<Vec<String>>
     let mut failures = Vec::new();
     for node in scene.cluster.members() {
         let Some(latest) = writer.read(node, &[0]).await.map(|read| read.revision) else {
-            failures.push(format!("the read before the final watch at node {node} failed"));
+            failures.push(format!(
+                "the read before the final watch at node {node} failed"
+            ));
             continue;
         };
         let after = latest.saturating_sub(FINAL_BACKLOG);
-        let request = WatchRequest { node, format: Format::Events, after, until: Some(latest + 1), duration: FINAL_TIMEOUT };
+        let request = WatchRequest {
+            node,
+            format: Format::Events,
+            after,
+            until: Some(latest + 1),
+            duration: FINAL_TIMEOUT,
+        };
         let wish = Wish::blind(vec![(0, choice.value())]);
         let write = async {
             if writer.write(node, &wish).await.0 != Kind::Ok {
-                failures.push(format!("the write during the final watch at node {node} failed"));
+                failures.push(format!(
+                    "the write during the final watch at node {node} failed"
+                ));
             }
         };
         watcher.watch(request, write).await;

@@ -45,12 +45,18 @@ pub(crate) async fn get(
 ) -> Result<Response, Problem> {
     let parameters = Parameters::read(request.uri(), &["consistency"])?;
     let Ok(permit) = Arc::clone(&shared.backups).try_acquire_owned() else {
-        return Err(Problem::unavailable("this node writes as many backups as it does at one time"));
+        return Err(Problem::unavailable(
+            "this node writes as many backups as it does at one time",
+        ));
     };
     let state = state_for(&shared, &call, &parameters).await?;
     let revision = state.revision();
     let (pieces, taken) = mpsc::channel(PIECES_MAX);
-    let mut writer = PieceWriter { pieces, runtime: Handle::current(), end: Instant::now() + TIME_MAX };
+    let mut writer = PieceWriter {
+        pieces,
+        runtime: Handle::current(),
+        end: Instant::now() + TIME_MAX,
+    };
     tokio::task::spawn_blocking(move || {
         let _permit = permit;
         let written = write_backup(&state, &mut writer).and_then(|()| writer.send(Piece::End));
@@ -60,9 +66,14 @@ pub(crate) async fn get(
     });
     let mut response = Body::from_stream(stream::unfold(taken, next)).into_response();
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+    headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/octet-stream"),
+    );
     headers.insert(REVISION, HeaderValue::from(revision.0));
-    let name = HeaderValue::try_from(format!("attachment; filename=\"raftgate-{revision}.backup\""));
+    let name = HeaderValue::try_from(format!(
+        "attachment; filename=\"raftgate-{revision}.backup\""
+    ));
     headers.extend(name.ok().map(|name| (header::CONTENT_DISPOSITION, name)));
     Ok(response)
 }
@@ -75,7 +86,9 @@ enum Piece {
     End,
 }
 
-async fn next(mut taken: mpsc::Receiver<Piece>) -> Option<(io::Result<Bytes>, mpsc::Receiver<Piece>)> {
+async fn next(
+    mut taken: mpsc::Receiver<Piece>,
+) -> Option<(io::Result<Bytes>, mpsc::Receiver<Piece>)> {
     match taken.recv().await {
         Some(Piece::Data(data)) => Some((Ok(data), taken)),
         Some(Piece::End) => None,
@@ -93,9 +106,15 @@ struct PieceWriter {
 impl PieceWriter {
     fn send(&self, piece: Piece) -> io::Result<()> {
         let deadline = self.end.min(Instant::now() + STALL_TIME_MAX);
-        match self.runtime.block_on(async { timeout_at(deadline, self.pieces.send(piece)).await }) {
+        match self
+            .runtime
+            .block_on(async { timeout_at(deadline, self.pieces.send(piece)).await })
+        {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the client is gone")),
+            Ok(Err(_)) => Err(io::Error::new(
+                io::ErrorKind::BrokenPipe,
+                "the client is gone",
+            )),
             Err(_) => Err(io::Error::new(
                 io::ErrorKind::TimedOut,
                 "the client took nothing of it for 30 s, or not all of it in 10 minutes",

@@ -43,20 +43,34 @@ pub(crate) async fn get(
         whole(state, answer_format(request.headers()))
     };
     response.headers_mut().insert(header::ETAG, tag);
-    response.headers_mut().insert(REVISION, HeaderValue::from(revision.0));
-    response.headers_mut().insert(header::VARY, HeaderValue::from_static("accept"));
+    response
+        .headers_mut()
+        .insert(REVISION, HeaderValue::from(revision.0));
+    response
+        .headers_mut()
+        .insert(header::VARY, HeaderValue::from_static("accept"));
     Ok(response)
 }
 
 /// The whole State as a stream of chunks: a million routes never stand in memory as one text.
 fn whole(state: State, format: Format) -> Response {
-    let start = Cursor { state, format, kinds: Kind::SERVED.into(), after: None, begun: false };
+    let start = Cursor {
+        state,
+        format,
+        kinds: Kind::SERVED.into(),
+        after: None,
+        begun: false,
+    };
     let body = Body::from_stream(stream::unfold(start, |cursor| async { cursor.next() }));
     let content_type = match format {
         Format::Json => "application/json",
         Format::Yaml => "application/yaml",
     };
-    ([(header::CONTENT_TYPE, HeaderValue::from_static(content_type))], body).into_response()
+    (
+        [(header::CONTENT_TYPE, HeaderValue::from_static(content_type))],
+        body,
+    )
+        .into_response()
 }
 
 /// Resources in one chunk.
@@ -102,7 +116,9 @@ impl Cursor {
                 // Neither kinds nor names have a character that JSON escapes.
                 let (kind, name) = (resource.key.kind, &resource.key.name);
                 let spec = shown(kind, &resource.spec);
-                chunk.push_str(&format!(r#"{{"kind":"{kind}","name":"{name}","spec":{spec}}}"#));
+                chunk.push_str(&format!(
+                    r#"{{"kind":"{kind}","name":"{name}","spec":{spec}}}"#
+                ));
             }
             Format::Yaml => {
                 let mut item = key_value(&resource.key);

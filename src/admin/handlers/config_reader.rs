@@ -75,25 +75,38 @@ impl DesiredConfig {
 
     /// How many of its resources were there as it wants them.
     pub(crate) fn unchanged_count(&self) -> usize {
-        self.named.0.values().filter(|is_changed| !**is_changed).count()
+        self.named
+            .0
+            .values()
+            .filter(|is_changed| !**is_changed)
+            .count()
     }
 
     /// What else is to be done where others have made `state` of the State that this was compared with.
     pub(crate) fn catch_up(&mut self, state: &State) -> Vec<Operation> {
         let mut operations = Vec::new();
         for (before, after) in state.changes_since(&self.base) {
-            let Some(key) = after.or(before).map(|resource| &resource.key) else { continue };
+            let Some(key) = after.or(before).map(|resource| &resource.key) else {
+                continue;
+            };
             let operation = match self.named.get(key) {
                 // What it shall be is on its way already.
                 Some(true) => None,
                 // It was as wanted.
-                Some(false) => self.base.get(key).map(|wanted| Operation::Put { key: key.clone(), spec: wanted.spec.clone() }),
-                None if self.prune && after.is_some() => Some(Operation::Delete { key: key.clone() }),
+                Some(false) => self.base.get(key).map(|wanted| Operation::Put {
+                    key: key.clone(),
+                    spec: wanted.spec.clone(),
+                }),
+                None if self.prune && after.is_some() => {
+                    Some(Operation::Delete { key: key.clone() })
+                }
                 None => None,
             };
             operations.extend(operation);
         }
-        operations.iter().for_each(|operation| self.named.change(operation.key()));
+        operations
+            .iter()
+            .for_each(|operation| self.named.change(operation.key()));
         operations
     }
 }
@@ -155,7 +168,8 @@ impl Batch {
     }
 
     fn has_room(&self, operation: &Operation) -> bool {
-        self.operations.len() < TRANSACTION_OPERATIONS_MAX && self.byte_count + operation.byte_count() <= TRANSACTION_BYTES_MAX
+        self.operations.len() < TRANSACTION_OPERATIONS_MAX
+            && self.byte_count + operation.byte_count() <= TRANSACTION_BYTES_MAX
     }
 }
 
@@ -190,7 +204,13 @@ impl Reading {
             gone: BTreeSet::new(),
         };
         let sealer = Sealer::new(self.live.keyring(), self.base.clone());
-        let mut reader = Reader { reading: self, draft: Draft::naming(sealer), wanted, resource_count: 0, replaced_patterns: 0 };
+        let mut reader = Reader {
+            reading: self,
+            draft: Draft::naming(sealer),
+            wanted,
+            resource_count: 0,
+            replaced_patterns: 0,
+        };
         let (language, read) = match format {
             Format::Json => ("JSON", documents::read_json(text, &mut reader, &LIMITS)),
             Format::Yaml => ("YAML", documents::read_yaml(text, &mut reader, &LIMITS)),
@@ -198,11 +218,15 @@ impl Reading {
         match read {
             Ok(count) => reader.finish(count),
             Err(ReadError::Sink(Halt::Faulty)) => Err(reader.faults()),
-            Err(ReadError::Sink(Halt::Abandoned)) => Err(Problem::unavailable("the upload was cancelled")),
-            Err(ReadError::Io(error)) => Err(Problem::malformed(format!("the body broke off: {error}"))),
-            Err(ReadError::Syntax { message, .. }) => {
-                Err(Problem::malformed(format!("the body is not valid {language}: {message}")))
+            Err(ReadError::Sink(Halt::Abandoned)) => {
+                Err(Problem::unavailable("the upload was cancelled"))
             }
+            Err(ReadError::Io(error)) => {
+                Err(Problem::malformed(format!("the body broke off: {error}")))
+            }
+            Err(ReadError::Syntax { message, .. }) => Err(Problem::malformed(format!(
+                "the body is not valid {language}: {message}"
+            ))),
             Err(ReadError::TooLarge { message, .. }) => Err(Problem::too_large(message)),
         }
     }
@@ -222,31 +246,57 @@ impl Sink for Reader {
         self.resource_count += 1;
         if self.resource_count.is_multiple_of(SETTLE_INTERVAL) {
             let present = (!self.wanted.prune).then_some(&self.wanted.base);
-            self.draft.content().findings.settle(present, &self.reading.listeners);
+            self.draft
+                .content()
+                .findings
+                .settle(present, &self.reading.listeners);
         }
         let operations = std::mem::take(&mut self.draft.content().operations);
-        operations.into_iter().try_for_each(|operation| self.want(operation))
+        operations
+            .into_iter()
+            .try_for_each(|operation| self.want(operation))
     }
 
-    fn envelope(&mut self, document: usize, form: Form, fields: Map<String, Value>) -> Result<(), Halt> {
-        let pointer = pointer_of(ResourceLocation { document, item: None });
+    fn envelope(
+        &mut self,
+        document: usize,
+        form: Form,
+        fields: Map<String, Value>,
+    ) -> Result<(), Halt> {
+        let pointer = pointer_of(ResourceLocation {
+            document,
+            item: None,
+        });
         match form {
-            Form::List => self.draft.errors([at(pointer, "expected an object of items, found a list")]),
-            Form::Items => {
-                self.draft.errors(Fields::read(&Value::Object(fields), &pointer, &["items"]).err().into_iter().flatten())
-            }
+            Form::List => self
+                .draft
+                .errors([at(pointer, "expected an object of items, found a list")]),
+            Form::Items => self.draft.errors(
+                Fields::read(&Value::Object(fields), &pointer, &["items"])
+                    .err()
+                    .into_iter()
+                    .flatten(),
+            ),
         }
         Ok(())
     }
 }
 
 impl Reader {
-    fn take(&mut self, place: ResourceLocation, value: &Value, pointer: &str) -> Result<(), Vec<FieldError>> {
+    fn take(
+        &mut self,
+        place: ResourceLocation,
+        value: &Value,
+        pointer: &str,
+    ) -> Result<(), Vec<FieldError>> {
         if place.item.is_none() && value.get("kind").is_none() {
             // A list of items does not come here: it is given away item by item.
             let fields = Fields::read(value, pointer, &["items"])?;
             let items = fields.required("items").map_err(|error| vec![error])?;
-            return Err(vec![at(fields.path("items"), format!("expected a list, found {}", type_of(items)))]);
+            return Err(vec![at(
+                fields.path("items"),
+                format!("expected a list, found {}", type_of(items)),
+            )]);
         }
         let fields = Fields::read(value, pointer, &["kind", "name", "spec"])?;
         let key = fields.key()?;
@@ -263,7 +313,11 @@ impl Reader {
         let key = operation.key();
         self.count_replaced(key);
         if let Operation::Put { key, spec } = &operation
-            && self.wanted.base.get(key).is_some_and(|present| present.spec == *spec)
+            && self
+                .wanted
+                .base
+                .get(key)
+                .is_some_and(|present| present.spec == *spec)
         {
             return Ok(());
         }
@@ -271,12 +325,18 @@ impl Reader {
         if self.draft.error_count() > 0 {
             return Ok(());
         }
-        if self.reading.dry_run && (self.wanted.omitted > 0 || !self.wanted.pending.has_room(&operation)) {
+        if self.reading.dry_run
+            && (self.wanted.omitted > 0 || !self.wanted.pending.has_room(&operation))
+        {
             self.wanted.omitted += 1;
             return Ok(());
         }
         match self.wanted.pending.push(operation) {
-            Some(full) => self.reading.batches.blocking_send(full).map_err(|_| Halt::Abandoned),
+            Some(full) => self
+                .reading
+                .batches
+                .blocking_send(full)
+                .map_err(|_| Halt::Abandoned),
             None => Ok(()),
         }
     }
@@ -291,7 +351,10 @@ impl Reader {
     fn finish(mut self, document_count: usize) -> Result<DesiredConfig, Problem> {
         if document_count == 0 {
             // An upload that was cut off must not pass for a wish to remove everything.
-            self.draft.errors([at("", "the body contains no document; write an empty configuration as items: []")]);
+            self.draft.errors([at(
+                "",
+                "the body contains no document; write an empty configuration as items: []",
+            )]);
         }
         if self.draft.error_count() > 0 {
             return Err(self.faults());
@@ -301,12 +364,19 @@ impl Reader {
         }
         let findings = std::mem::take(&mut self.draft.content().findings);
         findings.check_patterns(&self.reading.live.load(), self.replaced_patterns)?;
-        Ok(DesiredConfig { findings, ..self.wanted })
+        Ok(DesiredConfig {
+            findings,
+            ..self.wanted
+        })
     }
 
     fn remove_the_rest(&mut self) -> ControlFlow<()> {
         let base = self.wanted.base.clone();
-        for key in Kind::SERVED.into_iter().flat_map(|kind| base.resources_after(kind, None)).map(|resource| &resource.key) {
+        for key in Kind::SERVED
+            .into_iter()
+            .flat_map(|kind| base.resources_after(kind, None))
+            .map(|resource| &resource.key)
+        {
             if self.wanted.named.get(key).is_some() {
                 continue;
             }
@@ -330,8 +400,14 @@ impl Reader {
 
 /// The first document is spoken of as if it were alone: whether another follows is not known when it is read.
 fn pointer_of(place: ResourceLocation) -> String {
-    let document = if place.document == 0 { String::new() } else { format!("/{}", place.document) };
-    place.item.map_or(document.clone(), |item| format!("{document}/items/{item}"))
+    let document = if place.document == 0 {
+        String::new()
+    } else {
+        format!("/{}", place.document)
+    };
+    place
+        .item
+        .map_or(document.clone(), |item| format!("{document}/items/{item}"))
 }
 
 /// A body that comes piece by piece, as something to read from.
@@ -342,7 +418,10 @@ pub(crate) struct BodyReader {
 
 impl BodyReader {
     pub(crate) fn new(pieces: mpsc::Receiver<io::Result<Bytes>>) -> BodyReader {
-        BodyReader { pieces, present: Bytes::new() }
+        BodyReader {
+            pieces,
+            present: Bytes::new(),
+        }
     }
 }
 

@@ -36,10 +36,12 @@ use crate::admin::protocol::problem::{Problem, unreadable};
 use crate::admin::protocol::query::Parameters;
 use crate::admin::write::write_result::{WriteResult, deleted};
 use crate::admin::write::write_warnings::{OtherResources, WriteWarnings, warnings};
-use crate::admin::write::{Shape, WRITE_PARAMETERS, WriteOptions, await_live, done_of, dry_run, propose, refused};
+use crate::admin::write::{
+    Shape, WRITE_PARAMETERS, WriteOptions, await_live, done_of, dry_run, propose, refused,
+};
 use crate::model::{
-    Activation, Chunk, CommandBody, IdempotencyKey, Operation, Outcome, Precondition, Refusal, Revision, State, Transaction,
-    UploadId,
+    Activation, Chunk, CommandBody, IdempotencyKey, Operation, Outcome, Precondition, Refusal,
+    Revision, State, Transaction, UploadId,
 };
 
 /// Configurations that a node takes at one time: each holds some batches in memory.
@@ -68,18 +70,39 @@ pub(crate) async fn put(
     let format = body_format(&parts.headers, &[Format::Json, Format::Yaml])?;
     let wishes = WriteOptions::without_key(&parameters)?;
     let Ok(_permit) = shared.configurations.try_acquire() else {
-        return Err(Problem::unavailable("too many configurations are being sent to this node; retry later"));
+        return Err(Problem::unavailable(
+            "too many configurations are being sent to this node; retry later",
+        ));
     };
     let mut pace = Pace::new(&call);
-    let base = shared.admin.cluster.read(call.deadline).await.map_err(|error| unreadable(&error))?;
+    let base = shared
+        .admin
+        .cluster
+        .read(call.deadline)
+        .await
+        .map_err(|error| unreadable(&error))?;
     let mut upload = Upload::new(&shared, &call);
     let (batches, received) = mpsc::channel(1);
     let (live, listeners) = (Arc::clone(&shared.admin.live), shared.admin.listeners());
-    let reading = Reading { base: base.clone(), live, listeners, prune, dry_run: wishes.dry_run, batches };
-    let (mut wanted, body_sha256) = take_in(body, format, reading, received, &mut upload, &mut pace).await?;
-    let wishes = wishes.keyed(&parts, &call.actor, body_sha256)?.guarded(&shared, wanted.findings.had_plain_secret);
+    let reading = Reading {
+        base: base.clone(),
+        live,
+        listeners,
+        prune,
+        dry_run: wishes.dry_run,
+        batches,
+    };
+    let (mut wanted, body_sha256) =
+        take_in(body, format, reading, received, &mut upload, &mut pace).await?;
+    let wishes = wishes
+        .keyed(&parts, &call.actor, body_sha256)?
+        .guarded(&shared, wanted.findings.had_plain_secret);
     let removed = (!prune).then(Vec::new);
-    let rest = OtherResources { state: base.clone(), gone: std::mem::take(&mut wanted.gone), removed };
+    let rest = OtherResources {
+        state: base.clone(),
+        gone: std::mem::take(&mut wanted.gone),
+        removed,
+    };
     let aftermath = WriteWarnings::of(&shared, &wanted.findings);
     let mut told = warnings(&shared, std::mem::take(&mut wanted.findings), rest).await?;
     if wishes.strict && aftermath.is_some() {
@@ -88,14 +111,27 @@ pub(crate) async fn put(
         told.add([warning.to_owned()]);
     }
     wishes.check_warnings(&told)?;
-    let done = make_so(&shared, &mut pace, base, &mut wanted, upload, expected, &wishes).await?;
+    let done = make_so(
+        &shared,
+        &mut pace,
+        base,
+        &mut wanted,
+        upload,
+        expected,
+        &wishes,
+    )
+    .await?;
     // The results may be those of an earlier call with the same idempotency key: what that deleted is not named, and needs no operation any more.
     let deleted = deleted(wanted.pending.operations());
-    let done = done.with_deleted(|key| deleted.contains(key) || !wanted.names(key)).with_unchanged(wanted.unchanged_count());
+    let done = done
+        .with_deleted(|key| deleted.contains(key) || !wanted.names(key))
+        .with_unchanged(wanted.unchanged_count());
     if let Some(aftermath) = aftermath {
         let revision = (!wishes.dry_run).then_some(done.revision);
         let deadline = pace.step(Duration::ZERO).deadline;
-        let mut waiting = aftermath.warnings(&shared, revision, deadline, move |key| wanted.names(key)).await;
+        let mut waiting = aftermath
+            .warnings(&shared, revision, deadline, move |key| wanted.names(key))
+            .await;
         waiting.append(told);
         told = waiting;
     }
@@ -112,7 +148,11 @@ pub(crate) struct Pace {
 impl Pace {
     pub(crate) fn new(call: &Call) -> Pace {
         let now = Instant::now();
-        Pace { call: call.clone(), timeout: call.deadline - now, end: now + UPLOAD_TIME_MAX }
+        Pace {
+            call: call.clone(),
+            timeout: call.deadline - now,
+            end: now + UPLOAD_TIME_MAX,
+        }
     }
 
     /// The call, with the deadline of a step that begins now and may take `longer` than others.
@@ -133,25 +173,35 @@ async fn take_in(
 ) -> Result<(DesiredConfig, [u8; 32]), Problem> {
     let (pieces, taken) = mpsc::channel(PIECES_MAX);
     let reader = tokio::task::spawn_blocking(move || reading.run(BodyReader::new(taken), format));
-    let mut body_pace = Pace { call: pace.call.clone(), ..*pace };
+    let mut body_pace = Pace {
+        call: pace.call.clone(),
+        ..*pace
+    };
     let pumped = pump(body, pieces, &mut body_pace);
     let staged = stage_all(batches, upload, pace);
     // Each ends when one of the others does: their channels close.
     let (pumped, staged, read) = tokio::join!(pumped, staged, reader);
     let body_sha256 = pumped?;
     staged?;
-    let wanted = read.map_err(|error| Problem::internal(format!("the reader failed: {error}")))??;
+    let wanted =
+        read.map_err(|error| Problem::internal(format!("the reader failed: {error}")))??;
     Ok((wanted, body_sha256))
 }
 
 /// Hands the body on piece by piece. Gives its SHA-256, or that of its beginning where the reader has seen enough.
-async fn pump(mut body: Body, pieces: mpsc::Sender<io::Result<Bytes>>, pace: &mut Pace) -> Result<[u8; 32], Problem> {
+async fn pump(
+    mut body: Body,
+    pieces: mpsc::Sender<io::Result<Bytes>>,
+    pace: &mut Pace,
+) -> Result<[u8; 32], Problem> {
     let mut hasher = Sha256::new();
     loop {
         let problem = match timeout_at(pace.step(Duration::ZERO).deadline, body.frame()).await {
             Ok(None) => return Ok(hasher.finalize().into()),
             Ok(Some(Ok(frame))) => {
-                let Ok(data) = frame.into_data() else { continue };
+                let Ok(data) = frame.into_data() else {
+                    continue;
+                };
                 hasher.update(&data);
                 if pieces.send(Ok(data)).await.is_err() {
                     // The client learns why only if it can write on meanwhile; how that ends changes nothing.
@@ -169,7 +219,11 @@ async fn pump(mut body: Body, pieces: mpsc::Sender<io::Result<Bytes>>, pace: &mu
     }
 }
 
-async fn stage_all(mut batches: mpsc::Receiver<Vec<Operation>>, upload: &mut Upload, pace: &mut Pace) -> Result<(), Problem> {
+async fn stage_all(
+    mut batches: mpsc::Receiver<Vec<Operation>>,
+    upload: &mut Upload,
+    pace: &mut Pace,
+) -> Result<(), Problem> {
     while let Some(operations) = batches.recv().await {
         upload.stage(operations, pace).await?;
     }
@@ -189,22 +243,49 @@ pub(crate) struct Upload {
 impl Upload {
     pub(crate) fn new(shared: &Arc<Shared>, call: &Call) -> Upload {
         let id = UploadId(Uuid::new_v4().into_bytes());
-        Upload { shared: Arc::clone(shared), call: call.clone(), id, chunk_count: 0, counts: [0; 2] }
+        Upload {
+            shared: Arc::clone(shared),
+            call: call.clone(),
+            id,
+            chunk_count: 0,
+            counts: [0; 2],
+        }
     }
 
-    pub(crate) async fn stage(&mut self, operations: Vec<Operation>, pace: &mut Pace) -> Result<(), Problem> {
-        let deletes = operations.iter().filter(|operation| operation.spec().is_none()).count() as u64;
+    pub(crate) async fn stage(
+        &mut self,
+        operations: Vec<Operation>,
+        pace: &mut Pace,
+    ) -> Result<(), Problem> {
+        let deletes = operations
+            .iter()
+            .filter(|operation| operation.spec().is_none())
+            .count() as u64;
         let counts = [operations.len() as u64 - deletes, deletes];
-        let chunk = Chunk { upload: self.id, sequence: self.chunk_count, operations };
+        let chunk = Chunk {
+            upload: self.id,
+            sequence: self.chunk_count,
+            operations,
+        };
         // From here on there may be something to discard.
         self.chunk_count += 1;
-        let outcome = propose(&self.shared, pace.step(Duration::ZERO), CommandBody::Stage(chunk)).await;
+        let outcome = propose(
+            &self.shared,
+            pace.step(Duration::ZERO),
+            CommandBody::Stage(chunk),
+        )
+        .await;
         match outcome.map_err(Problem::of_staging)? {
             Outcome::Applied { .. } => {
-                self.counts.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
+                self.counts
+                    .iter_mut()
+                    .zip(counts)
+                    .for_each(|(sum, count)| *sum += count);
                 Ok(())
             }
-            Outcome::Refused { revision, refusal } => Err(refused(revision, &refusal, Shape::Single)),
+            Outcome::Refused { revision, refusal } => {
+                Err(refused(revision, &refusal, Shape::Single))
+            }
         }
     }
 
@@ -221,17 +302,36 @@ impl Upload {
         if self.chunk_count == 0 {
             // Where it is refused, it is proposed again with more.
             let operations = pending.operations().to_vec();
-            let transaction = Transaction { preconditions: vec![precondition], operations, idempotency };
-            return propose(&self.shared, pace.step(Duration::ZERO), CommandBody::Transaction(transaction)).await;
+            let transaction = Transaction {
+                preconditions: vec![precondition],
+                operations,
+                idempotency,
+            };
+            return propose(
+                &self.shared,
+                pace.step(Duration::ZERO),
+                CommandBody::Transaction(transaction),
+            )
+            .await;
         }
         if !pending.is_empty() {
             self.stage(pending.take(), pace).await?;
         }
         let longer = self.activation_time();
-        propose(&self.shared, pace.step(longer), self.activation(precondition, idempotency, attempt)).await
+        propose(
+            &self.shared,
+            pace.step(longer),
+            self.activation(precondition, idempotency, attempt),
+        )
+        .await
     }
 
-    fn activation(&self, precondition: Precondition, idempotency: Option<IdempotencyKey>, attempt: u64) -> CommandBody {
+    fn activation(
+        &self,
+        precondition: Precondition,
+        idempotency: Option<IdempotencyKey>,
+        attempt: u64,
+    ) -> CommandBody {
         // Nobody else knows the upload's id, so that it is a key as well: a lost answer is asked for again.
         let own = || IdempotencyKey {
             scoped_key: format!("\0upload\0{}\0{attempt}", Uuid::from_bytes(self.id.0)),
@@ -265,15 +365,35 @@ impl Upload {
         attempt: u64,
         pace: &mut Pace,
     ) -> Result<Option<WriteResult>, Problem> {
-        let idempotency = wishes.idempotency.as_ref().map(|key| of_attempt(key, attempt));
-        let outcome = self.propose(pending, expected.unwrap_or(present), idempotency, attempt, pace).await?;
-        if matches!(outcome, Outcome::Refused { refusal: Refusal::StateRevision { .. }, .. }) && expected.is_none() {
+        let idempotency = wishes
+            .idempotency
+            .as_ref()
+            .map(|key| of_attempt(key, attempt));
+        let outcome = self
+            .propose(
+                pending,
+                expected.unwrap_or(present),
+                idempotency,
+                attempt,
+                pace,
+            )
+            .await?;
+        if matches!(
+            outcome,
+            Outcome::Refused {
+                refusal: Refusal::StateRevision { .. },
+                ..
+            }
+        ) && expected.is_none()
+        {
             return Ok(None);
         }
         let done = done_of(outcome, Shape::Single)?;
         let longer = self.activation_time();
         let done = done.with_uploaded(self.finish());
-        Ok(Some(await_live(&self.shared, pace.step(longer), wishes, done).await))
+        Ok(Some(
+            await_live(&self.shared, pace.step(longer), wishes, done).await,
+        ))
     }
 }
 
@@ -285,9 +405,17 @@ impl Drop for Upload {
         let (shared, call, id) = (Arc::clone(&self.shared), self.call.clone(), self.id);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
-                let call = Call { deadline: Instant::now() + Duration::from_secs(5), ..call };
-                if propose(&shared, &call, CommandBody::Discard(id)).await.is_err() {
-                    tracing::warn!("a cancelled upload could not be discarded: it expires by itself");
+                let call = Call {
+                    deadline: Instant::now() + Duration::from_secs(5),
+                    ..call
+                };
+                if propose(&shared, &call, CommandBody::Discard(id))
+                    .await
+                    .is_err()
+                {
+                    tracing::warn!(
+                        "a cancelled upload could not be discarded: it expires by itself"
+                    );
                 }
             });
         }
@@ -304,37 +432,73 @@ async fn make_so(
     wishes: &WriteOptions,
 ) -> Result<WriteResult, Problem> {
     if wishes.dry_run {
-        let preconditions = vec![Precondition::State { revision: expected.unwrap_or(base.revision()) }];
-        let transaction = Transaction { preconditions, operations: wanted.pending.take(), idempotency: None };
+        let preconditions = vec![Precondition::State {
+            revision: expected.unwrap_or(base.revision()),
+        }];
+        let transaction = Transaction {
+            preconditions,
+            operations: wanted.pending.take(),
+            idempotency: None,
+        };
         let done = dry_run(pace.step(Duration::ZERO), transaction, base, Shape::Single).await?;
         return Ok(done.with_omitted(wanted.omitted));
     }
     // A request with an idempotency key is remembered even if it does nothing, so that its retry does nothing either.
-    let is_idle = upload.chunk_count == 0 && wanted.pending.is_empty() && wishes.idempotency.is_none();
+    let is_idle =
+        upload.chunk_count == 0 && wanted.pending.is_empty() && wishes.idempotency.is_none();
     if is_idle && expected.is_none_or(|expected| expected == base.revision()) {
-        return Ok(await_live(shared, pace.step(Duration::ZERO), wishes, WriteResult::nothing(base.revision())).await);
+        return Ok(await_live(
+            shared,
+            pace.step(Duration::ZERO),
+            wishes,
+            WriteResult::nothing(base.revision()),
+        )
+        .await);
     }
     let mut present = base.revision();
     let last = pace.step(Duration::ZERO).deadline;
     for attempt in 0_u64.. {
-        if let Some(done) = upload.conclude(&mut wanted.pending, (expected, present), wishes, attempt, pace).await? {
+        if let Some(done) = upload
+            .conclude(
+                &mut wanted.pending,
+                (expected, present),
+                wishes,
+                attempt,
+                pace,
+            )
+            .await?
+        {
             return Ok(done);
         }
         if Instant::now() >= last.max(pace.call.deadline) {
             break;
         }
-        let state = shared.admin.cluster.read(pace.call.deadline).await.map_err(|error| unreadable(&error))?;
-        for full in wanted.catch_up(&state).into_iter().filter_map(|operation| wanted.pending.push(operation)).collect::<Vec<_>>()
+        let state = shared
+            .admin
+            .cluster
+            .read(pace.call.deadline)
+            .await
+            .map_err(|error| unreadable(&error))?;
+        for full in wanted
+            .catch_up(&state)
+            .into_iter()
+            .filter_map(|operation| wanted.pending.push(operation))
+            .collect::<Vec<_>>()
         {
             upload.stage(full, pace).await?;
         }
         present = state.revision();
     }
-    Err(Problem::unavailable("the configuration was changed by others each time before this one could be applied"))
+    Err(Problem::unavailable(
+        "the configuration was changed by others each time before this one could be applied",
+    ))
 }
 
 /// The key of one attempt. A refused attempt is remembered as well: under one key the next one would be answered with that refusal. A
 /// retried request walks the same attempts and ends at the one that was applied.
 fn of_attempt(key: &IdempotencyKey, attempt: u64) -> IdempotencyKey {
-    IdempotencyKey { scoped_key: format!("{}\0{attempt}", key.scoped_key), request_sha256: key.request_sha256 }
+    IdempotencyKey {
+        scoped_key: format!("{}\0{attempt}", key.scoped_key),
+        request_sha256: key.request_sha256,
+    }
 }

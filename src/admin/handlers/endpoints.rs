@@ -25,19 +25,33 @@ pub(crate) async fn list(
 ) -> Result<Response, Problem> {
     only_local(&request)?;
     let table = shared.admin.live.load();
-    let found = Name::in_effect(&service).ok().and_then(|name| table.service(&name));
-    let found = found.ok_or_else(|| Problem::not_found(format!("this node serves no service {service:?}")).at(table.revision))?;
+    let found = Name::in_effect(&service)
+        .ok()
+        .and_then(|name| table.service(&name));
+    let found = found.ok_or_else(|| {
+        Problem::not_found(format!("this node serves no service {service:?}")).at(table.revision)
+    })?;
     let statuses = shared.admin.endpoints.endpoints(found);
-    let state = shared.admin.live.with_local_endpoints(shared.admin.cluster.state());
+    let state = shared
+        .admin
+        .live
+        .with_local_endpoints(shared.admin.cluster.state());
     let ids = registration_ids(&state, found);
     let instances = instance_statuses(&state, found);
-    let priorities: BTreeMap<&str, u32> = found.endpoints().iter().map(|one| (one.address.as_str(), one.priority)).collect();
+    let priorities: BTreeMap<&str, u32> = found
+        .endpoints()
+        .iter()
+        .map(|one| (one.address.as_str(), one.priority))
+        .collect();
     let with_source = |status: &EndpointStatus| {
         let mut value = endpoint(status);
         let ids = ids.get(&*status.id.address);
         value["ids"] = json!(ids);
         value["held"] = json!(found.is_held(&status.id.address));
-        let priority = priorities.get(&*status.id.address).copied().unwrap_or_default();
+        let priority = priorities
+            .get(&*status.id.address)
+            .copied()
+            .unwrap_or_default();
         value["reserve"] = json!(priority == Endpoint::RESERVE);
         value["priority"] = json!((priority != Endpoint::RESERVE).then_some(priority));
         if let Some((discovery, instance)) = instances.get(&*status.id.address)
@@ -45,7 +59,14 @@ pub(crate) async fn list(
             && ids.is_none()
         {
             value["origin"] = json!(discovery);
-            value["status"] = json!(if status.weight > 0 { InstanceStatus::Ready } else { *instance }.as_str());
+            value["status"] = json!(
+                if status.weight > 0 {
+                    InstanceStatus::Ready
+                } else {
+                    *instance
+                }
+                .as_str()
+            );
         }
         value
     };
@@ -61,22 +82,36 @@ pub(crate) async fn list(
 
 /// Why a service has no endpoint from its registry. If State has no instance, the node that reads the registry knows the cause.
 fn discovery_problem(shared: &Shared, service: &Service, state: &Resources) -> Option<String> {
-    let (missing, wanted) = missing_instances(service, state).zip(service.spec.discovery.as_ref())?;
+    let (missing, wanted) =
+        missing_instances(service, state).zip(service.spec.discovery.as_ref())?;
     if instances_of(service, state).is_none_or(|source| has_instances(&source, state)) {
         return Some(missing);
     }
     let (_, registries) = shared.admin.cluster.registries().unzip();
-    let Some(status) = registries.into_iter().flatten().find(|status| status.name == wanted.source.as_str()) else {
+    let Some(status) = registries
+        .into_iter()
+        .flatten()
+        .find(|status| status.name == wanted.source.as_str())
+    else {
         return Some("no node reads the registry at present".to_owned());
     };
     let prefix = format!("{}: ", wanted.service_name(&service.id.name));
     // A status names only the first few services.
-    Some(match status.problems.into_iter().find(|problem| problem.starts_with(&prefix)) {
-        Some(problem) => problem,
-        None if status.failed_services > 0 => format!("the registry has errors: see `raftgate get discovery {}`", status.name),
-        None if status.answered_at.is_none() => "the registry has not responded yet".to_owned(),
-        None => missing,
-    })
+    Some(
+        match status
+            .problems
+            .into_iter()
+            .find(|problem| problem.starts_with(&prefix))
+        {
+            Some(problem) => problem,
+            None if status.failed_services > 0 => format!(
+                "the registry has errors: see `raftgate get discovery {}`",
+                status.name
+            ),
+            None if status.answered_at.is_none() => "the registry has not responded yet".to_owned(),
+            None => missing,
+        },
+    )
 }
 
 /// The ids under which each address registered with a service.
@@ -84,30 +119,59 @@ fn registration_ids(state: &Resources, service: &Service) -> BTreeMap<String, Ve
     let mut ids: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (id, document) in state.endpoints().of(&registrations_of(&service.id)) {
         let document: Option<Value> = serde_json::from_slice(document).ok();
-        if let Some(address) = document.as_ref().and_then(|document| document["address"].as_str()) {
-            ids.entry(address.to_owned()).or_default().push(id.to_owned());
+        if let Some(address) = document
+            .as_ref()
+            .and_then(|document| document["address"].as_str())
+        {
+            ids.entry(address.to_owned())
+                .or_default()
+                .push(id.to_owned());
         }
     }
     ids
 }
 
 /// The registry that lists each address for a service, and what it says of it.
-fn instance_statuses(state: &Resources, service: &Service) -> BTreeMap<String, (Name, InstanceStatus)> {
-    let Some((wanted, source)) = service.spec.discovery.as_ref().zip(instances_of(service, state)) else {
+fn instance_statuses(
+    state: &Resources,
+    service: &Service,
+) -> BTreeMap<String, (Name, InstanceStatus)> {
+    let Some((wanted, source)) = service
+        .spec
+        .discovery
+        .as_ref()
+        .zip(instances_of(service, state))
+    else {
         return BTreeMap::new();
     };
-    let instances = state.endpoints().of(&source).filter_map(|(_, document)| Instance::read(document));
-    let selected = instances.filter(|instance| instance.is_selected(wanted, service.spec.protocol.carries_grpc()));
-    let status = |instance: &Instance| if instance.is_flapping { InstanceStatus::Unready } else { instance.status };
-    let instances = selected.filter_map(|instance| Some((instance.address(wanted.port)?, status(&instance))));
-    instances.map(|(address, status)| (address, (wanted.source.clone(), status))).collect()
+    let instances = state
+        .endpoints()
+        .of(&source)
+        .filter_map(|(_, document)| Instance::read(document));
+    let selected = instances
+        .filter(|instance| instance.is_selected(wanted, service.spec.protocol.carries_grpc()));
+    let status = |instance: &Instance| {
+        if instance.is_flapping {
+            InstanceStatus::Unready
+        } else {
+            instance.status
+        }
+    };
+    let instances =
+        selected.filter_map(|instance| Some((instance.address(wanted.port)?, status(&instance))));
+    instances
+        .map(|(address, status)| (address, (wanted.source.clone(), status)))
+        .collect()
 }
 
 /// Whether so few endpoints are healthy that the others get requests too.
 fn is_panic(service: &Service, endpoints: &[EndpointStatus]) -> bool {
     let weighted = || endpoints.iter().filter(|endpoint| endpoint.weight > 0);
     let is_healthy = |endpoint: &&EndpointStatus| {
-        endpoint.exclusion.as_ref().is_none_or(|exclusion| exclusion.exclusion != Exclusion::Unhealthy)
+        endpoint
+            .exclusion
+            .as_ref()
+            .is_none_or(|exclusion| exclusion.exclusion != Exclusion::Unhealthy)
     };
     let percent = service.spec.health_check().panic_percent as usize;
     weighted().filter(is_healthy).count() * 100 < weighted().count() * percent

@@ -42,49 +42,76 @@ pub(crate) async fn post(
     Parameters::read(&parts.uri, &[])?;
     let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
     let (question, _share) = received.json().await?;
-    let question = Question::read(&question, &shared.admin.listeners()).map_err(Problem::invalid)?;
+    let question =
+        Question::read(&question, &shared.admin.listeners()).map_err(Problem::invalid)?;
     let snapshot = snapshot_at(&shared, question.revision).await?;
     let view = question.view();
     let refusal = question.refusal();
     let mut explanation = snapshot.explain(&view);
     if refusal.is_some() {
         // The proxy asks no rule.
-        (explanation.outcome, explanation.candidates, explanation.truncated) = (None, Vec::new(), false);
+        (
+            explanation.outcome,
+            explanation.candidates,
+            explanation.truncated,
+        ) = (None, Vec::new(), false);
         explanation.unmatched = None;
     }
-    let mut answer = serde_json::to_value(&explanation)
-        .map_err(|error| Problem::internal(format!("the explanation cannot be written: {error}")))?;
+    let mut answer = serde_json::to_value(&explanation).map_err(|error| {
+        Problem::internal(format!("the explanation cannot be written: {error}"))
+    })?;
     answer["request"] = json!({"listener": view.listener, "host": view.host, "path": view.path, "method": view.method.as_str()});
     // Whether a fault would be told by a status of gRPC.
     answer["grpc"] = json!(refusal.is_none() && is_grpc(view.method, view.headers));
     let matched = explanation.outcome.and_then(|_| snapshot.find(&view));
     let bypass = matched.as_ref().and_then(|matched| matched.bypass(&view));
-    let is_preflight = matched.as_ref().is_some_and(|matched| matched.responds_to_preflight(&view));
+    let is_preflight = matched
+        .as_ref()
+        .is_some_and(|matched| matched.responds_to_preflight(&view));
     answer["preflight"] = json!(is_preflight);
     let matched = matched.filter(|_| bypass.is_none() && !is_preflight);
-    answer["backends"] = matched.as_ref().map_or_else(|| json!([]), |matched| backends(&shared, &snapshot, matched));
-    answer["mirrors"] = matched.as_ref().map_or_else(|| json!([]), |matched| mirrors(&shared, &snapshot, matched));
+    answer["backends"] = matched.as_ref().map_or_else(
+        || json!([]),
+        |matched| backends(&shared, &snapshot, matched),
+    );
+    answer["mirrors"] = matched
+        .as_ref()
+        .map_or_else(|| json!([]), |matched| mirrors(&shared, &snapshot, matched));
     answer["policies"] = match matched.as_ref().filter(|_| refusal.is_none()) {
         Some(matched) => policies(&shared, &snapshot, matched, &question).await,
         None => json!([]),
     };
     let refusal = refusal.map(|(status, detail)| (status, detail.to_owned()));
     let refusal = refusal.or(bypass.map(|bypass| (StatusCode::BAD_REQUEST, bypass.to_string())));
-    answer["refused"] = json!(refusal.map(|(status, detail)| json!({"status": status.as_u16(), "detail": detail})));
+    answer["refused"] =
+        json!(refusal.map(|(status, detail)| json!({"status": status.as_u16(), "detail": detail})));
     Ok(json_at(StatusCode::OK, snapshot.revision, &answer))
 }
 
 /// The live table, or that of an earlier revision, made of it by undoing what came after.
-async fn snapshot_at(shared: &Shared, revision: Option<Revision>) -> Result<Arc<Snapshot>, Problem> {
+async fn snapshot_at(
+    shared: &Shared,
+    revision: Option<Revision>,
+) -> Result<Arc<Snapshot>, Problem> {
     let live = shared.admin.live.load();
-    let Some(revision) = revision.filter(|revision| *revision != live.revision) else { return Ok(live) };
+    let Some(revision) = revision.filter(|revision| *revision != live.revision) else {
+        return Ok(live);
+    };
     let state = shared.admin.cluster.state();
     if revision > live.revision {
-        let detail = format!("revision {revision} is not live on this node, which is at {}", live.revision);
+        let detail = format!(
+            "revision {revision} is not live on this node, which is at {}",
+            live.revision
+        );
         return Err(Problem::not_found(detail).at(live.revision));
     }
     let newest = state.revision();
-    let gone = move || Problem::gone(format!("history no longer holds what came after revision {revision}")).at(newest);
+    let gone = move || {
+        Problem::gone(format!(
+            "history no longer holds what came after revision {revision}"
+        ))
+        .at(newest)
+    };
     offload(usize::MAX, move || {
         let present = state.at(live.revision).ok_or_else(gone)?;
         let past = state.at(revision).ok_or_else(gone)?;
@@ -99,7 +126,12 @@ fn backends(shared: &Shared, snapshot: &Snapshot, matched: &Matched) -> Value {
         let mut backend = service(shared, snapshot, &reference.name);
         backend["weight"] = json!(reference.weight);
         // Then the gateway responds itself, and the service gets nothing.
-        backend["redirects"] = json!(reference.filters.iter().any(|filter| matches!(filter, Filter::RequestRedirect(_))));
+        backend["redirects"] = json!(
+            reference
+                .filters
+                .iter()
+                .any(|filter| matches!(filter, Filter::RequestRedirect(_)))
+        );
         backend
     });
     references.collect()
@@ -107,21 +139,42 @@ fn backends(shared: &Shared, snapshot: &Snapshot, matched: &Matched) -> Value {
 
 /// Where the answering rule sends copies of the request, and of which part of its requests.
 fn mirrors(shared: &Shared, snapshot: &Snapshot, matched: &Matched) -> Value {
-    let mirrors = matched.rule.rule.filters.iter().filter_map(|filter| match filter {
-        Filter::RequestMirror(mirror) => Some(mirror),
-        _ => None,
-    });
-    let mirrors = mirrors.map(|RequestMirror { service: name, share }| {
-        let mut mirror = service(shared, snapshot, name);
-        mirror["fraction"] = json!({"numerator": share.numerator, "denominator": share.denominator});
-        mirror
-    });
+    let mirrors = matched
+        .rule
+        .rule
+        .filters
+        .iter()
+        .filter_map(|filter| match filter {
+            Filter::RequestMirror(mirror) => Some(mirror),
+            _ => None,
+        });
+    let mirrors = mirrors.map(
+        |RequestMirror {
+             service: name,
+             share,
+         }| {
+            let mut mirror = service(shared, snapshot, name);
+            mirror["fraction"] =
+                json!({"numerator": share.numerator, "denominator": share.denominator});
+            mirror
+        },
+    );
     mirrors.collect()
 }
 
 /// What the policies that hold say of the request, step by step. Of several backends those of the first are told.
-async fn policies(shared: &Shared, snapshot: &Snapshot, matched: &Matched, question: &Question) -> Value {
-    let service = matched.rule.rule.backend_refs.iter().find(|backend| backend.weight > 0);
+async fn policies(
+    shared: &Shared,
+    snapshot: &Snapshot,
+    matched: &Matched,
+    question: &Question,
+) -> Value {
+    let service = matched
+        .rule
+        .rule
+        .backend_refs
+        .iter()
+        .find(|backend| backend.weight > 0);
     let service = service.and_then(|backend| snapshot.service(&backend.name));
     let chain = matched.policies(&question.listener, service.map(|service| &**service));
     let asked = policy::Question {
@@ -152,12 +205,22 @@ async fn policies(shared: &Shared, snapshot: &Snapshot, matched: &Matched, quest
 /// A service that a rule names, with its endpoints as this node sees them if it exists.
 fn service(shared: &Shared, snapshot: &Snapshot, name: &Name) -> Value {
     let service = snapshot.service(name);
-    let endpoints = service.map(|service| shared.admin.endpoints.endpoints(service).iter().map(endpoint).collect::<Vec<_>>());
-    let protocol = service.map(|service| service.spec.protocol.as_str());
-    let certificate = service.and_then(|service| service.spec.client_certificate()).map(|certificate| {
-        let is_served = snapshot.certificate(certificate).is_some();
-        json!({"name": certificate.as_str(), "served": is_served})
+    let endpoints = service.map(|service| {
+        shared
+            .admin
+            .endpoints
+            .endpoints(service)
+            .iter()
+            .map(endpoint)
+            .collect::<Vec<_>>()
     });
+    let protocol = service.map(|service| service.spec.protocol.as_str());
+    let certificate = service
+        .and_then(|service| service.spec.client_certificate())
+        .map(|certificate| {
+            let is_served = snapshot.certificate(certificate).is_some();
+            json!({"name": certificate.as_str(), "served": is_served})
+        });
     json!({
         "service": name.as_str(), "exists": service.is_some(), "endpoints": endpoints, "protocol": protocol,
         "clientCertificate": certificate,
@@ -184,21 +247,47 @@ struct Question {
 
 impl Question {
     fn read(body: &Value, listeners: &[Listener]) -> Result<Question, Vec<FieldError>> {
-        let fields = Fields::read(body, "", &["method", "url", "headers", "listener", "sourceAddress", "revision"])?;
+        let fields = Fields::read(
+            body,
+            "",
+            &[
+                "method",
+                "url",
+                "headers",
+                "listener",
+                "sourceAddress",
+                "revision",
+            ],
+        )?;
         Question::of(&fields, listeners).map_err(|error| vec![error])
     }
 
     fn of(fields: &Fields<'_>, listeners: &[Listener]) -> Result<Question, FieldError> {
-        let method = fields.get("method").map_or(Ok("GET"), |_| fields.string("method"))?;
-        let method = method.parse().map_err(|_| at("/method", format!("{method:?} is not a method")))?;
+        let method = fields
+            .get("method")
+            .map_or(Ok("GET"), |_| fields.string("method"))?;
+        let method = method
+            .parse()
+            .map_err(|_| at("/method", format!("{method:?} is not a method")))?;
         let mut headers = headers(fields.get("headers"))?;
         let url = fields.string("url")?;
         if url.contains('#') {
-            return Err(at("/url", "a fragment (`#...`) is not sent to a server: leave it out"));
+            return Err(at(
+                "/url",
+                "a fragment (`#...`) is not sent to a server: leave it out",
+            ));
         }
-        let uri: Uri = escaped_for_clients(url).parse().map_err(|error| at("/url", format!("is not a URL: {error}")))?;
-        if let Some(scheme) = uri.scheme_str().filter(|scheme| !["http", "https"].contains(scheme)) {
-            return Err(at("/url", format!("a URL has the scheme http or https, not {scheme}")));
+        let uri: Uri = escaped_for_clients(url)
+            .parse()
+            .map_err(|error| at("/url", format!("is not a URL: {error}")))?;
+        if let Some(scheme) = uri
+            .scheme_str()
+            .filter(|scheme| !["http", "https"].contains(scheme))
+        {
+            return Err(at(
+                "/url",
+                format!("a URL has the scheme http or https, not {scheme}"),
+            ));
         }
         let named = listener(fields, &uri, listeners)?;
         let host = host(&uri, &mut headers)?;
@@ -207,7 +296,8 @@ impl Question {
         set_true_fields(&mut headers, listener, source(fields)?)?;
         let path = match is_whole_server(&method, uri.path()) {
             true => Cow::Borrowed("*"),
-            false => normalize(uri.path(), listener.escaped_slashes).map_err(|error| at("/url", error.to_string()))?,
+            false => normalize(uri.path(), listener.escaped_slashes)
+                .map_err(|error| at("/url", error.to_string()))?,
         };
         Ok(Question {
             listener: listener.name.clone(),
@@ -224,8 +314,12 @@ impl Question {
 
     /// What the proxy answers before it asks a rule.
     fn refusal(&self) -> Option<(StatusCode, &'static str)> {
-        let refusal = MethodRefusal::of(&self.method).map(|refusal| (refusal.status(), refusal.detail()));
-        refusal.or((!self.is_taken).then_some((StatusCode::NOT_FOUND, "no listener of this address accepts the host")))
+        let refusal =
+            MethodRefusal::of(&self.method).map(|refusal| (refusal.status(), refusal.detail()));
+        refusal.or((!self.is_taken).then_some((
+            StatusCode::NOT_FOUND,
+            "no listener of this address accepts the host",
+        )))
     }
 
     fn view(&self) -> RequestView<'_> {
@@ -241,8 +335,15 @@ impl Question {
 }
 
 fn revision(fields: &Fields<'_>) -> Result<Option<Revision>, FieldError> {
-    let Some(value) = fields.get("revision") else { return Ok(None) };
-    let number = value.as_u64().ok_or_else(|| at("/revision", format!("expected a revision, found {}", type_of(value))))?;
+    let Some(value) = fields.get("revision") else {
+        return Ok(None);
+    };
+    let number = value.as_u64().ok_or_else(|| {
+        at(
+            "/revision",
+            format!("expected a revision, found {}", type_of(value)),
+        )
+    })?;
     Ok(Some(Revision(number)))
 }
 
@@ -252,71 +353,143 @@ fn source(fields: &Fields<'_>) -> Result<IpAddr, FieldError> {
         return Ok(SOURCE_DEFAULT);
     }
     let text = fields.string("sourceAddress")?;
-    text.parse().map_err(|_| at("/sourceAddress", format!("{text:?} is not an IP address")))
+    text.parse()
+        .map_err(|_| at("/sourceAddress", format!("{text:?} is not an IP address")))
 }
 
 /// Sets what rules see of the sender, as the proxy does before it asks them. The request comes without a certificate of the client's.
-fn set_true_fields(headers: &mut HeaderMap, listener: &Listener, source: IpAddr) -> Result<(), FieldError> {
+fn set_true_fields(
+    headers: &mut HeaderMap,
+    listener: &Listener,
+    source: IpAddr,
+) -> Result<(), FieldError> {
     // Without a host the proxy asks no rule.
-    let Some(authority) = headers.get(header::HOST).cloned() else { return Ok(()) };
-    let address = HeaderValue::try_from(source.to_string()).map_err(|_| at("/sourceAddress", "no value of a header"))?;
+    let Some(authority) = headers.get(header::HOST).cloned() else {
+        return Ok(());
+    };
+    let address = HeaderValue::try_from(source.to_string())
+        .map_err(|_| at("/sourceAddress", "no value of a header"))?;
     let is_trusted = client_info::belongs_to(&listener.trusted_proxies, source);
-    let makes_claims = headers.keys().any(|name| client_info::is_claim(name.as_str()));
+    let makes_claims = headers
+        .keys()
+        .any(|name| client_info::is_claim(name.as_str()));
     client_info::set_client_certificate(headers, None, is_trusted);
-    let sender = ClientInfo { address: &address, is_trusted, is_secured: listener.tls, makes_claims, version: Version::HTTP_11 };
+    let sender = ClientInfo {
+        address: &address,
+        is_trusted,
+        is_secured: listener.tls,
+        makes_claims,
+        version: Version::HTTP_11,
+    };
     client_info::set_forwarded(headers, &authority, true, sender);
     Ok(())
 }
 
 /// The listener that is named, or the one at the URL's port, or the first.
-fn listener<'a>(fields: &Fields<'_>, uri: &Uri, listeners: &'a [Listener]) -> Result<&'a Listener, FieldError> {
-    let given = fields.get("listener").map(|_| fields.string("listener")).transpose()?;
+fn listener<'a>(
+    fields: &Fields<'_>,
+    uri: &Uri,
+    listeners: &'a [Listener],
+) -> Result<&'a Listener, FieldError> {
+    let given = fields
+        .get("listener")
+        .map(|_| fields.string("listener"))
+        .transpose()?;
     let is_ipv6 = uri.host().is_some_and(|host| host.starts_with('['));
-    let at_port = listeners.iter().filter(|listener| Some(listener.address.port()) == uri.port_u16());
+    let at_port = listeners
+        .iter()
+        .filter(|listener| Some(listener.address.port()) == uri.port_u16());
     let found = match given {
         Some(name) => listeners.iter().find(|listener| listener.name == name),
-        None => at_port.min_by_key(|listener| listener.address.is_ipv6() != is_ipv6).or(listeners.first()),
+        None => at_port
+            .min_by_key(|listener| listener.address.is_ipv6() != is_ipv6)
+            .or(listeners.first()),
     };
     found.ok_or_else(|| {
-        let known: Vec<&str> = listeners.iter().map(|listener| listener.name.as_str()).collect();
-        at("/listener", format!("this node has no such listener; it has {}", known.join(", ")))
+        let known: Vec<&str> = listeners
+            .iter()
+            .map(|listener| listener.name.as_str())
+            .collect();
+        at(
+            "/listener",
+            format!(
+                "this node has no such listener; it has {}",
+                known.join(", ")
+            ),
+        )
     })
 }
 
 /// The listener that takes `host` among those that share the address of `named`: the one with the most specific hostname.
 fn taking<'a>(named: &'a Listener, listeners: &'a [Listener], host: &str) -> Option<&'a Listener> {
-    let shares = |other: &Listener| other.name == named.name || (other.address == named.address && named.address.port() != 0);
-    hostname::taking(listeners.iter().filter(|other| shares(other)), |other| other.hostname.as_deref(), host)
+    let shares = |other: &Listener| {
+        other.name == named.name || (other.address == named.address && named.address.port() != 0)
+    };
+    hostname::taking(
+        listeners.iter().filter(|other| shares(other)),
+        |other| other.hostname.as_deref(),
+        host,
+    )
 }
 
 /// The URL's host, else that of the `Host` header, as the proxy reads it: in lower case, without port and last dot. Leaves what it is of in `Host`.
 fn host(uri: &Uri, headers: &mut HeaderMap) -> Result<String, FieldError> {
     if let Some(authority) = uri.authority() {
-        let field = HeaderValue::from_str(authority.as_str()).map_err(|_| at("/url", "its host is no value of a header"))?;
+        let field = HeaderValue::from_str(authority.as_str())
+            .map_err(|_| at("/url", "its host is no value of a header"))?;
         headers.insert(header::HOST, field);
     }
-    let path = if uri.authority().is_some() { "/url" } else { "/headers/host" };
+    let path = if uri.authority().is_some() {
+        "/url"
+    } else {
+        "/headers/host"
+    };
     let mut given = headers.get_all(header::HOST).iter();
-    let Some(field) = given.next() else { return Ok(String::new()) };
+    let Some(field) = given.next() else {
+        return Ok(String::new());
+    };
     if given.next().is_some() {
-        return Err(at(path, "duplicate Host header: the proxy responds with 400"));
+        return Err(at(
+            path,
+            "duplicate Host header: the proxy responds with 400",
+        ));
     }
     let host = field.to_str().ok().and_then(hostname::host_of);
-    let host = host.ok_or_else(|| at(path, format!("{field:?} is not a host and port: the proxy responds with 400")))?;
+    let host = host.ok_or_else(|| {
+        at(
+            path,
+            format!("{field:?} is not a host and port: the proxy responds with 400"),
+        )
+    })?;
     Ok(hostname::without_dot(host).to_ascii_lowercase())
 }
 
 /// An object of names, each with a value or a list of values.
 fn headers(value: Option<&Value>) -> Result<HeaderMap, FieldError> {
     let mut headers = HeaderMap::new();
-    let Some(value) = value else { return Ok(headers) };
-    let object = value.as_object().ok_or_else(|| at("/headers", format!("expected an object, found {}", type_of(value))))?;
+    let Some(value) = value else {
+        return Ok(headers);
+    };
+    let object = value.as_object().ok_or_else(|| {
+        at(
+            "/headers",
+            format!("expected an object, found {}", type_of(value)),
+        )
+    })?;
     for (text, values) in object {
         let path = format!("/headers/{text}");
-        let name = HeaderName::from_bytes(text.as_bytes()).map_err(|_| at(&path, "not a header name"))?;
-        let values = values.as_array().map_or(std::slice::from_ref(values), Vec::as_slice);
+        let name =
+            HeaderName::from_bytes(text.as_bytes()).map_err(|_| at(&path, "not a header name"))?;
+        let values = values
+            .as_array()
+            .map_or(std::slice::from_ref(values), Vec::as_slice);
         for value in values {
-            let text = value.as_str().ok_or_else(|| at(&path, format!("expected a string, found {}", type_of(value))))?;
+            let text = value.as_str().ok_or_else(|| {
+                at(
+                    &path,
+                    format!("expected a string, found {}", type_of(value)),
+                )
+            })?;
             let value = HeaderValue::from_str(text).map_err(|_| at(&path, "not a header value"))?;
             let appended = headers.try_append(name.clone(), value);
             appended.map_err(|_| at("/headers", "too many headers"))?;
@@ -339,24 +512,49 @@ mod tests {
             trusted_proxies: vec![([10, 0, 0, 0].into(), 8)],
             escaped_slashes: EscapedSlashes::Refuse,
         };
-        let shared = [listener("wild", 3, Some("*.example.com")), listener("exact", 3, Some("a.example.com"))];
-        Question::read(&body, &[&[listener("public", 1, None), listener("inner", 2, None)], &shared[..]].concat())
+        let shared = [
+            listener("wild", 3, Some("*.example.com")),
+            listener("exact", 3, Some("a.example.com")),
+        ];
+        Question::read(
+            &body,
+            &[
+                &[listener("public", 1, None), listener("inner", 2, None)],
+                &shared[..],
+            ]
+            .concat(),
+        )
     }
 
     #[test]
     fn a_question_is_read_as_the_proxy_reads_a_request() {
-        let question =
-            read(json!({"url": "http://Shop.Example:8080/a/../b?x=1", "headers": {"x-a": ["1", "2"]}})).expect("a question");
+        let question = read(
+            json!({"url": "http://Shop.Example:8080/a/../b?x=1", "headers": {"x-a": ["1", "2"]}}),
+        )
+        .expect("a question");
         assert_eq!(
-            (question.host.as_str(), question.path.as_str(), question.query.as_deref()),
+            (
+                question.host.as_str(),
+                question.path.as_str(),
+                question.query.as_deref()
+            ),
             ("shop.example", "/b", Some("x=1"))
         );
-        assert_eq!((question.listener.as_str(), question.method), ("public", Method::GET));
+        assert_eq!(
+            (question.listener.as_str(), question.method),
+            ("public", Method::GET)
+        );
         assert_eq!(question.headers.get_all("x-a").iter().count(), 2);
-        let question = read(json!({"url": "/b", "headers": {"Host": "A:1"}, "listener": "inner"})).expect("a question");
-        assert_eq!((question.host.as_str(), question.listener.as_str()), ("a", "inner"));
+        let question = read(json!({"url": "/b", "headers": {"Host": "A:1"}, "listener": "inner"}))
+            .expect("a question");
+        assert_eq!(
+            (question.host.as_str(), question.listener.as_str()),
+            ("a", "inner")
+        );
         for (host, sent) in [("h.example.", "H.example.:80"), ("[::1]", "[::1]:8080")] {
-            let question = read(json!({"url": format!("http://{sent}/"), "headers": {"host": "other"}})).expect("a question");
+            let question =
+                read(json!({"url": format!("http://{sent}/"), "headers": {"host": "other"}}))
+                    .expect("a question");
             assert_eq!(
                 (question.host.as_str(), question.headers["host"].as_bytes()),
                 (host.trim_end_matches('.'), sent.as_bytes())
@@ -365,8 +563,12 @@ mod tests {
         let question = read(json!({"url": "http://a:2/"})).expect("a question");
         assert_eq!(question.listener, "inner", "the one at the port");
         let question = read(json!({"url": "/<a>?query=up{job=\"a\"}"})).expect("a question");
-        assert_eq!((question.path.as_str(), question.query.as_deref()), ("/%3Ca%3E", Some("query=up{job=%22a%22}")));
-        let question = read(json!({"url": "*", "method": "OPTIONS", "headers": {"host": "a"}})).expect("a question");
+        assert_eq!(
+            (question.path.as_str(), question.query.as_deref()),
+            ("/%3Ca%3E", Some("query=up{job=%22a%22}"))
+        );
+        let question = read(json!({"url": "*", "method": "OPTIONS", "headers": {"host": "a"}}))
+            .expect("a question");
         assert_eq!((question.path.as_str(), question.host.as_str()), ("*", "a"));
     }
 
@@ -374,8 +576,22 @@ mod tests {
     fn rules_see_of_the_sender_what_the_proxy_sets() {
         let seen = |question: Value| {
             let question = read(question).expect("a question");
-            let of = |name: &str| question.headers.get(name).map(|value| value.to_str().unwrap().to_owned()).unwrap_or_default();
-            ["x-forwarded-for", "x-forwarded-proto", "x-forwarded-host", "via", "x-real-ip", "x-forwarded-client-cert"].map(of)
+            let of = |name: &str| {
+                question
+                    .headers
+                    .get(name)
+                    .map(|value| value.to_str().unwrap().to_owned())
+                    .unwrap_or_default()
+            };
+            [
+                "x-forwarded-for",
+                "x-forwarded-proto",
+                "x-forwarded-host",
+                "via",
+                "x-real-ip",
+                "x-forwarded-client-cert",
+            ]
+            .map(of)
         };
         let url = "http://A.example:81/";
         let claims = json!({
@@ -385,19 +601,43 @@ mod tests {
         assert_eq!(seen(json!({"url": url})), set);
         assert_eq!(seen(json!({"url": url, "headers": claims})), set);
         assert_eq!(seen(json!({"url": url, "listener": "inner"}))[1], "https");
-        assert_eq!(seen(json!({"url": url, "sourceAddress": "2001:db8::1"}))[0], "2001:db8::1");
-        let believed = ["9.9.9.9, 10.1.2.3", "ftp", "A.example:81", "1.0 a, 1.1 raftgate", "9.9.9.9", "Hash=1"];
-        assert_eq!(seen(json!({"url": url, "headers": claims, "sourceAddress": "10.1.2.3"})), believed);
+        assert_eq!(
+            seen(json!({"url": url, "sourceAddress": "2001:db8::1"}))[0],
+            "2001:db8::1"
+        );
+        let believed = [
+            "9.9.9.9, 10.1.2.3",
+            "ftp",
+            "A.example:81",
+            "1.0 a, 1.1 raftgate",
+            "9.9.9.9",
+            "Hash=1",
+        ];
+        assert_eq!(
+            seen(json!({"url": url, "headers": claims, "sourceAddress": "10.1.2.3"})),
+            believed
+        );
     }
 
     #[test]
     fn the_most_specific_listener_of_the_address_takes_the_request() {
-        for (host, listener, is_taken) in
-            [("a.example.com", "exact", true), ("b.example.com", "wild", true), ("example.org", "wild", false)]
-        {
-            let question = read(json!({"url": format!("http://{host}/"), "listener": "wild"})).expect("a question");
-            assert_eq!((question.listener.as_str(), question.is_taken), (listener, is_taken), "{host}");
-            assert_eq!(question.refusal().map(|(status, _)| status.as_u16()), (!is_taken).then_some(404), "{host}");
+        for (host, listener, is_taken) in [
+            ("a.example.com", "exact", true),
+            ("b.example.com", "wild", true),
+            ("example.org", "wild", false),
+        ] {
+            let question = read(json!({"url": format!("http://{host}/"), "listener": "wild"}))
+                .expect("a question");
+            assert_eq!(
+                (question.listener.as_str(), question.is_taken),
+                (listener, is_taken),
+                "{host}"
+            );
+            assert_eq!(
+                question.refusal().map(|(status, _)| status.as_u16()),
+                (!is_taken).then_some(404),
+                "{host}"
+            );
         }
     }
 
@@ -414,13 +654,22 @@ mod tests {
             (json!({"url": "/", "listener": "outer"}), "/listener"),
             (json!({"url": "http://x@h.example/"}), "/url"),
             (json!({"url": "http://h.example:99999/"}), "/url"),
-            (json!({"url": "/", "headers": {"host": "*.h.example"}}), "/headers/host"),
-            (json!({"url": "/", "headers": {"host": ["a", "b"]}}), "/headers/host"),
+            (
+                json!({"url": "/", "headers": {"host": "*.h.example"}}),
+                "/headers/host",
+            ),
+            (
+                json!({"url": "/", "headers": {"host": ["a", "b"]}}),
+                "/headers/host",
+            ),
             (json!({"url": "/", "headers": {"x": 1}}), "/headers/x"),
             (json!({"url": "/", "headers": {"x y": "1"}}), "/headers/x y"),
             (json!({"url": "/", "revision": "3"}), "/revision"),
             (json!({"url": "/", "revision": -1}), "/revision"),
-            (json!({"url": "/", "sourceAddress": "10.0.0.300"}), "/sourceAddress"),
+            (
+                json!({"url": "/", "sourceAddress": "10.0.0.300"}),
+                "/sourceAddress",
+            ),
             (json!({"url": "/", "uri": "/"}), "/uri"),
         ] {
             assert_eq!(read(body).expect_err(path)[0].path, path);

@@ -46,29 +46,61 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, request: Request) 
     };
     let status = shared.admin.cluster.status();
     // Its table will never change again.
-    reasons.extend(status.removed.iter().map(|reason| format!("removed: {reason}")));
+    reasons.extend(
+        status
+            .removed
+            .iter()
+            .map(|reason| format!("removed: {reason}")),
+    );
     let may_read = may_read(&shared, &request);
-    let mut warnings = visible(control_reasons(&status, shared.admin.live.divergence()), may_read);
+    let mut warnings = visible(
+        control_reasons(&status, shared.admin.live.divergence()),
+        may_read,
+    );
     let mut add = |summary: &str, details: Vec<String>| match may_read {
         true => warnings.extend(details),
         false => warnings.extend((!details.is_empty()).then(|| summary.to_owned())),
     };
     let table = shared.admin.live.load();
-    add("a TLS listener has no certificate", without_certificate(&shared.admin.listeners(), &table).collect());
-    add("a certificate is not served by this node", unopened(&table).into_iter().collect());
-    add("an endpoint gets no requests", excluded(&shared.admin.endpoints, &table).collect());
+    add(
+        "a TLS listener has no certificate",
+        without_certificate(&shared.admin.listeners(), &table).collect(),
+    );
+    add(
+        "a certificate is not served by this node",
+        unopened(&table).into_iter().collect(),
+    );
+    add(
+        "an endpoint gets no requests",
+        excluded(&shared.admin.endpoints, &table).collect(),
+    );
     let registries = shared.admin.cluster.registries().into_iter();
-    add("a registry has a problem", registries.flat_map(|(_, registries)| registries::warnings(registries)).collect());
-    let breakers = shared.admin.endpoints.open_breakers().into_iter().map(|(service, until)| {
-        let until = humantime::format_rfc3339_seconds(until);
-        format!("service {service}: its breaker is open until {until}: too many requests failed")
-    });
+    add(
+        "a registry has a problem",
+        registries
+            .flat_map(|(_, registries)| registries::warnings(registries))
+            .collect(),
+    );
+    let breakers = shared
+        .admin
+        .endpoints
+        .open_breakers()
+        .into_iter()
+        .map(|(service, until)| {
+            let until = humantime::format_rfc3339_seconds(until);
+            format!(
+                "service {service}: its breaker is open until {until}: too many requests failed"
+            )
+        });
     add("the breaker of a service is open", breakers.collect());
     report(&shared, &visible(reasons, may_read), &warnings)
 }
 
 fn may_read(shared: &Shared, request: &Request) -> bool {
-    shared.admin.callers.may_read(request.headers(), request.extensions().get())
+    shared
+        .admin
+        .callers
+        .may_read(request.headers(), request.extensions().get())
 }
 
 /// Removes the details after the colon unless the client may read, because they name resources,
@@ -81,8 +113,14 @@ fn visible(mut reasons: Vec<String>, may_read: bool) -> Vec<String> {
 }
 
 /// `GET /readyz/control`
-pub(crate) async fn readyz_control(State(shared): State<Arc<Shared>>, request: Request) -> Response {
-    let mut reasons = control_reasons(&shared.admin.cluster.status(), shared.admin.live.divergence());
+pub(crate) async fn readyz_control(
+    State(shared): State<Arc<Shared>>,
+    request: Request,
+) -> Response {
+    let mut reasons = control_reasons(
+        &shared.admin.cluster.status(),
+        shared.admin.live.divergence(),
+    );
     match *shared.admin.phase.borrow() {
         Phase::Serving => {}
         // What is committed is known once a leader has said so; a node that has just begun may look as if it had all.
@@ -94,16 +132,25 @@ pub(crate) async fn readyz_control(State(shared): State<Arc<Shared>>, request: R
 
 fn report(shared: &Shared, reasons: &[String], warnings: &[String]) -> Response {
     let ready = reasons.is_empty();
-    let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let status = if ready {
+        StatusCode::OK
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
+    };
     let revision = shared.admin.live.published().borrow().revision;
-    let body = json!({"ready": ready, "reasons": reasons, "warnings": warnings, "revision": revision});
+    let body =
+        json!({"ready": ready, "reasons": reasons, "warnings": warnings, "revision": revision});
     json_at(status, revision, &body)
 }
 
 /// Listeners that speak TLS and that no client can reach, for the table holds no certificate that they could show. Which of a wildcard's hosts
 /// clients ask for is not known: any certificate may be meant for them.
 fn without_certificate(listeners: &[Listener], table: &Snapshot) -> impl Iterator<Item = String> {
-    let is_bare = |listener: &&Listener| match listener.hostname.as_deref().filter(|hostname| !hostname.starts_with('*')) {
+    let is_bare = |listener: &&Listener| match listener
+        .hostname
+        .as_deref()
+        .filter(|hostname| !hostname.starts_with('*'))
+    {
         _ if !listener.tls => false,
         Some(host) => table.certificate_for(Some(host)).is_none(),
         None => table.counts().certificates == 0,
@@ -116,25 +163,43 @@ fn without_certificate(listeners: &[Listener], table: &Snapshot) -> impl Iterato
 
 /// Certificates that this node cannot serve, in one line.
 fn unopened(table: &Snapshot) -> Option<String> {
-    let mut unopened = table.not_compiled().filter(|(key, _)| key.kind == Kind::Certificate);
+    let mut unopened = table
+        .not_compiled()
+        .filter(|(key, _)| key.kind == Kind::Certificate);
     let (key, reason) = unopened.next()?;
     let others = match unopened.count() {
         0 => String::new(),
         count => format!(" ({count} more like it in /v1/table)"),
     };
-    Some(format!("{key} is not served by this node: {reason}{others}"))
+    Some(format!(
+        "{key} is not served by this node: {reason}{others}"
+    ))
 }
 
 /// Endpoints that get no requests of this node.
-fn excluded(endpoints: &EndpointRegistry, table: &Snapshot) -> impl Iterator<Item = String> + use<> {
+fn excluded(
+    endpoints: &EndpointRegistry,
+    table: &Snapshot,
+) -> impl Iterator<Item = String> + use<> {
     let excluded = endpoints.excluded(table);
-    let more = excluded.len().checked_sub(EXCLUDED_MAX).filter(|more| *more > 0);
+    let more = excluded
+        .len()
+        .checked_sub(EXCLUDED_MAX)
+        .filter(|more| *more > 0);
     let line = |(service, endpoint, report): (Name, EndpointId, ExclusionReport)| {
         let since = humantime::format_rfc3339_seconds(report.since);
-        format!("service {service}: endpoint {endpoint} is {} since {since}: {}", report.exclusion.as_str(), report.reason)
+        format!(
+            "service {service}: endpoint {endpoint} is {} since {since}: {}",
+            report.exclusion.as_str(),
+            report.reason
+        )
     };
     let rest = more.map(|more| format!("{more} more endpoints get no requests (/metrics has all)"));
-    excluded.into_iter().take(EXCLUDED_MAX).map(line).chain(rest)
+    excluded
+        .into_iter()
+        .take(EXCLUDED_MAX)
+        .map(line)
+        .chain(rest)
 }
 
 /// What is wrong with the control plane as this node sees it.
@@ -161,13 +226,25 @@ fn control_reasons(status: &ClusterStatus, table: Option<Arc<str>>) -> Vec<Strin
         reasons.push(format!("diverged: {reason}"));
     }
     if let Some(what) = table {
-        reasons.push(format!("diverged: the routing table differed from the configuration, and was rebuilt: {what}"));
+        reasons.push(format!(
+            "diverged: the routing table differed from the configuration, and was rebuilt: {what}"
+        ));
     }
     let lag = status.committed_index.saturating_sub(status.applied_index);
     if lag > LAG_ENTRIES_MAX {
-        let own = status.members.iter().find(|member| member.id == status.node_id);
-        let address = own.map_or_else(String::new, |own| format!("; the other members reach this node at {}", own.peer_address));
-        reasons.push(format!("lagging: {lag} committed entries are not applied{address}"));
+        let own = status
+            .members
+            .iter()
+            .find(|member| member.id == status.node_id);
+        let address = own.map_or_else(String::new, |own| {
+            format!(
+                "; the other members reach this node at {}",
+                own.peer_address
+            )
+        });
+        reasons.push(format!(
+            "lagging: {lag} committed entries are not applied{address}"
+        ));
     }
     reasons
 }
@@ -176,16 +253,41 @@ fn control_reasons(status: &ClusterStatus, table: Option<Arc<str>>) -> Vec<Strin
 pub(crate) async fn metrics(State(shared): State<Arc<Shared>>) -> Response {
     let table = shared.admin.live.load();
     let rendered = shared.admin.metrics.render_sampled(|metrics| {
-        for (service, endpoint, report) in shared.admin.endpoints.excluded(&table).into_iter().take(EXCLUDED_SERIES_MAX) {
-            let since = report.since.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-            let labels = [service.to_string(), endpoint.to_string(), report.exclusion.as_str().to_owned()];
-            metrics.endpoint_excluded.with_label_values(&labels).set(since as i64);
+        for (service, endpoint, report) in shared
+            .admin
+            .endpoints
+            .excluded(&table)
+            .into_iter()
+            .take(EXCLUDED_SERIES_MAX)
+        {
+            let since = report
+                .since
+                .duration_since(UNIX_EPOCH)
+                .map_or(0, |since| since.as_secs());
+            let labels = [
+                service.to_string(),
+                endpoint.to_string(),
+                report.exclusion.as_str().to_owned(),
+            ];
+            metrics
+                .endpoint_excluded
+                .with_label_values(&labels)
+                .set(since as i64);
         }
         for (policy, usage) in limit_usage(&shared.admin.limits, &table) {
             let labels = [policy.as_str()];
-            metrics.rate_limit_keys.with_label_values(&labels).set(usage.keys as i64);
-            metrics.rate_limit_exhausted_keys.with_label_values(&labels).set(usage.exhausted as i64);
-            metrics.rate_limit_remaining_min.with_label_values(&labels).set(usage.remaining_min as i64);
+            metrics
+                .rate_limit_keys
+                .with_label_values(&labels)
+                .set(usage.keys as i64);
+            metrics
+                .rate_limit_exhausted_keys
+                .with_label_values(&labels)
+                .set(usage.exhausted as i64);
+            metrics
+                .rate_limit_remaining_min
+                .with_label_values(&labels)
+                .set(usage.remaining_min as i64);
         }
     });
     let mut response = rendered.into_response();
@@ -202,21 +304,42 @@ mod tests {
 
     use super::*;
     use crate::model::path::EscapedSlashes;
-    use crate::model::{Command, CommandBody, Operation, ResourceKey, State as Resources, Timestamp, Transaction};
+    use crate::model::{
+        Command, CommandBody, Operation, ResourceKey, State as Resources, Timestamp, Transaction,
+    };
     use crate::secrets::{Keyring, SecretLocation};
 
     /// A table with a certificate for this host.
     fn table_for(host: &str) -> Snapshot {
         let (keyring, name) = (Arc::new(Keyring::of_bytes(&[1])), Name::new("c").unwrap());
         let key = rcgen::KeyPair::generate().unwrap();
-        let certificate = rcgen::CertificateParams::new(vec![host.to_owned()]).unwrap().self_signed(&key).unwrap();
-        let place = SecretLocation { kind: Kind::Certificate, name: &name, field: "privateKey" };
+        let certificate = rcgen::CertificateParams::new(vec![host.to_owned()])
+            .unwrap()
+            .self_signed(&key)
+            .unwrap();
+        let place = SecretLocation {
+            kind: Kind::Certificate,
+            name: &name,
+            field: "privateKey",
+        };
         let sealed = keyring.seal(place, &key.serialize_pem(), None).unwrap();
-        let spec = Bytes::from(json!({"certificate": certificate.pem(), "privateKey": sealed.document()}).to_string());
-        let put = Operation::Put { key: ResourceKey::new(Kind::Certificate, name), spec };
-        let body = CommandBody::Transaction(Transaction { operations: vec![put], ..Transaction::default() });
+        let spec = Bytes::from(
+            json!({"certificate": certificate.pem(), "privateKey": sealed.document()}).to_string(),
+        );
+        let put = Operation::Put {
+            key: ResourceKey::new(Kind::Certificate, name),
+            spec,
+        };
+        let body = CommandBody::Transaction(Transaction {
+            operations: vec![put],
+            ..Transaction::default()
+        });
         let mut state = Resources::default();
-        state.apply(&Command { proposed_at: Timestamp(1), actor: "test".into(), body });
+        state.apply(&Command {
+            proposed_at: Timestamp(1),
+            actor: "test".into(),
+            body,
+        });
         Snapshot::with_keyring(keyring).rebuilt(&state)
     }
 
@@ -238,8 +361,16 @@ mod tests {
         ];
         let named = |table: &Snapshot| {
             let warnings: Vec<String> = without_certificate(&listeners, table).collect();
-            let named = |listener: &&Listener| warnings.iter().any(|warning| warning.contains(&format!("{:?}", listener.name)));
-            listeners.iter().filter(named).map(|listener| listener.name.as_str()).collect::<Vec<_>>()
+            let named = |listener: &&Listener| {
+                warnings
+                    .iter()
+                    .any(|warning| warning.contains(&format!("{:?}", listener.name)))
+            };
+            listeners
+                .iter()
+                .filter(named)
+                .map(|listener| listener.name.as_str())
+                .collect::<Vec<_>>()
         };
         assert_eq!(named(&Snapshot::empty()), ["all", "wild", "exact"]);
         assert_eq!(named(&table_for("b.example.com")), ["exact"]);

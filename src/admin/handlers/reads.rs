@@ -35,11 +35,20 @@ const TOKEN_CHECK_CHARS: usize = 8;
 pub(crate) const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The State to answer from: up to date, or this node's own with `?consistency=local`.
-pub(crate) async fn state_for(shared: &Shared, call: &Call, parameters: &Parameters) -> Result<State, Problem> {
+pub(crate) async fn state_for(
+    shared: &Shared,
+    call: &Call,
+    parameters: &Parameters,
+) -> Result<State, Problem> {
     if parameters.choice("consistency", "local", "linearizable")? {
         return Ok(shared.admin.cluster.state());
     }
-    shared.admin.cluster.read(call.deadline).await.map_err(|error| unreadable(&error))
+    shared
+        .admin
+        .cluster
+        .read(call.deadline)
+        .await
+        .map_err(|error| unreadable(&error))
 }
 
 /// `GET /v1/{kind-plural}?limit=&continue=&prefix=&hostname=`
@@ -95,7 +104,11 @@ impl Wanted {
     /// What the next page is asked for with, where this one ends at `name`: the name, and a check of it and of what is asked. The name
     /// need not exist any more when the token comes back. The check tells slips from tokens; it is no secret, and guards nothing.
     fn token(&self, name: &Name) -> String {
-        let hostname = self.hostname.as_deref().map(|hostname| format!("hostname={hostname}")).unwrap_or_default();
+        let hostname = self
+            .hostname
+            .as_deref()
+            .map(|hostname| format!("hostname={hostname}"))
+            .unwrap_or_default();
         let parts = [self.kind.as_str(), &self.prefix, &hostname, name.as_str()];
         let check = Digest::of_parts(parts.map(str::as_bytes)).to_string();
         format!("{name}~{check:.TOKEN_CHECK_CHARS$}")
@@ -103,7 +116,9 @@ impl Wanted {
 
     /// The name in a token that a page of the same question ended with.
     fn name_in(&self, token: &str) -> Result<Name, Problem> {
-        let name = token.rsplit_once('~').and_then(|(name, _)| Name::new(name).ok());
+        let name = token
+            .rsplit_once('~')
+            .and_then(|(name, _)| Name::new(name).ok());
         name.filter(|name| self.token(name) == token).ok_or_else(|| {
             let detail = "is not a value that an earlier page returned for the same kind, prefix and hostname";
             Problem::malformed(format!("query parameter \"continue\" {detail}"))
@@ -122,7 +137,9 @@ impl Wanted {
                 items.push_str(&resource_text(resource));
                 count += 1;
             }
-            let full = count == self.limit || scanned + 1 == PAGE_SCANNED_MAX || items.len() >= PAGE_BYTES_MAX;
+            let full = count == self.limit
+                || scanned + 1 == PAGE_SCANNED_MAX
+                || items.len() >= PAGE_BYTES_MAX;
             if full && candidates.peek().is_some() {
                 last = Some(&resource.key.name);
                 break;
@@ -137,16 +154,25 @@ impl Wanted {
     /// Resources with the prefix after the last one of the page before, by name.
     fn candidates<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Arc<Resource>> {
         // On the first page the prefix itself and the bound, which is not part of the range that comes after it.
-        let bounds = [Name::new(&self.prefix).ok(), self.after.clone()].into_iter().flatten().filter(|_| self.first);
+        let bounds = [Name::new(&self.prefix).ok(), self.after.clone()]
+            .into_iter()
+            .flatten()
+            .filter(|_| self.first);
         let exact = bounds.filter_map(|name| state.get(&ResourceKey::new(self.kind, name)));
         let rest = state.resources_after(self.kind, self.after.as_ref());
-        exact.chain(rest.take_while(|resource| resource.key.name.as_str().starts_with(&self.prefix)))
+        exact
+            .chain(rest.take_while(|resource| resource.key.name.as_str().starts_with(&self.prefix)))
     }
 
     fn wants(&self, resource: &Resource) -> bool {
-        let Some(hostname) = &self.hostname else { return true };
+        let Some(hostname) = &self.hostname else {
+            return true;
+        };
         let hosts = serde_json::from_slice::<Hosts>(&resource.spec).unwrap_or_default();
-        hosts.hostnames.iter().any(|known| known.eq_ignore_ascii_case(hostname))
+        hosts
+            .hostnames
+            .iter()
+            .any(|known| known.eq_ignore_ascii_case(hostname))
     }
 }
 
@@ -168,12 +194,18 @@ fn first_with(prefix: &str) -> Option<Name> {
 }
 
 /// `GET /v1/table`: what this node serves.
-pub(crate) async fn table(Shares(shared): Shares<Arc<Shared>>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn table(
+    Shares(shared): Shares<Arc<Shared>>,
+    request: Request,
+) -> Result<Response, Problem> {
     only_local(&request)?;
     let snapshot = shared.admin.live.load();
     let counts = snapshot.counts();
     let listeners = shared.admin.listeners();
-    let listeners: Vec<&str> = listeners.iter().map(|listener| listener.name.as_str()).collect();
+    let listeners: Vec<&str> = listeners
+        .iter()
+        .map(|listener| listener.name.as_str())
+        .collect();
     let with_reason = |key: &ResourceKey, reason: &str| {
         let mut value = key_value(key);
         value["reason"] = json!(reason);
@@ -181,9 +213,20 @@ pub(crate) async fn table(Shares(shared): Shares<Arc<Shared>>, request: Request)
     };
     let elsewhere = snapshot
         .bound_elsewhere(&listeners)
-        .map(|(route, listener)| with_reason(route, &format!("listener {listener:?} does not exist on this node")));
-    let waiting = snapshot.waiting().map(|(route, reason)| with_reason(&route, &reason));
-    let not_compiled = snapshot.not_compiled().map(|(key, reason)| with_reason(key, reason)).chain(waiting).chain(elsewhere);
+        .map(|(route, listener)| {
+            with_reason(
+                route,
+                &format!("listener {listener:?} does not exist on this node"),
+            )
+        });
+    let waiting = snapshot
+        .waiting()
+        .map(|(route, reason)| with_reason(&route, &reason));
+    let not_compiled = snapshot
+        .not_compiled()
+        .map(|(key, reason)| with_reason(key, reason))
+        .chain(waiting)
+        .chain(elsewhere);
     let not_compiled_count = counts.not_compiled + snapshot.bound_elsewhere(&listeners).count();
     let body = json!({
         "revision": snapshot.revision,
@@ -203,7 +246,10 @@ pub(crate) async fn table(Shares(shared): Shares<Arc<Shared>>, request: Request)
 
 /// `GET /v1/table/publications?fromRevision=&limit=`: when this node published the last revisions, by the machine's monotonic clock. It
 /// measures how long a change takes to be live: no polling is as exact.
-pub(crate) async fn publications(Shares(shared): Shares<Arc<Shared>>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn publications(
+    Shares(shared): Shares<Arc<Shared>>,
+    request: Request,
+) -> Result<Response, Problem> {
     let parameters = Parameters::read(request.uri(), &["fromRevision", "limit"])?;
     let from = parameters.number("fromRevision", 1, usize::MAX)?;
     let limit = parameters.number("limit", PAGE_ITEMS_DEFAULT, PUBLICATIONS_MAX)?;
@@ -214,7 +260,11 @@ pub(crate) async fn publications(Shares(shared): Shares<Arc<Shared>>, request: R
         .into_iter()
         .map(|publication| json!({"revision": publication.revision, "monotonicNanos": publication.monotonic_nanos}));
     let body = json!({"publications": publications.collect::<Vec<Value>>()});
-    Ok(json_at(StatusCode::OK, shared.admin.live.load().revision, &body))
+    Ok(json_at(
+        StatusCode::OK,
+        shared.admin.live.load().revision,
+        &body,
+    ))
 }
 
 /// What is this node's own view has no linearizable form; saying so in the request is fine.
@@ -222,16 +272,24 @@ pub(super) fn only_local(request: &Request) -> Result<(), Problem> {
     let parameters = Parameters::read(request.uri(), &["consistency"])?;
     match parameters.get("consistency") {
         None | Some("local") => Ok(()),
-        Some(other) => Err(Problem::malformed(format!("query parameter \"consistency\" is local here, not {other:?}"))),
+        Some(other) => Err(Problem::malformed(format!(
+            "query parameter \"consistency\" is local here, not {other:?}"
+        ))),
     }
 }
 
 /// `GET /v1/cluster`: the cluster as this node sees it.
-pub(crate) async fn cluster(Shares(shared): Shares<Arc<Shared>>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn cluster(
+    Shares(shared): Shares<Arc<Shared>>,
+    request: Request,
+) -> Result<Response, Problem> {
     only_local(&request)?;
     let status = shared.admin.cluster.status();
     let state = shared.admin.cluster.state();
-    #[cfg_attr(not(feature = "next-format"), expect(unused_mut, reason = "a later version adds a field"))]
+    #[cfg_attr(
+        not(feature = "next-format"),
+        expect(unused_mut, reason = "a later version adds a field")
+    )]
     let mut body = json!({
         "clusterId": status.cluster_id,
         "clusterName": status.cluster_name,
@@ -292,19 +350,34 @@ mod tests {
             key: ResourceKey::new(Kind::Route, Name::new(name).expect("a name")),
             spec: Bytes::from(format!("{{\"hostnames\":[\"{}.example\"]}}", &name[..1])),
         });
-        let transaction = Transaction { operations: operations.collect(), ..Transaction::default() };
+        let transaction = Transaction {
+            operations: operations.collect(),
+            ..Transaction::default()
+        };
         let body = CommandBody::Transaction(transaction);
-        State::default().preview(&Command { proposed_at: Timestamp(1), actor: "test".to_owned(), body }).1
+        State::default()
+            .preview(&Command {
+                proposed_at: Timestamp(1),
+                actor: "test".to_owned(),
+                body,
+            })
+            .1
     }
 
     fn pages(state: &State, query: &str) -> Vec<String> {
         let mut names = Vec::new();
         let mut token = String::new();
         loop {
-            let page = read(Kind::Route, &format!("{query}{token}")).expect("wanted").page(state);
+            let page = read(Kind::Route, &format!("{query}{token}"))
+                .expect("wanted")
+                .page(state);
             let page: Value = serde_json::from_str(&page).expect("JSON");
             let items = page["items"].as_array().expect("items");
-            names.extend(items.iter().filter_map(|item| item["name"].as_str().map(str::to_owned)));
+            names.extend(
+                items
+                    .iter()
+                    .filter_map(|item| item["name"].as_str().map(str::to_owned)),
+            );
             match page["continue"].as_str() {
                 Some(next) => token = format!("&continue={next}"),
                 None => return names,
@@ -314,7 +387,8 @@ mod tests {
 
     fn read(kind: Kind, query: &str) -> Result<Wanted, Problem> {
         let uri = format!("/v1/routes?{query}").parse().expect("a URI");
-        let parameters = Parameters::read(&uri, &["limit", "prefix", "hostname", "continue"]).expect("parameters");
+        let parameters = Parameters::read(&uri, &["limit", "prefix", "hostname", "continue"])
+            .expect("parameters");
         Wanted::read(kind, &parameters)
     }
 
@@ -322,24 +396,50 @@ mod tests {
     fn a_token_goes_on_where_its_page_ended_and_others_are_refused() {
         let page = |state: &State, query: &str| -> Value {
             let page = read(Kind::Route, query).map(|wanted| wanted.page(state));
-            serde_json::from_str(&page.unwrap_or_else(|problem| panic!("{query}: {problem:?}"))).expect("JSON")
+            serde_json::from_str(&page.unwrap_or_else(|problem| panic!("{query}: {problem:?}")))
+                .expect("JSON")
         };
         let first = page(&state(&["aa", "ab", "ac"]), "limit=2&prefix=a");
         let token = first["continue"].as_str().expect("a token");
         // The resource that the page ended with may be gone by now.
-        let next = page(&state(&["aa", "ac"]), &format!("limit=7&prefix=a&continue={token}"));
-        assert_eq!((next["items"].as_array().map(Vec::len), &next["items"][0]["name"]), (Some(1), &json!("ac")));
+        let next = page(
+            &state(&["aa", "ac"]),
+            &format!("limit=7&prefix=a&continue={token}"),
+        );
+        assert_eq!(
+            (
+                next["items"].as_array().map(Vec::len),
+                &next["items"][0]["name"]
+            ),
+            (Some(1), &json!("ac"))
+        );
         let mut cases = vec![(Kind::Service, format!("prefix=a&continue={token}"))];
-        let others = [token.to_owned(), format!("{token}&prefix=ab"), format!("{token}&prefix=a&hostname=h")];
+        let others = [
+            token.to_owned(),
+            format!("{token}&prefix=ab"),
+            format!("{token}&prefix=a&hostname=h"),
+        ];
         cases.extend(others.map(|query| (Kind::Route, format!("continue={query}"))));
-        for token in ["", "ab", "zzz", "~", "ab~", "ab~00000000", "A~1", "%2F", &token.replace("ab", "ac"), &format!("{token}0")]
-        {
+        for token in [
+            "",
+            "ab",
+            "zzz",
+            "~",
+            "ab~",
+            "ab~00000000",
+            "A~1",
+            "%2F",
+            &token.replace("ab", "ac"),
+            &format!("{token}0"),
+        ] {
             cases.push((Kind::Route, format!("prefix=a&continue={token}")));
         }
         for (kind, query) in cases {
             let problem = read(kind, &query).expect_err(&query);
             assert!(
-                problem.detail().contains("\"continue\" is not a value that an earlier page returned"),
+                problem
+                    .detail()
+                    .contains("\"continue\" is not a value that an earlier page returned"),
                 "{query}: {problem:?}"
             );
         }
@@ -350,10 +450,22 @@ mod tests {
         let names = ["0", "a", "a--0", "a-b", "a.b", "a0", "a_b", "ab", "b", "z9"];
         let state = state(&names);
         for limit in 1..=11 {
-            assert_eq!(pages(&state, &format!("limit={limit}")), names, "limit {limit}");
+            assert_eq!(
+                pages(&state, &format!("limit={limit}")),
+                names,
+                "limit {limit}"
+            );
             for prefix in ["a", "a-", "a_", "ab", "b", "z", "A", "-", "zz", "a--0"] {
-                let expected: Vec<&str> = names.iter().copied().filter(|name| name.starts_with(prefix)).collect();
-                assert_eq!(pages(&state, &format!("limit={limit}&prefix={prefix}")), expected, "limit {limit}, prefix {prefix}");
+                let expected: Vec<&str> = names
+                    .iter()
+                    .copied()
+                    .filter(|name| name.starts_with(prefix))
+                    .collect();
+                assert_eq!(
+                    pages(&state, &format!("limit={limit}&prefix={prefix}")),
+                    expected,
+                    "limit {limit}, prefix {prefix}"
+                );
             }
         }
         assert_eq!(pages(&state, "limit=1&hostname=B.example"), ["b"]);

@@ -22,8 +22,8 @@ use crate::admin::write::write_result::Served;
 use crate::model::spec::{canonical, format_duration, parse_registration};
 use crate::model::spelling::suggested_resource;
 use crate::model::{
-    CommandBody, ENDPOINT_ID_BYTES_MAX, ENDPOINTS_MAX, ENDPOINTS_PER_SOURCE_MAX, EndpointChange, EndpointChanges, EndpointSource,
-    Kind, Name, Outcome, ResourceKey, State as Resources,
+    CommandBody, ENDPOINT_ID_BYTES_MAX, ENDPOINTS_MAX, ENDPOINTS_PER_SOURCE_MAX, EndpointChange,
+    EndpointChanges, EndpointSource, Kind, Name, Outcome, ResourceKey, State as Resources,
 };
 use crate::raft::ReadError;
 
@@ -37,23 +37,36 @@ pub(crate) async fn put(
     let (parts, body) = request.into_parts();
     let waits = waits_for_all(&parts.uri)?;
     check_id(&id)?;
-    let (document, _) = Received::read(&parts, body, &shared.bodies, call.deadline).await?.json().await?;
-    let registration = parse_registration(&document).map_err(Problem::invalid)?.spec;
-    let document = canonical(&registration.document()).map_err(|error| Problem::invalid(vec![error]))?;
+    let (document, _) = Received::read(&parts, body, &shared.bodies, call.deadline)
+        .await?
+        .json()
+        .await?;
+    let registration = parse_registration(&document)
+        .map_err(Problem::invalid)?
+        .spec;
+    let document =
+        canonical(&registration.document()).map_err(|error| Problem::invalid(vec![error]))?;
     let (mut state, source) = source_of(&shared, &call, &service).await?;
     if waits {
         // Another node may have removed or changed it a moment ago.
-        state = shared.admin.cluster.read(call.deadline).await.map_err(not_read)?;
+        state = shared
+            .admin
+            .cluster
+            .read(call.deadline)
+            .await
+            .map_err(not_read)?;
     }
     let key = (source.clone(), id.clone());
     let present = state.endpoints().get(&key);
     let (mut status, mut change) = (StatusCode::OK, Change::none(&state));
     if present != Some(&document) {
         let is_full = present.is_none()
-            && (state.endpoints().count_of(&source) >= ENDPOINTS_PER_SOURCE_MAX || state.endpoints().count() >= ENDPOINTS_MAX);
+            && (state.endpoints().count_of(&source) >= ENDPOINTS_PER_SOURCE_MAX
+                || state.endpoints().count() >= ENDPOINTS_MAX);
         if is_full {
-            let detail =
-                format!("a service has at most {ENDPOINTS_PER_SOURCE_MAX} registered endpoints, and the cluster {ENDPOINTS_MAX}");
+            let detail = format!(
+                "a service has at most {ENDPOINTS_PER_SOURCE_MAX} registered endpoints, and the cluster {ENDPOINTS_MAX}"
+            );
             return Err(Problem::conflict(detail));
         }
         let is_new = present.is_none();
@@ -81,9 +94,21 @@ pub(crate) async fn delete(
     check_id(&id)?;
     let (_, source) = source_of(&shared, &call, &service).await?;
     // Another node may have registered it a moment ago.
-    let state = shared.admin.cluster.read(call.deadline).await.map_err(not_read)?;
-    let is_there = state.endpoints().get(&(source.clone(), id.clone())).is_some();
-    let change = if is_there { write(&shared, &call, source, Vec::new(), vec![id]).await? } else { Change::none(&state) };
+    let state = shared
+        .admin
+        .cluster
+        .read(call.deadline)
+        .await
+        .map_err(not_read)?;
+    let is_there = state
+        .endpoints()
+        .get(&(source.clone(), id.clone()))
+        .is_some();
+    let change = if is_there {
+        write(&shared, &call, source, Vec::new(), vec![id]).await?
+    } else {
+        Change::none(&state)
+    };
     Ok(respond(&shared, &call, change, waits, StatusCode::OK, json!({})).await)
 }
 
@@ -92,38 +117,71 @@ fn waits_for_all(uri: &Uri) -> Result<bool, Problem> {
 }
 
 fn check_id(id: &str) -> Result<(), Problem> {
-    let is_good = !id.is_empty() && id.len() <= ENDPOINT_ID_BYTES_MAX && id.bytes().all(|byte| byte.is_ascii_graphic());
-    let message = format!("the id of an endpoint has 1 to {ENDPOINT_ID_BYTES_MAX} characters of visible ASCII");
-    if is_good { Ok(()) } else { Err(Problem::malformed(message)) }
+    let is_good = !id.is_empty()
+        && id.len() <= ENDPOINT_ID_BYTES_MAX
+        && id.bytes().all(|byte| byte.is_ascii_graphic());
+    let message = format!(
+        "the id of an endpoint has 1 to {ENDPOINT_ID_BYTES_MAX} characters of visible ASCII"
+    );
+    if is_good {
+        Ok(())
+    } else {
+        Err(Problem::malformed(message))
+    }
 }
 
 /// A State that knows the service, and where its registrations stand there.
-async fn source_of(shared: &Shared, call: &Call, service: &str) -> Result<(Resources, EndpointSource), Problem> {
+async fn source_of(
+    shared: &Shared,
+    call: &Call,
+    service: &str,
+) -> Result<(Resources, EndpointSource), Problem> {
     let name = Name::new(service).map_err(|error| {
-        let reason =
-            if service.contains(':') { "a registry's `routes` generate such names".to_owned() } else { error.to_string() };
-        Problem::not_found(format!("{service:?} is no service that takes registrations: {reason}"))
+        let reason = if service.contains(':') {
+            "a registry's `routes` generate such names".to_owned()
+        } else {
+            error.to_string()
+        };
+        Problem::not_found(format!(
+            "{service:?} is no service that takes registrations: {reason}"
+        ))
     })?;
     let source = |state: &Resources| {
         let resource = state.get(&ResourceKey::new(Kind::Service, name.clone()))?;
-        Some(EndpointSource::Registration { service: name.clone(), created_revision: resource.created_revision })
+        Some(EndpointSource::Registration {
+            service: name.clone(),
+            created_revision: resource.created_revision,
+        })
     };
     let local = shared.admin.cluster.state();
     if let Some(source) = source(&local) {
         return Ok((local, source));
     }
     // Another node may have made it a moment ago.
-    let state = shared.admin.cluster.read(call.deadline).await.map_err(not_read)?;
+    let state = shared
+        .admin
+        .cluster
+        .read(call.deadline)
+        .await
+        .map_err(not_read)?;
     let Some(source) = source(&state) else {
         let meant = suggested_resource(&name, Kind::Service, &state);
-        let advice = if meant.is_empty() { ": create it first, endpoints are optional" } else { &meant };
-        return Err(Problem::not_found(format!("there is no service {service:?}{advice}")));
+        let advice = if meant.is_empty() {
+            ": create it first, endpoints are optional"
+        } else {
+            &meant
+        };
+        return Err(Problem::not_found(format!(
+            "there is no service {service:?}{advice}"
+        )));
     };
     Ok((state, source))
 }
 
 fn not_read(error: ReadError) -> Problem {
-    Problem::unavailable(format!("nothing was changed: the cluster has no leader at present ({error})"))
+    Problem::unavailable(format!(
+        "nothing was changed: the cluster has no leader at present ({error})"
+    ))
 }
 
 /// What a call did to the registrations.
@@ -136,7 +194,10 @@ struct Change {
 impl Change {
     /// They are as wanted at `state`.
     fn none(state: &Resources) -> Change {
-        Change { is_made: false, version: Some(state.endpoints().version()) }
+        Change {
+            is_made: false,
+            version: Some(state.endpoints().version()),
+        }
     }
 }
 
@@ -147,19 +208,48 @@ async fn write(
     put: Vec<(String, bytes::Bytes)>,
     remove: Vec<String>,
 ) -> Result<Change, Problem> {
-    let change = EndpointChange { source, base: None, put, remove };
-    let body = CommandBody::ChangeEndpoints(EndpointChanges { term: None, changes: vec![change] });
-    let is_made = matches!(propose(shared, call, body).await?, Outcome::Applied { changed: true, .. });
+    let change = EndpointChange {
+        source,
+        base: None,
+        put,
+        remove,
+    };
+    let body = CommandBody::ChangeEndpoints(EndpointChanges {
+        term: None,
+        changes: vec![change],
+    });
+    let is_made = matches!(
+        propose(shared, call, body).await?,
+        Outcome::Applied { changed: true, .. }
+    );
     // It is done, whether this node hears of it in time or not.
     let state = shared.admin.cluster.read(call.deadline).await.ok();
-    Ok(Change { is_made, version: state.map(|state| state.endpoints().version()) })
+    Ok(Change {
+        is_made,
+        version: state.map(|state| state.endpoints().version()),
+    })
 }
 
 /// Responds once this node serves the change; if the caller `waits`, once every member does.
-async fn respond(shared: &Shared, call: &Call, change: Change, waits: bool, status: StatusCode, mut body: Value) -> Response {
+async fn respond(
+    shared: &Shared,
+    call: &Call,
+    change: Change,
+    waits: bool,
+    status: StatusCode,
+    mut body: Value,
+) -> Response {
     let served = match change.version {
-        Some(version) if waits => Served::By(shared.admin.cluster.wait_endpoints_live(version, call.deadline).await),
-        Some(version) if !change.is_made || is_served_in_time(shared, call, version).await => Served::Here,
+        Some(version) if waits => Served::By(
+            shared
+                .admin
+                .cluster
+                .wait_endpoints_live(version, call.deadline)
+                .await,
+        ),
+        Some(version) if !change.is_made || is_served_in_time(shared, call, version).await => {
+            Served::Here
+        }
         _ => Served::NotHere,
     };
     served.add_to(&mut body);
@@ -173,5 +263,7 @@ async fn is_served_in_time(shared: &Shared, call: &Call, version: u64) -> bool {
     let mut published = shared.admin.live.published();
     let served = published.wait_for(|published| published.endpoints_version >= version);
     shared.admin.live.load().published_at().is_some()
-        && timeout_at(call.deadline, served).await.is_ok_and(|served| served.is_ok())
+        && timeout_at(call.deadline, served)
+            .await
+            .is_ok_and(|served| served.is_ok())
 }

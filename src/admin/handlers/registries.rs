@@ -22,39 +22,74 @@ const FAULTY_MAX: usize = 5;
 const ROUTES_MAX: usize = 1_000;
 
 /// `GET /v1/registries`
-pub(crate) async fn list(State(shared): State<Arc<Shared>>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn list(
+    State(shared): State<Arc<Shared>>,
+    request: Request,
+) -> Result<Response, Problem> {
     only_local(&request)?;
     let (node_id, registries) = shared.admin.cluster.registries().unzip();
-    let (table, state) = (shared.admin.live.load(), shared.admin.live.with_local_endpoints(shared.admin.cluster.state()));
+    let (table, state) = (
+        shared.admin.live.load(),
+        shared
+            .admin
+            .live
+            .with_local_endpoints(shared.admin.cluster.state()),
+    );
     let with_routes = |status: &RegistryStatus| {
         let mut value = registry(status);
         let name = Name::new(&status.name).ok();
-        let (routes, faulty): (Vec<_>, Vec<_>) =
-            name.iter().flat_map(|name| table.generated_routes(name)).partition(|(_, reason)| reason.is_none());
+        let (routes, faulty): (Vec<_>, Vec<_>) = name
+            .iter()
+            .flat_map(|name| table.generated_routes(name))
+            .partition(|(_, reason)| reason.is_none());
         let routes: Vec<&Name> = routes.into_iter().map(|(name, _)| name).collect();
-        let faulty =
-            faulty.iter().take(FAULTY_MAX).map(|(name, reason)| format!("no route {name}: {}", reason.unwrap_or_default()));
-        let unused = name.iter().flat_map(|name| unused_instances(name, &table, &state));
-        value["problems"] = json!(status.problems.iter().cloned().chain(faulty).chain(unused).collect::<Vec<_>>());
+        let faulty = faulty
+            .iter()
+            .take(FAULTY_MAX)
+            .map(|(name, reason)| format!("no route {name}: {}", reason.unwrap_or_default()));
+        let unused = name
+            .iter()
+            .flat_map(|name| unused_instances(name, &table, &state));
+        value["problems"] = json!(
+            status
+                .problems
+                .iter()
+                .cloned()
+                .chain(faulty)
+                .chain(unused)
+                .collect::<Vec<_>>()
+        );
         value["routeCount"] = json!(routes.len());
         value["routes"] = json!(routes.into_iter().take(ROUTES_MAX).collect::<Vec<_>>());
         value
     };
-    let registries: Vec<Value> = registries.unwrap_or_default().iter().map(with_routes).collect();
+    let registries: Vec<Value> = registries
+        .unwrap_or_default()
+        .iter()
+        .map(with_routes)
+        .collect();
     let body = json!({"nodeId": node_id, "registries": registries});
     Ok(json_at(StatusCode::OK, state.revision(), &body))
 }
 
 /// What the registry lists and the configuration cannot use: instances of services without an endpoint, and names of which none gets a route.
 fn unused_instances(name: &Name, table: &Snapshot, state: &Resources) -> Vec<String> {
-    let is_listed = |source: Option<EndpointSource>| source.is_some_and(|source| has_instances(&source, state));
-    let services =
-        table.services_of(name).filter(|service| service.endpoints().is_empty() && is_listed(instances_of(service, state)));
-    let problems =
-        services.filter_map(|service| Some(format!("service {}: {}", service.id.name, missing_instances(service, state)?)));
+    let is_listed =
+        |source: Option<EndpointSource>| source.is_some_and(|source| has_instances(&source, state));
+    let services = table.services_of(name).filter(|service| {
+        service.endpoints().is_empty() && is_listed(instances_of(service, state))
+    });
+    let problems = services.filter_map(|service| {
+        Some(format!(
+            "service {}: {}",
+            service.id.name,
+            missing_instances(service, state)?
+        ))
+    });
     let mut problems: Vec<String> = problems.take(FAULTY_MAX).collect();
     let discovery = state.get(&ResourceKey::new(Kind::Discovery, name.clone()));
-    let names = discovery.map(|discovery| EndpointSource::names(name.clone(), discovery.created_revision));
+    let names =
+        discovery.map(|discovery| EndpointSource::names(name.clone(), discovery.created_revision));
     if is_listed(names) && table.generated_routes(name).next().is_none() {
         problems.push("`routes` includes none of the names that the registry lists".to_owned());
     }
@@ -78,6 +113,9 @@ fn registry(status: &RegistryStatus) -> Value {
 pub(super) fn warnings(registries: Vec<RegistryStatus>) -> impl Iterator<Item = String> {
     registries.into_iter().flat_map(|status| {
         let name = status.name;
-        status.problems.into_iter().map(move |problem| format!("registry {name}: {problem}"))
+        status
+            .problems
+            .into_iter()
+            .map(move |problem| format!("registry {name}: {problem}"))
     })
 }

@@ -61,9 +61,16 @@ pub(crate) async fn put(
     let wishes = WriteOptions::read(&parts, &parameters, &call.actor, &received.bytes)?;
     let secrets = SecretUse::of_body(key.kind, &received.bytes).await?;
     let sealer = Sealer::of_call(&shared, &call, secrets).await?;
-    let Received { bytes, share: _share } = received;
+    let Received {
+        bytes,
+        share: _share,
+    } = received;
     // Hashes of passwords take long, however short these are.
-    let cost = if secrets == SecretUse::Hashes { usize::MAX } else { bytes.len() };
+    let cost = if secrets == SecretUse::Hashes {
+        usize::MAX
+    } else {
+        bytes.len()
+    };
     let content = offload(cost, move || {
         let spec = read_json(&bytes)?;
         let mut draft = Draft::new(sealer);
@@ -75,7 +82,11 @@ pub(crate) async fn put(
     let wishes = wishes.guarded(&shared, content.findings.had_plain_secret);
     let (content, warnings) = advise(&shared, content).await?;
     wishes.check_warnings(&warnings)?;
-    let transaction = Transaction { preconditions, operations: content.operations, idempotency: wishes.idempotency.clone() };
+    let transaction = Transaction {
+        preconditions,
+        operations: content.operations,
+        idempotency: wishes.idempotency.clone(),
+    };
     let done = perform(&shared, &call, transaction, &wishes, Shape::Single).await?;
     Ok(done.answer_of_one(true, &warnings.lines()))
 }
@@ -91,10 +102,17 @@ pub(crate) async fn delete(
     let parameters = Parameters::read(&parts.uri, &WRITE_PARAMETERS)?;
     let preconditions = conditions(&parts.headers, &key)?.into_iter().collect();
     let wishes = WriteOptions::read(&parts, &parameters, &call.actor, &[])?;
-    let content = Content { operations: vec![Operation::Delete { key }], ..Content::default() };
+    let content = Content {
+        operations: vec![Operation::Delete { key }],
+        ..Content::default()
+    };
     let (content, warnings) = advise(&shared, content).await?;
     wishes.check_warnings(&warnings)?;
-    let transaction = Transaction { preconditions, operations: content.operations, idempotency: wishes.idempotency.clone() };
+    let transaction = Transaction {
+        preconditions,
+        operations: content.operations,
+        idempotency: wishes.idempotency.clone(),
+    };
     let done = perform(&shared, &call, transaction, &wishes, Shape::Single).await?;
     Ok(done.answer_of_one(false, &warnings.lines()))
 }

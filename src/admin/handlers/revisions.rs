@@ -37,21 +37,39 @@ pub(crate) async fn list(
     let parameters = Parameters::read(request.uri(), &["limit", "continue", "consistency"])?;
     let limit = parameters.number("limit", PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX)?;
     let end = parameters.get("continue").map(|token| {
-        let malformed = || Problem::malformed("query parameter \"continue\" is not a value that an earlier page returned");
+        let malformed = || {
+            Problem::malformed(
+                "query parameter \"continue\" is not a value that an earlier page returned",
+            )
+        };
         number(token).map(Revision).ok_or_else(malformed)
     });
     let end = end.transpose()?;
     let state = state_for(&shared, &call, &parameters).await?;
-    Ok(text_at(StatusCode::OK, state.revision(), page(&state, end, limit)))
+    Ok(text_at(
+        StatusCode::OK,
+        state.revision(),
+        page(&state, end, limit),
+    ))
 }
 
 fn page(state: &State, end: Option<Revision>, limit: usize) -> String {
     let mut items = String::new();
     let mut entries = state.history_before(end).rev().zip(1..).peekable();
     while let Some((entry, count)) = entries.next() {
-        let names = entry.changes.iter().map(|change| format!("{}}}", change_head(change)));
-        let changes = entry.omitted.map_or_else(|| format!("[{}]", names.collect::<Vec<_>>().join(",")), |_| "null".to_owned());
-        items.push_str(&format!(r#"{}{},"changes":{changes}}}"#, if count == 1 { "" } else { "," }, head(entry)));
+        let names = entry
+            .changes
+            .iter()
+            .map(|change| format!("{}}}", change_head(change)));
+        let changes = entry.omitted.map_or_else(
+            || format!("[{}]", names.collect::<Vec<_>>().join(",")),
+            |_| "null".to_owned(),
+        );
+        items.push_str(&format!(
+            r#"{}{},"changes":{changes}}}"#,
+            if count == 1 { "" } else { "," },
+            head(entry)
+        ));
         if (count == limit || items.len() >= PAGE_BYTES_MAX) && entries.peek().is_some() {
             return format!(r#"{{"items":[{items}],"continue":"{}"}}"#, entry.revision);
         }
@@ -71,9 +89,15 @@ pub(crate) async fn get(
     let number = |text: &str| number(text).map(Revision);
     let asked = match asked.split_once("..") {
         None => number(&asked).map(|revision| (revision, None)),
-        Some((from, to)) => number(from).zip(number(to)).map(|(from, to)| (from, Some(to))),
+        Some((from, to)) => number(from)
+            .zip(number(to))
+            .map(|(from, to)| (from, Some(to))),
     };
-    let wrong = || Problem::malformed("expected /v1/revisions/N, or /v1/revisions/A..B for what differs from A to B");
+    let wrong = || {
+        Problem::malformed(
+            "expected /v1/revisions/N, or /v1/revisions/A..B for what differs from A to B",
+        )
+    };
     let (first, second) = asked.ok_or_else(wrong)?;
     let state = state_for(&shared, &call, &parameters).await?;
     let found = match second {
@@ -88,16 +112,33 @@ pub(crate) async fn get(
 fn one(state: &State, revision: Revision) -> Result<(String, Option<Vec<Change>>), Problem> {
     check_present(state, revision)?;
     if revision == Revision::ZERO {
-        return Err(Problem::not_found("revision 0 is the empty configuration of a new cluster: it has no author"));
+        return Err(Problem::not_found(
+            "revision 0 is the empty configuration of a new cluster: it has no author",
+        ));
     }
-    let entry = state.history_at(revision).ok_or_else(|| no_longer_kept(state))?;
-    Ok((head(entry), entry.omitted.is_none().then(|| entry.changes.clone())))
+    let entry = state
+        .history_at(revision)
+        .ok_or_else(|| no_longer_kept(state))?;
+    Ok((
+        head(entry),
+        entry.omitted.is_none().then(|| entry.changes.clone()),
+    ))
 }
 
-fn between(state: &State, from: Revision, to: Revision) -> Result<(String, Option<Vec<Change>>), Problem> {
+fn between(
+    state: &State,
+    from: Revision,
+    to: Revision,
+) -> Result<(String, Option<Vec<Change>>), Problem> {
     check_present(state, from.max(to))?;
-    let changes = state.difference(from.min(to), from.max(to)).ok_or_else(|| no_longer_kept(state))?;
-    let changes = if from > to { changes.into_iter().map(Change::reversed).collect() } else { changes };
+    let changes = state
+        .difference(from.min(to), from.max(to))
+        .ok_or_else(|| no_longer_kept(state))?;
+    let changes = if from > to {
+        changes.into_iter().map(Change::reversed).collect()
+    } else {
+        changes
+    };
     Ok((format!(r#"{{"from":{from},"to":{to}"#), Some(changes)))
 }
 
@@ -105,13 +146,18 @@ fn between(state: &State, from: Revision, to: Revision) -> Result<(String, Optio
 pub(crate) fn check_present(state: &State, revision: Revision) -> Result<(), Problem> {
     let present = state.revision();
     let is_there = revision <= present;
-    is_there
-        .then_some(())
-        .ok_or_else(|| Problem::not_found(format!("there is no revision {revision} yet: the last is {present}")))
+    is_there.then_some(()).ok_or_else(|| {
+        Problem::not_found(format!(
+            "there is no revision {revision} yet: the last is {present}"
+        ))
+    })
 }
 
 pub(crate) fn no_longer_kept(state: &State) -> Problem {
-    let oldest = state.history().next().map_or(state.revision(), |entry| entry.revision);
+    let oldest = state
+        .history()
+        .next()
+        .map_or(state.revision(), |entry| entry.revision);
     Problem::gone(format!(
         "history holds the revisions from {oldest} on, and of one that changed too many resources for a transaction only how many"
     ))
@@ -120,25 +166,43 @@ pub(crate) fn no_longer_kept(state: &State) -> Problem {
 /// The fields of a revision, without the end of the object.
 fn head(entry: &HistoryEntry) -> String {
     let counts = entry.counts();
-    let counts = json!({"created": counts.created, "updated": counts.updated, "deleted": counts.deleted});
-    let (revision, at, actor, digest) = (entry.revision, time(entry.at), json!(entry.actor), entry.digest);
-    format!(r#"{{"revision":{revision},"at":"{at}","actor":{actor},"digest":"{digest}","counts":{counts}"#)
+    let counts =
+        json!({"created": counts.created, "updated": counts.updated, "deleted": counts.deleted});
+    let (revision, at, actor, digest) = (
+        entry.revision,
+        time(entry.at),
+        json!(entry.actor),
+        entry.digest,
+    );
+    format!(
+        r#"{{"revision":{revision},"at":"{at}","actor":{actor},"digest":"{digest}","counts":{counts}"#
+    )
 }
 
 /// What was changed how, without the end of the object.
 fn change_head(change: &Change) -> String {
     let word = change_word(change.before.is_some(), change.after.is_some());
     // Neither kinds nor names have a character that JSON escapes.
-    format!(r#"{{"kind":"{}","name":"{}","change":"{word}""#, change.key.kind, change.key.name)
+    format!(
+        r#"{{"kind":"{}","name":"{}","change":"{word}""#,
+        change.key.kind, change.key.name
+    )
 }
 
 fn change_text(change: &Change) -> String {
     let spec = |version: &Version| shown(change.key.kind, &version.spec).into_owned();
-    let [before, after] = [&change.before, &change.after].map(|version| version.as_ref().map_or("null".to_owned(), spec));
-    let created = |version: &Option<Version>| version.as_ref().map(|version| version.created_revision);
+    let [before, after] = [&change.before, &change.after]
+        .map(|version| version.as_ref().map_or("null".to_owned(), spec));
+    let created =
+        |version: &Option<Version>| version.as_ref().map(|version| version.created_revision);
     let created = created_change(created(&change.before), created(&change.after));
-    let created = created.map_or(String::new(), |created| format!(r#","createdRevision":{created}"#));
-    format!(r#"{}{created},"before":{before},"after":{after}}}"#, change_head(change))
+    let created = created.map_or(String::new(), |created| {
+        format!(r#","createdRevision":{created}"#)
+    });
+    format!(
+        r#"{}{created},"before":{before},"after":{after}}}"#,
+        change_head(change)
+    )
 }
 
 /// A revision as [`get`] answers it, in one line; of its changes only those of `kind`, where one is asked for. `None`: it has none of these.
@@ -146,14 +210,23 @@ pub(crate) fn line(entry: &HistoryEntry, kind: Option<Kind>) -> Option<String> {
     if entry.omitted.is_some() {
         return Some(format!(r#"{},"changes":null}}"#, head(entry)));
     }
-    let changes = entry.changes.iter().filter(|change| kind.is_none_or(|kind| change.key.kind == kind));
+    let changes = entry
+        .changes
+        .iter()
+        .filter(|change| kind.is_none_or(|kind| change.key.kind == kind));
     let changes = changes.map(change_text).collect::<Vec<_>>().join(",");
     (!changes.is_empty()).then(|| format!(r#"{},"changes":[{changes}]}}"#, head(entry)))
 }
 
 /// `head`, and the changes as a stream of chunks: together they may be as large as all of history.
 fn answer(revision: Revision, head: String, changes: Option<Vec<Change>>) -> Response {
-    let Some(changes) = changes else { return text_at(StatusCode::OK, revision, format!(r#"{head},"changes":null}}"#)) };
+    let Some(changes) = changes else {
+        return text_at(
+            StatusCode::OK,
+            revision,
+            format!(r#"{head},"changes":null}}"#),
+        );
+    };
     let mut changes = changes.into_iter();
     let mut separator = "";
     let chunks = iter::from_fn(move || {
@@ -164,9 +237,17 @@ fn answer(revision: Revision, head: String, changes: Option<Vec<Change>>) -> Res
         }
         (!chunk.is_empty()).then_some(chunk)
     });
-    let pieces = iter::once(format!("{head},\"changes\":[")).chain(chunks).chain(iter::once("]}".to_owned()));
-    let mut response = Body::from_stream(stream::iter(pieces.map(Ok::<_, Infallible>))).into_response();
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response.headers_mut().insert(REVISION, HeaderValue::from(revision.0));
+    let pieces = iter::once(format!("{head},\"changes\":["))
+        .chain(chunks)
+        .chain(iter::once("]}".to_owned()));
+    let mut response =
+        Body::from_stream(stream::iter(pieces.map(Ok::<_, Infallible>))).into_response();
+    response.headers_mut().insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/json"),
+    );
+    response
+        .headers_mut()
+        .insert(REVISION, HeaderValue::from(revision.0));
     response
 }

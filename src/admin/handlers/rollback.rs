@@ -31,7 +31,9 @@ use crate::admin::write::warnings::Warnings;
 use crate::admin::write::write_result::WriteResult;
 use crate::admin::write::{Shape, WRITE_PARAMETERS, WriteOptions, dry_run};
 use crate::model::limits::RESTORE_LEVEL;
-use crate::model::{Change, Kind, Operation, Precondition, ResourceKey, Revision, State, Transaction, Version};
+use crate::model::{
+    Change, Kind, Operation, Precondition, ResourceKey, Revision, State, Transaction, Version,
+};
 
 /// Resources that the warning about their `createdRevision` names.
 const NAMES_MAX: usize = 5;
@@ -50,7 +52,9 @@ pub(crate) async fn post(
     let (body, _share) = received.json().await?;
     let to = target(&body)?;
     let Ok(_permit) = shared.configurations.try_acquire() else {
-        return Err(Problem::unavailable("too many configurations are being sent to this node; retry later"));
+        return Err(Problem::unavailable(
+            "too many configurations are being sent to this node; retry later",
+        ));
     };
     let (done, warnings) = roll_back(&shared, &call, to, expected, &wishes).await?;
     Ok(done.answer(StatusCode::OK, &warnings.lines()))
@@ -58,11 +62,19 @@ pub(crate) async fn post(
 
 /// `{"toRevision": n}`
 fn target(body: &Value) -> Result<Revision, Problem> {
-    let fields = body.as_object().ok_or_else(|| Problem::invalid_at("", "expected an object: {\"toRevision\": 42}"))?;
+    let fields = body
+        .as_object()
+        .ok_or_else(|| Problem::invalid_at("", "expected an object: {\"toRevision\": 42}"))?;
     if let Some(unknown) = fields.keys().find(|name| *name != "toRevision") {
-        return Err(Problem::invalid_at(format!("/{unknown}"), "unknown field; known is toRevision"));
+        return Err(Problem::invalid_at(
+            format!("/{unknown}"),
+            "unknown field; known is toRevision",
+        ));
     }
-    let revision = fields.get("toRevision").and_then(Value::as_u64).map(Revision);
+    let revision = fields
+        .get("toRevision")
+        .and_then(Value::as_u64)
+        .map(Revision);
     revision.ok_or_else(|| Problem::invalid_at("/toRevision", "expected a revision (a number)"))
 }
 
@@ -75,12 +87,28 @@ async fn roll_back(
 ) -> Result<(WriteResult, Warnings), Problem> {
     let mut pace = Pace::new(call);
     for attempt in 0_u64.. {
-        let state = shared.admin.cluster.read(pace.step(Duration::ZERO).deadline).await;
+        let state = shared
+            .admin
+            .cluster
+            .read(pace.step(Duration::ZERO).deadline)
+            .await;
         let state = state.map_err(|error| unreadable(&error))?;
-        let Way { operations, warnings } = way(&state, to).map_err(|problem| problem.at(state.revision()))?;
+        let Way {
+            operations,
+            warnings,
+        } = way(&state, to).map_err(|problem| problem.at(state.revision()))?;
         wishes.check_warnings(&warnings)?;
         if wishes.dry_run {
-            return Ok((rehearsed(call, operations, expected.unwrap_or(state.revision()), state).await?, warnings));
+            return Ok((
+                rehearsed(
+                    call,
+                    operations,
+                    expected.unwrap_or(state.revision()),
+                    state,
+                )
+                .await?,
+                warnings,
+            ));
         }
         let mut upload = Upload::new(shared, call);
         let mut pending = Batch::default();
@@ -89,14 +117,28 @@ async fn roll_back(
                 upload.stage(full, &mut pace).await?;
             }
         }
-        if let Some(done) = upload.conclude(&mut pending, (expected, state.revision()), wishes, attempt, &mut pace).await? {
-            return Ok((done.with_deleted(|key| is_deleted(pending.operations(), &state, key)), warnings));
+        if let Some(done) = upload
+            .conclude(
+                &mut pending,
+                (expected, state.revision()),
+                wishes,
+                attempt,
+                &mut pace,
+            )
+            .await?
+        {
+            return Ok((
+                done.with_deleted(|key| is_deleted(pending.operations(), &state, key)),
+                warnings,
+            ));
         }
         if Instant::now() >= call.deadline {
             break;
         }
     }
-    Err(Problem::unavailable("others wrote each time before the rollback could be applied"))
+    Err(Problem::unavailable(
+        "others wrote each time before the rollback could be applied",
+    ))
 }
 
 /// What makes the resources those of an earlier revision again.
@@ -108,28 +150,53 @@ struct Way {
 
 fn way(state: &State, to: Revision) -> Result<Way, Problem> {
     check_present(state, to)?;
-    let changes = state.difference(to, state.revision()).ok_or_else(|| no_longer_kept(state))?;
+    let changes = state
+        .difference(to, state.revision())
+        .ok_or_else(|| no_longer_kept(state))?;
     let can_restore = state.feature_level() >= RESTORE_LEVEL;
     let (mut operations, mut younger) = (Vec::with_capacity(changes.len()), Vec::new());
     for Change { key, before, after } in changes {
         operations.push(match before {
             None => Operation::Delete { key },
-            Some(before) if is_as_old(&before, after.as_ref()) => Operation::Put { key, spec: before.spec },
-            Some(Version { created_revision, spec, .. }) if can_restore => Operation::Restore { key, spec, created_revision },
+            Some(before) if is_as_old(&before, after.as_ref()) => Operation::Put {
+                key,
+                spec: before.spec,
+            },
+            Some(Version {
+                created_revision,
+                spec,
+                ..
+            }) if can_restore => Operation::Restore {
+                key,
+                spec,
+                created_revision,
+            },
             Some(before) => {
                 younger.push(key.clone());
-                Operation::Put { key, spec: before.spec }
+                Operation::Put {
+                    key,
+                    spec: before.spec,
+                }
             }
         });
     }
     let mut warnings = Warnings::default();
-    let consumers = operations.iter().map(Operation::key).filter(|key| key.kind == Kind::Consumer).take(NAMES_MAX);
+    let consumers = operations
+        .iter()
+        .map(Operation::key)
+        .filter(|key| key.kind == Kind::Consumer)
+        .take(NAMES_MAX);
     let revived = |key: &ResourceKey| {
-        format!("{key}: its credentials are those of revision {to} again, also those that were revoked since")
+        format!(
+            "{key}: its credentials are those of revision {to} again, also those that were revoked since"
+        )
     };
     warnings.add(consumers.map(revived).collect::<Vec<_>>());
     warnings.add((!younger.is_empty()).then(|| not_restored(&younger, state.feature_level(), to)));
-    Ok(Way { operations, warnings })
+    Ok(Way {
+        operations,
+        warnings,
+    })
 }
 
 /// Whether the resource is still the one that it was, and not one that was made in its place.
@@ -138,8 +205,13 @@ fn is_as_old(before: &Version, present: Option<&Version>) -> bool {
 }
 
 fn not_restored(younger: &[ResourceKey], level: u32, to: Revision) -> String {
-    let mut names: Vec<String> = younger.iter().take(NAMES_MAX).map(ToString::to_string).collect();
-    names.extend((younger.len() > NAMES_MAX).then(|| format!("{} more", younger.len() - NAMES_MAX)));
+    let mut names: Vec<String> = younger
+        .iter()
+        .take(NAMES_MAX)
+        .map(ToString::to_string)
+        .collect();
+    names
+        .extend((younger.len() > NAMES_MAX).then(|| format!("{} more", younger.len() - NAMES_MAX)));
     format!(
         "createdRevision is not restored, because the cluster is at feature level {level}: {}; if several routes match a request equally, the \
          oldest one responds, which may be another one than at revision {to}. Raise the level (raftgate cluster raise-feature-level \
@@ -152,19 +224,32 @@ fn not_restored(younger: &[ResourceKey], level: u32, to: Revision) -> String {
 /// `operations` do not name is by now as it was at the revision that is restored.
 fn is_deleted(operations: &[Operation], state: &State, key: &ResourceKey) -> bool {
     match operations.binary_search_by(|operation| operation.key().cmp(key)) {
-        Ok(index) => operations.get(index).is_some_and(|operation| operation.spec().is_none()),
+        Ok(index) => operations
+            .get(index)
+            .is_some_and(|operation| operation.spec().is_none()),
         Err(_) => state.get(key).is_none(),
     }
 }
 
 /// Of a large one, what the first of it would change.
-async fn rehearsed(call: &Call, operations: Vec<Operation>, revision: Revision, state: State) -> Result<WriteResult, Problem> {
+async fn rehearsed(
+    call: &Call,
+    operations: Vec<Operation>,
+    revision: Revision,
+    state: State,
+) -> Result<WriteResult, Problem> {
     let count = operations.len();
     let mut first = Batch::default();
     let mut operations = operations.into_iter();
     let full = operations.find_map(|operation| first.push(operation));
     let operations = full.unwrap_or_else(|| first.take());
     let omitted = count - operations.len();
-    let transaction = Transaction { preconditions: vec![Precondition::State { revision }], operations, idempotency: None };
-    Ok(dry_run(call, transaction, state, Shape::Single).await?.with_omitted(omitted))
+    let transaction = Transaction {
+        preconditions: vec![Precondition::State { revision }],
+        operations,
+        idempotency: None,
+    };
+    Ok(dry_run(call, transaction, state, Shape::Single)
+        .await?
+        .with_omitted(omitted))
 }

@@ -21,11 +21,16 @@ pub(crate) struct Target(pub(crate) ResourceKey);
 impl FromRequestParts<Arc<Shared>> for Target {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<Target, Problem> {
+    async fn from_request_parts(
+        parts: &mut Parts,
+        shared: &Arc<Shared>,
+    ) -> Result<Target, Problem> {
         let path = Path::<(String, String)>::from_request_parts(parts, shared).await;
-        let Path((plural, name)) = path.map_err(|rejection| Problem::malformed(rejection.body_text()))?;
+        let Path((plural, name)) =
+            path.map_err(|rejection| Problem::malformed(rejection.body_text()))?;
         let kind = kind_of(&plural)?;
-        let name = Name::new(&name).map_err(|error| Problem::invalid(vec![at("/name", error.to_string())]))?;
+        let name = Name::new(&name)
+            .map_err(|error| Problem::invalid(vec![at("/name", error.to_string())]))?;
         Ok(Target(ResourceKey::new(kind, name)))
     }
 }
@@ -36,7 +41,10 @@ pub(crate) struct TargetKind(pub(crate) Kind);
 impl FromRequestParts<Arc<Shared>> for TargetKind {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<TargetKind, Problem> {
+    async fn from_request_parts(
+        parts: &mut Parts,
+        shared: &Arc<Shared>,
+    ) -> Result<TargetKind, Problem> {
         let path = Path::<String>::from_request_parts(parts, shared).await;
         let Path(plural) = path.map_err(|rejection| Problem::malformed(rejection.body_text()))?;
         kind_of(&plural).map(TargetKind)

@@ -35,7 +35,10 @@ pub(crate) async fn post(
     no_conditions(&parts.headers)?;
     let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
     let wishes = WriteOptions::read(&parts, &parameters, &call.actor, &received.bytes)?;
-    let Received { bytes, share: _share } = received;
+    let Received {
+        bytes,
+        share: _share,
+    } = received;
     let (preconditions, content) = match offload(bytes.len(), move || parse(&bytes)).await? {
         Parsed::Whole(parts) => *parts,
         Parsed::Unsealed { body, secrets } => {
@@ -48,7 +51,11 @@ pub(crate) async fn post(
     let wishes = wishes.guarded(&shared, content.findings.had_plain_secret);
     let (content, warnings) = advise(&shared, content).await?;
     wishes.check_warnings(&warnings)?;
-    let transaction = Transaction { preconditions, operations: content.operations, idempotency: wishes.idempotency.clone() };
+    let transaction = Transaction {
+        preconditions,
+        operations: content.operations,
+        idempotency: wishes.idempotency.clone(),
+    };
     let done = perform(&shared, &call, transaction, &wishes, Shape::Transaction).await?;
     Ok(done.answer(StatusCode::OK, &warnings.lines()))
 }
@@ -74,15 +81,26 @@ fn parse(bytes: &Bytes) -> Result<Parsed, Problem> {
 }
 
 fn read(body: &Value, sealer: Sealer) -> Result<(Vec<Precondition>, Content), Problem> {
-    let fields = Fields::read(body, "", &["preconditions", "operations"]).map_err(Problem::invalid)?;
-    let lists = fields.list("preconditions").and_then(|first| Ok((first, fields.list("operations")?)));
+    let fields =
+        Fields::read(body, "", &["preconditions", "operations"]).map_err(Problem::invalid)?;
+    let lists = fields
+        .list("preconditions")
+        .and_then(|first| Ok((first, fields.list("operations")?)));
     let (preconditions, operations) = lists.map_err(|error| Problem::invalid(vec![error]))?;
     if operations.is_empty() {
-        return Err(Problem::invalid_at("/operations", "a transaction has at least one operation"));
+        return Err(Problem::invalid_at(
+            "/operations",
+            "a transaction has at least one operation",
+        ));
     }
-    for (what, count) in [("preconditions", preconditions.len()), ("operations", operations.len())] {
+    for (what, count) in [
+        ("preconditions", preconditions.len()),
+        ("operations", operations.len()),
+    ] {
         if count > TRANSACTION_OPERATIONS_MAX {
-            let detail = format!("the transaction has {count} {what}, the limit is {TRANSACTION_OPERATIONS_MAX}");
+            let detail = format!(
+                "the transaction has {count} {what}, the limit is {TRANSACTION_OPERATIONS_MAX}"
+            );
             return Err(Problem::too_large(detail));
         }
     }
@@ -108,10 +126,16 @@ fn precondition(value: &Value, pointer: &str) -> Result<Precondition, Vec<FieldE
     let key = fields.key()?;
     let revision = fields.required("revision").map_err(|error| vec![error])?;
     let revision = revision.as_u64().ok_or_else(|| {
-        let message = format!("expected a revision, or 0 for \"does not exist\"; found {}", type_of(revision));
+        let message = format!(
+            "expected a revision, or 0 for \"does not exist\"; found {}",
+            type_of(revision)
+        );
         vec![at(fields.path("revision"), message)]
     })?;
-    Ok(Precondition::Revision { key, revision: Revision(revision) })
+    Ok(Precondition::Revision {
+        key,
+        revision: Revision(revision),
+    })
 }
 
 /// `{"op", "kind", "name", "spec"}`
@@ -124,9 +148,16 @@ fn operation(draft: &mut Draft, value: &Value, pointer: &str) -> Result<(), Vec<
             let spec = fields.required("spec").map_err(|error| vec![error])?;
             draft.put(key, spec, &fields.path("spec"));
         }
-        "delete" if fields.get("spec").is_some() => return Err(vec![at(fields.path("spec"), "a delete has no spec")]),
+        "delete" if fields.get("spec").is_some() => {
+            return Err(vec![at(fields.path("spec"), "a delete has no spec")]);
+        }
         "delete" => draft.delete(key),
-        other => return Err(vec![at(fields.path("op"), format!("expected \"put\" or \"delete\", found {other:?}"))]),
+        other => {
+            return Err(vec![at(
+                fields.path("op"),
+                format!("expected \"put\" or \"delete\", found {other:?}"),
+            )]);
+        }
     }
     Ok(())
 }
@@ -144,15 +175,30 @@ mod tests {
             (json!({"operation": []}), "/operation: unknown field"),
             (json!({}), "/operations: a transaction has at least one"),
             (json!({"operations": {}}), "/operations: expected a list"),
-            (json!({"operations": [1]}), "/operations/0: expected an object"),
-            (json!({"operations": [{"kind": "Route", "name": "a"}]}), "/operations/0/op: this field is required"),
+            (
+                json!({"operations": [1]}),
+                "/operations/0: expected an object",
+            ),
+            (
+                json!({"operations": [{"kind": "Route", "name": "a"}]}),
+                "/operations/0/op: this field is required",
+            ),
             (
                 json!({"operations": [{"op": "put", "kind": "Rout", "name": "a"}]}),
                 "/operations/0/kind: kind \"Rout\" is not known",
             ),
-            (json!({"operations": [{"op": "put", "kind": "Route", "name": "A"}]}), "/operations/0/name: a name has only"),
-            (json!({"operations": [{"op": "put", "kind": "Route", "name": "a"}]}), "/operations/0/spec: this field is required"),
-            (json!({"operations": [{"op": "move", "kind": "Route", "name": "a"}]}), "/operations/0/op: expected"),
+            (
+                json!({"operations": [{"op": "put", "kind": "Route", "name": "A"}]}),
+                "/operations/0/name: a name has only",
+            ),
+            (
+                json!({"operations": [{"op": "put", "kind": "Route", "name": "a"}]}),
+                "/operations/0/spec: this field is required",
+            ),
+            (
+                json!({"operations": [{"op": "move", "kind": "Route", "name": "a"}]}),
+                "/operations/0/op: expected",
+            ),
             (
                 json!({"operations": [{"op": "delete", "kind": "Route", "name": "a", "spec": {}}]}),
                 "/operations/0/spec: a delete has no spec",
@@ -174,8 +220,18 @@ mod tests {
             "operations": [{"op": "delete", "kind": "Route", "name": "b"}, {"op": "delete", "kind": "Route", "name": "a"}],
         });
         let (preconditions, content) = read(&body, Sealer::default()).expect("a transaction");
-        assert!(matches!(preconditions.as_slice(), [Precondition::Revision { revision: Revision::ZERO, .. }]));
-        let names: Vec<&str> = content.operations.iter().map(|operation| operation.key().name.as_str()).collect();
+        assert!(matches!(
+            preconditions.as_slice(),
+            [Precondition::Revision {
+                revision: Revision::ZERO,
+                ..
+            }]
+        ));
+        let names: Vec<&str> = content
+            .operations
+            .iter()
+            .map(|operation| operation.key().name.as_str())
+            .collect();
         assert_eq!(names, ["b", "a"]);
     }
 }

@@ -36,26 +36,46 @@ const PIECE_BYTES: usize = 64 * 1024;
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// `GET /v1/watch?fromRevision=&kind=`
-pub(crate) async fn get(Shares(shared): Shares<Arc<Shared>>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn get(
+    Shares(shared): Shares<Arc<Shared>>,
+    request: Request,
+) -> Result<Response, Problem> {
     let parameters = Parameters::read(request.uri(), &["fromRevision", "kind"])?;
     let kind = parameters.get("kind").map(kind).transpose()?;
     let published = shared.admin.live.published();
     let seen = seen(&parameters, request.headers())?.unwrap_or_else(|| published.borrow().revision);
     let skips_backlog = KnownBug::WatchSkipsBacklog.is_on() && seen > Revision::ZERO;
-    let seen = if skips_backlog { seen.max(published.borrow().revision) } else { seen };
+    let seen = if skips_backlog {
+        seen.max(published.borrow().revision)
+    } else {
+        seen
+    };
     let state = shared.admin.cluster.state();
     if is_gone(&state, seen) {
         return Err(no_longer_kept(&state).at(state.revision()));
     }
     let Ok(permit) = Arc::clone(&shared.watches).try_acquire_owned() else {
-        return Err(Problem::unavailable("as many clients watch this node as it serves at one time"));
+        return Err(Problem::unavailable(
+            "as many clients watch this node as it serves at one time",
+        ));
     };
     let form = Form::of(request.headers());
     let phase = shared.admin.phase.clone();
-    let watch = Watch { shared, published, phase, seen, kind, form, _permit: permit };
+    let watch = Watch {
+        shared,
+        published,
+        phase,
+        seen,
+        kind,
+        form,
+        _permit: permit,
+    };
     let mut response = Body::from_stream(stream::unfold(Some(watch), Watch::next)).into_response();
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(form.content_type()));
+    headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static(form.content_type()),
+    );
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)
 }
@@ -64,7 +84,12 @@ pub(crate) async fn get(Shares(shared): Shares<Arc<Shared>>, request: Request) -
 fn kind(text: &str) -> Result<Kind, Problem> {
     let known = text.parse().ok().or_else(|| Kind::from_plural(text));
     let names = || Kind::SERVED.map(Kind::as_str).join(", ");
-    known.ok_or_else(|| Problem::malformed(format!("query parameter \"kind\" is one of {}, not {text:?}", names())))
+    known.ok_or_else(|| {
+        Problem::malformed(format!(
+            "query parameter \"kind\" is one of {}, not {text:?}",
+            names()
+        ))
+    })
 }
 
 /// The last revision that the client knows, if it says so.
@@ -76,7 +101,9 @@ fn seen(parameters: &Parameters, headers: &HeaderMap) -> Result<Option<Revision>
         (None, None) => return Ok(None),
     };
     let revision = number(text).map(Revision);
-    revision.map(Some).ok_or_else(|| Problem::malformed(format!("{name} is a revision (a number), not {text:?}")))
+    revision
+        .map(Some)
+        .ok_or_else(|| Problem::malformed(format!("{name} is a revision (a number), not {text:?}")))
 }
 
 /// Whether history no longer holds what came after `seen`.
@@ -95,8 +122,15 @@ enum Form {
 
 impl Form {
     fn of(headers: &HeaderMap) -> Form {
-        let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
-        if accept.contains("json") && !accept.contains("text/event-stream") { Form::Lines } else { Form::Events }
+        let accept = headers
+            .get(header::ACCEPT)
+            .and_then(|accept| accept.to_str().ok())
+            .unwrap_or_default();
+        if accept.contains("json") && !accept.contains("text/event-stream") {
+            Form::Lines
+        } else {
+            Form::Events
+        }
     }
 
     fn content_type(self) -> &'static str {
@@ -115,8 +149,7 @@ impl Form {
 
     /// The last words to a client that was too slow.
     fn gone(self) -> String {
-        let text =
-            r#"{"gone":true,"detail":"history no longer holds what comes next: read everything anew, and watch from there"}"#;
+        let text = r#"{"gone":true,"detail":"history no longer holds what comes next: read everything anew, and watch from there"}"#;
         match self {
             Form::Events => format!("event: gone\ndata: {text}\n\n"),
             Form::Lines => format!("{text}\n"),
@@ -185,7 +218,9 @@ impl Watch {
             && let Some(entry) = state.history_at(self.seen.next())
         {
             self.seen = entry.revision;
-            piece.extend(line(entry, self.kind).map(|text| self.form.revision(entry.revision, &text)));
+            piece.extend(
+                line(entry, self.kind).map(|text| self.form.revision(entry.revision, &text)),
+            );
         }
         piece
     }

@@ -49,7 +49,9 @@ impl Share {
     /// their deadlines.
     fn grow(&mut self, room: &Arc<Semaphore>, bytes: usize) -> Result<(), Problem> {
         let count = u32::try_from(bytes * SHARE_OF_BYTE).unwrap_or(u32::MAX);
-        let more = Arc::clone(room).try_acquire_many_owned(count).map_err(|_| no_room())?;
+        let more = Arc::clone(room)
+            .try_acquire_many_owned(count)
+            .map_err(|_| no_room())?;
         match &mut self.permit {
             Some(permit) => permit.merge(more),
             None => self.permit = Some(more),
@@ -64,7 +66,12 @@ fn no_room() -> Problem {
 
 impl Received {
     /// Reads the body of a request, which must be JSON.
-    pub(crate) async fn read(parts: &Parts, body: Body, room: &Arc<Semaphore>, deadline: Instant) -> Result<Received, Problem> {
+    pub(crate) async fn read(
+        parts: &Parts,
+        body: Body,
+        room: &Arc<Semaphore>,
+        deadline: Instant,
+    ) -> Result<Received, Problem> {
         body_format(&parts.headers, &[Format::Json])?;
         timeout_at(deadline, collect(body, room))
             .await
@@ -88,10 +95,15 @@ async fn collect(mut body: Body, room: &Arc<Semaphore>) -> Result<Received, Prob
     let mut bytes = BytesMut::new();
     let mut share = Share::default();
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| Problem::malformed(format!("the body broke off: {error}")))?;
-        let Ok(data) = frame.into_data() else { continue };
+        let frame =
+            frame.map_err(|error| Problem::malformed(format!("the body broke off: {error}")))?;
+        let Ok(data) = frame.into_data() else {
+            continue;
+        };
         let fits = match bytes.len() + data.len() > BODY_BYTES_MAX {
-            true => Err(Problem::too_large(format!("the body is over the limit of {BODY_BYTES_MAX} bytes"))),
+            true => Err(Problem::too_large(format!(
+                "the body is over the limit of {BODY_BYTES_MAX} bytes"
+            ))),
             false => share.grow(room, data.len()),
         };
         if let Err(problem) = fits {
@@ -101,14 +113,19 @@ async fn collect(mut body: Body, room: &Arc<Semaphore>) -> Result<Received, Prob
         }
         bytes.extend_from_slice(&data);
     }
-    Ok(Received { bytes: bytes.freeze(), share })
+    Ok(Received {
+        bytes: bytes.freeze(),
+        share,
+    })
 }
 
 /// Reads and throws away what is left of a body, up to a bound.
 pub(crate) async fn discard(mut body: Body) {
     let mut left = DISCARDED_BYTES_MAX;
     while let Some(Ok(frame)) = body.frame().await {
-        let Some(rest) = left.checked_sub(frame.data_ref().map_or(0, Bytes::len)) else { return };
+        let Some(rest) = left.checked_sub(frame.data_ref().map_or(0, Bytes::len)) else {
+            return;
+        };
         left = rest;
     }
 }
@@ -130,13 +147,18 @@ pub(crate) async fn offload<T: Send + 'static>(
     if bytes < OFFLOAD_BYTES_MIN {
         return work();
     }
-    let turn = TURNS.acquire().await.map_err(|error| Problem::internal(error.to_string()))?;
+    let turn = TURNS
+        .acquire()
+        .await
+        .map_err(|error| Problem::internal(error.to_string()))?;
     let worked = tokio::task::spawn_blocking(move || {
         // Also where nobody waits for it any more, it has its turn until it ends.
         let _turn = turn;
         work()
     });
-    worked.await.map_err(|error| Problem::internal(format!("the request's work failed: {error}")))?
+    worked
+        .await
+        .map_err(|error| Problem::internal(format!("the request's work failed: {error}")))?
 }
 
 #[cfg(test)]
@@ -157,14 +179,28 @@ mod tests {
     #[tokio::test]
     async fn bodies_are_bounded_in_size_number_and_time() {
         let ok = read(Body::from("{}"), 100).await.expect("a body");
-        assert_eq!(ok.json().await.map(|(value, _)| value).ok(), Some(serde_json::json!({})));
-        let large = read(Body::from(vec![b' '; BODY_BYTES_MAX + 1]), BODIES_BYTES_MAX).await.expect_err("too large");
+        assert_eq!(
+            ok.json().await.map(|(value, _)| value).ok(),
+            Some(serde_json::json!({}))
+        );
+        let large = read(Body::from(vec![b' '; BODY_BYTES_MAX + 1]), BODIES_BYTES_MAX)
+            .await
+            .expect_err("too large");
         assert!(format!("{large:?}").contains("413"), "{large:?}");
-        let crowded = read(Body::from(vec![b' '; 13]), 100).await.expect_err("no room");
+        let crowded = read(Body::from(vec![b' '; 13]), 100)
+            .await
+            .expect_err("no room");
         assert!(format!("{crowded:?}").contains("503"), "{crowded:?}");
-        let pieces = stream::iter(["        ", "        "].map(|piece| Ok::<_, Infallible>(Bytes::from(piece))));
-        let unannounced = read(Body::from_stream(pieces), 100).await.expect_err("no room");
-        assert!(format!("{unannounced:?}").contains("503"), "{unannounced:?}");
+        let pieces = stream::iter(
+            ["        ", "        "].map(|piece| Ok::<_, Infallible>(Bytes::from(piece))),
+        );
+        let unannounced = read(Body::from_stream(pieces), 100)
+            .await
+            .expect_err("no room");
+        assert!(
+            format!("{unannounced:?}").contains("503"),
+            "{unannounced:?}"
+        );
         let endless = stream::once(async { Ok::<_, Infallible>(Bytes::from("{")) });
         let stuck = Body::from_stream(futures_util::StreamExt::chain(endless, stream::pending()));
         let slow = read(stuck, 100).await.expect_err("never ends");
@@ -175,7 +211,14 @@ mod tests {
     async fn what_a_call_may_take_is_held_until_the_call_ends() {
         let (parts, ()) = http::Request::new(()).into_parts();
         let room = Arc::new(Semaphore::new(100));
-        let read = || Received::read(&parts, Body::from("[1,2,3]"), &room, Instant::now() + Duration::from_secs(10));
+        let read = || {
+            Received::read(
+                &parts,
+                Body::from("[1,2,3]"),
+                &room,
+                Instant::now() + Duration::from_secs(10),
+            )
+        };
         let (_, share) = read().await.expect("room").json().await.expect("JSON");
         read().await.expect_err("the first call goes on");
         drop(share);
@@ -184,7 +227,10 @@ mod tests {
 
     #[tokio::test]
     async fn long_work_is_done_two_pieces_at_a_time() {
-        let (begin, present) = (Arc::new(std::sync::Barrier::new(2)), Arc::new(std::sync::atomic::AtomicUsize::new(0)));
+        let (begin, present) = (
+            Arc::new(std::sync::Barrier::new(2)),
+            Arc::new(std::sync::atomic::AtomicUsize::new(0)),
+        );
         let mut calls = tokio::task::JoinSet::new();
         for _ in 0..8 {
             let (begin, present) = (Arc::clone(&begin), Arc::clone(&present));

@@ -33,7 +33,11 @@ pub(crate) struct Call {
 struct Caller(Arc<str>);
 
 /// Gives every answer its headers, and a write's problem its outcome.
-pub(crate) async fn finish(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
+pub(crate) async fn finish(
+    State(shared): State<Arc<Shared>>,
+    request: Request,
+    next: Next,
+) -> Response {
     let write = is_write(&request);
     let mut response = next.run(request).await;
     let problem = response.extensions_mut().remove::<Problem>();
@@ -43,14 +47,21 @@ pub(crate) async fn finish(State(shared): State<Arc<Shared>>, request: Request, 
     {
         let allow = response.headers_mut().remove(http::header::ALLOW);
         response = problem.of_write().into_response();
-        response.headers_mut().extend(allow.map(|allow| (http::header::ALLOW, allow)));
+        response
+            .headers_mut()
+            .extend(allow.map(|allow| (http::header::ALLOW, allow)));
     }
     let headers = response.headers_mut();
     if !headers.contains_key(REVISION) {
         let revision = revision.unwrap_or_else(|| shared.admin.cluster.state().revision());
         headers.insert(REVISION, HeaderValue::from(revision.0));
     }
-    if let Some(id) = shared.admin.cluster.cluster_id().and_then(|id| HeaderValue::from_str(&id).ok()) {
+    if let Some(id) = shared
+        .admin
+        .cluster
+        .cluster_id()
+        .and_then(|id| HeaderValue::from_str(&id).ok())
+    {
         headers.insert(CLUSTER, id);
     }
     response
@@ -58,12 +69,19 @@ pub(crate) async fn finish(State(shared): State<Arc<Shared>>, request: Request, 
 
 /// Whether a request is meant to change something. `POST /v1/explain` only asks.
 fn is_write(request: &Request) -> bool {
-    let reads = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
+    let reads = matches!(
+        *request.method(),
+        Method::GET | Method::HEAD | Method::OPTIONS
+    );
     !reads && request.uri().path() != "/v1/explain"
 }
 
 /// Asks who calls, refuses writes of a node that is stopping, and bounds the calls under way.
-pub(crate) async fn admit(State(shared): State<Arc<Shared>>, mut request: Request, next: Next) -> Response {
+pub(crate) async fn admit(
+    State(shared): State<Arc<Shared>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let shown = request.extensions().get::<CallerName>();
     let caller = match shared.admin.callers.caller(request.headers(), shown) {
         Ok(caller) => caller,
@@ -83,7 +101,11 @@ pub(crate) async fn admit(State(shared): State<Arc<Shared>>, mut request: Reques
 }
 
 /// Reads the terms of a call and waits until the live table has the revision that it needs.
-pub(crate) async fn begin(State(shared): State<Arc<Shared>>, mut request: Request, next: Next) -> Response {
+pub(crate) async fn begin(
+    State(shared): State<Arc<Shared>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let caller = request.extensions().get::<Caller>().cloned();
     match terms(&shared, CallOptions::read(request.headers()), caller).await {
         Ok(call) => {
@@ -94,7 +116,11 @@ pub(crate) async fn begin(State(shared): State<Arc<Shared>>, mut request: Reques
     }
 }
 
-async fn terms(shared: &Shared, terms: Result<CallOptions, Problem>, caller: Option<Caller>) -> Result<Call, Problem> {
+async fn terms(
+    shared: &Shared,
+    terms: Result<CallOptions, Problem>,
+    caller: Option<Caller>,
+) -> Result<Call, Problem> {
     let arrived = Instant::now();
     let terms = terms?;
     check_cluster(shared, terms.cluster.as_deref())?;
@@ -111,20 +137,34 @@ fn check_cluster(shared: &Shared, meant: Option<&str>) -> Result<(), Problem> {
     let Some(meant) = meant else { return Ok(()) };
     match shared.admin.cluster.cluster_id() {
         Some(id) if *id == *meant => Ok(()),
-        Some(id) => Err(Problem::other_cluster(format!("header raftgate-cluster is {meant:?}; this is cluster {id:?}"))),
-        None => Err(Problem::unavailable("this node does not belong to a cluster yet")),
+        Some(id) => Err(Problem::other_cluster(format!(
+            "header raftgate-cluster is {meant:?}; this is cluster {id:?}"
+        ))),
+        None => Err(Problem::unavailable(
+            "this node does not belong to a cluster yet",
+        )),
     }
 }
 
 /// Waits until this node serves `revision`.
-pub(crate) async fn wait_published(shared: &Shared, revision: Revision, deadline: Instant) -> Result<(), Problem> {
+pub(crate) async fn wait_published(
+    shared: &Shared,
+    revision: Revision,
+    deadline: Instant,
+) -> Result<(), Problem> {
     let mut published = shared.admin.live.published();
-    match timeout_at(deadline, published.wait_for(|published| published.revision >= revision)).await {
+    match timeout_at(
+        deadline,
+        published.wait_for(|published| published.revision >= revision),
+    )
+    .await
+    {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(_)) => Err(Problem::unavailable("this node is stopping")),
         Err(_) => {
             let present = shared.admin.live.published().borrow().revision;
-            let detail = format!("this node's table is at revision {present}, not yet at {revision}");
+            let detail =
+                format!("this node's table is at revision {present}, not yet at {revision}");
             Err(Problem::unavailable(detail).at(present))
         }
     }

@@ -39,7 +39,10 @@ mod tests {
     #[test]
     fn json_is_read_as_serde_json_reads_it() {
         let text = r#"{"a":[1,-2,3.5,true,null,"x\n"],"b":{"c":{}}}"#;
-        assert_eq!(read_json(text.as_bytes()).ok(), serde_json::from_str(text).ok());
+        assert_eq!(
+            read_json(text.as_bytes()).ok(),
+            serde_json::from_str(text).ok()
+        );
     }
 
     #[test]

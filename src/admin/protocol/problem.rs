@@ -41,19 +41,43 @@ pub(crate) struct Problem {
 }
 
 impl Problem {
-    fn new(status: StatusCode, slug: &'static str, title: &'static str, detail: impl Into<String>) -> Problem {
+    fn new(
+        status: StatusCode,
+        slug: &'static str,
+        title: &'static str,
+        detail: impl Into<String>,
+    ) -> Problem {
         let detail = detail.into();
-        Problem { status, slug, title, detail, errors: Vec::new(), outcome: None, present: None, revision: None }
+        Problem {
+            status,
+            slug,
+            title,
+            detail,
+            errors: Vec::new(),
+            outcome: None,
+            present: None,
+            revision: None,
+        }
     }
 
     /// 400: the request cannot be read at all.
     pub(crate) fn malformed(detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::BAD_REQUEST, "malformed", "The request is malformed", detail)
+        Problem::new(
+            StatusCode::BAD_REQUEST,
+            "malformed",
+            "The request is malformed",
+            detail,
+        )
     }
 
     /// 401: neither a token nor a certificate, or a token that is not known.
     pub(crate) fn unauthorized(detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", "Authentication required", detail)
+        Problem::new(
+            StatusCode::UNAUTHORIZED,
+            "unauthorized",
+            "Authentication required",
+            detail,
+        )
     }
 
     /// 403: the caller is known, and may not do this.
@@ -68,22 +92,42 @@ impl Problem {
 
     /// 405: the path exists, the method does not.
     pub(crate) fn method_not_allowed(detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", "The method is not allowed here", detail)
+        Problem::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "method-not-allowed",
+            "The method is not allowed here",
+            detail,
+        )
     }
 
     /// 408: the body did not arrive in time.
     pub(crate) fn slow_request(detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::REQUEST_TIMEOUT, "request-timeout", "The request did not arrive in time", detail)
+        Problem::new(
+            StatusCode::REQUEST_TIMEOUT,
+            "request-timeout",
+            "The request did not arrive in time",
+            detail,
+        )
     }
 
     /// 409: not as the cluster stands now.
     pub(crate) fn conflict(detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::CONFLICT, "conflict", "Conflict with the current state of the cluster", detail)
+        Problem::new(
+            StatusCode::CONFLICT,
+            "conflict",
+            "Conflict with the current state of the cluster",
+            detail,
+        )
     }
 
     /// 409: meant for another cluster.
     pub(crate) fn other_cluster(detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::CONFLICT, "other-cluster", "The request is meant for another cluster", detail)
+        Problem::new(
+            StatusCode::CONFLICT,
+            "other-cluster",
+            "The request is meant for another cluster",
+            detail,
+        )
     }
 
     /// 410: what was asked for is kept no longer.
@@ -93,19 +137,34 @@ impl Problem {
 
     /// 412: a precondition does not hold.
     pub(crate) fn precondition(detail: impl Into<String>, present: Option<Revision>) -> Problem {
-        let mut problem = Problem::new(StatusCode::PRECONDITION_FAILED, "precondition-failed", "A precondition failed", detail);
+        let mut problem = Problem::new(
+            StatusCode::PRECONDITION_FAILED,
+            "precondition-failed",
+            "A precondition failed",
+            detail,
+        );
         problem.present = Some(present);
         problem
     }
 
     /// 413: over a limit of size.
     pub(crate) fn too_large(detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", "The request is too large", detail)
+        Problem::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            "too-large",
+            "The request is too large",
+            detail,
+        )
     }
 
     /// 415: a body of a type that is not read here.
     pub(crate) fn media_type(detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "media-type", "The content type is not supported", detail)
+        Problem::new(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            "media-type",
+            "The content type is not supported",
+            detail,
+        )
     }
 
     /// 422: readable, but its content is wrong. `errors` says where.
@@ -115,49 +174,87 @@ impl Problem {
             [only] => describe(only),
             [first, rest @ ..] => format!("{} (and {} more)", describe(first), rest.len()),
         };
-        let mut problem = Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "invalid", "The content is invalid", detail);
+        let mut problem = Problem::new(
+            StatusCode::UNPROCESSABLE_ENTITY,
+            "invalid",
+            "The content is invalid",
+            detail,
+        );
         problem.errors = errors;
         problem
     }
 
     /// 422 with one error.
     pub(crate) fn invalid_at(path: impl Into<String>, message: impl Into<String>) -> Problem {
-        Problem::invalid(vec![FieldError { path: path.into(), message: message.into() }])
+        Problem::invalid(vec![FieldError {
+            path: path.into(),
+            message: message.into(),
+        }])
     }
 
     /// 422: an idempotency key that belongs to another request.
     pub(crate) fn idempotency_key_reused() -> Problem {
         let detail = "this Idempotency-Key was used before with another request; use a new key for a new request";
-        Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "idempotency-key-reused", "The idempotency key was used before", detail)
+        Problem::new(
+            StatusCode::UNPROCESSABLE_ENTITY,
+            "idempotency-key-reused",
+            "The idempotency key was used before",
+            detail,
+        )
     }
 
     /// 501: planned, but not supported by this version.
     pub(crate) fn not_supported(what: &str) -> Problem {
         let detail = format!("{what}: not supported yet");
-        Problem::new(StatusCode::NOT_IMPLEMENTED, "not-supported-yet", "Not supported yet", detail)
+        Problem::new(
+            StatusCode::NOT_IMPLEMENTED,
+            "not-supported-yet",
+            "Not supported yet",
+            detail,
+        )
     }
 
     /// 503: nothing happened; try again.
     pub(crate) fn unavailable(detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", "Not available now", detail)
+        Problem::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "unavailable",
+            "Not available now",
+            detail,
+        )
     }
 
     /// 503: this node holds something else than the majority, and says nothing as if it were the cluster's word.
     pub(crate) fn diverged(detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "diverged", "This node has diverged from the cluster", detail)
+        Problem::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "diverged",
+            "This node has diverged from the cluster",
+            detail,
+        )
     }
 
     /// 504: the write may have happened.
     pub(crate) fn unknown_outcome(detail: impl Into<String>) -> Problem {
         let title = "The outcome of the write is unknown";
-        let mut problem = Problem::new(StatusCode::GATEWAY_TIMEOUT, "unknown-outcome", title, detail);
+        let mut problem = Problem::new(
+            StatusCode::GATEWAY_TIMEOUT,
+            "unknown-outcome",
+            title,
+            detail,
+        );
         problem.outcome = Some(WriteOutcome::Unknown);
         problem
     }
 
     /// 500: a fault of this program.
     pub(crate) fn internal(detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", "An internal error", detail)
+        Problem::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "internal",
+            "An internal error",
+            detail,
+        )
     }
 
     /// Says at which revision it was answered.
@@ -181,9 +278,10 @@ impl Problem {
     /// Of a part that changes nothing by itself: whatever became of it, nothing was applied.
     pub(crate) fn of_staging(self) -> Problem {
         match self.outcome {
-            Some(WriteOutcome::Unknown) => {
-                Problem::unavailable(format!("nothing was applied, a part was not staged: {}", self.detail))
-            }
+            Some(WriteOutcome::Unknown) => Problem::unavailable(format!(
+                "nothing was applied, a part was not staged: {}",
+                self.detail
+            )),
             _ => self,
         }
     }
@@ -196,13 +294,19 @@ impl Problem {
 
     fn body(&self) -> Value {
         let mut body = Map::new();
-        body.insert("type".to_owned(), json!(format!("urn:raftgate:problem:{}", self.slug)));
+        body.insert(
+            "type".to_owned(),
+            json!(format!("urn:raftgate:problem:{}", self.slug)),
+        );
         body.insert("title".to_owned(), json!(self.title));
         body.insert("status".to_owned(), json!(self.status.as_u16()));
         body.insert("detail".to_owned(), json!(masked(&self.detail)));
         if !self.errors.is_empty() {
             let shown = |error: &FieldError| json!({"path": masked(&error.path), "message": masked(&error.message)});
-            body.insert("errors".to_owned(), self.errors.iter().take(ERRORS_MAX).map(shown).collect());
+            body.insert(
+                "errors".to_owned(),
+                self.errors.iter().take(ERRORS_MAX).map(shown).collect(),
+            );
         }
         if let Some(present) = self.present {
             body.insert("presentRevision".to_owned(), json!(present));
@@ -219,19 +323,29 @@ impl Problem {
 }
 
 fn describe(error: &FieldError) -> String {
-    if error.path.is_empty() { error.message.clone() } else { format!("{}: {}", error.path, error.message) }
+    if error.path.is_empty() {
+        error.message.clone()
+    } else {
+        format!("{}: {}", error.path, error.message)
+    }
 }
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let mut response = (self.status, format!("{}\n", self.body())).into_response();
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+        headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/problem+json"),
+        );
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
             headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         }
         if self.status == StatusCode::UNAUTHORIZED {
-            headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"raftgate\""));
+            headers.insert(
+                header::WWW_AUTHENTICATE,
+                HeaderValue::from_static("Bearer realm=\"raftgate\""),
+            );
         }
         response.extensions_mut().insert(self);
         response
@@ -241,9 +355,13 @@ impl IntoResponse for Problem {
 /// The problem of a read that could not be made linearizable.
 pub(crate) fn unreadable(error: &ReadError) -> Problem {
     if matches!(error, ReadError::Diverged(_)) {
-        return Problem::diverged(format!("{error}; use another node; ?consistency=local reads this node's own data"));
+        return Problem::diverged(format!(
+            "{error}; use another node; ?consistency=local reads this node's own data"
+        ));
     }
-    Problem::unavailable(format!("cannot perform a linearizable read: {error}; ?consistency=local reads this node's own data"))
+    Problem::unavailable(format!(
+        "cannot perform a linearizable read: {error}; ?consistency=local reads this node's own data"
+    ))
 }
 
 #[cfg(test)]
@@ -252,7 +370,12 @@ mod tests {
 
     #[test]
     fn a_problem_says_what_and_where() {
-        let errors = (0..150).map(|n| FieldError { path: format!("/rules/{n}"), message: "no".to_owned() }).collect();
+        let errors = (0..150)
+            .map(|n| FieldError {
+                path: format!("/rules/{n}"),
+                message: "no".to_owned(),
+            })
+            .collect();
         let body = Problem::invalid(errors).of_write().body();
         assert_eq!(body["status"], 422);
         assert_eq!(body["detail"], "/rules/0: no (and 149 more)");
@@ -262,12 +385,19 @@ mod tests {
 
     #[test]
     fn an_unknown_outcome_stays_unknown() {
-        assert_eq!(Problem::unknown_outcome("lost").of_write().body()["outcome"], "unknown");
+        assert_eq!(
+            Problem::unknown_outcome("lost").of_write().body()["outcome"],
+            "unknown"
+        );
     }
 
     #[test]
     fn a_resource_that_does_not_exist_has_the_present_revision_null() {
         let body = Problem::precondition("no such route", None).body();
-        assert!(body.as_object().is_some_and(|object| object.get("presentRevision") == Some(&Value::Null)), "{body}");
+        assert!(
+            body.as_object()
+                .is_some_and(|object| object.get("presentRevision") == Some(&Value::Null)),
+            "{body}"
+        );
     }
 }

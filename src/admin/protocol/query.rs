@@ -16,11 +16,19 @@ impl Parameters {
             .map_err(|rejection| Problem::malformed(format!("query: {}", rejection.body_text())))?;
         for (index, (name, _)) in pairs.iter().enumerate() {
             if !known.contains(&name.as_str()) {
-                let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-                return Err(Problem::malformed(format!("query parameter {name:?} is not known here (known: {known})")));
+                let known = if known.is_empty() {
+                    "none".to_owned()
+                } else {
+                    known.join(", ")
+                };
+                return Err(Problem::malformed(format!(
+                    "query parameter {name:?} is not known here (known: {known})"
+                )));
             }
             if pairs.iter().take(index).any(|(earlier, _)| earlier == name) {
-                return Err(Problem::malformed(format!("duplicate query parameter {name:?}")));
+                return Err(Problem::malformed(format!(
+                    "duplicate query parameter {name:?}"
+                )));
             }
         }
         Ok(Parameters(pairs))
@@ -28,7 +36,10 @@ impl Parameters {
 
     /// The value of `name`, if it is there.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+        self.0
+            .iter()
+            .find(|(known, _)| known == name)
+            .map(|(_, value)| value.as_str())
     }
 
     /// A switch: `true`, `false`, or the bare name for `true`.
@@ -36,7 +47,9 @@ impl Parameters {
         match self.get(name) {
             None | Some("false") => Ok(false),
             Some("" | "true") => Ok(true),
-            Some(other) => Err(Problem::malformed(format!("query parameter {name:?} is true or false, not {other:?}"))),
+            Some(other) => Err(Problem::malformed(format!(
+                "query parameter {name:?} is true or false, not {other:?}"
+            ))),
         }
     }
 
@@ -46,15 +59,26 @@ impl Parameters {
             None => Ok(false),
             Some(given) if given == otherwise => Ok(false),
             Some(given) if given == value => Ok(true),
-            Some(given) => Err(Problem::malformed(format!("query parameter {name:?} is {value} or {otherwise}, not {given:?}"))),
+            Some(given) => Err(Problem::malformed(format!(
+                "query parameter {name:?} is {value} or {otherwise}, not {given:?}"
+            ))),
         }
     }
 
     /// A number from 1 to `max`.
     pub(crate) fn number(&self, name: &str, default: usize, max: usize) -> Result<usize, Problem> {
-        let Some(text) = self.get(name) else { return Ok(default) };
-        let number = text.parse::<usize>().ok().filter(|number| (1..=max).contains(number));
-        number.ok_or_else(|| Problem::malformed(format!("query parameter {name:?} is a number from 1 to {max}, not {text:?}")))
+        let Some(text) = self.get(name) else {
+            return Ok(default);
+        };
+        let number = text
+            .parse::<usize>()
+            .ok()
+            .filter(|number| (1..=max).contains(number));
+        number.ok_or_else(|| {
+            Problem::malformed(format!(
+                "query parameter {name:?} is a number from 1 to {max}, not {text:?}"
+            ))
+        })
     }
 }
 
@@ -69,7 +93,11 @@ mod tests {
 
     #[test]
     fn what_is_not_known_or_repeated_is_refused() {
-        for (query, part) in [("dryrun=true", "dryrun"), ("limit=1&limit=2", "duplicate"), ("%ff=1", "\u{fffd}")] {
+        for (query, part) in [
+            ("dryrun=true", "dryrun"),
+            ("limit=1&limit=2", "duplicate"),
+            ("%ff=1", "\u{fffd}"),
+        ] {
             let problem = format!("{:?}", read(query).expect_err(query));
             assert!(problem.contains(part), "{problem}");
         }
@@ -86,7 +114,14 @@ mod tests {
         for bad in ["limit=0", "limit=1001", "limit=x", "limit=-1", "limit="] {
             assert!(read(bad).number("limit", 100, 1000).is_err(), "{bad}");
         }
-        assert_eq!(read("consistency=local").choice("consistency", "local", "linearizable"), Ok(true));
-        assert!(read("consistency=stale").choice("consistency", "local", "linearizable").is_err());
+        assert_eq!(
+            read("consistency=local").choice("consistency", "local", "linearizable"),
+            Ok(true)
+        );
+        assert!(
+            read("consistency=stale")
+                .choice("consistency", "local", "linearizable")
+                .is_err()
+        );
     }
 }

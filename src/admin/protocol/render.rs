@@ -20,7 +20,10 @@ pub(crate) fn json_at(status: StatusCode, revision: Revision, body: &Value) -> R
 pub(crate) fn text_at(status: StatusCode, revision: Revision, body: String) -> Response {
     let mut response = (status, body + "\n").into_response();
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/json"),
+    );
     headers.insert(REVISION, HeaderValue::from(revision.0));
     response
 }
@@ -90,7 +93,9 @@ pub(crate) fn system_time(at: SystemTime) -> String {
 
 /// This node's wall clock.
 pub(crate) fn now() -> Timestamp {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
@@ -113,7 +118,13 @@ mod tests {
         let value: Value = serde_json::from_str(&resource_text(&resource)).expect("JSON");
         assert_eq!(value["updatedAt"], "9999-12-31T23:59:59.000Z");
         assert_eq!(value["spec"], json!({"rules": []}));
-        assert_eq!((value["createdRevision"].as_u64(), value["revision"].as_u64()), (Some(3), Some(7)));
+        assert_eq!(
+            (
+                value["createdRevision"].as_u64(),
+                value["revision"].as_u64()
+            ),
+            (Some(3), Some(7))
+        );
         assert_eq!(time(Timestamp(1_500)), "1970-01-01T00:00:01.500Z");
     }
 }

@@ -33,15 +33,28 @@ const ANONYMOUS: &str = "anonymous";
 impl Callers {
     /// Pairs of a name, which history records, and a token, of which only a digest is kept; and whether a certificate will do too, which
     /// connections have verified by then.
-    pub fn new(tokens: impl IntoIterator<Item = (String, String)>, by_certificate: bool) -> Callers {
-        let tokens = tokens.into_iter().map(|(name, token)| (Arc::from(name), digest(&token))).collect();
-        Callers { tokens, by_certificate, ..Callers::default() }
+    pub fn new(
+        tokens: impl IntoIterator<Item = (String, String)>,
+        by_certificate: bool,
+    ) -> Callers {
+        let tokens = tokens
+            .into_iter()
+            .map(|(name, token)| (Arc::from(name), digest(&token)))
+            .collect();
+        Callers {
+            tokens,
+            by_certificate,
+            ..Callers::default()
+        }
     }
 
     /// The same, of an API that this machine alone can reach.
     #[must_use]
     pub fn on_loopback(self) -> Callers {
-        Callers { are_local: true, ..self }
+        Callers {
+            are_local: true,
+            ..self
+        }
     }
 
     /// The same, where the holder of the token `name` may register endpoints of `services`, and do nothing else.
@@ -53,57 +66,102 @@ impl Callers {
 
     /// Refuses a call for which the caller's role is not enough.
     pub(crate) fn check(&self, caller: &str, path: &str) -> Result<(), Problem> {
-        let Some(services) = self.restricted.get(caller) else { return Ok(()) };
-        let rest = path.strip_prefix("/v1/services/").and_then(|rest| rest.split_once('/'));
+        let Some(services) = self.restricted.get(caller) else {
+            return Ok(());
+        };
+        let rest = path
+            .strip_prefix("/v1/services/")
+            .and_then(|rest| rest.split_once('/'));
         let is_allowed = rest.is_some_and(|(service, rest)| {
-            services.iter().any(|allowed| allowed.as_str() == service) && (rest == "endpoints" || rest.starts_with("endpoints/"))
+            services.iter().any(|allowed| allowed.as_str() == service)
+                && (rest == "endpoints" || rest.starts_with("endpoints/"))
         });
         let detail = || {
-            let services = services.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
+            let services = services
+                .iter()
+                .map(Name::as_str)
+                .collect::<Vec<_>>()
+                .join(", ");
             format!("the token {caller:?} may only register endpoints of {services}")
         };
-        if is_allowed { Ok(()) } else { Err(Problem::forbidden(detail())) }
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(Problem::forbidden(detail()))
+        }
     }
 
     /// Returns true if the client may read resources.
     pub(crate) fn may_read(&self, headers: &HeaderMap, shown: Option<&CallerName>) -> bool {
-        self.caller(headers, shown).is_ok_and(|caller| !self.restricted.contains_key(&*caller))
+        self.caller(headers, shown)
+            .is_ok_and(|caller| !self.restricted.contains_key(&*caller))
     }
 
     /// The name of the caller that sent `headers` on a connection with a certificate for `shown`.
-    pub(crate) fn caller(&self, headers: &HeaderMap, shown: Option<&CallerName>) -> Result<Arc<str>, Problem> {
+    pub(crate) fn caller(
+        &self,
+        headers: &HeaderMap,
+        shown: Option<&CallerName>,
+    ) -> Result<Arc<str>, Problem> {
         let is_open = self.tokens.is_empty() && !self.by_certificate;
-        match (headers.get(header::AUTHORIZATION), shown.filter(|_| self.by_certificate)) {
-            _ if is_open && self.are_local && is_of_foreign_page(headers) => Err(Problem::unauthorized(
-                "requests from a browser must use localhost or an IP address as the host: without `admin.tokens` an admin API on loopback accepts no other name",
-            )),
+        match (
+            headers.get(header::AUTHORIZATION),
+            shown.filter(|_| self.by_certificate),
+        ) {
+            _ if is_open && self.are_local && is_of_foreign_page(headers) => {
+                Err(Problem::unauthorized(
+                    "requests from a browser must use localhost or an IP address as the host: without `admin.tokens` an admin API on loopback accepts no other name",
+                ))
+            }
             _ if is_open => Ok(Arc::from(ANONYMOUS)),
             (Some(given), _) if !self.tokens.is_empty() => {
                 let token = given.to_str().ok().and_then(bearer);
-                let token = token.ok_or_else(|| Problem::unauthorized("header authorization is not \"Bearer <token>\""))?;
+                let token = token.ok_or_else(|| {
+                    Problem::unauthorized("header authorization is not \"Bearer <token>\"")
+                })?;
                 if headers.get_all(header::AUTHORIZATION).iter().count() > 1 {
                     return Err(Problem::unauthorized("duplicate header authorization"));
                 }
                 // A configured placeholder stays in `tokens`, so that it keeps the API closed.
                 if is_placeholder(token) {
-                    return Err(Problem::unauthorized(format!("the token {PLACEHOLDER_ERROR}")));
+                    return Err(Problem::unauthorized(format!(
+                        "the token {PLACEHOLDER_ERROR}"
+                    )));
                 }
-                self.holder(token).ok_or_else(|| Problem::unauthorized("the token is not known"))
+                self.holder(token)
+                    .ok_or_else(|| Problem::unauthorized("the token is not known"))
             }
             (_, Some(CallerName(name))) => Ok(Arc::clone(name)),
-            (_, None) => Err(Problem::unauthorized(match (self.tokens.is_empty(), self.by_certificate) {
-                (false, false) => "header authorization is missing",
-                (false, true) => "the request has neither an Authorization header nor a client certificate with a name",
-                (true, _) => "the request has no client certificate with a name",
-            })),
+            (_, None) => Err(Problem::unauthorized(
+                match (self.tokens.is_empty(), self.by_certificate) {
+                    (false, false) => "header authorization is missing",
+                    (false, true) => {
+                        "the request has neither an Authorization header nor a client certificate with a name"
+                    }
+                    (true, _) => "the request has no client certificate with a name",
+                },
+            )),
         }
     }
 
     /// Looks at every token and at every byte, and at digests only: the time it takes tells nothing of a token.
     fn holder(&self, token: &str) -> Option<Arc<str>> {
         let given = digest(token);
-        let equal = |known: &Digest| known.0.iter().zip(given.0).fold(0, |difference, (a, b)| difference | (a ^ b)) == 0;
-        self.tokens.iter().fold(None, |found, (name, known)| if equal(known) { Some(Arc::clone(name)) } else { found })
+        let equal = |known: &Digest| {
+            known
+                .0
+                .iter()
+                .zip(given.0)
+                .fold(0, |difference, (a, b)| difference | (a ^ b))
+                == 0
+        };
+        self.tokens.iter().fold(None, |found, (name, known)| {
+            if equal(known) {
+                Some(Arc::clone(name))
+            } else {
+                found
+            }
+        })
     }
 }
 
@@ -111,15 +169,31 @@ impl Callers {
 /// language, which few other programs say (`fetch` of Node.js does).
 fn is_of_foreign_page(headers: &HeaderMap) -> bool {
     const OF_PAGES: [HeaderName; 3] = [header::ORIGIN, header::REFERER, header::ACCEPT_LANGUAGE];
-    let is_browser = || headers.get(header::USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
+    let is_browser = || {
+        headers
+            .get(header::USER_AGENT)
+            .is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
+    };
     let is_of_page = OF_PAGES.iter().any(|name| headers.contains_key(name)) || is_browser();
-    is_of_page && headers.get(header::HOST).is_some_and(|host| !is_local(host))
+    is_of_page
+        && headers
+            .get(header::HOST)
+            .is_some_and(|host| !is_local(host))
 }
 
 /// Whether a `Host` is one that no other machine's name can lead to.
 fn is_local(host: &HeaderValue) -> bool {
-    let Some(authority) = host.to_str().ok().and_then(|host| host.parse::<Authority>().ok()) else { return false };
-    let host = authority.host().trim_start_matches('[').trim_end_matches(']');
+    let Some(authority) = host
+        .to_str()
+        .ok()
+        .and_then(|host| host.parse::<Authority>().ok())
+    else {
+        return false;
+    };
+    let host = authority
+        .host()
+        .trim_start_matches('[')
+        .trim_end_matches(']');
     host.parse::<IpAddr>().is_ok() || host.eq_ignore_ascii_case("localhost")
 }
 
@@ -142,49 +216,103 @@ mod tests {
         let is_taken_of = |callers: &Callers, page: Option<HeaderName>, host: &'static str| {
             let page = page.map(|name| (name, HeaderValue::from_static("Mozilla/5.0")));
             let host = (header::HOST, HeaderValue::from_static(host));
-            callers.caller(&HeaderMap::from_iter(page.into_iter().chain([host])), None).is_ok()
+            callers
+                .caller(&HeaderMap::from_iter(page.into_iter().chain([host])), None)
+                .is_ok()
         };
         let is_taken = |callers: &Callers, host| {
             assert!(is_taken_of(callers, None, host), "{host}, not of a page");
-            let told = [header::ORIGIN, header::REFERER, header::ACCEPT_LANGUAGE, header::USER_AGENT];
+            let told = [
+                header::ORIGIN,
+                header::REFERER,
+                header::ACCEPT_LANGUAGE,
+                header::USER_AGENT,
+            ];
             let by_page = told.map(|name| is_taken_of(callers, Some(name), host));
-            assert!(by_page.windows(2).all(|pair| pair[0] == pair[1]), "{host}: {by_page:?}");
+            assert!(
+                by_page.windows(2).all(|pair| pair[0] == pair[1]),
+                "{host}: {by_page:?}"
+            );
             by_page[0]
         };
         let open = Callers::default();
-        for host in ["127.0.0.1:9081", "127.0.0.1", "localhost:9081", "LocalHost", "[::1]:9081"] {
+        for host in [
+            "127.0.0.1:9081",
+            "127.0.0.1",
+            "localhost:9081",
+            "LocalHost",
+            "[::1]:9081",
+        ] {
             assert!(is_taken(&open.clone().on_loopback(), host), "{host}");
         }
-        for host in ["evil.example", "evil.example:9081", "localhost.evil.example", "127.0.0.1.evil.example", ""] {
-            assert!(!is_taken(&open.clone().on_loopback(), host) && is_taken(&open, host), "{host}");
+        for host in [
+            "evil.example",
+            "evil.example:9081",
+            "localhost.evil.example",
+            "127.0.0.1.evil.example",
+            "",
+        ] {
+            assert!(
+                !is_taken(&open.clone().on_loopback(), host) && is_taken(&open, host),
+                "{host}"
+            );
         }
         assert!(open.on_loopback().caller(&HeaderMap::new(), None).is_ok());
     }
 
     #[test]
     fn a_token_or_a_certificate_names_its_holder() {
-        let tokens = || [("ci".to_owned(), "s3cret".to_owned()), ("ops".to_owned(), "other".to_owned())];
-        let named = CallerName(Arc::from("alice"));
-        let caller = |callers: &Callers, value: Option<&'static str>, shown: Option<&CallerName>| {
-            let headers = value.map(|value| (header::AUTHORIZATION, HeaderValue::from_static(value)));
-            callers.caller(&HeaderMap::from_iter(headers), shown).ok()
+        let tokens = || {
+            [
+                ("ci".to_owned(), "s3cret".to_owned()),
+                ("ops".to_owned(), "other".to_owned()),
+            ]
         };
+        let named = CallerName(Arc::from("alice"));
+        let caller =
+            |callers: &Callers, value: Option<&'static str>, shown: Option<&CallerName>| {
+                let headers =
+                    value.map(|value| (header::AUTHORIZATION, HeaderValue::from_static(value)));
+                callers.caller(&HeaderMap::from_iter(headers), shown).ok()
+            };
         let by_token = Callers::new(tokens(), false);
-        assert_eq!(caller(&by_token, Some("Bearer s3cret"), None).as_deref(), Some("ci"));
-        assert_eq!(caller(&by_token, Some("bearer other"), None).as_deref(), Some("ops"));
+        assert_eq!(
+            caller(&by_token, Some("Bearer s3cret"), None).as_deref(),
+            Some("ci")
+        );
+        assert_eq!(
+            caller(&by_token, Some("bearer other"), None).as_deref(),
+            Some("ops")
+        );
         for bad in ["Bearer s3cre", "Bearer ", "s3cret", "Basic s3cret"] {
             assert_eq!(caller(&by_token, Some(bad), None), None, "{bad}");
         }
         assert_eq!(caller(&by_token, None, None), None);
-        assert_eq!(caller(&by_token, None, Some(&named)), None, "nobody asked for certificates");
+        assert_eq!(
+            caller(&by_token, None, Some(&named)),
+            None,
+            "nobody asked for certificates"
+        );
         let by_either = Callers::new(tokens(), true);
-        assert_eq!(caller(&by_either, None, Some(&named)).as_deref(), Some("alice"));
-        assert_eq!(caller(&by_either, Some("Bearer s3cret"), Some(&named)).as_deref(), Some("ci"));
+        assert_eq!(
+            caller(&by_either, None, Some(&named)).as_deref(),
+            Some("alice")
+        );
+        assert_eq!(
+            caller(&by_either, Some("Bearer s3cret"), Some(&named)).as_deref(),
+            Some("ci")
+        );
         assert_eq!(caller(&by_either, Some("Bearer wrong"), Some(&named)), None);
         assert_eq!(caller(&by_either, None, None), None);
         let by_certificate = Callers::new([], true);
-        assert_eq!(caller(&by_certificate, Some("Bearer any"), Some(&named)).as_deref(), Some("alice"));
+        assert_eq!(
+            caller(&by_certificate, Some("Bearer any"), Some(&named)).as_deref(),
+            Some("alice")
+        );
         assert_eq!(caller(&by_certificate, Some("Bearer any"), None), None);
-        assert_eq!(caller(&Callers::default(), None, None).as_deref(), Some(ANONYMOUS));
+        assert_eq!(
+            caller(&Callers::default(), None, None).as_deref(),
+            Some(ANONYMOUS)
+        );
     }
 }

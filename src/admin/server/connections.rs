@@ -57,8 +57,17 @@ impl Connections {
     /// One more.
     pub(crate) fn join(&mut self) -> Arc<Activity> {
         self.0.retain(|activity| activity.strong_count() > 0);
-        let calls = Calls { under_way: 0, waiting: 0, since: Instant::now(), has_any_come: false, is_dismissed: false };
-        let activity = Arc::new(Activity { calls: Mutex::new(calls), dismissed: Notify::new() });
+        let calls = Calls {
+            under_way: 0,
+            waiting: 0,
+            since: Instant::now(),
+            has_any_come: false,
+            is_dismissed: false,
+        };
+        let activity = Arc::new(Activity {
+            calls: Mutex::new(calls),
+            dismissed: Notify::new(),
+        });
         self.0.push(Arc::downgrade(&activity));
         activity
     }
@@ -66,7 +75,10 @@ impl Connections {
     /// Dismisses some of those that are idle, the longest first. Gives their number.
     pub(crate) fn close_idle(&mut self) -> usize {
         let present: Vec<_> = self.0.iter().filter_map(Weak::upgrade).collect();
-        let mut idle: Vec<_> = present.iter().filter_map(|activity| Some((activity.calls().idle_since()?, activity))).collect();
+        let mut idle: Vec<_> = present
+            .iter()
+            .filter_map(|activity| Some((activity.calls().idle_since()?, activity)))
+            .collect();
         idle.sort_unstable_by_key(|(since, _)| *since);
         idle.truncate(present.len().div_ceil(SHARE_DISMISSED));
         for (_, activity) in &idle {
@@ -81,13 +93,19 @@ impl Calls {
     /// Since when the connection has been idle, unless it is dismissed already: without a call, or with none but those whose clients have taken nothing for as
     /// long as a connection may be without.
     fn idle_since(&self) -> Option<Instant> {
-        let is_stuck = || self.waiting == self.under_way && self.since.elapsed() >= NEXT_CALL_TIMEOUT;
+        let is_stuck =
+            || self.waiting == self.under_way && self.since.elapsed() >= NEXT_CALL_TIMEOUT;
         (!self.is_dismissed && (self.under_way == 0 || is_stuck())).then_some(self.since)
     }
 
     /// When the next call is to be there.
     fn due(&self) -> Instant {
-        self.since + if self.has_any_come { NEXT_CALL_TIMEOUT } else { FIRST_CALL_TIMEOUT }
+        self.since
+            + if self.has_any_come {
+                NEXT_CALL_TIMEOUT
+            } else {
+                FIRST_CALL_TIMEOUT
+            }
     }
 }
 
@@ -99,8 +117,12 @@ impl Activity {
     /// A call begins.
     pub(crate) fn begin(self: &Arc<Self>) -> ActiveCall {
         let mut calls = self.calls();
-        (calls.under_way, calls.since, calls.has_any_come) = (calls.under_way + 1, Instant::now(), true);
-        ActiveCall { activity: Arc::clone(self), is_waiting: false }
+        (calls.under_way, calls.since, calls.has_any_come) =
+            (calls.under_way + 1, Instant::now(), true);
+        ActiveCall {
+            activity: Arc::clone(self),
+            is_waiting: false,
+        }
     }
 
     /// The connection is ready for its first call: its handshake, if it has one, is over.
@@ -134,7 +156,11 @@ impl ActiveCall {
     fn set_waiting(&mut self, is_waiting: bool) {
         if std::mem::replace(&mut self.is_waiting, is_waiting) != is_waiting {
             let mut calls = self.activity.calls();
-            calls.waiting = if is_waiting { calls.waiting + 1 } else { calls.waiting - 1 };
+            calls.waiting = if is_waiting {
+                calls.waiting + 1
+            } else {
+                calls.waiting - 1
+            };
             calls.since = Instant::now();
         }
     }
@@ -159,11 +185,15 @@ impl http_body::Body for TrackedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         // Nobody asks for more before the client took what there was.
         self.call.set_waiting(false);
         let polled = Pin::new(&mut self.body).poll_frame(cx);
-        self.call.set_waiting(matches!(polled, Poll::Ready(Some(_))));
+        self.call
+            .set_waiting(matches!(polled, Poll::Ready(Some(_))));
         polled
     }
 
@@ -205,7 +235,10 @@ mod tests {
         // The others were told already.
         for expected in [1, 0] {
             assert_eq!(crowd.close_idle(), expected);
-            assert_eq!(four.iter().map(is_gone).collect::<Vec<_>>(), [false, expected == 1, false, false]);
+            assert_eq!(
+                four.iter().map(is_gone).collect::<Vec<_>>(),
+                [false, expected == 1, false, false]
+            );
         }
         drop(calling);
     }
@@ -220,7 +253,14 @@ mod tests {
         let mut watch = TrackedBody::new(Body::from_stream(nothing_yet), watching.begin());
         assert!(watch.frame().now_or_never().is_none());
         for expected in [0, 1, 0] {
-            assert_eq!((crowd.close_idle(), is_gone(&taking_nothing), is_gone(&watching)), (expected, expected == 1, false));
+            assert_eq!(
+                (
+                    crowd.close_idle(),
+                    is_gone(&taking_nothing),
+                    is_gone(&watching)
+                ),
+                (expected, expected == 1, false)
+            );
             tokio::time::advance(NEXT_CALL_TIMEOUT).await;
         }
     }

@@ -90,7 +90,13 @@ pub async fn serve(
                     permit = make_room(&room, &mut crowd, &dismissed) => permit,
                 };
                 let secured = secured.clone().map(|secured| (secured, handshakes.begin()));
-                let serving = connection(stream, secured, router.clone(), crowd.join(), stopping.clone());
+                let serving = connection(
+                    stream,
+                    secured,
+                    router.clone(),
+                    crowd.join(),
+                    stopping.clone(),
+                );
                 connections.spawn(async move {
                     let _permit = permit;
                     serving.await;
@@ -104,7 +110,10 @@ pub async fn serve(
     }
     drop(listener);
     stopping.cancel();
-    let drained = timeout(DRAIN_TIMEOUT, async { while connections.join_next().await.is_some() {} }).await;
+    let drained = timeout(DRAIN_TIMEOUT, async {
+        while connections.join_next().await.is_some() {}
+    })
+    .await;
     info!(complete = drained.is_ok(), "admin connections drained");
     connections.shutdown().await;
 }
@@ -117,7 +126,11 @@ async fn accept(listener: &TcpListener) -> io::Result<TcpStream> {
 }
 
 /// Room for one more connection. Where there is none, those that are idle give way.
-async fn make_room(room: &Arc<Semaphore>, crowd: &mut Connections, dismissed: &Counter) -> Option<OwnedSemaphorePermit> {
+async fn make_room(
+    room: &Arc<Semaphore>,
+    crowd: &mut Connections,
+    dismissed: &Counter,
+) -> Option<OwnedSemaphorePermit> {
     loop {
         if let Ok(permit) = Arc::clone(room).try_acquire_owned() {
             return Some(permit);
@@ -171,7 +184,11 @@ async fn calls(
         // Sends its settings without waiting for the client: a node that takes this for a peer address waits for them.
         builder = builder.http2_only();
     }
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(NEXT_CALL_TIMEOUT).max_buf_size(HEAD_BYTES_MAX as usize);
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(NEXT_CALL_TIMEOUT)
+        .max_buf_size(HEAD_BYTES_MAX as usize);
     builder
         .http2()
         .timer(TokioTimer::new())
@@ -185,9 +202,14 @@ async fn calls(
             request.extensions_mut().insert(caller.clone());
         }
         let (call, answer) = (calls.begin(), router.clone().call(request));
-        async move { answer.await.map(|answer| answer.map(|body| Body::new(TrackedBody::new(body, call)))) }
+        async move {
+            answer
+                .await
+                .map(|answer| answer.map(|body| Body::new(TrackedBody::new(body, call))))
+        }
     });
-    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service)));
+    let mut connection =
+        pin!(builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service)));
     let result = tokio::select! {
         result = connection.as_mut() => result,
         () = stopping.cancelled() => {

@@ -13,10 +13,16 @@ use crate::admin::protocol::problem::Problem;
 /// Responds with 403 to cross-origin requests other than `GET` and `HEAD`.
 pub(crate) async fn check(mut request: Request, next: Next) -> Response {
     // HTTP/2 has the host in the URI, and the checks of the host read the header.
-    if let Some(host) = request.uri().authority().and_then(|authority| HeaderValue::from_str(authority.as_str()).ok()) {
+    if let Some(host) = request
+        .uri()
+        .authority()
+        .and_then(|authority| HeaderValue::from_str(authority.as_str()).ok())
+    {
         request.headers_mut().insert(header::HOST, host);
     }
-    if !matches!(*request.method(), Method::GET | Method::HEAD) && is_cross_origin(request.headers()) {
+    if !matches!(*request.method(), Method::GET | Method::HEAD)
+        && is_cross_origin(request.headers())
+    {
         let detail = "the request comes from a web page of another origin, which may only use GET and HEAD; use the \
                       command line, or a client that sends neither Origin nor Sec-Fetch-Site";
         return Problem::forbidden(detail).into_response();
@@ -30,8 +36,16 @@ fn is_cross_origin(headers: &HeaderMap) -> bool {
         return sites.any(|site| site != "same-origin" && site != "none");
     }
     // Browsers send `Sec-Fetch-Site` only to HTTPS and loopback URLs.
-    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
-    let is_own = |origin: &HeaderValue| origin.to_str().ok().zip(host).is_some_and(|(origin, host)| has_host(origin, host));
+    let host = headers
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok());
+    let is_own = |origin: &HeaderValue| {
+        origin
+            .to_str()
+            .ok()
+            .zip(host)
+            .is_some_and(|(origin, host)| has_host(origin, host))
+    };
     !headers.get_all(header::ORIGIN).iter().all(is_own)
 }
 

@@ -18,11 +18,13 @@ use tokio::time::Instant;
 use crate::admin::{AdminState, Callers, Cluster, Listener, Phase, router};
 use crate::model::path::EscapedSlashes;
 use crate::model::{
-    Command, CommandBody, Kind, Name, NodeId, Operation, Outcome, ResourceKey, Revision, State, Timestamp, Transaction,
+    Command, CommandBody, Kind, Name, NodeId, Operation, Outcome, ResourceKey, Revision, State,
+    Timestamp, Transaction,
 };
 use crate::observe::Metrics;
 use crate::raft::{
-    ClusterStatus, MemberChange, MemberError, MemberLive, NotAppliedKind, ProposeError, ReadError, RegistryStatus,
+    ClusterStatus, MemberChange, MemberError, MemberLive, NotAppliedKind, ProposeError, ReadError,
+    RegistryStatus,
 };
 use crate::secrets::Keyring;
 use crate::table::Live;
@@ -55,7 +57,8 @@ impl FakeCluster {
         let before = state.clone();
         let outcome = state.apply(command);
         if !self.is_late.load(Ordering::SeqCst) {
-            self.live.store(Arc::new(self.live.load().updated(&before, &state)));
+            self.live
+                .store(Arc::new(self.live.load().updated(&before, &state)));
         }
         outcome
     }
@@ -63,7 +66,8 @@ impl FakeCluster {
     /// Publishes what was late.
     pub(super) fn publish(&self) {
         self.is_late.store(false, Ordering::SeqCst);
-        self.live.store(Arc::new(self.live.load().rebuilt(&self.state())));
+        self.live
+            .store(Arc::new(self.live.load().rebuilt(&self.state())));
     }
 
     fn fault(&self) -> Fault {
@@ -71,26 +75,51 @@ impl FakeCluster {
     }
 
     pub(super) fn intrude(&self, number: u32) {
-        let key = ResourceKey::new(Kind::Service, Name::new(&format!("intruder-{number}")).expect("a name"));
-        let operations = vec![Operation::Put { key, spec: Bytes::from_static(b"{\"endpoints\":[]}") }];
-        let body = CommandBody::Transaction(Transaction { operations, ..Transaction::default() });
-        self.apply(&Command { proposed_at: Timestamp(1), actor: "other".to_owned(), body });
+        let key = ResourceKey::new(
+            Kind::Service,
+            Name::new(&format!("intruder-{number}")).expect("a name"),
+        );
+        let operations = vec![Operation::Put {
+            key,
+            spec: Bytes::from_static(b"{\"endpoints\":[]}"),
+        }];
+        let body = CommandBody::Transaction(Transaction {
+            operations,
+            ..Transaction::default()
+        });
+        self.apply(&Command {
+            proposed_at: Timestamp(1),
+            actor: "other".to_owned(),
+            body,
+        });
     }
 }
 
 impl Cluster for FakeCluster {
-    fn propose(&self, command: Command, _: Instant) -> BoxFuture<'_, Result<Outcome, ProposeError>> {
+    fn propose(
+        &self,
+        command: Command,
+        _: Instant,
+    ) -> BoxFuture<'_, Result<Outcome, ProposeError>> {
         Box::pin(async move {
-            if let Ok(left) = self.intruders.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)) {
+            if let Ok(left) =
+                self.intruders
+                    .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
+                        left.checked_sub(1)
+                    })
+            {
                 self.intrude(left);
             }
             match self.fault() {
-                Fault::NoLeader => {
-                    Err(ProposeError::NotApplied { kind: NotAppliedKind::NoLeader, reason: "no leader".to_owned() })
-                }
+                Fault::NoLeader => Err(ProposeError::NotApplied {
+                    kind: NotAppliedKind::NoLeader,
+                    reason: "no leader".to_owned(),
+                }),
                 Fault::AnswerLost => {
                     self.apply(&command);
-                    Err(ProposeError::Unknown { reason: "the leader did not answer".to_owned() })
+                    Err(ProposeError::Unknown {
+                        reason: "the leader did not answer".to_owned(),
+                    })
                 }
                 Fault::Behind => Ok(self.state().apply(&command)),
                 Fault::None | Fault::OneNotLive => Ok(self.apply(&command)),
@@ -102,7 +131,9 @@ impl Cluster for FakeCluster {
         Box::pin(async move {
             match self.fault() {
                 Fault::NoLeader => Err(ReadError::Unavailable("no leader".to_owned())),
-                Fault::Behind => Err(ReadError::Unavailable("the node did not catch up in time".to_owned())),
+                Fault::Behind => Err(ReadError::Unavailable(
+                    "the node did not catch up in time".to_owned(),
+                )),
                 Fault::None | Fault::AnswerLost | Fault::OneNotLive => Ok(self.state()),
             }
         })
@@ -118,14 +149,25 @@ impl Cluster for FakeCluster {
 
     fn status(&self) -> ClusterStatus {
         let leader = (self.fault() != Fault::NoLeader).then_some(1);
-        ClusterStatus { cluster_id: self.cluster_id(), node_id: 1, leader, quorum: leader.is_some(), ..ClusterStatus::default() }
+        ClusterStatus {
+            cluster_id: self.cluster_id(),
+            node_id: 1,
+            leader,
+            quorum: leader.is_some(),
+            ..ClusterStatus::default()
+        }
     }
 
     fn wait_live(&self, revision: Revision, _: Instant) -> BoxFuture<'_, Vec<MemberLive>> {
         let late = self.fault() == Fault::OneNotLive;
         let member = move |id, live: bool| {
             let reason = (!live).then(|| "no answer for 1s".to_owned());
-            MemberLive { id, revision: Some(if live { revision } else { Revision::ZERO }), live, reason }
+            MemberLive {
+                id,
+                revision: Some(if live { revision } else { Revision::ZERO }),
+                live,
+                reason,
+            }
         };
         Box::pin(async move { vec![member(1, true), member(2, !late)] })
     }
@@ -134,20 +176,33 @@ impl Cluster for FakeCluster {
         self.wait_live(self.state().revision(), deadline)
     }
 
-    fn add_member(&self, address: String, id: Option<NodeId>, _: Instant) -> BoxFuture<'_, Result<NodeId, MemberError>> {
+    fn add_member(
+        &self,
+        address: String,
+        id: Option<NodeId>,
+        _: Instant,
+    ) -> BoxFuture<'_, Result<NodeId, MemberError>> {
         Box::pin(async move {
             match address.as_str() {
                 "h:1" => Ok(id.unwrap_or(4)),
-                _ => Err(MemberError::Refused(format!("the node at {address}: it belongs to a cluster already"))),
+                _ => Err(MemberError::Refused(format!(
+                    "the node at {address}: it belongs to a cluster already"
+                ))),
             }
         })
     }
 
-    fn raise_feature_level(&self, level: u32, _: Instant) -> BoxFuture<'_, Result<(), MemberError>> {
+    fn raise_feature_level(
+        &self,
+        level: u32,
+        _: Instant,
+    ) -> BoxFuture<'_, Result<(), MemberError>> {
         Box::pin(async move {
             match level {
                 0 => Ok(()),
-                _ => Err(MemberError::Refused(format!("this node's version knows feature levels up to 0, not {level}"))),
+                _ => Err(MemberError::Refused(format!(
+                    "this node's version knows feature levels up to 0, not {level}"
+                ))),
             }
         })
     }
@@ -160,12 +215,22 @@ impl Cluster for FakeCluster {
         std::time::Duration::ZERO
     }
 
-    fn change_member(&self, change: MemberChange, _: Instant) -> BoxFuture<'_, Result<(), MemberError>> {
+    fn change_member(
+        &self,
+        change: MemberChange,
+        _: Instant,
+    ) -> BoxFuture<'_, Result<(), MemberError>> {
         Box::pin(async move {
             match change {
-                MemberChange::Remove(9) => Err(MemberError::NotFound("node 9 is no member".to_owned())),
-                MemberChange::Promote(3) => Err(MemberError::Conflict("node 3 does not answer".to_owned())),
-                MemberChange::Demote(3) => Err(MemberError::Unknown("not committed before the deadline".to_owned())),
+                MemberChange::Remove(9) => {
+                    Err(MemberError::NotFound("node 9 is no member".to_owned()))
+                }
+                MemberChange::Promote(3) => {
+                    Err(MemberError::Conflict("node 3 does not answer".to_owned()))
+                }
+                MemberChange::Demote(3) => Err(MemberError::Unknown(
+                    "not committed before the deadline".to_owned(),
+                )),
                 _ => Ok(()),
             }
         })
@@ -201,7 +266,10 @@ impl Api {
 
     /// On a node with sealing keys that are made of one byte each.
     pub(super) fn with_keys(bytes: &[u8]) -> Api {
-        Api::on(Callers::default(), Live::with_keyring(Arc::new(Keyring::of_bytes(bytes))))
+        Api::on(
+            Callers::default(),
+            Live::with_keyring(Arc::new(Keyring::of_bytes(bytes))),
+        )
     }
 
     fn on(callers: Callers, live: Live) -> Api {
@@ -222,10 +290,23 @@ impl Api {
             issuer_keys: Arc::default(),
             limits: Arc::default(),
             callers,
-            listeners: watch::channel([listener("public", 1, None), listener("inner", 2, Some("*.inner.example"))].into()).1,
+            listeners: watch::channel(
+                [
+                    listener("public", 1, None),
+                    listener("inner", 2, Some("*.inner.example")),
+                ]
+                .into(),
+            )
+            .1,
             phase: phase_receiver,
         });
-        Api { service: TowerToHyperService::new(router.clone()), live, router, cluster, phase }
+        Api {
+            service: TowerToHyperService::new(router.clone()),
+            live,
+            router,
+            cluster,
+            phase,
+        }
     }
 
     pub(super) fn open() -> Api {
@@ -240,21 +321,40 @@ impl Api {
         self.cluster.state().revision().0
     }
 
-    pub(super) async fn send(&self, call: &str, headers: &[(&str, &str)], body: impl Into<Body>) -> Answer {
+    pub(super) async fn send(
+        &self,
+        call: &str,
+        headers: &[(&str, &str)],
+        body: impl Into<Body>,
+    ) -> Answer {
         let (parts, bytes) = self.fetch(call, headers, body).await;
         let text = String::from_utf8(bytes.to_vec()).expect("text");
         let body = serde_json::from_str(&text).unwrap_or_default();
-        Answer { status: parts.status.as_u16(), headers: parts.headers, body, text }
+        Answer {
+            status: parts.status.as_u16(),
+            headers: parts.headers,
+            body,
+            text,
+        }
     }
 
     /// The answer as it comes.
-    pub(super) async fn fetch(&self, call: &str, headers: &[(&str, &str)], body: impl Into<Body>) -> (response::Parts, Bytes) {
+    pub(super) async fn fetch(
+        &self,
+        call: &str,
+        headers: &[(&str, &str)],
+        body: impl Into<Body>,
+    ) -> (response::Parts, Bytes) {
         let (method, path) = call.split_once(' ').expect("METHOD path");
         let mut request = Request::builder().method(method).uri(path);
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let response = self.service.call(request.body(body.into()).expect("a request")).await.expect("an answer");
+        let response = self
+            .service
+            .call(request.body(body.into()).expect("a request"))
+            .await
+            .expect("an answer");
         let (parts, body) = response.into_parts();
         (parts, body.collect().await.expect("a body").to_bytes())
     }
@@ -264,14 +364,26 @@ impl Api {
     }
 
     pub(super) async fn put(&self, path: &str, body: &Value) -> Answer {
-        self.send(&format!("PUT {path}"), &[("content-type", "application/json")], body.to_string()).await
+        self.send(
+            &format!("PUT {path}"),
+            &[("content-type", "application/json")],
+            body.to_string(),
+        )
+        .await
     }
 }
 
 fn listener(name: &str, port: u16, hostname: Option<&str>) -> Listener {
     let (name, hostname) = (name.to_owned(), hostname.map(str::to_owned));
     let address = ([127, 0, 0, 1], port).into();
-    Listener { name, address, hostname, tls: false, trusted_proxies: Vec::new(), escaped_slashes: EscapedSlashes::Refuse }
+    Listener {
+        name,
+        address,
+        hostname,
+        tls: false,
+        trusted_proxies: Vec::new(),
+        escaped_slashes: EscapedSlashes::Refuse,
+    }
 }
 
 pub(super) fn route(path: &str, service: &str) -> Value {

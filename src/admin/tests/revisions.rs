@@ -7,13 +7,24 @@ use bytes::Bytes;
 use super::certificates::{Made, raise};
 use super::*;
 use crate::model::limits::HISTORY_REVISIONS_MAX;
-use crate::model::{Command, CommandBody, Kind, Name, Operation, ResourceKey, Timestamp, Transaction};
+use crate::model::{
+    Command, CommandBody, Kind, Name, Operation, ResourceKey, Timestamp, Transaction,
+};
 use crate::store::Backup;
 
 #[tokio::test]
 async fn history_tells_who_changed_what_before_and_after() {
-    let api = Api::new(Callers::new([("ci".to_owned(), "one".to_owned()), ("ops".to_owned(), "two".to_owned())], false));
-    let (ci, ops) = ([("authorization", "Bearer one")], [("authorization", "Bearer two")]);
+    let api = Api::new(Callers::new(
+        [
+            ("ci".to_owned(), "one".to_owned()),
+            ("ops".to_owned(), "two".to_owned()),
+        ],
+        false,
+    ));
+    let (ci, ops) = (
+        [("authorization", "Bearer one")],
+        [("authorization", "Bearer two")],
+    );
     let get = async |path: &str| api.send(&format!("GET {path}"), &ops, "").await;
     let both = json!({"operations": [put_operation("Service", "a", &service(2)), put_operation("Route", "r", &route("/", "a"))]});
     for (call, caller, body, status) in [
@@ -27,39 +38,83 @@ async fn history_tells_who_changed_what_before_and_after() {
 
     let list = get("/v1/revisions").await;
     let items = list.body["items"].as_array().expect("items");
-    let told: Vec<_> = items.iter().map(|item| (item["revision"].as_u64(), item["actor"].as_str())).collect();
+    let told: Vec<_> = items
+        .iter()
+        .map(|item| (item["revision"].as_u64(), item["actor"].as_str()))
+        .collect();
     let (ci, ops) = (Some("ci"), Some("ops"));
-    assert_eq!(told, [(Some(4), ops), (Some(3), ci), (Some(2), ci), (Some(1), ops)], "{list:?}");
+    assert_eq!(
+        told,
+        [(Some(4), ops), (Some(3), ci), (Some(2), ci), (Some(1), ops)],
+        "{list:?}"
+    );
     let changes = json!([
         {"kind": "Service", "name": "a", "change": "updated"},
         {"kind": "Route", "name": "r", "change": "created"},
     ]);
-    assert_eq!((&items[2]["changes"], &items[2]["counts"]), (&changes, &json!({"created": 1, "updated": 1, "deleted": 0})));
+    assert_eq!(
+        (&items[2]["changes"], &items[2]["counts"]),
+        (&changes, &json!({"created": 1, "updated": 1, "deleted": 0}))
+    );
     assert_eq!(items[0]["digest"], get("/v1/table").await.body["digest"]);
-    assert!(items[0]["at"].as_str().is_some_and(|at| at.ends_with('Z')), "{list:?}");
-    let pages = [("limit=3", 3, Some("2")), ("limit=3&continue=2", 1, None), ("limit=1&continue=3", 1, Some("2"))];
+    assert!(
+        items[0]["at"].as_str().is_some_and(|at| at.ends_with('Z')),
+        "{list:?}"
+    );
+    let pages = [
+        ("limit=3", 3, Some("2")),
+        ("limit=3&continue=2", 1, None),
+        ("limit=1&continue=3", 1, Some("2")),
+    ];
     for (query, count, next) in pages {
         let page = get(&format!("/v1/revisions?{query}")).await;
-        let found = (page.body["items"].as_array().map(Vec::len), page.body["continue"].as_str());
+        let found = (
+            page.body["items"].as_array().map(Vec::len),
+            page.body["continue"].as_str(),
+        );
         assert_eq!(found, (Some(count), next), "{query}: {page:?}");
     }
 
     let change = |kind, name, change, before, after| json!({"kind": kind, "name": name, "change": change, "before": before, "after": after});
     let made = change("Route", "r", "created", Value::Null, route("/", "a"));
-    let updated = |before, after| change("Service", "a", "updated", service(before), service(after));
+    let updated =
+        |before, after| change("Service", "a", "updated", service(before), service(after));
     let one = get("/v1/revisions/2").await;
-    assert_eq!((one.status, &one.body["changes"]), (200, &json!([updated(1, 2), made])), "{one:?}");
-    assert_eq!((&one.body["actor"], one.header("raftgate-revision")), (&json!("ci"), Some("4")));
+    assert_eq!(
+        (one.status, &one.body["changes"]),
+        (200, &json!([updated(1, 2), made])),
+        "{one:?}"
+    );
+    assert_eq!(
+        (&one.body["actor"], one.header("raftgate-revision")),
+        (&json!("ci"), Some("4"))
+    );
     for (asked, expected) in [
         ("1..2", json!([made, updated(1, 2)])),
-        ("2..1", json!([change("Route", "r", "deleted", route("/", "a"), Value::Null), updated(2, 1)])),
+        (
+            "2..1",
+            json!([
+                change("Route", "r", "deleted", route("/", "a"), Value::Null),
+                updated(2, 1)
+            ]),
+        ),
         ("1..4", json!([])),
-        ("0..1", json!([change("Service", "a", "created", Value::Null, service(1))])),
+        (
+            "0..1",
+            json!([change("Service", "a", "created", Value::Null, service(1))]),
+        ),
         ("3..3", json!([])),
     ] {
         let between = get(&format!("/v1/revisions/{asked}")).await;
-        assert_eq!((between.status, &between.body["changes"]), (200, &expected), "{asked}: {between:?}");
-        assert_eq!(format!("{}..{}", between.body["from"], between.body["to"]), asked);
+        assert_eq!(
+            (between.status, &between.body["changes"]),
+            (200, &expected),
+            "{asked}: {between:?}"
+        );
+        assert_eq!(
+            format!("{}..{}", between.body["from"], between.body["to"]),
+            asked
+        );
     }
 }
 
@@ -67,14 +122,25 @@ async fn history_tells_who_changed_what_before_and_after() {
 async fn a_revision_that_is_too_large_to_be_kept_is_counted() {
     let api = Api::open();
     raise(&api, 1);
-    let items: Vec<Value> =
-        (0..10_001).map(|n| json!({"kind": "Service", "name": format!("s{n}"), "spec": service(1)})).collect();
-    assert_eq!(api.put("/v1/config", &json!({"items": items})).await.status, 200);
+    let items: Vec<Value> = (0..10_001)
+        .map(|n| json!({"kind": "Service", "name": format!("s{n}"), "spec": service(1)}))
+        .collect();
+    assert_eq!(
+        api.put("/v1/config", &json!({"items": items})).await.status,
+        200
+    );
     assert_eq!(api.put("/v1/services/s1", &service(2)).await.status, 200);
     let one = api.get("/v1/revisions/1").await;
     let counts = json!({"created": 10_001, "updated": 0, "deleted": 0});
-    assert_eq!((one.status, &one.body["counts"], &one.body["changes"]), (200, &counts, &Value::Null), "{one:?}");
-    assert_eq!(api.get("/v1/revisions").await.body["items"][1]["changes"], Value::Null);
+    assert_eq!(
+        (one.status, &one.body["counts"], &one.body["changes"]),
+        (200, &counts, &Value::Null),
+        "{one:?}"
+    );
+    assert_eq!(
+        api.get("/v1/revisions").await.body["items"][1]["changes"],
+        Value::Null
+    );
     for (asked, status) in [("1..2", 200), ("0..2", 410), ("2..0", 410)] {
         let between = api.get(&format!("/v1/revisions/{asked}")).await;
         assert_eq!(between.status, status, "{asked}: {}", between.text);
@@ -89,16 +155,40 @@ async fn a_private_key_is_in_neither_history_nor_backup() {
     for made in [&first, &second] {
         assert!(api.put("/v1/certificates/a", &made.spec()).await.status < 300);
     }
-    for path in ["/v1/revisions", "/v1/revisions/1", "/v1/revisions/2", "/v1/revisions/0..2", "/v1/revisions/2..1"] {
+    for path in [
+        "/v1/revisions",
+        "/v1/revisions/1",
+        "/v1/revisions/2",
+        "/v1/revisions/0..2",
+        "/v1/revisions/2..1",
+    ] {
         let answer = api.get(path).await;
-        let has_key = [&first, &second].into_iter().any(|made| answer.text.contains(made.body()));
-        assert!(answer.status == 200 && !has_key && !answer.text.contains("\"sealed\""), "{path}: {}", answer.text);
-        assert_eq!(answer.text.contains("secretDigest"), path != "/v1/revisions", "{path}: {}", answer.text);
+        let has_key = [&first, &second]
+            .into_iter()
+            .any(|made| answer.text.contains(made.body()));
+        assert!(
+            answer.status == 200 && !has_key && !answer.text.contains("\"sealed\""),
+            "{path}: {}",
+            answer.text
+        );
+        assert_eq!(
+            answer.text.contains("secretDigest"),
+            path != "/v1/revisions",
+            "{path}: {}",
+            answer.text
+        );
     }
 
     let (head, bytes) = api.fetch("GET /v1/backup", &[], "").await;
-    assert_eq!(head.headers["content-disposition"], "attachment; filename=\"raftgate-2.backup\"");
-    let holds = |text: &str| bytes.windows(text.len()).any(|window| window == text.as_bytes());
+    assert_eq!(
+        head.headers["content-disposition"],
+        "attachment; filename=\"raftgate-2.backup\""
+    );
+    let holds = |text: &str| {
+        bytes
+            .windows(text.len())
+            .any(|window| window == text.as_bytes())
+    };
     assert!(holds("\"sealed\"") && ![&first, &second].into_iter().any(|made| holds(made.body())));
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("b");
@@ -112,35 +202,69 @@ async fn a_rollback_is_a_new_revision_with_the_old_resources() {
     let api = Api::with_keys(&[1]);
     raise(&api, 2);
     let made = Made::new(&["a.com"]);
-    assert_eq!(api.put("/v1/certificates/c", &made.spec()).await.status, 201);
+    assert_eq!(
+        api.put("/v1/certificates/c", &made.spec()).await.status,
+        201
+    );
     assert_eq!(api.put("/v1/services/a", &service(1)).await.status, 201);
     let then = api.get("/v1/config").await.body;
     assert_eq!(api.put("/v1/services/a", &service(2)).await.status, 200);
     assert_eq!(api.put("/v1/routes/r", &route("/", "a")).await.status, 201);
-    assert_eq!(api.send("DELETE /v1/certificates/c", &[], "").await.status, 200);
+    assert_eq!(
+        api.send("DELETE /v1/certificates/c", &[], "").await.status,
+        200
+    );
     let back = |query: &str| format!("POST /v1/rollback{query}");
     let body = json!({"toRevision": 2}).to_string();
     let dry = api.send(&back("?dryRun=true"), &[], body.clone()).await;
-    assert_eq!((dry.status, dry.body["changes"].as_array().map(Vec::len), api.revision()), (200, Some(3), 5), "{dry:?}");
+    assert_eq!(
+        (
+            dry.status,
+            dry.body["changes"].as_array().map(Vec::len),
+            api.revision()
+        ),
+        (200, Some(3), 5),
+        "{dry:?}"
+    );
     assert_ne!(api.get("/v1/config").await.body, then);
 
     // Others write between its read and its proposal: it is computed anew, and takes back theirs too.
     api.cluster.intruders.store(2, Ordering::SeqCst);
     let key = [("idempotency-key", "k")];
     let done = api.send(&back(""), &key, body.clone()).await;
-    assert_eq!((done.status, &done.body["revision"]), (200, &json!(8)), "{done:?}");
+    assert_eq!(
+        (done.status, &done.body["revision"]),
+        (200, &json!(8)),
+        "{done:?}"
+    );
     assert_eq!(api.get("/v1/config").await.body, then);
-    assert!(api.live.load().certificate_for(Some("a.com")).is_some(), "its key is what it was");
+    assert!(
+        api.live.load().certificate_for(Some("a.com")).is_some(),
+        "its key is what it was"
+    );
     assert_eq!(api.put("/v1/services/a", &service(3)).await.status, 200);
     let again = api.send(&back(""), &key, body.clone()).await;
-    assert_eq!((&again.body["revision"], api.revision()), (&json!(8), 9), "the same request takes effect once: {again:?}");
-    assert_eq!(api.send(&back(""), &[], body.clone()).await.body["revision"], 10);
+    assert_eq!(
+        (&again.body["revision"], api.revision()),
+        (&json!(8), 9),
+        "the same request takes effect once: {again:?}"
+    );
+    assert_eq!(
+        api.send(&back(""), &[], body.clone()).await.body["revision"],
+        10
+    );
     assert_eq!(api.send(&back(""), &[], body).await.body["changed"], false);
 }
 
 /// The route that responds to every request, in the table that is served.
 async fn responding(api: &Api) -> Value {
-    let explained = api.send("POST /v1/explain", &[], json!({"url": "http://a.example/"}).to_string()).await;
+    let explained = api
+        .send(
+            "POST /v1/explain",
+            &[],
+            json!({"url": "http://a.example/"}).to_string(),
+        )
+        .await;
     explained.body["outcome"]["route"].clone()
 }
 
@@ -150,7 +274,12 @@ async fn after_a_rollback_the_same_route_responds_as_then() {
     raise(&api, 2);
     // Both match every request. The first by name is the younger.
     for name in ["z-older", "a-younger"] {
-        assert_eq!(api.put(&format!("/v1/routes/{name}"), &route("/", "s")).await.status, 201);
+        assert_eq!(
+            api.put(&format!("/v1/routes/{name}"), &route("/", "s"))
+                .await
+                .status,
+            201
+        );
     }
     assert_eq!(responding(&api).await, "z-older");
     api.send("DELETE /v1/routes/z-older", &[], "").await;
@@ -165,31 +294,64 @@ async fn after_a_rollback_the_same_route_responds_as_then() {
     for call in ["POST /v1/rollback?dryRun=true", "POST /v1/rollback"] {
         let done = api.send(call, &[], back.clone()).await;
         let warning = done.body["warnings"][0].as_str().unwrap_or_default();
-        assert!(done.status == 200 && warning.contains("feature level 2: Route \"z-older\"; if several"), "{call}: {done:?}");
-        assert!(warning.contains("raftgate cluster raise-feature-level 3"), "{warning}");
+        assert!(
+            done.status == 200
+                && warning.contains("feature level 2: Route \"z-older\"; if several"),
+            "{call}: {done:?}"
+        );
+        assert!(
+            warning.contains("raftgate cluster raise-feature-level 3"),
+            "{warning}"
+        );
     }
-    assert_eq!((ages().await, responding(&api).await), ((json!(4), json!(4)), json!("a-younger")));
+    assert_eq!(
+        (ages().await, responding(&api).await),
+        ((json!(4), json!(4)), json!("a-younger"))
+    );
 
     // From then on the same call restores it, although its spec is what it was.
     raise(&api, 3);
-    let dry = api.send("POST /v1/rollback?dryRun=true", &[], back.clone()).await;
-    assert_eq!(dry.body["changes"][0]["createdRevision"], json!({"before": 4, "after": 1}), "{dry:?}");
+    let dry = api
+        .send("POST /v1/rollback?dryRun=true", &[], back.clone())
+        .await;
+    assert_eq!(
+        dry.body["changes"][0]["createdRevision"],
+        json!({"before": 4, "after": 1}),
+        "{dry:?}"
+    );
     let done = api.send("POST /v1/rollback", &[], back.clone()).await;
-    assert_eq!((&done.body["warnings"], &done.body["results"][0]["change"]), (&json!([]), &json!("updated")), "{done:?}");
-    assert_eq!((ages().await, responding(&api).await), ((json!(1), json!(5)), json!("z-older")));
+    assert_eq!(
+        (&done.body["warnings"], &done.body["results"][0]["change"]),
+        (&json!([]), &json!("updated")),
+        "{done:?}"
+    );
+    assert_eq!(
+        (ages().await, responding(&api).await),
+        ((json!(1), json!(5)), json!("z-older"))
+    );
     let told = api.get("/v1/revisions/5").await.body["changes"].clone();
     assert_eq!(
         (&told[0]["change"], &told[0]["createdRevision"]),
         (&json!("updated"), &json!({"before": 4, "after": 1})),
         "{told}"
     );
-    assert_eq!(api.send("POST /v1/rollback", &[], back.clone()).await.body["changed"], false);
+    assert_eq!(
+        api.send("POST /v1/rollback", &[], back.clone()).await.body["changed"],
+        false
+    );
 
     // Deleted and not there, it comes back as old as it was.
     api.send("DELETE /v1/routes/z-older", &[], "").await;
     let done = api.send("POST /v1/rollback", &[], back).await;
-    assert_eq!((&done.body["warnings"], &done.body["results"][0]["created"]), (&json!([]), &json!(true)), "{done:?}");
-    assert_eq!((ages().await, responding(&api).await), ((json!(1), json!(7)), json!("z-older")));
+    assert_eq!(
+        (&done.body["warnings"], &done.body["results"][0]["created"]),
+        (&json!([]), &json!(true)),
+        "{done:?}"
+    );
+    assert_eq!(
+        (ages().await, responding(&api).await),
+        ((json!(1), json!(7)), json!("z-older"))
+    );
 }
 
 #[tokio::test]
@@ -204,12 +366,30 @@ async fn a_large_rollback_restores_the_order_of_routes_as_well() {
     api.put("/v1/routes/a-younger", &route("/", "s")).await;
     api.send("DELETE /v1/routes/z-older", &[], "").await;
     for part in 0..2 {
-        assert_eq!(api.send("POST /v1/transactions", &[], puts(part)).await.status, 200);
+        assert_eq!(
+            api.send("POST /v1/transactions", &[], puts(part))
+                .await
+                .status,
+            200
+        );
     }
-    let done = api.send("POST /v1/rollback", &[], json!({"toRevision": 2}).to_string()).await;
-    assert_eq!((done.status, &done.body["operations"]), (200, &json!({"put": 1, "delete": 12_000})), "{done:?}");
+    let done = api
+        .send(
+            "POST /v1/rollback",
+            &[],
+            json!({"toRevision": 2}).to_string(),
+        )
+        .await;
+    assert_eq!(
+        (done.status, &done.body["operations"]),
+        (200, &json!({"put": 1, "delete": 12_000})),
+        "{done:?}"
+    );
     let route = api.get("/v1/routes/z-older").await.body;
-    assert_eq!((&route["createdRevision"], &route["revision"]), (&json!(1), &json!(6)));
+    assert_eq!(
+        (&route["createdRevision"], &route["revision"]),
+        (&json!(1), &json!(6))
+    );
     assert_eq!(responding(&api).await, "z-older");
 }
 
@@ -218,18 +398,56 @@ async fn a_large_rollback_takes_one_revision_as_well() {
     let api = Api::open();
     raise(&api, 1);
     for part in 0..3 {
-        let puts = (0..6_000).map(|n| put_operation("Service", &format!("s{part}-{n}"), &service(1))).collect::<Vec<_>>();
-        assert_eq!(api.send("POST /v1/transactions", &[], json!({"operations": puts}).to_string()).await.status, 200);
+        let puts = (0..6_000)
+            .map(|n| put_operation("Service", &format!("s{part}-{n}"), &service(1)))
+            .collect::<Vec<_>>();
+        assert_eq!(
+            api.send(
+                "POST /v1/transactions",
+                &[],
+                json!({"operations": puts}).to_string()
+            )
+            .await
+            .status,
+            200
+        );
     }
-    let done = api.send("POST /v1/rollback", &[], json!({"toRevision": 0}).to_string()).await;
-    assert_eq!((done.status, &done.body["operations"]), (200, &json!({"put": 0, "delete": 18_000})), "{done:?}");
-    assert_eq!((api.revision(), api.get("/v1/services").await.body), (4, json!({"items": []})));
+    let done = api
+        .send(
+            "POST /v1/rollback",
+            &[],
+            json!({"toRevision": 0}).to_string(),
+        )
+        .await;
+    assert_eq!(
+        (done.status, &done.body["operations"]),
+        (200, &json!({"put": 0, "delete": 18_000})),
+        "{done:?}"
+    );
+    assert_eq!(
+        (api.revision(), api.get("/v1/services").await.body),
+        (4, json!({"items": []}))
+    );
     // What it changed is too much to be kept, and so there is no way back over it.
-    assert_eq!(api.send("POST /v1/rollback", &[], json!({"toRevision": 3}).to_string()).await.status, 410);
+    assert_eq!(
+        api.send(
+            "POST /v1/rollback",
+            &[],
+            json!({"toRevision": 3}).to_string()
+        )
+        .await
+        .status,
+        410
+    );
 }
 
 /// What a client that watches gets while `work` goes on, until the node stops.
-async fn watched(api: &Api, call: &str, headers: &[(&str, &str)], work: impl Future<Output = ()>) -> String {
+async fn watched(
+    api: &Api,
+    call: &str,
+    headers: &[(&str, &str)],
+    work: impl Future<Output = ()>,
+) -> String {
     let working = async {
         work.await;
         api.phase.send_replace(Phase::Draining);
@@ -252,16 +470,37 @@ async fn a_watch_tells_each_revision_once_and_in_order() {
     write(1..11).await;
     let lines = [("accept", "application/x-ndjson")];
     let text = watched(&api, "GET /v1/watch?fromRevision=3", &lines, write(11..41)).await;
-    let told: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
-    assert!(told.iter().map(|told| told["revision"].as_u64()).eq((4..=40).map(Some)), "{text}");
+    let told: Vec<Value> = text
+        .lines()
+        .map(|line| serde_json::from_str(line).expect("JSON"))
+        .collect();
+    assert!(
+        told.iter()
+            .map(|told| told["revision"].as_u64())
+            .eq((4..=40).map(Some)),
+        "{text}"
+    );
     assert_eq!(told[0], api.get("/v1/revisions/4").await.body);
 
     // From now on, where nothing is said; as events; and of one kind alone.
     let text = watched(&api, "GET /v1/watch", &[], write(41..43)).await;
-    assert!(text.starts_with("id: 41\nevent: revision\ndata: {\"revision\":41,") && text.contains("\n\nid: 42\n"), "{text}");
+    assert!(
+        text.starts_with("id: 41\nevent: revision\ndata: {\"revision\":41,")
+            && text.contains("\n\nid: 42\n"),
+        "{text}"
+    );
     let route = async { assert_eq!(api.put("/v1/routes/r", &route("/", "a")).await.status, 201) };
-    let text = watched(&api, "GET /v1/watch?fromRevision=1&kind=Route", &[("last-event-id", "40")], route).await;
-    assert!(text.starts_with("id: 43\n") && text.matches("id: ").count() == 1, "{text}");
+    let text = watched(
+        &api,
+        "GET /v1/watch?fromRevision=1&kind=Route",
+        &[("last-event-id", "40")],
+        route,
+    )
+    .await;
+    assert!(
+        text.starts_with("id: 43\n") && text.matches("id: ").count() == 1,
+        "{text}"
+    );
 }
 
 #[tokio::test]
@@ -270,13 +509,24 @@ async fn a_watch_that_history_has_left_behind_is_told_so() {
     let change = |n: usize| {
         let mut state = api.cluster.state.lock().expect("the state");
         let operation = put_operation_of(n);
-        let body = CommandBody::Transaction(Transaction { operations: vec![operation], ..Transaction::default() });
-        state.apply(&Command { proposed_at: Timestamp(1), actor: "test".to_owned(), body });
+        let body = CommandBody::Transaction(Transaction {
+            operations: vec![operation],
+            ..Transaction::default()
+        });
+        state.apply(&Command {
+            proposed_at: Timestamp(1),
+            actor: "test".to_owned(),
+            body,
+        });
     };
     (0..HISTORY_REVISIONS_MAX + 5).for_each(change);
     for (from, status) in [(0, 410), (4, 410)] {
         let answer = api.get(&format!("/v1/watch?fromRevision={from}")).await;
-        assert_eq!((answer.status, answer.text.contains("from 6 on")), (status, true), "{answer:?}");
+        assert_eq!(
+            (answer.status, answer.text.contains("from 6 on")),
+            (status, true),
+            "{answer:?}"
+        );
     }
     // One that stood still meanwhile.
     let text = watched(&api, "GET /v1/watch?fromRevision=5", &[], async {
@@ -284,10 +534,16 @@ async fn a_watch_that_history_has_left_behind_is_told_so() {
         assert!(api.put("/v1/services/last", &service(1)).await.status < 300);
     });
     let text = text.await;
-    assert!(text.ends_with("}\n\n") && text.contains("event: gone\ndata: {\"gone\":true"), "{text}");
+    assert!(
+        text.ends_with("}\n\n") && text.contains("event: gone\ndata: {\"gone\":true"),
+        "{text}"
+    );
 }
 
 fn put_operation_of(n: usize) -> Operation {
     let key = ResourceKey::new(Kind::Service, Name::new("a").expect("a name"));
-    Operation::Put { key, spec: Bytes::from(service(u16::try_from(n % 60_000).expect("a port")).to_string()) }
+    Operation::Put {
+        key,
+        spec: Bytes::from(service(u16::try_from(n % 60_000).expect("a port")).to_string()),
+    }
 }

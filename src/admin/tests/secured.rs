@@ -36,15 +36,34 @@ impl Served {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let tls = Arc::new(AdminTls::load(pki.admin()).unwrap());
-        let secured = Secured { tls, failures: metrics.node_tls_failures.clone() };
+        let secured = Secured {
+            tls,
+            failures: metrics.node_tls_failures.clone(),
+        };
         let (stop, stopped) = oneshot::channel::<()>();
-        tokio::spawn(serve(listener, Some(secured), api.router.clone(), dismissed(), async move { drop(stopped.await) }));
-        Served { api, pki, address, metrics, _stop: stop }
+        tokio::spawn(serve(
+            listener,
+            Some(secured),
+            api.router.clone(),
+            dismissed(),
+            async move { drop(stopped.await) },
+        ));
+        Served {
+            api,
+            pki,
+            address,
+            metrics,
+            _stop: stop,
+        }
     }
 
     fn client(&self, name: Option<&str>) -> reqwest::Client {
         let config = client_config(&self.pki.client(name)).unwrap();
-        reqwest::Client::builder().tls_backend_preconfigured(config).no_proxy().build().unwrap()
+        reqwest::Client::builder()
+            .tls_backend_preconfigured(config)
+            .no_proxy()
+            .build()
+            .unwrap()
     }
 
     fn url(&self, path: &str) -> String {
@@ -52,24 +71,44 @@ impl Served {
     }
 
     fn failures(&self, reason: &str) -> u64 {
-        self.metrics.node_tls_failures.with_label_values(&["admin", reason]).get()
+        self.metrics
+            .node_tls_failures
+            .with_label_values(&["admin", reason])
+            .get()
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn connections_that_ask_nothing_are_closed_whatever_began_on_them() {
-    let (api, listener) = (Api::new(Callers::new([], true)), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let (api, listener) = (
+        Api::new(Callers::new([], true)),
+        TcpListener::bind("127.0.0.1:0").await.unwrap(),
+    );
     let address = listener.local_addr().unwrap();
-    tokio::spawn(serve(listener, None, api.router.clone(), dismissed(), std::future::pending()));
+    tokio::spawn(serve(
+        listener,
+        None,
+        api.router.clone(),
+        dismissed(),
+        std::future::pending(),
+    ));
     // HTTP/2 without a stream, after its preface and empty SETTINGS.
-    let http2 = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &[0, 0, 0, 4, 0, 0, 0, 0, 0]].concat();
+    let http2 = [
+        &b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..],
+        &[0, 0, 0, 4, 0, 0, 0, 0, 0],
+    ]
+    .concat();
     for said in [&b""[..], b"P", b"PRI * HT", b"G", &http2] {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(said).await.unwrap();
         let begun = Instant::now();
         // The time passes by itself, for nobody does anything.
         let _ = stream.read_to_end(&mut Vec::new()).await;
-        assert!(begun.elapsed() <= Duration::from_secs(20), "{said:?}: {:?}", begun.elapsed());
+        assert!(
+            begun.elapsed() <= Duration::from_secs(20),
+            "{said:?}: {:?}",
+            begun.elapsed()
+        );
     }
 }
 
@@ -80,8 +119,12 @@ async fn a_certificate_or_a_token_says_who_calls() {
     let put = |client: &reqwest::Client, token: Option<&str>| {
         let request = client.put(served.url("/v1/services/a"));
         let number = 9000 + u16::try_from(served.api.revision()).unwrap();
-        let request = request.header(header::CONTENT_TYPE, "application/json").body(service(number).to_string());
-        let request = token.into_iter().fold(request, |request, token| request.bearer_auth(token));
+        let request = request
+            .header(header::CONTENT_TYPE, "application/json")
+            .body(service(number).to_string());
+        let request = token
+            .into_iter()
+            .fold(request, |request, token| request.bearer_auth(token));
         async move { request.send().await.unwrap().status().as_u16() }
     };
     assert_eq!(put(&alice, None).await, 201);
@@ -89,19 +132,43 @@ async fn a_certificate_or_a_token_says_who_calls() {
     assert_eq!(put(&alice, Some("s3cret")).await, 200);
     assert_eq!(put(&nobody, None).await, 401);
     assert_eq!(put(&alice, Some("wrong")).await, 401);
-    let from_page = alice.delete(served.url("/v1/services/a")).header("sec-fetch-site", "cross-site");
-    assert_eq!(from_page.send().await.unwrap().status(), 403, "browsers present certificates automatically");
+    let from_page = alice
+        .delete(served.url("/v1/services/a"))
+        .header("sec-fetch-site", "cross-site");
+    assert_eq!(
+        from_page.send().await.unwrap().status(),
+        403,
+        "browsers present certificates automatically"
+    );
     let state = crate::admin::Cluster::state(&*served.api.cluster);
-    let actors: Vec<_> = (1..=3).filter_map(|n| state.history_at(Revision(n)).map(|entry| entry.actor.to_string())).collect();
+    let actors: Vec<_> = (1..=3)
+        .filter_map(|n| {
+            state
+                .history_at(Revision(n))
+                .map(|entry| entry.actor.to_string())
+        })
+        .collect();
     assert_eq!(actors, ["alice", "ci", "ci"]);
-    assert_eq!(nobody.get(served.url("/livez")).send().await.unwrap().status(), 200, "probes have neither");
+    assert_eq!(
+        nobody
+            .get(served.url("/livez"))
+            .send()
+            .await
+            .unwrap()
+            .status(),
+        200,
+        "probes have neither"
+    );
 
     // A certificate of another CA ends in the handshake.
     let other = Pki::new();
     let mut files = other.client(Some("alice"));
     files.ca = Some(served.pki.path("ca.pem"));
-    let stranger =
-        reqwest::Client::builder().tls_backend_preconfigured(client_config(&files).unwrap()).no_proxy().build().unwrap();
+    let stranger = reqwest::Client::builder()
+        .tls_backend_preconfigured(client_config(&files).unwrap())
+        .no_proxy()
+        .build()
+        .unwrap();
     assert!(stranger.get(served.url("/livez")).send().await.is_err());
     assert_eq!(served.failures("certificate"), 1);
 }
@@ -114,9 +181,16 @@ async fn connections_that_say_nothing_keep_no_caller_out() {
         silent.push(TcpStream::connect(served.address).await.unwrap());
     }
     let probe = served.client(None).get(served.url("/livez")).send();
-    let answer = tokio::time::timeout(std::time::Duration::from_secs(5), probe).await.expect("in time").unwrap();
+    let answer = tokio::time::timeout(std::time::Duration::from_secs(5), probe)
+        .await
+        .expect("in time")
+        .unwrap();
     assert_eq!(answer.status(), 200);
-    assert!(served.failures("crowded") >= 600 - 256, "{}", served.failures("crowded"));
+    assert!(
+        served.failures("crowded") >= 600 - 256,
+        "{}",
+        served.failures("crowded")
+    );
 }
 
 #[tokio::test]
@@ -124,29 +198,52 @@ async fn http_1_and_2_are_agreed_on_and_clear_text_is_closed() {
     let served = Served::start(Callers::new([], true)).await;
     for (offered, agreed) in [(&["h2", "http/1.1"][..], "h2"), (&["http/1.1"], "http/1.1")] {
         let mut config = client_config(&served.pki.client(Some("alice"))).unwrap();
-        config.alpn_protocols = offered.iter().map(|name| name.as_bytes().to_vec()).collect();
+        config.alpn_protocols = offered
+            .iter()
+            .map(|name| name.as_bytes().to_vec())
+            .collect();
         let stream = TcpStream::connect(served.address).await.unwrap();
-        let stream = TlsConnector::from(Arc::new(config)).connect("localhost".try_into().unwrap(), stream).await.unwrap();
+        let stream = TlsConnector::from(Arc::new(config))
+            .connect("localhost".try_into().unwrap(), stream)
+            .await
+            .unwrap();
         assert_eq!(stream.get_ref().1.alpn_protocol(), Some(agreed.as_bytes()));
-        let request =
-            Request::get("https://localhost/v1/table").header(header::HOST, "localhost").body(Empty::<bytes::Bytes>::new());
+        let request = Request::get("https://localhost/v1/table")
+            .header(header::HOST, "localhost")
+            .body(Empty::<bytes::Bytes>::new());
         let answer = if agreed == "h2" {
             let (mut sender, connection) =
-                hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+                hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
+                    .await
+                    .unwrap();
             tokio::spawn(connection);
             sender.send_request(request.unwrap()).await.unwrap()
         } else {
-            let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
+            let (mut sender, connection) =
+                hyper::client::conn::http1::handshake(TokioIo::new(stream))
+                    .await
+                    .unwrap();
             tokio::spawn(connection);
             sender.send_request(request.unwrap()).await.unwrap()
         };
         assert_eq!(answer.status(), 200, "{agreed}");
-        assert!(!answer.into_body().collect().await.unwrap().to_bytes().is_empty());
+        assert!(
+            !answer
+                .into_body()
+                .collect()
+                .await
+                .unwrap()
+                .to_bytes()
+                .is_empty()
+        );
     }
     // One that says nothing holds up nobody.
     let silent = TcpStream::connect(served.address).await.unwrap();
     let mut clear = TcpStream::connect(served.address).await.unwrap();
-    clear.write_all(b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
+    clear
+        .write_all(b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n")
+        .await
+        .unwrap();
     let mut answer = Vec::new();
     // The end may come as a reset, for bytes of the request were not read.
     let _ = clear.read_to_end(&mut answer).await;

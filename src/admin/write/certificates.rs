@@ -25,7 +25,10 @@ pub(crate) struct Outline {
 
 impl Outline {
     pub(crate) fn of(admitted: &Admitted) -> Outline {
-        Outline { hosts: admitted.chain.hosts.clone(), is_default: admitted.is_default }
+        Outline {
+            hosts: admitted.chain.hosts.clone(),
+            is_default: admitted.is_default,
+        }
     }
 }
 
@@ -52,18 +55,35 @@ impl Written {
     }
 
     /// Hosts, and being the default, that certificates share with each other or with those of `table`. Of these, `removed` go; `None`: all.
-    pub(crate) fn warnings(&self, table: &Snapshot, removed: Option<&[ResourceKey]>) -> Vec<String> {
-        let gone = removed.map(|removed| removed.iter().filter(|key| key.kind == Kind::Certificate).map(|key| &key.name));
+    pub(crate) fn warnings(
+        &self,
+        table: &Snapshot,
+        removed: Option<&[ResourceKey]>,
+    ) -> Vec<String> {
+        let gone = removed.map(|removed| {
+            removed
+                .iter()
+                .filter(|key| key.kind == Kind::Certificate)
+                .map(|key| &key.name)
+        });
         let gone: Option<BTreeSet<&Name>> = gone.map(Iterator::collect);
-        let stays = |name: &Name| !self.outlines.contains_key(name) && gone.as_ref().is_some_and(|gone| !gone.contains(name));
+        let stays = |name: &Name| {
+            !self.outlines.contains_key(name)
+                && gone.as_ref().is_some_and(|gone| !gone.contains(name))
+        };
         let mut of_host: BTreeMap<&str, Vec<&Name>> = BTreeMap::new();
         for (name, outline) in &self.outlines {
-            outline.hosts.iter().for_each(|host| of_host.entry(host).or_default().push(name));
+            outline
+                .hosts
+                .iter()
+                .for_each(|host| of_host.entry(host).or_default().push(name));
         }
         let mut warnings = Vec::new();
         for (name, outline) in &self.outlines {
             let key = ResourceKey::new(Kind::Certificate, name.clone());
-            let before = table.certificate(name).map_or(&[][..], |certificate| &certificate.hosts);
+            let before = table
+                .certificate(name)
+                .map_or(&[][..], |certificate| &certificate.hosts);
             warnings.extend(
                 before
                     .iter()
@@ -73,16 +93,35 @@ impl Written {
             );
             let mut shared: BTreeMap<&Name, &str> = BTreeMap::new();
             for host in &outline.hosts {
-                let present = table.certificates_of(host).map(|certificate| &certificate.name).filter(|name| stays(name));
-                let written = of_host.get(host.as_str()).into_iter().flatten().copied().filter(|other| *other != name);
-                present.chain(written).for_each(|other| _ = shared.entry(other).or_insert(host));
+                let present = table
+                    .certificates_of(host)
+                    .map(|certificate| &certificate.name)
+                    .filter(|name| stays(name));
+                let written = of_host
+                    .get(host.as_str())
+                    .into_iter()
+                    .flatten()
+                    .copied()
+                    .filter(|other| *other != name);
+                present
+                    .chain(written)
+                    .for_each(|other| _ = shared.entry(other).or_insert(host));
             }
             warnings.extend(shared.iter().take(NAMED_MAX).map(|(other, host)| {
-                format!("{key}: host {host:?} is also covered by certificate {:?}: the oldest is used", other.as_str())
+                format!(
+                    "{key}: host {host:?} is also covered by certificate {:?}: the oldest is used",
+                    other.as_str()
+                )
             }));
             if outline.is_default {
-                let present = table.default_certificates().map(|certificate| &certificate.name).filter(|name| stays(name));
-                let written = self.outlines.iter().filter(|(other, outline)| outline.is_default && *other != name);
+                let present = table
+                    .default_certificates()
+                    .map(|certificate| &certificate.name)
+                    .filter(|name| stays(name));
+                let written = self
+                    .outlines
+                    .iter()
+                    .filter(|(other, outline)| outline.is_default && *other != name);
                 let mut others = present.chain(written.map(|(name, _)| name));
                 warnings.extend(others.next().map(|other| {
                     format!("{key}: certificate {:?} is marked as default too: the oldest of them is it", other.as_str())
@@ -95,7 +134,8 @@ impl Written {
 
 /// What is odd about a certificate alone, at `now`.
 pub(crate) fn warnings(admitted: &Admitted, now: SystemTime) -> Vec<String> {
-    let is_unreached = admitted.chain.hosts.is_empty() && !admitted.is_default && admitted.chain.is_for_servers;
+    let is_unreached =
+        admitted.chain.hosts.is_empty() && !admitted.is_default && admitted.chain.is_for_servers;
     let unreached = is_unreached.then(|| {
         "/certificate: no client of a listener gets it: its subjectAltName has no host, exact or with `*.` in front, and it is not the default"
             .to_owned()
@@ -112,17 +152,32 @@ pub(crate) fn warnings(admitted: &Admitted, now: SystemTime) -> Vec<String> {
              that one alone do not serve this certificate"
         )
     });
-    validity(&admitted.chain, now).into_iter().chain(unreached).chain(foreign).chain(alone).collect()
+    validity(&admitted.chain, now)
+        .into_iter()
+        .chain(unreached)
+        .chain(foreign)
+        .chain(alone)
+        .collect()
 }
 
 /// Says so where a chain's leaf is not valid at `now`.
 fn validity(chain: &Chain, now: SystemTime) -> Option<String> {
-    let now = now.duration_since(UNIX_EPOCH).map_or(0, |since| i64::try_from(since.as_secs()).unwrap_or(i64::MAX));
+    let now = now.duration_since(UNIX_EPOCH).map_or(0, |since| {
+        i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
+    });
     if now > chain.not_after {
-        return Some(format!("/certificate: it expired at {}: clients refuse it", date(chain.not_after)));
+        return Some(format!(
+            "/certificate: it expired at {}: clients refuse it",
+            date(chain.not_after)
+        ));
     }
     let early = now < chain.not_before;
-    early.then(|| format!("/certificate: it is not valid before {}: clients refuse it until then", date(chain.not_before)))
+    early.then(|| {
+        format!(
+            "/certificate: it is not valid before {}: clients refuse it until then",
+            date(chain.not_before)
+        )
+    })
 }
 
 /// Seconds of the epoch for people; X.509 ends with the year 9999.

@@ -14,7 +14,10 @@ use crate::table::Snapshot;
 
 /// An error at `path`.
 pub(crate) fn at(path: impl Into<String>, message: impl Into<String>) -> FieldError {
-    FieldError { path: path.into(), message: message.into() }
+    FieldError {
+        path: path.into(),
+        message: message.into(),
+    }
 }
 
 /// Operations in the making: they are checked one by one, all faults are collected.
@@ -40,26 +43,38 @@ pub(crate) struct Content {
 impl Draft {
     /// A draft whose secrets are sealed by `sealer`.
     pub(crate) fn new(sealer: Sealer) -> Draft {
-        Draft { sealer, ..Draft::default() }
+        Draft {
+            sealer,
+            ..Draft::default()
+        }
     }
 
     /// A draft whose messages name the resource.
     pub(crate) fn naming(sealer: Sealer) -> Draft {
-        Draft { naming: true, sealer, ..Draft::default() }
+        Draft {
+            naming: true,
+            sealer,
+            ..Draft::default()
+        }
     }
 
     /// Adds "make or replace".
     pub(crate) fn put(&mut self, key: ResourceKey, spec: &Value, pointer: &str) {
         match document(&self.sealer, &key, spec, pointer) {
             Err(errors) if self.naming => {
-                self.errors.extend(errors.into_iter().map(|error| at(error.path, format!("{key}: {}", error.message))));
+                self.errors.extend(
+                    errors
+                        .into_iter()
+                        .map(|error| at(error.path, format!("{key}: {}", error.message))),
+                );
             }
             Err(errors) => self.errors.extend(errors),
             Ok(document) => {
                 if document.bytes.len() > DOCUMENT_BYTES_MAX {
                     let bytes = document.bytes.len();
-                    self.too_large
-                        .get_or_insert(format!("the spec of {key} has {bytes} bytes, the limit is {DOCUMENT_BYTES_MAX}"));
+                    self.too_large.get_or_insert(format!(
+                        "the spec of {key} has {bytes} bytes, the limit is {DOCUMENT_BYTES_MAX}"
+                    ));
                 }
                 let spec = self.content.findings.add(&key, document, pointer);
                 self.content.operations.push(Operation::Put { key, spec });
@@ -102,7 +117,11 @@ impl Draft {
 impl Content {
     /// Refuses regular expressions beyond those that `table` can take.
     pub(crate) fn check_patterns(&self, table: &Snapshot) -> Result<(), Problem> {
-        let replaced = self.operations.iter().map(|operation| table.pattern_count_of(operation.key())).sum();
+        let replaced = self
+            .operations
+            .iter()
+            .map(|operation| table.pattern_count_of(operation.key()))
+            .sum();
         self.findings.check_patterns(table, replaced)
     }
 }
@@ -118,7 +137,10 @@ pub(crate) fn gone(operations: &[Operation]) -> BTreeSet<ResourceKey> {
 
 /// Whether other resources name those of `kind`.
 pub(crate) fn is_referred_to(kind: Kind) -> bool {
-    matches!(kind, Kind::Service | Kind::Certificate | Kind::Discovery | Kind::Policy | Kind::Consumer)
+    matches!(
+        kind,
+        Kind::Service | Kind::Certificate | Kind::Discovery | Kind::Policy | Kind::Consumer
+    )
 }
 
 /// Refuses what every node would refuse, before it is sent to the leader.
@@ -142,7 +164,10 @@ pub(crate) fn check_limits(operations: &[Operation]) -> Result<(), Problem> {
 pub(crate) fn kind_at(text: &str, path: &str) -> Result<Kind, FieldError> {
     text.parse().map_err(|()| {
         let known = Kind::SERVED.map(Kind::as_str).join(", ");
-        at(path, format!("kind {text:?} is not known; known are {known}"))
+        at(
+            path,
+            format!("kind {text:?} is not known; known are {known}"),
+        )
     })
 }
 
@@ -159,15 +184,35 @@ pub(crate) struct Fields<'a> {
 
 impl<'a> Fields<'a> {
     /// The object at `pointer`; every field must be in `known`.
-    pub(crate) fn read(value: &'a Value, pointer: &str, known: &[&str]) -> Result<Fields<'a>, Vec<FieldError>> {
-        let object =
-            value.as_object().ok_or_else(|| vec![at(pointer, format!("expected an object, found {}", type_of(value)))])?;
+    pub(crate) fn read(
+        value: &'a Value,
+        pointer: &str,
+        known: &[&str],
+    ) -> Result<Fields<'a>, Vec<FieldError>> {
+        let object = value.as_object().ok_or_else(|| {
+            vec![at(
+                pointer,
+                format!("expected an object, found {}", type_of(value)),
+            )]
+        })?;
         let unknown: Vec<FieldError> = object
             .keys()
             .filter(|key| !known.contains(&key.as_str()))
-            .map(|key| at(format!("{pointer}/{}", escape(key)), format!("unknown field; known are {}", known.join(", "))))
+            .map(|key| {
+                at(
+                    format!("{pointer}/{}", escape(key)),
+                    format!("unknown field; known are {}", known.join(", ")),
+                )
+            })
             .collect();
-        if unknown.is_empty() { Ok(Fields { object, pointer: pointer.to_owned() }) } else { Err(unknown) }
+        if unknown.is_empty() {
+            Ok(Fields {
+                object,
+                pointer: pointer.to_owned(),
+            })
+        } else {
+            Err(unknown)
+        }
     }
 
     /// Where a field stands.
@@ -182,13 +227,19 @@ impl<'a> Fields<'a> {
 
     /// A field that must be there.
     pub(crate) fn required(&self, field: &str) -> Result<&'a Value, FieldError> {
-        self.get(field).ok_or_else(|| at(self.path(field), "this field is required"))
+        self.get(field)
+            .ok_or_else(|| at(self.path(field), "this field is required"))
     }
 
     /// A string that must be there.
     pub(crate) fn string(&self, field: &str) -> Result<&'a str, FieldError> {
         let value = self.required(field)?;
-        value.as_str().ok_or_else(|| at(self.path(field), format!("expected a string, found {}", type_of(value))))
+        value.as_str().ok_or_else(|| {
+            at(
+                self.path(field),
+                format!("expected a string, found {}", type_of(value)),
+            )
+        })
     }
 
     /// A list; empty where it is not there.
@@ -196,14 +247,21 @@ impl<'a> Fields<'a> {
         match self.get(field) {
             None => Ok(&[]),
             Some(Value::Array(items)) => Ok(items),
-            Some(other) => Err(at(self.path(field), format!("expected a list, found {}", type_of(other)))),
+            Some(other) => Err(at(
+                self.path(field),
+                format!("expected a list, found {}", type_of(other)),
+            )),
         }
     }
 
     /// `kind` and `name`.
     pub(crate) fn key(&self) -> Result<ResourceKey, Vec<FieldError>> {
-        let kind = self.string("kind").and_then(|text| kind_at(text, &self.path("kind")));
-        let name = self.string("name").and_then(|text| name_at(text, &self.path("name")));
+        let kind = self
+            .string("kind")
+            .and_then(|text| kind_at(text, &self.path("kind")));
+        let name = self
+            .string("name")
+            .and_then(|text| name_at(text, &self.path("name")));
         match (kind, name) {
             (Ok(kind), Ok(name)) => Ok(ResourceKey::new(kind, name)),
             (kind, name) => Err(kind.err().into_iter().chain(name.err()).collect()),
@@ -240,24 +298,47 @@ mod tests {
     #[test]
     fn envelopes_name_every_fault() {
         let value = json!({"kind": "Pod", "name": "-x"});
-        let fields =
-            Fields::read(&value, "/operations/3", &["kind", "name"]).map_err(|errors| format!("{errors:?}")).expect("fields");
+        let fields = Fields::read(&value, "/operations/3", &["kind", "name"])
+            .map_err(|errors| format!("{errors:?}"))
+            .expect("fields");
         let errors = fields.key().expect_err("two faults");
-        assert!(errors[0].path == "/operations/3/kind" && errors[0].message.contains("known are Route, Service"), "{errors:?}");
+        assert!(
+            errors[0].path == "/operations/3/kind"
+                && errors[0].message.contains("known are Route, Service"),
+            "{errors:?}"
+        );
         assert_eq!(errors[1].path, "/operations/3/name");
         let unknown = json!({"kind": "Route", "na/me": 1});
-        let errors = Fields::read(&unknown, "/items/0", &["kind"]).err().expect("unknown");
+        let errors = Fields::read(&unknown, "/items/0", &["kind"])
+            .err()
+            .expect("unknown");
         assert_eq!(errors[0].path, "/items/0/na~1me");
     }
 
     #[test]
     fn limits_are_checked_before_proposing() {
-        let key = |n: usize| ResourceKey::new(Kind::Route, Name::new(&format!("r{n}")).expect("a name"));
-        let many: Vec<Operation> = (0..=TRANSACTION_OPERATIONS_MAX).map(|n| Operation::Delete { key: key(n) }).collect();
-        assert!(check_limits(&many).expect_err("too many").detail().contains("10001 operations"));
+        let key =
+            |n: usize| ResourceKey::new(Kind::Route, Name::new(&format!("r{n}")).expect("a name"));
+        let many: Vec<Operation> = (0..=TRANSACTION_OPERATIONS_MAX)
+            .map(|n| Operation::Delete { key: key(n) })
+            .collect();
+        assert!(
+            check_limits(&many)
+                .expect_err("too many")
+                .detail()
+                .contains("10001 operations")
+        );
         assert!(check_limits(&many[1..]).is_ok());
-        let large = Operation::Put { key: key(0), spec: Bytes::from(vec![b'x'; TRANSACTION_BYTES_MAX]) };
-        assert!(check_limits(&[large]).expect_err("too large").detail().contains("bytes"));
+        let large = Operation::Put {
+            key: key(0),
+            spec: Bytes::from(vec![b'x'; TRANSACTION_BYTES_MAX]),
+        };
+        assert!(
+            check_limits(&[large])
+                .expect_err("too large")
+                .detail()
+                .contains("bytes")
+        );
     }
 
     #[test]
@@ -270,16 +351,31 @@ mod tests {
             draft.put(key, &json!({"rules": [{"matches": [{"path": path}]}]}), "");
             draft.finish().expect("content")
         };
-        let transaction = Transaction { operations: route("/a.*").operations, ..Transaction::default() };
+        let transaction = Transaction {
+            operations: route("/a.*").operations,
+            ..Transaction::default()
+        };
         let body = CommandBody::Transaction(transaction);
-        state.apply(&Command { proposed_at: Timestamp(1), actor: "test".to_owned(), body });
+        state.apply(&Command {
+            proposed_at: Timestamp(1),
+            actor: "test".to_owned(),
+            body,
+        });
         let table = Snapshot::build(&state);
         assert_eq!(table.pattern_count(), 1);
         let mut content = route("/b.*");
         content.findings.claim_patterns(PATTERNS_MAX);
-        content.check_patterns(&table).expect("it replaces the one that is there");
+        content
+            .check_patterns(&table)
+            .expect("it replaces the one that is there");
         assert!(content.check_patterns(&Snapshot::empty()).is_ok());
         content.operations.clear();
-        assert!(content.check_patterns(&table).expect_err("too many").detail().contains("10001 regular expressions"));
+        assert!(
+            content
+                .check_patterns(&table)
+                .expect_err("too many")
+                .detail()
+                .contains("10001 regular expressions")
+        );
     }
 }

@@ -5,7 +5,9 @@ use serde_json::Value;
 use super::content::at;
 use super::sealing::{AdmittedResource, Sealer};
 use crate::model::ResourceKey;
-use crate::model::spec::{DiscoverySpec, FieldError, Parsed, Registry, SealedSecret, Secret, parse_discovery};
+use crate::model::spec::{
+    DiscoverySpec, FieldError, Parsed, Registry, SealedSecret, Secret, parse_discovery,
+};
 
 impl Sealer {
     /// Encrypts the secrets of a `Discovery`, whose `document` was read as `parsed`.
@@ -17,20 +19,36 @@ impl Sealer {
     ) -> Result<AdmittedResource, Vec<FieldError>> {
         let mut sealed = document.clone();
         let mut had_plain_secret = false;
-        let stored = self.stored_document(key).and_then(|document| parse_discovery(&document).ok()).map(|parsed| parsed.spec);
+        let stored = self
+            .stored_document(key)
+            .and_then(|document| parse_discovery(&document).ok())
+            .map(|parsed| parsed.spec);
         for (field, secret) in parsed.spec.registry.secrets() {
             had_plain_secret |= matches!(secret, Secret::Plain(_));
-            let changed = stored.as_ref().and_then(|stored| changed_destination(&stored.registry, &parsed.spec.registry));
+            let changed = stored
+                .as_ref()
+                .and_then(|stored| changed_destination(&stored.registry, &parsed.spec.registry));
             if let (Secret::Kept { .. }, Some(changed)) = (secret, changed) {
                 let message = format!(
                     "the stored secret cannot be kept while `{changed}` changes, because it could reach another server: send the secret as text"
                 );
                 return Err(vec![at(format!("/{field}"), message)]);
             }
-            let secret = self.secret(key, field, secret, stored.as_ref().and_then(|stored| sealed_secret(stored, field)));
+            let secret = self.secret(
+                key,
+                field,
+                secret,
+                stored
+                    .as_ref()
+                    .and_then(|stored| sealed_secret(stored, field)),
+            );
             sealed[field] = secret.map_err(|error| vec![error])?.document();
         }
-        Ok(AdmittedResource { document: sealed, warnings: warnings(&parsed.spec, parsed.warnings), had_plain_secret })
+        Ok(AdmittedResource {
+            document: sealed,
+            warnings: warnings(&parsed.spec, parsed.warnings),
+            had_plain_secret,
+        })
     }
 }
 
@@ -40,30 +58,51 @@ fn changed_destination(stored: &Registry, written: &Registry) -> Option<&'static
         return Some("type");
     }
     let changes = match (stored, written) {
-        (Registry::Dns(old), Registry::Dns(new)) => [("servers", old.servers != new.servers), ("tls", old.tls != new.tls)],
+        (Registry::Dns(old), Registry::Dns(new)) => [
+            ("servers", old.servers != new.servers),
+            ("tls", old.tls != new.tls),
+        ],
         _ => {
             let (old, new) = stored.servers().zip(written.servers())?;
-            [("addresses", old.addresses != new.addresses), ("tls", old.tls != new.tls)]
+            [
+                ("addresses", old.addresses != new.addresses),
+                ("tls", old.tls != new.tls),
+            ]
         }
     };
-    changes.into_iter().find_map(|(field, is_changed)| is_changed.then_some(field))
+    changes
+        .into_iter()
+        .find_map(|(field, is_changed)| is_changed.then_some(field))
 }
 
 fn sealed_secret<'a>(spec: &'a DiscoverySpec, wanted: &str) -> Option<&'a SealedSecret> {
-    spec.registry.secrets().find_map(|(field, secret)| match secret {
-        Secret::Sealed(sealed) if field == wanted => Some(sealed),
-        _ => None,
-    })
+    spec.registry
+        .secrets()
+        .find_map(|(field, secret)| match secret {
+            Secret::Sealed(sealed) if field == wanted => Some(sealed),
+            _ => None,
+        })
 }
 
 /// What the author should know.
 fn warnings(spec: &DiscoverySpec, mut warnings: Vec<String>) -> Vec<String> {
-    let plain = spec.registry.servers().into_iter().flat_map(|servers| &servers.addresses).find(|server| {
-        let is_own_machine = server.host == "localhost" || server.host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());
-        !server.is_tls && !is_own_machine
-    });
+    let plain = spec
+        .registry
+        .servers()
+        .into_iter()
+        .flat_map(|servers| &servers.addresses)
+        .find(|server| {
+            let is_own_machine = server.host == "localhost"
+                || server
+                    .host
+                    .parse()
+                    .is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());
+            !server.is_tls && !is_own_machine
+        });
     if let (Some(server), Some((field, _))) = (plain, spec.registry.secrets().next()) {
-        warnings.push(format!("/{field} is sent to {server} unencrypted: use https if others can read that network"));
+        warnings.push(format!(
+            "/{field} is sent to {server} unencrypted: use https if others can read that network"
+        ));
     }
     warnings
 }

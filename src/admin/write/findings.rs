@@ -20,8 +20,8 @@ use crate::admin::cluster::Listener;
 use crate::admin::protocol::problem::Problem;
 use crate::model::limits::TRANSACTION_BYTES_MAX;
 use crate::model::spec::{
-    ALL_LISTENERS, FieldError, Protocol, RouteSpec, canonical, check_bundle, parse_consumer, parse_discovery, parse_grpc_route,
-    parse_policy, parse_route, parse_service,
+    ALL_LISTENERS, FieldError, Protocol, RouteSpec, canonical, check_bundle, parse_consumer,
+    parse_discovery, parse_grpc_route, parse_policy, parse_route, parse_service,
 };
 use crate::model::spelling::suggestion;
 use crate::model::{Kind, Name, ResourceKey, State};
@@ -73,7 +73,12 @@ pub(crate) struct Document {
 }
 
 /// Checks the spec of a resource, and seals its secrets. `pointer` is where it stands in the request: `/operations/3/spec`.
-pub(crate) fn document(sealer: &Sealer, key: &ResourceKey, spec: &Value, pointer: &str) -> Result<Document, Vec<FieldError>> {
+pub(crate) fn document(
+    sealer: &Sealer,
+    key: &ResourceKey,
+    spec: &Value,
+    pointer: &str,
+) -> Result<Document, Vec<FieldError>> {
     let kind = key.kind;
     check_placeholders(kind, spec, pointer)?;
     let spec = &*with_ascii_hosts(kind, spec);
@@ -81,11 +86,16 @@ pub(crate) fn document(sealer: &Sealer, key: &ResourceKey, spec: &Value, pointer
     let (mut route, mut listeners) = (None, Vec::new());
     let (mut sealed, mut had_plain_secret) = (None, false);
     let mut shown_credentials = Vec::new();
-    let (mut limit_captures, mut missing_ports) = (LimitCaptures::default(), MissingPorts::default());
+    let (mut limit_captures, mut missing_ports) =
+        (LimitCaptures::default(), MissingPorts::default());
     let (warnings, references) = match kind {
         Kind::Route | Kind::GrpcRoute => {
             let is_grpc = kind == Kind::GrpcRoute;
-            let parsed = if is_grpc { parse_grpc_route(spec) } else { parse_route(spec) };
+            let parsed = if is_grpc {
+                parse_grpc_route(spec)
+            } else {
+                parse_route(spec)
+            };
             let parsed = parsed.map_err(|errors| under(pointer, errors))?;
             let references = parsed.spec.references().map(|named| Reference {
                 place: format!("{pointer}{}", named.pointer),
@@ -97,14 +107,22 @@ pub(crate) fn document(sealer: &Sealer, key: &ResourceKey, spec: &Value, pointer
             let references = references.collect();
             pattern_count = parsed.spec.pattern_count();
             limit_captures.add_route(key, &parsed.spec);
-            named = parsed.spec.policies().map(|(place, name)| (format!("{pointer}{place}"), policy_key(name))).collect();
+            named = parsed
+                .spec
+                .policies()
+                .map(|(place, name)| (format!("{pointer}{place}"), policy_key(name)))
+                .collect();
             listeners.clone_from(&parsed.spec.listeners);
             route = Some(parsed.spec);
             (parsed.warnings, references)
         }
         Kind::Service => {
             let parsed = parse_service(spec).map_err(|errors| under(pointer, errors))?;
-            if let Some(Err(message)) = spec.pointer(CA_CERTIFICATES).and_then(Value::as_str).map(check_bundle) {
+            if let Some(Err(message)) = spec
+                .pointer(CA_CERTIFICATES)
+                .and_then(Value::as_str)
+                .map(check_bundle)
+            {
                 return Err(vec![at(format!("{pointer}{CA_CERTIFICATES}"), message)]);
             }
             protocol = Some(parsed.spec.protocol);
@@ -112,16 +130,33 @@ pub(crate) fn document(sealer: &Sealer, key: &ResourceKey, spec: &Value, pointer
                 missing_ports.add_service(key, pointer, discovery);
             }
             let shown = parsed.spec.client_certificate().cloned();
-            let shown = shown.map(|name| (format!("{pointer}/tls/clientCertificate"), ResourceKey::new(Kind::Certificate, name)));
-            let source = parsed.spec.discovery.as_ref().map(|discovery| discovery.source.clone());
-            let source = source.map(|name| (format!("{pointer}/discovery/source"), ResourceKey::new(Kind::Discovery, name)));
+            let shown = shown.map(|name| {
+                (
+                    format!("{pointer}/tls/clientCertificate"),
+                    ResourceKey::new(Kind::Certificate, name),
+                )
+            });
+            let source = parsed
+                .spec
+                .discovery
+                .as_ref()
+                .map(|discovery| discovery.source.clone());
+            let source = source.map(|name| {
+                (
+                    format!("{pointer}/discovery/source"),
+                    ResourceKey::new(Kind::Discovery, name),
+                )
+            });
             let policies = parsed.spec.policies.iter().enumerate();
-            let policies = policies.map(|(index, name)| (format!("{pointer}/policies/{index}"), policy_key(name)));
+            let policies = policies
+                .map(|(index, name)| (format!("{pointer}/policies/{index}"), policy_key(name)));
             named.extend(shown.into_iter().chain(source).chain(policies));
             (parsed.warnings, Vec::new())
         }
         Kind::Certificate => {
-            let certificate = sealer.certificate(key, spec).map_err(|errors| under(pointer, errors))?;
+            let certificate = sealer
+                .certificate(key, spec)
+                .map_err(|errors| under(pointer, errors))?;
             let warnings = warnings(&certificate, SystemTime::now());
             admitted = Some(certificate);
             (warnings, Vec::new())
@@ -129,7 +164,9 @@ pub(crate) fn document(sealer: &Sealer, key: &ResourceKey, spec: &Value, pointer
         Kind::Discovery => {
             let parsed = parse_discovery(spec).map_err(|errors| under(pointer, errors))?;
             missing_ports.add_registry(&key.name, &parsed.spec.registry);
-            let admitted = sealer.discovery(key, spec, parsed).map_err(|errors| under(pointer, errors))?;
+            let admitted = sealer
+                .discovery(key, spec, parsed)
+                .map_err(|errors| under(pointer, errors))?;
             had_plain_secret = admitted.had_plain_secret;
             sealed = Some(admitted.document);
             (admitted.warnings, Vec::new())
@@ -137,17 +174,43 @@ pub(crate) fn document(sealer: &Sealer, key: &ResourceKey, spec: &Value, pointer
         Kind::Policy => {
             let parsed = parse_policy(spec).map_err(|errors| under(pointer, errors))?;
             limit_captures.add_policy(&key.name, &parsed.spec);
-            let rules = parsed.spec.access.iter().flat_map(|rules| rules.iter()).enumerate();
-            let consumers = rules.flat_map(|(rule, access)| access.consumers.iter().map(move |name| (rule, name)));
+            let rules = parsed
+                .spec
+                .access
+                .iter()
+                .flat_map(|rules| rules.iter())
+                .enumerate();
+            let consumers = rules
+                .flat_map(|(rule, access)| access.consumers.iter().map(move |name| (rule, name)));
             named.extend(consumers.map(|(rule, name)| {
-                (format!("{pointer}/access/allow/{rule}/consumers"), ResourceKey::new(Kind::Consumer, name.clone()))
+                (
+                    format!("{pointer}/access/allow/{rule}/consumers"),
+                    ResourceKey::new(Kind::Consumer, name.clone()),
+                )
             }));
-            let issuers = parsed.spec.authentication.iter().flat_map(|methods| &methods.jwt).enumerate();
+            let issuers = parsed
+                .spec
+                .authentication
+                .iter()
+                .flat_map(|methods| &methods.jwt)
+                .enumerate();
             named.extend(issuers.filter_map(|(index, issuer)| {
-                let key = ResourceKey::new(Kind::Certificate, issuer.keys.tls()?.settings.client_certificate.clone()?);
-                Some((format!("{pointer}/authentication/jwt/{index}/tls/clientCertificate"), key))
+                let key = ResourceKey::new(
+                    Kind::Certificate,
+                    issuer.keys.tls()?.settings.client_certificate.clone()?,
+                );
+                Some((
+                    format!("{pointer}/authentication/jwt/{index}/tls/clientCertificate"),
+                    key,
+                ))
             }));
-            listeners = parsed.spec.listeners.iter().filter(|name| *name != ALL_LISTENERS).cloned().collect();
+            listeners = parsed
+                .spec
+                .listeners
+                .iter()
+                .filter(|name| *name != ALL_LISTENERS)
+                .cloned()
+                .collect();
             let asked = parsed.spec.external_auth.iter().map(|settings| Reference {
                 place: format!("{pointer}/externalAuth/backendRef"),
                 service: settings.service.clone(),
@@ -158,16 +221,21 @@ pub(crate) fn document(sealer: &Sealer, key: &ResourceKey, spec: &Value, pointer
             (parsed.warnings, asked.collect())
         }
         Kind::Consumer => {
-            let admitted = sealer.consumer(key, spec).map_err(|errors| under(pointer, errors))?;
+            let admitted = sealer
+                .consumer(key, spec)
+                .map_err(|errors| under(pointer, errors))?;
             had_plain_secret = admitted.had_plain_secret;
-            let stored = parse_consumer(&admitted.document).map_err(|errors| under(pointer, errors))?;
+            let stored =
+                parse_consumer(&admitted.document).map_err(|errors| under(pointer, errors))?;
             shown_credentials = credentials(&stored.spec).collect();
             sealed = Some(admitted.document);
             (admitted.warnings, Vec::new())
         }
         Kind::Unknown(_) => return Err(vec![at(pointer, "this kind is not supported yet")]),
     };
-    let sealed = sealed.as_ref().or(admitted.as_ref().map(|admitted| &admitted.document));
+    let sealed = sealed
+        .as_ref()
+        .or(admitted.as_ref().map(|admitted| &admitted.document));
     let spec = sealed.unwrap_or(spec);
     let bytes = canonical(spec).map_err(|error| under(pointer, vec![error]))?;
     had_plain_secret |= admitted.as_ref().is_some_and(|admitted| admitted.was_plain);
@@ -194,7 +262,13 @@ fn policy_key(name: &Name) -> ResourceKey {
 }
 
 fn under(pointer: &str, errors: Vec<FieldError>) -> Vec<FieldError> {
-    errors.into_iter().map(|error| FieldError { path: format!("{pointer}{}", error.path), message: error.message }).collect()
+    errors
+        .into_iter()
+        .map(|error| FieldError {
+            path: format!("{pointer}{}", error.path),
+            message: error.message,
+        })
+        .collect()
 }
 
 /// What was met in the documents of a write.
@@ -245,14 +319,28 @@ pub(crate) const PATTERNS_MAX: usize = 10_000;
 impl Findings {
     /// Takes note of a document that stands at `pointer`, and gives its canonical form.
     pub(crate) fn add(&mut self, key: &ResourceKey, document: Document, pointer: &str) -> Bytes {
-        self.warnings.add(document.warnings.iter().map(|warning| format!("{key}: {warning}")));
+        self.warnings.add(
+            document
+                .warnings
+                .iter()
+                .map(|warning| format!("{key}: {warning}")),
+        );
         let references = document.references.into_iter();
         self.references
-            .extend(references.map(|reference| Reference { place: format!("{key}: {}", reference.place), ..reference }));
+            .extend(references.map(|reference| Reference {
+                place: format!("{key}: {}", reference.place),
+                ..reference
+            }));
         let listeners = document.listeners.iter();
-        self.bindings.extend(listeners.map(|listener| (format!("{key}: {pointer}/listeners"), listener.clone())));
+        self.bindings.extend(
+            listeners.map(|listener| (format!("{key}: {pointer}/listeners"), listener.clone())),
+        );
         if let Some(route) = document.route {
-            self.outline(RouteOutline { key: key.clone(), hostnames: route.hostnames.clone(), listeners: document.listeners });
+            self.outline(RouteOutline {
+                key: key.clone(),
+                hostnames: route.hostnames.clone(),
+                listeners: document.listeners,
+            });
             self.route_bytes += document.bytes.len();
             match self.is_large() || self.route_bytes > TRANSACTION_BYTES_MAX {
                 true => self.routes.clear(),
@@ -269,8 +357,17 @@ impl Findings {
             self.named.name(format!("{key}: {place}"), named);
         }
         let room = CREDENTIALS_MAX.saturating_sub(self.credentials.len());
-        self.credentials.extend(document.credentials.into_iter().take(room).map(|shown| (key.name.clone(), shown)));
-        if matches!(key.kind, Kind::Certificate | Kind::Discovery | Kind::Policy | Kind::Consumer) {
+        self.credentials.extend(
+            document
+                .credentials
+                .into_iter()
+                .take(room)
+                .map(|shown| (key.name.clone(), shown)),
+        );
+        if matches!(
+            key.kind,
+            Kind::Certificate | Kind::Discovery | Kind::Policy | Kind::Consumer
+        ) {
             self.named.write(key);
         }
         if let Some(outline) = document.certificate {
@@ -312,18 +409,37 @@ impl Findings {
     ) -> Warnings {
         let of_references = self.references.iter().filter_map(|reference| {
             let present =
-                if gone.contains(&ResourceKey::new(Kind::Service, reference.service.clone())) { None } else { Some(state) };
+                if gone.contains(&ResourceKey::new(Kind::Service, reference.service.clone())) {
+                    None
+                } else {
+                    Some(state)
+                };
             let service = self.service(&reference.service, present);
-            Some((reference.warning(service)?, service.is_none().then_some(&reference.service)))
+            Some((
+                reference.warning(service)?,
+                service.is_none().then_some(&reference.service),
+            ))
         });
         let mut warnings = self.warnings.clone();
         warnings.add(waiting);
         warnings.add(self.missing_ports.warnings(state, gone));
         let mut missing = Warnings::default();
         missing.add_told(of_references, |(warning, absent)| {
-            let stored = state.resources_after(Kind::Service, None).map(|service| &service.key).filter(|key| !gone.contains(key));
-            let known = self.services.keys().chain(stored.map(|key| &key.name)).map(Name::as_str);
-            Some(warning + &absent.map(|name| suggestion(name.as_str(), known)).unwrap_or_default())
+            let stored = state
+                .resources_after(Kind::Service, None)
+                .map(|service| &service.key)
+                .filter(|key| !gone.contains(key));
+            let known = self
+                .services
+                .keys()
+                .chain(stored.map(|key| &key.name))
+                .map(Name::as_str);
+            Some(
+                warning
+                    + &absent
+                        .map(|name| suggestion(name.as_str(), known))
+                        .unwrap_or_default(),
+            )
         });
         missing.add(self.named.warnings(state, gone));
         if self.is_cut && missing != Warnings::default() {
@@ -340,14 +456,20 @@ impl Findings {
     /// Those warnings that hold in every cluster and on every node.
     pub(super) fn own_warnings(&self) -> Warnings {
         let mut warnings = self.warnings.clone();
-        warnings.add(self.missing_ports.warnings(&State::default(), &BTreeSet::new()));
+        warnings.add(
+            self.missing_ports
+                .warnings(&State::default(), &BTreeSet::new()),
+        );
         warnings
     }
 
     /// Credentials that another consumer of `table` has too.
     pub(super) fn shared_credentials(&self, table: &Snapshot) -> Vec<String> {
         let shared = self.credentials.iter().filter_map(|(name, credential)| {
-            let owner = table.consumers().find(credential).filter(|owner| owner.name != *name)?;
+            let owner = table
+                .consumers()
+                .find(credential)
+                .filter(|owner| owner.name != *name)?;
             let what = match credential {
                 Credential::ApiKey(_) => "an API key",
                 Credential::Username(_) => "a user name",
@@ -373,7 +495,11 @@ impl Findings {
     /// services stay, if they do.
     pub(crate) fn settle(&mut self, present: Option<&State>, listeners: &[Listener]) {
         let mut references = std::mem::take(&mut self.references);
-        references.retain(|reference| reference.warning(self.service(&reference.service, present)).is_some());
+        references.retain(|reference| {
+            reference
+                .warning(self.service(&reference.service, present))
+                .is_some()
+        });
         let is_cut = references.len() > REFERENCES_MAX;
         references.truncate(REFERENCES_MAX);
         self.references = references;
@@ -406,7 +532,13 @@ impl Findings {
     /// What the service of that name speaks; `None`: there is none. Where a State's document cannot be read here, it is taken to carry all.
     fn service(&self, name: &Name, present: Option<&State>) -> Option<Option<Protocol>> {
         let made = self.services.get(name).copied();
-        made.or_else(|| Some(protocol_of(&present?.get(&ResourceKey::new(Kind::Service, name.clone()))?.spec)))
+        made.or_else(|| {
+            Some(protocol_of(
+                &present?
+                    .get(&ResourceKey::new(Kind::Service, name.clone()))?
+                    .spec,
+            ))
+        })
     }
 }
 
@@ -417,7 +549,13 @@ fn is_here(name: &str, listeners: &[Listener]) -> bool {
 impl Reference {
     /// What its author should know, where there is such a service that speaks this, or none.
     fn warning(&self, service: Option<Option<Protocol>>) -> Option<String> {
-        let Reference { place, service: name, is_grpc, is_mirror, is_asked } = self;
+        let Reference {
+            place,
+            service: name,
+            is_grpc,
+            is_mirror,
+            is_asked,
+        } = self;
         let name = name.as_str();
         let answer = if *is_grpc { "UNAVAILABLE" } else { "500" };
         let Some(protocol) = service else {
@@ -426,16 +564,26 @@ impl Reference {
                 true => "nothing is mirrored to it".to_owned(),
                 false => format!("its share of requests gets {answer}"),
             };
-            return Some(format!("{place}: service {name:?} does not exist; {meanwhile} until it does"));
+            return Some(format!(
+                "{place}: service {name:?} does not exist; {meanwhile} until it does"
+            ));
         };
         let refused = *is_grpc && !protocol.is_none_or(Protocol::carries_grpc);
-        let then = if *is_mirror { "no call is mirrored to it" } else { "its share of requests gets UNAVAILABLE" };
-        refused.then(|| format!("{place}: service {name:?} uses HTTP/1.1, which does not support gRPC: {then}"))
+        let then = if *is_mirror {
+            "no call is mirrored to it"
+        } else {
+            "its share of requests gets UNAVAILABLE"
+        };
+        refused.then(|| {
+            format!("{place}: service {name:?} uses HTTP/1.1, which does not support gRPC: {then}")
+        })
     }
 }
 
 /// What a service speaks, as far as this version can read it.
 fn protocol_of(spec: &Bytes) -> Option<Protocol> {
     let document = serde_json::from_slice(spec).ok()?;
-    parse_service(&document).ok().map(|parsed| parsed.spec.protocol)
+    parse_service(&document)
+        .ok()
+        .map(|parsed| parsed.spec.protocol)
 }

@@ -30,7 +30,11 @@ pub(super) async fn await_with_instances(
     let live = &shared.admin.live;
     let unreported = || {
         let table = live.load();
-        changed.iter().filter(move |(service, _)| table.service(service).is_some_and(|service| service.awaits_registry))
+        changed.iter().filter(move |(service, _)| {
+            table
+                .service(service)
+                .is_some_and(|service| service.awaits_registry)
+        })
     };
     let mut published = live.published();
     // Half of the remaining time is left for the members.
@@ -42,8 +46,16 @@ pub(super) async fn await_with_instances(
     });
     let warnings = warnings.collect();
     let version = live.load().identity().endpoints_version;
-    for with_endpoints in cluster.wait_endpoints_live(version, deadline).await.into_iter().filter(|member| !member.live) {
-        if let Some(member) = members.iter_mut().find(|member| member.id == with_endpoints.id && member.live) {
+    for with_endpoints in cluster
+        .wait_endpoints_live(version, deadline)
+        .await
+        .into_iter()
+        .filter(|member| !member.live)
+    {
+        if let Some(member) = members
+            .iter_mut()
+            .find(|member| member.id == with_endpoints.id && member.live)
+        {
             *member = with_endpoints;
         }
     }
@@ -58,7 +70,9 @@ fn changed_services(shared: &Shared, revision: Revision) -> Vec<(Name, Name)> {
     for discovery in state.resources_after(Kind::Discovery, None) {
         for service in table.services_of(&discovery.key.name) {
             let stored = state.get(&ResourceKey::new(Kind::Service, service.id.name.clone()));
-            if discovery.revision == revision || stored.is_some_and(|stored| stored.revision == revision) {
+            if discovery.revision == revision
+                || stored.is_some_and(|stored| stored.revision == revision)
+            {
                 changed.push((service.id.name.clone(), discovery.key.name.clone()));
             }
         }

@@ -29,9 +29,9 @@ fn convert(value: &mut Value, is_host: bool) {
     match value {
         Value::String(text) if is_host => *text = to_ascii(text).into_owned(),
         Value::Array(items) => items.iter_mut().for_each(|item| convert(item, is_host)),
-        Value::Object(fields) => {
-            fields.iter_mut().for_each(|(name, value)| convert(value, name == "hostnames" || name == "hostname"))
-        }
+        Value::Object(fields) => fields
+            .iter_mut()
+            .for_each(|(name, value)| convert(value, name == "hostnames" || name == "hostname")),
         _ => {}
     }
 }

@@ -24,12 +24,23 @@ impl LimitCaptures {
         for rule in route.rules.iter() {
             let named = |enabled: bool| {
                 rule.filters.iter().filter_map(move |filter| match filter {
-                    Filter::Policy(reference) if reference.enabled == enabled => Some(&reference.name),
+                    Filter::Policy(reference) if reference.enabled == enabled => {
+                        Some(&reference.name)
+                    }
                     _ => None,
                 })
             };
-            for policy in route.policies.iter().chain(named(true)).filter(|name| named(false).all(|off| off != *name)) {
-                self.paths.extend(rule.matches.iter().map(|found| (key.clone(), found.path.clone(), policy.clone())));
+            for policy in route
+                .policies
+                .iter()
+                .chain(named(true))
+                .filter(|name| named(false).all(|off| off != *name))
+            {
+                self.paths.extend(
+                    rule.matches
+                        .iter()
+                        .map(|found| (key.clone(), found.path.clone(), policy.clone())),
+                );
             }
         }
     }
@@ -60,10 +71,18 @@ impl LimitCaptures {
 
 fn counted_by(spec: &PolicySpec) -> Vec<Box<str>> {
     let keys = spec.rate_limit.iter().flat_map(|limit| &limit.by);
-    keys.filter_map(|key| if let LimitKey::Capture(name) = key { Some(name.clone()) } else { None }).collect()
+    keys.filter_map(|key| {
+        if let LimitKey::Capture(name) = key {
+            Some(name.clone())
+        } else {
+            None
+        }
+    })
+    .collect()
 }
 
 fn captures(path: &PathMatch, name: &str) -> bool {
     path.match_type == PathMatchType::PathTemplate
-        && Template::parse(&path.value).is_ok_and(|template| template.parameters().any(|parameter| parameter == name))
+        && Template::parse(&path.value)
+            .is_ok_and(|template| template.parameters().any(|parameter| parameter == name))
 }

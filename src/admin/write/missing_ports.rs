@@ -20,7 +20,12 @@ pub(super) struct MissingPorts {
 }
 
 impl MissingPorts {
-    pub(super) fn add_service(&mut self, key: &ResourceKey, pointer: &str, discovery: &ServiceDiscovery) {
+    pub(super) fn add_service(
+        &mut self,
+        key: &ResourceKey,
+        pointer: &str,
+        discovery: &ServiceDiscovery,
+    ) {
         let name = discovery.service_name(&key.name);
         if discovery.port.is_none() && !Dns::is_srv_name(name) {
             let warning = format!(
@@ -32,7 +37,8 @@ impl MissingPorts {
     }
 
     pub(super) fn add_registry(&mut self, name: &Name, registry: &Registry) {
-        self.registries.insert(name.clone(), looks_up_addresses(registry));
+        self.registries
+            .insert(name.clone(), looks_up_addresses(registry));
     }
 
     pub(super) fn append(&mut self, other: MissingPorts) {
@@ -42,7 +48,11 @@ impl MissingPorts {
     }
 
     /// Registries that the write does not have are those of `state`, unless they are `gone`.
-    pub(super) fn warnings(&self, state: &State, gone: &BTreeSet<ResourceKey>) -> impl Iterator<Item = String> {
+    pub(super) fn warnings(
+        &self,
+        state: &State,
+        gone: &BTreeSet<ResourceKey>,
+    ) -> impl Iterator<Item = String> {
         let mut registries = self.registries.clone();
         let of_dns = self.services.iter().filter(move |(source, _)| {
             *registries.entry(source.clone()).or_insert_with(|| {
@@ -55,7 +65,9 @@ impl MissingPorts {
 }
 
 fn is_dns(spec: &[u8]) -> bool {
-    let parsed = serde_json::from_slice(spec).ok().and_then(|document| parse_discovery(&document).ok());
+    let parsed = serde_json::from_slice(spec)
+        .ok()
+        .and_then(|document| parse_discovery(&document).ok());
     parsed.is_some_and(|parsed| looks_up_addresses(&parsed.spec.registry))
 }
 

@@ -35,7 +35,10 @@ use super::protocol::problem::{Problem, unreadable};
 use super::protocol::query::Parameters;
 use super::protocol::render::{change_word, created_change, key_value, now, shown_value};
 use crate::model::spec::FieldError;
-use crate::model::{Command, CommandBody, Digest, IdempotencyKey, Outcome, Refusal, ResourceKey, Revision, State, Transaction};
+use crate::model::{
+    Command, CommandBody, Digest, IdempotencyKey, Outcome, Refusal, ResourceKey, Revision, State,
+    Transaction,
+};
 use crate::raft::{NotAppliedKind, ProposeError};
 
 /// Query parameters of every write.
@@ -56,7 +59,12 @@ pub(crate) struct WriteOptions {
 
 impl WriteOptions {
     /// Reads the wishes of a request with this body.
-    pub(crate) fn read(parts: &Parts, parameters: &Parameters, actor: &str, body: &[u8]) -> Result<WriteOptions, Problem> {
+    pub(crate) fn read(
+        parts: &Parts,
+        parameters: &Parameters,
+        actor: &str,
+        body: &[u8],
+    ) -> Result<WriteOptions, Problem> {
         WriteOptions::without_key(parameters)?.keyed(parts, actor, Sha256::digest(body).into())
     }
 
@@ -65,27 +73,53 @@ impl WriteOptions {
         let dry_run = parameters.flag("dryRun")?;
         let wait_live = parameters.choice("wait", "live", "commit")?;
         if dry_run && wait_live {
-            return Err(Problem::malformed("query parameters \"dryRun\" and \"wait\" exclude each other"));
+            return Err(Problem::malformed(
+                "query parameters \"dryRun\" and \"wait\" exclude each other",
+            ));
         }
-        Ok(WriteOptions { dry_run, wait_live, strict: parameters.flag("strict")?, idempotency: None })
+        Ok(WriteOptions {
+            dry_run,
+            wait_live,
+            strict: parameters.flag("strict")?,
+            idempotency: None,
+        })
     }
 
     /// Refuses a strict write that has warnings. Each becomes an error without a path.
     pub(crate) fn check_warnings(&self, warnings: &Warnings) -> Result<(), Problem> {
-        let lines = if self.strict { warnings.clone().lines() } else { Vec::new() };
+        let lines = if self.strict {
+            warnings.clone().lines()
+        } else {
+            Vec::new()
+        };
         if lines.is_empty() {
             return Ok(());
         }
-        Err(Problem::invalid(lines.into_iter().map(|line| error(String::new(), line)).collect()))
+        Err(Problem::invalid(
+            lines
+                .into_iter()
+                .map(|line| error(String::new(), line))
+                .collect(),
+        ))
     }
 
     /// Reads the idempotency key of a request whose body has this SHA-256.
-    pub(crate) fn keyed(self, parts: &Parts, actor: &str, body_sha256: [u8; 32]) -> Result<WriteOptions, Problem> {
+    pub(crate) fn keyed(
+        self,
+        parts: &Parts,
+        actor: &str,
+        body_sha256: [u8; 32],
+    ) -> Result<WriteOptions, Problem> {
         let key = idempotency_key(&parts.headers)?;
         let request_sha256 = || fingerprint(parts, &body_sha256);
-        let idempotency =
-            key.map(|key| IdempotencyKey { scoped_key: format!("{actor}\0{key}"), request_sha256: request_sha256() });
-        Ok(WriteOptions { idempotency, ..self })
+        let idempotency = key.map(|key| IdempotencyKey {
+            scoped_key: format!("{actor}\0{key}"),
+            request_sha256: request_sha256(),
+        });
+        Ok(WriteOptions {
+            idempotency,
+            ..self
+        })
     }
 
     /// What is remembered of a request that brought a secret in plain text: nobody who reads State can try guesses on it without the node's
@@ -97,18 +131,39 @@ impl WriteOptions {
         let keyring = shared.admin.live.keyring();
         let guarded = |key: IdempotencyKey| {
             let fingerprint = keyring.fingerprint(&key.request_sha256).unwrap_or_default();
-            IdempotencyKey { request_sha256: Digest::of_parts([fingerprint.as_bytes()]).0, ..key }
+            IdempotencyKey {
+                request_sha256: Digest::of_parts([fingerprint.as_bytes()]).0,
+                ..key
+            }
         };
-        WriteOptions { idempotency: self.idempotency.map(guarded), ..self }
+        WriteOptions {
+            idempotency: self.idempotency.map(guarded),
+            ..self
+        }
     }
 }
 
 /// What a request asks for: method, target, preconditions and body.
 fn fingerprint(parts: &Parts, body_sha256: &[u8; 32]) -> [u8; 32] {
-    let header = |name| parts.headers.get(name).map_or(&[][..], http::HeaderValue::as_bytes);
-    let target = parts.uri.path_and_query().map_or("", http::uri::PathAndQuery::as_str);
+    let header = |name| {
+        parts
+            .headers
+            .get(name)
+            .map_or(&[][..], http::HeaderValue::as_bytes)
+    };
+    let target = parts
+        .uri
+        .path_and_query()
+        .map_or("", http::uri::PathAndQuery::as_str);
     let conditions = [header(header::IF_MATCH), header(header::IF_NONE_MATCH)];
-    Digest::of_parts([parts.method.as_str().as_bytes(), target.as_bytes(), conditions[0], conditions[1], body_sha256]).0
+    Digest::of_parts([
+        parts.method.as_str().as_bytes(),
+        target.as_bytes(),
+        conditions[0],
+        conditions[1],
+        body_sha256,
+    ])
+    .0
 }
 
 /// How a request names the parts of its transaction, for problems.
@@ -129,43 +184,85 @@ pub(crate) async fn perform(
     shape: Shape,
 ) -> Result<WriteResult, Problem> {
     if wishes.dry_run {
-        let state = shared.admin.cluster.read(call.deadline).await.map_err(|error| unreadable(&error))?;
+        let state = shared
+            .admin
+            .cluster
+            .read(call.deadline)
+            .await
+            .map_err(|error| unreadable(&error))?;
         return dry_run(call, transaction, state, shape).await;
     }
     let deleted = deleted(&transaction.operations);
-    let done = done_of(propose(shared, call, CommandBody::Transaction(transaction)).await?, shape)?;
-    Ok(await_live(shared, call, wishes, done.with_deleted(|key| deleted.contains(key))).await)
+    let done = done_of(
+        propose(shared, call, CommandBody::Transaction(transaction)).await?,
+        shape,
+    )?;
+    Ok(await_live(
+        shared,
+        call,
+        wishes,
+        done.with_deleted(|key| deleted.contains(key)),
+    )
+    .await)
 }
 
 /// What was done, or the problem that tells why not.
 pub(crate) fn done_of(outcome: Outcome, shape: Shape) -> Result<WriteResult, Problem> {
     match outcome {
         Outcome::Refused { revision, refusal } => Err(refused(revision, &refusal, shape)),
-        Outcome::Applied { revision, changed, results } => Ok(WriteResult::applied(revision, changed, results)),
+        Outcome::Applied {
+            revision,
+            changed,
+            results,
+        } => Ok(WriteResult::applied(revision, changed, results)),
     }
 }
 
 /// Waits until this node serves `done`, so that its author can send a request right after the response; with `wait=live` until every member does.
 /// A node that serves no table yet has nothing to wait for.
-pub(crate) async fn await_live(shared: &Shared, call: &Call, wishes: &WriteOptions, done: WriteResult) -> WriteResult {
+pub(crate) async fn await_live(
+    shared: &Shared,
+    call: &Call,
+    wishes: &WriteOptions,
+    done: WriteResult,
+) -> WriteResult {
     let (revision, deadline) = (done.revision, call.deadline);
     let has_table = || shared.admin.live.load().published_at().is_some();
     if wishes.wait_live {
-        let (members, warnings) = first_reports::await_with_instances(shared, revision, deadline).await;
-        return done.with_served(Served::By(members)).with_warnings(warnings);
+        let (members, warnings) =
+            first_reports::await_with_instances(shared, revision, deadline).await;
+        return done
+            .with_served(Served::By(members))
+            .with_warnings(warnings);
     }
-    let served =
-        if has_table() && wait_published(shared, revision, deadline).await.is_ok() { Served::Here } else { Served::NotHere };
+    let served = if has_table() && wait_published(shared, revision, deadline).await.is_ok() {
+        Served::Here
+    } else {
+        Served::NotHere
+    };
     done.with_served(served)
 }
 
 /// Proposes `body` in the caller's name.
-pub(crate) async fn propose(shared: &Shared, call: &Call, body: CommandBody) -> Result<Outcome, Problem> {
-    shared.admin.cluster.propose(command(call, body), call.deadline).await.map_err(|error| not_proposed(&error))
+pub(crate) async fn propose(
+    shared: &Shared,
+    call: &Call,
+    body: CommandBody,
+) -> Result<Outcome, Problem> {
+    shared
+        .admin
+        .cluster
+        .propose(command(call, body), call.deadline)
+        .await
+        .map_err(|error| not_proposed(&error))
 }
 
 fn command(call: &Call, body: CommandBody) -> Command {
-    Command { proposed_at: now(), actor: call.actor.to_string(), body }
+    Command {
+        proposed_at: now(),
+        actor: call.actor.to_string(),
+        body,
+    }
 }
 
 /// Says what `transaction` would do at `state`.
@@ -177,15 +274,27 @@ pub(crate) async fn dry_run(
 ) -> Result<WriteResult, Problem> {
     // A remembered outcome would tell what happened long ago, not what would happen now.
     transaction.idempotency = None;
-    let bytes = transaction.operations.iter().map(crate::model::Operation::byte_count).sum();
+    let bytes = transaction
+        .operations
+        .iter()
+        .map(crate::model::Operation::byte_count)
+        .sum();
     let command = command(call, CommandBody::Transaction(transaction));
     if let Some(reason) = command.body.refused_at(state.feature_level()) {
         return Err(Problem::conflict(reason));
     }
     offload(bytes, move || match state.preview(&command) {
         (Outcome::Refused { revision, refusal }, _) => Err(refused(revision, &refusal, shape)),
-        (Outcome::Applied { revision, changed, results }, after) => {
-            let done = WriteResult::applied(revision, changed, results).with_deleted(|key| after.get(key).is_none());
+        (
+            Outcome::Applied {
+                revision,
+                changed,
+                results,
+            },
+            after,
+        ) => {
+            let done = WriteResult::applied(revision, changed, results)
+                .with_deleted(|key| after.get(key).is_none());
             Ok(done.rehearsed(state.revision(), difference(&state, &after)))
         }
     })
@@ -200,8 +309,9 @@ fn difference(before: &State, after: &State) -> Value {
     let changes = after.changes_since(before).filter_map(|(old, new)| {
         let mut value = key_value(&new.or(old)?.key);
         value["change"] = json!(change_word(old.is_some(), new.is_some()));
-        let created =
-            |resource: Option<&std::sync::Arc<crate::model::Resource>>| resource.map(|resource| resource.created_revision);
+        let created = |resource: Option<&std::sync::Arc<crate::model::Resource>>| {
+            resource.map(|resource| resource.created_revision)
+        };
         if let Some(created) = created_change(created(old), created(new)) {
             value["createdRevision"] = created;
         }
@@ -214,15 +324,25 @@ fn difference(before: &State, after: &State) -> Value {
 
 fn not_proposed(error: &ProposeError) -> Problem {
     match error {
-        ProposeError::NotApplied { kind: NotAppliedKind::Unsupported, reason } => Problem::conflict(reason.as_str()),
-        ProposeError::NotApplied { kind: NotAppliedKind::NoLeader | NotAppliedKind::NoQuorum, reason } => {
-            Problem::unavailable(format!("nothing was applied: no leader was found before the deadline ({reason})"))
+        ProposeError::NotApplied {
+            kind: NotAppliedKind::Unsupported,
+            reason,
+        } => Problem::conflict(reason.as_str()),
+        ProposeError::NotApplied {
+            kind: NotAppliedKind::NoLeader | NotAppliedKind::NoQuorum,
+            reason,
+        } => Problem::unavailable(format!(
+            "nothing was applied: no leader was found before the deadline ({reason})"
+        )),
+        ProposeError::NotApplied { reason, .. } => {
+            Problem::unavailable(format!("nothing was applied: {reason}"))
         }
-        ProposeError::NotApplied { reason, .. } => Problem::unavailable(format!("nothing was applied: {reason}")),
-        ProposeError::Unknown { reason } => Problem::unknown_outcome(format!("the write may have been applied: {reason}")),
-        ProposeError::TooLarge { bytes, limit } => {
-            Problem::too_large(format!("the transaction takes {bytes} bytes in the log, the limit is {limit}"))
+        ProposeError::Unknown { reason } => {
+            Problem::unknown_outcome(format!("the write may have been applied: {reason}"))
         }
+        ProposeError::TooLarge { bytes, limit } => Problem::too_large(format!(
+            "the transaction takes {bytes} bytes in the log, the limit is {limit}"
+        )),
     }
 }
 
@@ -233,25 +353,46 @@ pub(crate) fn refused(revision: Revision, refusal: &Refusal, shape: Shape) -> Pr
         Shape::Transaction => format!("/{list}/{index}"),
     };
     let problem = match refusal {
-        Refusal::Precondition { index, key, present } => failed_precondition(key, *present).with_error(match shape {
+        Refusal::Precondition {
+            index,
+            key,
+            present,
+        } => failed_precondition(key, *present).with_error(match shape {
             Shape::Single => None,
-            Shape::Transaction => Some(error(place("preconditions", *index), describe(key, *present))),
+            Shape::Transaction => Some(error(
+                place("preconditions", *index),
+                describe(key, *present),
+            )),
         }),
-        Refusal::StateRevision { present } => {
-            Problem::precondition(format!("the configuration is at revision {present}"), Some(*present))
+        Refusal::StateRevision { present } => Problem::precondition(
+            format!("the configuration is at revision {present}"),
+            Some(*present),
+        ),
+        Refusal::NotFound { index, key } => Problem::not_found(format!("{key} does not exist"))
+            .with_error(match shape {
+                Shape::Single => None,
+                Shape::Transaction => Some(error(
+                    place("operations", *index),
+                    format!("{key} does not exist"),
+                )),
+            }),
+        Refusal::DuplicateOperation { index, key } => Problem::invalid_at(
+            place("operations", *index),
+            format!("{key} is changed twice in one transaction"),
+        ),
+        Refusal::TooLarge { what, count, limit } => {
+            Problem::too_large(format!("{count} {what}, the limit is {limit}"))
         }
-        Refusal::NotFound { index, key } => Problem::not_found(format!("{key} does not exist")).with_error(match shape {
-            Shape::Single => None,
-            Shape::Transaction => Some(error(place("operations", *index), format!("{key} does not exist"))),
-        }),
-        Refusal::DuplicateOperation { index, key } => {
-            Problem::invalid_at(place("operations", *index), format!("{key} is changed twice in one transaction"))
-        }
-        Refusal::TooLarge { what, count, limit } => Problem::too_large(format!("{count} {what}, the limit is {limit}")),
         Refusal::IdempotencyKeyReused => Problem::idempotency_key_reused(),
-        Refusal::IdempotencyMemoryFull => Problem::unavailable("too many idempotency keys are remembered at present"),
-        Refusal::StagingFull => Problem::unavailable("too many large uploads are in progress; retry later"),
-        Refusal::Upload { .. } => Problem::unavailable("the upload took too long, and the cluster has discarded it"),
+        Refusal::IdempotencyMemoryFull => {
+            Problem::unavailable("too many idempotency keys are remembered at present")
+        }
+        Refusal::StagingFull => {
+            Problem::unavailable("too many large uploads are in progress; retry later")
+        }
+        Refusal::Upload { .. } => {
+            Problem::unavailable("the upload took too long, and the cluster has discarded it")
+        }
     };
     problem.at(revision)
 }

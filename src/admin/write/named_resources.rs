@@ -27,11 +27,14 @@ impl NamedResources {
     }
 
     /// What their authors should know: a resource stands neither in `state` nor among those that are written, or is `gone`.
-    pub(crate) fn warnings(&self, state: &State, gone: &BTreeSet<ResourceKey>) -> impl Iterator<Item = String> {
-        let missing = self
-            .named
-            .iter()
-            .filter(move |(_, key)| !self.written.contains(key) && (gone.contains(key) || state.get(key).is_none()));
+    pub(crate) fn warnings(
+        &self,
+        state: &State,
+        gone: &BTreeSet<ResourceKey>,
+    ) -> impl Iterator<Item = String> {
+        let missing = self.named.iter().filter(move |(_, key)| {
+            !self.written.contains(key) && (gone.contains(key) || state.get(key).is_none())
+        });
         missing.map(|(place, key)| {
             let name = key.name.as_str();
             match key.kind {
@@ -50,7 +53,9 @@ impl NamedResources {
     /// Forgets what gives no warning, and what is too much for one answer; true: there was such. `present` is the State whose resources
     /// stay, if they do.
     pub(crate) fn settle(&mut self, present: Option<&State>) -> bool {
-        let is_there = |key: &ResourceKey| self.written.contains(key) || present.is_some_and(|state| state.get(key).is_some());
+        let is_there = |key: &ResourceKey| {
+            self.written.contains(key) || present.is_some_and(|state| state.get(key).is_some())
+        };
         self.named.retain(|(_, key)| !is_there(key));
         let is_cut = self.named.len() > REFERENCES_MAX;
         self.named.truncate(REFERENCES_MAX);
@@ -67,11 +72,22 @@ mod tests {
 
     #[test]
     fn what_is_missing_is_told() {
-        let key = |text: &str| ResourceKey::new(Kind::Certificate, Name::new(text).expect("a name"));
+        let key =
+            |text: &str| ResourceKey::new(Kind::Certificate, Name::new(text).expect("a name"));
         let mut state = State::default();
-        let operations = vec![Operation::Put { key: key("present"), spec: Bytes::from_static(b"{}") }];
-        let body = CommandBody::Transaction(Transaction { operations, ..Transaction::default() });
-        state.apply(&Command { proposed_at: Timestamp(1), actor: "test".to_owned(), body });
+        let operations = vec![Operation::Put {
+            key: key("present"),
+            spec: Bytes::from_static(b"{}"),
+        }];
+        let body = CommandBody::Transaction(Transaction {
+            operations,
+            ..Transaction::default()
+        });
+        state.apply(&Command {
+            proposed_at: Timestamp(1),
+            actor: "test".to_owned(),
+            body,
+        });
         let gone = BTreeSet::from([key("present")]);
         // What is named, what is written with it, whether what is present goes, and whether it is told.
         let table = [
@@ -83,17 +99,30 @@ mod tests {
         ];
         for (named, written, goes, is_told) in table {
             let mut shown = NamedResources::default();
-            shown.name("Service \"s\": /tls/clientCertificate".to_owned(), key(named));
-            written.into_iter().for_each(|written| shown.write(&key(written)));
+            shown.name(
+                "Service \"s\": /tls/clientCertificate".to_owned(),
+                key(named),
+            );
+            written
+                .into_iter()
+                .for_each(|written| shown.write(&key(written)));
             let gone = if goes { gone.clone() } else { BTreeSet::new() };
             let warnings: Vec<String> = shown.warnings(&state, &gone).collect();
             let expected = format!(
                 "Service \"s\": /tls/clientCertificate: certificate {named:?} does not exist; requests to the service get a 500 \
                  response until it does"
             );
-            assert_eq!(warnings, if is_told { vec![expected] } else { vec![] }, "{named}, {written:?}, {goes}");
+            assert_eq!(
+                warnings,
+                if is_told { vec![expected] } else { vec![] },
+                "{named}, {written:?}, {goes}"
+            );
             assert!(!shown.settle((!goes).then_some(&state)));
-            assert_eq!(shown.warnings(&state, &gone).count(), usize::from(is_told), "{named}, {written:?}, {goes}");
+            assert_eq!(
+                shown.warnings(&state, &gone).count(),
+                usize::from(is_told),
+                "{named}, {written:?}, {goes}"
+            );
         }
     }
 }

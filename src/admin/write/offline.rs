@@ -23,10 +23,18 @@ const ERRORS_MAX: usize = 100;
 /// # Errors
 ///
 /// What a node would refuse, at `/items/N/...`.
-pub fn check_resources(resources: &mut dyn Iterator<Item = Value>) -> Result<Vec<String>, Vec<FieldError>> {
+pub fn check_resources(
+    resources: &mut dyn Iterator<Item = Value>,
+) -> Result<Vec<String>, Vec<FieldError>> {
     let sealer = Sealer::new(Arc::new(Keyring::for_dry_runs()), State::default());
-    let mut check = Check { sealer, findings: Findings::default(), seen: BTreeSet::new() };
-    let errors = resources.enumerate().filter_map(|(index, resource)| check.add(&resource, index).err());
+    let mut check = Check {
+        sealer,
+        findings: Findings::default(),
+        seen: BTreeSet::new(),
+    };
+    let errors = resources
+        .enumerate()
+        .filter_map(|(index, resource)| check.add(&resource, index).err());
     let errors: Vec<FieldError> = errors.flatten().take(ERRORS_MAX).collect();
     if !errors.is_empty() {
         return Err(errors);
@@ -44,7 +52,11 @@ struct Check {
 
 impl Check {
     fn add(&mut self, resource: &Value, index: usize) -> Result<(), Vec<FieldError>> {
-        let fields = Fields::read(resource, &format!("/items/{index}"), &["kind", "name", "spec"])?;
+        let fields = Fields::read(
+            resource,
+            &format!("/items/{index}"),
+            &["kind", "name", "spec"],
+        )?;
         let (key, spec, pointer) = (fields.key()?, &resource["spec"], fields.path("spec"));
         if !self.seen.insert(key.clone()) {
             return Err(vec![at(fields.path("name"), format!("duplicate {key}"))]);
@@ -52,9 +64,19 @@ impl Check {
         if keeps_stored_secrets(key.kind, spec) {
             return check_placeholders(key.kind, spec, &pointer);
         }
-        let bytes = self.findings.add(&key, document(&self.sealer, &key, spec, &pointer)?, &pointer).len();
+        let bytes = self
+            .findings
+            .add(
+                &key,
+                document(&self.sealer, &key, spec, &pointer)?,
+                &pointer,
+            )
+            .len();
         if bytes > DOCUMENT_BYTES_MAX {
-            return Err(vec![at(pointer, format!("has {bytes} bytes, the limit is {DOCUMENT_BYTES_MAX}"))]);
+            return Err(vec![at(
+                pointer,
+                format!("has {bytes} bytes, the limit is {DOCUMENT_BYTES_MAX}"),
+            )]);
         }
         Ok(())
     }

@@ -9,14 +9,23 @@ use crate::model::secret_text::{PLACEHOLDER_ERROR, is_placeholder};
 use crate::model::spec::FieldError;
 
 /// Checks every secret field of `spec`, which is at `pointer` in the request.
-pub(super) fn check_placeholders(kind: Kind, spec: &Value, pointer: &str) -> Result<(), Vec<FieldError>> {
+pub(super) fn check_placeholders(
+    kind: Kind,
+    spec: &Value,
+    pointer: &str,
+) -> Result<(), Vec<FieldError>> {
     let mut errors = Vec::new();
     let mut check = |owner: &Value, pointer: &str, fields: &[&str]| {
-        let found = fields.iter().filter(|field| owner[**field].as_str().is_some_and(is_placeholder));
+        let found = fields
+            .iter()
+            .filter(|field| owner[**field].as_str().is_some_and(is_placeholder));
         errors.extend(found.map(|field| at(format!("{pointer}/{field}"), PLACEHOLDER_ERROR)));
     };
     if kind == Kind::Consumer {
-        for (list, fields) in [("apiKeys", &["key"][..]), ("passwords", &["password", "hash"])] {
+        for (list, fields) in [
+            ("apiKeys", &["key"][..]),
+            ("passwords", &["password", "hash"]),
+        ] {
             for (index, entry) in spec[list].as_array().into_iter().flatten().enumerate() {
                 check(entry, &format!("{pointer}/{list}/{index}"), fields);
             }
@@ -24,5 +33,9 @@ pub(super) fn check_placeholders(kind: Kind, spec: &Value, pointer: &str) -> Res
     } else {
         check(spec, pointer, kind.secret_fields());
     }
-    if errors.is_empty() { Ok(()) } else { Err(errors) }
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(errors)
+    }
 }

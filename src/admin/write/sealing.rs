@@ -17,7 +17,9 @@ use crate::admin::protocol::body::offload;
 use crate::admin::protocol::call::Call;
 use crate::admin::protocol::document::read_json;
 use crate::admin::protocol::problem::{Problem, unreadable};
-use crate::model::spec::{CertificateSpec, FieldError, SealedSecret, Secret, parse_certificate, parse_discovery};
+use crate::model::spec::{
+    CertificateSpec, FieldError, SealedSecret, Secret, parse_certificate, parse_discovery,
+};
 use crate::model::{Kind, ResourceKey, State};
 use crate::secrets::{Keyring, SecretLocation};
 use crate::table::{CertificateError, Chain};
@@ -67,19 +69,28 @@ impl SecretUse {
             return Ok(SecretUse::of(kind, &Value::Null));
         }
         let body = body.clone();
-        offload(body.len(), move || Ok(SecretUse::of(kind, &read_json(&body)?))).await
+        offload(body.len(), move || {
+            Ok(SecretUse::of(kind, &read_json(&body)?))
+        })
+        .await
     }
 
     /// `spec` matters for a `Discovery` alone: one without credentials must not wait for a key that the cluster may never have.
     fn of(kind: Kind, spec: &Value) -> SecretUse {
-        let has_secret = || parse_discovery(spec).is_ok_and(|parsed| parsed.spec.registry.secrets().next().is_some());
+        let has_secret = || {
+            parse_discovery(spec)
+                .is_ok_and(|parsed| parsed.spec.registry.secrets().next().is_some())
+        };
         match kind {
             Kind::Certificate => SecretUse::Seals,
             Kind::Discovery if has_secret() => SecretUse::Seals,
             Kind::Consumer => SecretUse::Hashes,
-            Kind::Discovery | Kind::Route | Kind::GrpcRoute | Kind::Service | Kind::Policy | Kind::Unknown(_) => {
-                SecretUse::Nothing
-            }
+            Kind::Discovery
+            | Kind::Route
+            | Kind::GrpcRoute
+            | Kind::Service
+            | Kind::Policy
+            | Kind::Unknown(_) => SecretUse::Nothing,
         }
     }
 }
@@ -108,11 +119,20 @@ impl Sealer {
     }
 
     /// The sealer for a call. Where the call writes resources with secrets, what is kept is judged by a linearizable read.
-    pub(crate) async fn of_call(shared: &Shared, call: &Call, secrets: SecretUse) -> Result<Sealer, Problem> {
+    pub(crate) async fn of_call(
+        shared: &Shared,
+        call: &Call,
+        secrets: SecretUse,
+    ) -> Result<Sealer, Problem> {
         if secrets == SecretUse::Nothing {
             return Ok(Sealer::default());
         }
-        let state = shared.admin.cluster.read(call.deadline).await.map_err(|error| unreadable(&error))?;
+        let state = shared
+            .admin
+            .cluster
+            .read(call.deadline)
+            .await
+            .map_err(|error| unreadable(&error))?;
         let keyring = shared.admin.live.keyring();
         // The members of a new cluster agree on a key a moment after it can be written to.
         if secrets == SecretUse::Seals {
@@ -124,27 +144,54 @@ impl Sealer {
     }
 
     /// Checks and seals a certificate.
-    pub(crate) fn certificate(&self, key: &ResourceKey, document: &Value) -> Result<Admitted, Vec<FieldError>> {
+    pub(crate) fn certificate(
+        &self,
+        key: &ResourceKey,
+        document: &Value,
+    ) -> Result<Admitted, Vec<FieldError>> {
         let spec = parse_certificate(document)?.spec;
         let chain = Chain::admit(&spec.certificate).map_err(at_fault)?;
         let stored = self.stored(key);
-        let sealed = self.sealed(key, &spec, &chain, stored.as_ref()).map_err(|error| vec![error])?;
-        let fields = document.as_object().into_iter().flatten().filter(|(name, _)| *name != PRIVATE_KEY);
-        let mut fields: Map<String, Value> = fields.map(|(name, value)| (name.clone(), value.clone())).collect();
+        let sealed = self
+            .sealed(key, &spec, &chain, stored.as_ref())
+            .map_err(|error| vec![error])?;
+        let fields = document
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(name, _)| *name != PRIVATE_KEY);
+        let mut fields: Map<String, Value> = fields
+            .map(|(name, value)| (name.clone(), value.clone()))
+            .collect();
         fields.insert(PRIVATE_KEY.to_owned(), sealed.document());
         let was_plain = matches!(spec.private_key, Secret::Plain(_));
         let is_foreign = |id: &String| was_plain && !self.keyring.key_ids().any(|own| own == *id);
         let is_new = stored.is_none();
         let foreign_key = stored.map(|(stored, _)| stored.key_id).filter(is_foreign);
-        let key_of_others = if is_new && was_plain { self.keys_of_others().find(is_foreign) } else { None };
+        let key_of_others = if is_new && was_plain {
+            self.keys_of_others().find(is_foreign)
+        } else {
+            None
+        };
         let document = Value::Object(fields);
-        Ok(Admitted { document, chain, is_default: spec.is_default, was_plain, foreign_key, key_of_others })
+        Ok(Admitted {
+            document,
+            chain,
+            is_default: spec.is_default,
+            was_plain,
+            foreign_key,
+            key_of_others,
+        })
     }
 
     /// What sealed some of the certificates that are stored.
     fn keys_of_others(&self) -> impl Iterator<Item = String> {
-        let some = self.state.resources_after(Kind::Certificate, None).take(OTHERS_MAX);
-        some.filter_map(|resource| self.stored(&resource.key)).map(|(stored, _)| stored.key_id)
+        let some = self
+            .state
+            .resources_after(Kind::Certificate, None)
+            .take(OTHERS_MAX);
+        some.filter_map(|resource| self.stored(&resource.key))
+            .map(|(stored, _)| stored.key_id)
     }
 
     /// A secret that is checked against nothing else, as it is stored from now on.
@@ -155,7 +202,11 @@ impl Sealer {
         secret: &Secret,
         stored: Option<&SealedSecret>,
     ) -> Result<SealedSecret, FieldError> {
-        let place = SecretLocation { kind: key.kind, name: &key.name, field };
+        let place = SecretLocation {
+            kind: key.kind,
+            name: &key.name,
+            field,
+        };
         match secret {
             Secret::Plain(plain) => {
                 self.keyring.seal(place, plain, stored).map_err(|error| at(format!("/{field}"), error.to_string()))
@@ -184,12 +235,18 @@ impl Sealer {
         chain: &Chain,
         stored: Option<&(SealedSecret, String)>,
     ) -> Result<SealedSecret, FieldError> {
-        let place = SecretLocation { kind: Kind::Certificate, name: &key.name, field: PRIVATE_KEY };
+        let place = SecretLocation {
+            kind: Kind::Certificate,
+            name: &key.name,
+            field: PRIVATE_KEY,
+        };
         match &spec.private_key {
             Secret::Plain(pem) => {
                 let pem = one_spelling(pem);
                 chain.with_key(pem.as_bytes()).map_err(fault)?;
-                let sealed = self.keyring.seal(place, &pem, stored.map(|(sealed, _)| sealed));
+                let sealed = self
+                    .keyring
+                    .seal(place, &pem, stored.map(|(sealed, _)| sealed));
                 sealed.map_err(|error| at(format!("/{PRIVATE_KEY}"), error.to_string()))
             }
             Secret::Kept { digest } => {
@@ -205,7 +262,12 @@ impl Sealer {
                 // A chain that stays has been checked, and a node without keys can keep it.
                 if *certificate != spec.certificate {
                     let plain = self.keyring.open(place, sealed);
-                    let plain = plain.map_err(|error| at(path, format!("the new certificate cannot be checked: {error}")))?;
+                    let plain = plain.map_err(|error| {
+                        at(
+                            path,
+                            format!("the new certificate cannot be checked: {error}"),
+                        )
+                    })?;
                     chain.with_key(&plain).map_err(fault)?;
                 }
                 Ok(sealed.clone())
@@ -230,9 +292,17 @@ impl Sealer {
 
 /// What a request body of `{"operations": [{"kind", "spec"}]}` does with secrets.
 pub(crate) fn secret_use(body: &Value) -> SecretUse {
-    let operations = body.get("operations").and_then(Value::as_array).into_iter().flatten();
-    let uses = operations
-        .filter_map(|operation| Some(SecretUse::of(operation.get("kind")?.as_str()?.parse().ok()?, &operation["spec"])));
+    let operations = body
+        .get("operations")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten();
+    let uses = operations.filter_map(|operation| {
+        Some(SecretUse::of(
+            operation.get("kind")?.as_str()?.parse().ok()?,
+            &operation["spec"],
+        ))
+    });
     uses.max().unwrap_or(SecretUse::Nothing)
 }
 

@@ -22,7 +22,11 @@ impl Warnings {
     }
 
     /// Adds what `tell` says of each of `items`; it is asked as long as there is room, and the rest is counted.
-    pub(crate) fn add_told<T>(&mut self, mut items: impl Iterator<Item = T>, tell: impl Fn(T) -> Option<String>) {
+    pub(crate) fn add_told<T>(
+        &mut self,
+        mut items: impl Iterator<Item = T>,
+        tell: impl Fn(T) -> Option<String>,
+    ) {
         while self.listed.len() < LISTED_MAX {
             let Some(item) = items.next() else { return };
             self.listed.extend(tell(item));
@@ -52,7 +56,10 @@ impl Warnings {
             (more, true) => Some(format!("and at least {more} more warnings")),
         };
         self.listed.extend(more);
-        self.listed.iter().map(|warning| masked(warning).into_owned()).collect()
+        self.listed
+            .iter()
+            .map(|warning| masked(warning).into_owned())
+            .collect()
     }
 }
 
@@ -82,7 +89,10 @@ mod tests {
             (100, true, "and there may be more warnings"),
         ] {
             let lines = lines(count, is_cut);
-            assert_eq!((lines.len(), lines.last().map(String::as_str)), (101, Some(expected)));
+            assert_eq!(
+                (lines.len(), lines.last().map(String::as_str)),
+                (101, Some(expected))
+            );
         }
     }
 }

@@ -84,14 +84,30 @@ impl WriteResult {
     }
 
     /// What a command did that was applied at `revision`.
-    pub(crate) fn applied(revision: Revision, changed: bool, results: Vec<ResultItem>) -> WriteResult {
-        let written = |item: ResultItem| Written { is_changed: changed && item.revision == revision, is_deleted: false, item };
-        WriteResult { changed, results: results.into_iter().map(written).collect(), ..WriteResult::nothing(revision) }
+    pub(crate) fn applied(
+        revision: Revision,
+        changed: bool,
+        results: Vec<ResultItem>,
+    ) -> WriteResult {
+        let written = |item: ResultItem| Written {
+            is_changed: changed && item.revision == revision,
+            is_deleted: false,
+            item,
+        };
+        WriteResult {
+            changed,
+            results: results.into_iter().map(written).collect(),
+            ..WriteResult::nothing(revision)
+        }
     }
 
     /// Marks the resources that were deleted: a result itself does not tell a delete from an update.
     pub(crate) fn with_deleted(mut self, is_deleted: impl Fn(&ResourceKey) -> bool) -> WriteResult {
-        for written in self.results.iter_mut().filter(|written| written.is_changed && !written.item.created) {
+        for written in self
+            .results
+            .iter_mut()
+            .filter(|written| written.is_changed && !written.item.created)
+        {
             written.is_deleted |= is_deleted(&written.item.key);
         }
         self
@@ -99,7 +115,11 @@ impl WriteResult {
 
     /// Makes it a dry run at `present`, which would change `difference`.
     pub(crate) fn rehearsed(self, present: Revision, difference: Value) -> WriteResult {
-        WriteResult { revision: present, difference: Some(difference), ..self }
+        WriteResult {
+            revision: present,
+            difference: Some(difference),
+            ..self
+        }
     }
 
     /// A dry run that shows all but `omitted` changes.
@@ -114,7 +134,10 @@ impl WriteResult {
 
     /// Of a configuration, so many of whose resources were as it wants them.
     pub(crate) fn with_unchanged(self, unchanged: usize) -> WriteResult {
-        WriteResult { unchanged: Some(unchanged), ..self }
+        WriteResult {
+            unchanged: Some(unchanged),
+            ..self
+        }
     }
 
     /// Which nodes serve it.
@@ -129,8 +152,13 @@ impl WriteResult {
 
     /// The status of a write of one resource.
     fn status(&self) -> StatusCode {
-        let created = self.difference.is_none() && matches!(self.results.as_slice(), [only] if only.item.created);
-        if created { StatusCode::CREATED } else { StatusCode::OK }
+        let created = self.difference.is_none()
+            && matches!(self.results.as_slice(), [only] if only.item.created);
+        if created {
+            StatusCode::CREATED
+        } else {
+            StatusCode::OK
+        }
     }
 
     /// The response.
@@ -163,7 +191,9 @@ impl WriteResult {
             && is_put
             && self.difference.is_none()
         {
-            response.headers_mut().insert(header::ETAG, tag_of(only.item.revision));
+            response
+                .headers_mut()
+                .insert(header::ETAG, tag_of(only.item.revision));
         }
         response
     }
@@ -188,5 +218,9 @@ fn member_value(member: &MemberLive) -> Value {
 
 /// The resources that `operations` delete.
 pub(crate) fn deleted(operations: &[Operation]) -> HashSet<ResourceKey> {
-    operations.iter().filter(|operation| operation.spec().is_none()).map(|operation| operation.key().clone()).collect()
+    operations
+        .iter()
+        .filter(|operation| operation.spec().is_none())
+        .map(|operation| operation.key().clone())
+        .collect()
 }

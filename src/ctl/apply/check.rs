@@ -18,15 +18,27 @@ use crate::ctl::reading::lock;
 use crate::ctl::stored::find;
 
 /// Refuses what would send requests elsewhere than the files say, and warns of what already does.
-pub(super) async fn check(client: &Client, is_pruning: bool, is_strict: bool, files: &Mutex<Files>) -> anyhow::Result<()> {
+pub(super) async fn check(
+    client: &Client,
+    is_pruning: bool,
+    is_strict: bool,
+    files: &Mutex<Files>,
+) -> anyhow::Result<()> {
     let (not_met, gateways, everywhere, (mut rivalries, is_cut)) = {
         let files = lock(files);
         let kubernetes = files.kubernetes();
         let everywhere = kubernetes.gateway_everywhere();
-        (kubernetes.gateways_not_met(), kubernetes.gateway_options(), everywhere, kubernetes.rivalries())
+        (
+            kubernetes.gateways_not_met(),
+            kubernetes.gateway_options(),
+            everywhere,
+            kubernetes.rivalries(),
+        )
     };
     // The oldest first: in this order they have to be applied.
-    rivalries.sort_by(|one, other| (one.first.at, one.first.origin()).cmp(&(other.first.at, other.first.origin())));
+    rivalries.sort_by(|one, other| {
+        (one.first.at, one.first.origin()).cmp(&(other.first.at, other.first.origin()))
+    });
     // The caller prints the warnings of the files.
     let mut warning_count = lock(files).warnings().count();
     let mut warning = |text: &str| {
@@ -41,7 +53,10 @@ pub(super) async fn check(client: &Client, is_pruning: bool, is_strict: bool, fi
         warning(&text);
     }
     if let Some(gateway) = everywhere {
-        serves_everywhere(client, &gateway).await.iter().for_each(|text| warning(text));
+        serves_everywhere(client, &gateway)
+            .await
+            .iter()
+            .for_each(|text| warning(text));
     }
     let mut errors = Vec::new();
     for rivalry in &rivalries {
@@ -52,7 +67,9 @@ pub(super) async fn check(client: &Client, is_pruning: bool, is_strict: bool, fi
         }
     }
     if is_cut {
-        warning("the files have so many routes that not all were compared by their creationTimestamp");
+        warning(
+            "the files have so many routes that not all were compared by their creationTimestamp",
+        );
     }
     if !errors.is_empty() {
         bail!(errors.join("\n"));
@@ -64,7 +81,11 @@ pub(super) async fn check(client: &Client, is_pruning: bool, is_strict: bool, fi
 pub(super) async fn serves_everywhere(client: &Client, gateway: &str) -> Option<String> {
     // A node of an earlier version does not name its listeners.
     let table = client.get("/v1/table").await.ok()?;
-    let names: Vec<&str> = table["listeners"].as_array()?.iter().filter_map(Value::as_str).collect();
+    let names: Vec<&str> = table["listeners"]
+        .as_array()?
+        .iter()
+        .filter_map(Value::as_str)
+        .collect();
     (names.len() > 1).then(|| {
         let names = names.join(", ");
         format!(
@@ -87,7 +108,11 @@ enum Verdict {
 
 async fn judge(client: &Client, Rivalry { first, second }: &Rivalry) -> Result<Verdict, CallError> {
     let is_stored = async |route: &Created| {
-        let plural = if route.kind == "GRPCRoute" { "grpcroutes" } else { "routes" };
+        let plural = if route.kind == "GRPCRoute" {
+            "grpcroutes"
+        } else {
+            "routes"
+        };
         Ok::<_, CallError>(find(client, plural, &route.name).await?.is_some())
     };
     if is_stored(first).await? {
@@ -103,7 +128,11 @@ async fn judge(client: &Client, Rivalry { first, second }: &Rivalry) -> Result<V
 /// `HTTPRoute shop/orders (created 2023-05-01T00:00:00Z)`
 fn shown(route: &Created) -> String {
     let (namespace, name) = route.origin();
-    format!("{} {namespace}/{name} (created {})", route.kind, format_rfc3339_seconds(route.at))
+    format!(
+        "{} {namespace}/{name} (created {})",
+        route.kind,
+        format_rfc3339_seconds(route.at)
+    )
 }
 
 fn already(Rivalry { first, second }: &Rivalry) -> String {

@@ -33,14 +33,34 @@ use crate::model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 
 /// Makes the files' resources so.
 pub(super) async fn run(client: &Client, arguments: &ApplyArguments) -> anyhow::Result<()> {
-    let answer = send(client, arguments, Reading::of(arguments.files.clone(), arguments.gateways.clone())).await?;
+    let answer = send(
+        client,
+        arguments,
+        Reading::of(arguments.files.clone(), arguments.gateways.clone()),
+    )
+    .await?;
     print_applied(&answer, arguments)
 }
 
 /// Prints what `apply` would change, field by field. Gives whether that is anything.
-pub(super) async fn diff(client: &Client, DiffArguments { files, gateways, prune }: DiffArguments) -> anyhow::Result<bool> {
+pub(super) async fn diff(
+    client: &Client,
+    DiffArguments {
+        files,
+        gateways,
+        prune,
+    }: DiffArguments,
+) -> anyhow::Result<bool> {
     let reading = Reading::of(files.clone(), gateways.clone());
-    let arguments = ApplyArguments { files, gateways, prune, dry_run: true, wait: false, strict: false, verbose: true };
+    let arguments = ApplyArguments {
+        files,
+        gateways,
+        prune,
+        dry_run: true,
+        wait: false,
+        strict: false,
+        verbose: true,
+    };
     let response = send(client, &arguments, reading).await?;
     warnings_of(&response).iter().for_each(|text| warning(text));
     change_lines(&response, "would be ").iter().for_each(out);
@@ -52,7 +72,11 @@ pub(super) async fn diff(client: &Client, DiffArguments { files, gateways, prune
 }
 
 /// Sends what is read. Gives the node's answer.
-async fn send(client: &Client, arguments: &ApplyArguments, mut reading: Reading) -> anyhow::Result<Value> {
+async fn send(
+    client: &Client,
+    arguments: &ApplyArguments,
+    mut reading: Reading,
+) -> anyhow::Result<Value> {
     let mut items = Vec::new();
     let is_all = fill(&mut reading, &mut items).await?;
     if is_all {
@@ -60,7 +84,9 @@ async fn send(client: &Client, arguments: &ApplyArguments, mut reading: Reading)
             !(items.is_empty() && arguments.prune),
             "the files hold no resources, so --prune would delete all; nothing was applied"
         );
-        lock(&reading.files()).warnings().for_each(|text| warning(&text));
+        lock(&reading.files())
+            .warnings()
+            .for_each(|text| warning(&text));
         check(client, arguments.prune, arguments.strict, &reading.files())
             .await
             .map_err(|error| anyhow!("{error}\n  nothing was applied"))?;
@@ -73,7 +99,9 @@ async fn send(client: &Client, arguments: &ApplyArguments, mut reading: Reading)
 async fn fill(reading: &mut Reading, items: &mut Vec<Item>) -> Result<bool, DocumentError> {
     let mut byte_count = 0;
     while items.len() <= TRANSACTION_OPERATIONS_MAX && byte_count <= TRANSACTION_BYTES_MAX {
-        let Some(batch) = reading.next().await? else { return Ok(true) };
+        let Some(batch) = reading.next().await? else {
+            return Ok(true);
+        };
         byte_count += batch.iter().map(Item::byte_count).sum::<usize>();
         items.extend(batch);
     }
@@ -88,23 +116,46 @@ fn path_of(path: &str, arguments: &ApplyArguments) -> String {
         (arguments.wait, "wait=live"),
         (arguments.strict, "strict=true"),
     ];
-    let query: Vec<&str> = flags.iter().filter(|(is_set, _)| *is_set).map(|(_, parameter)| *parameter).collect();
-    if query.is_empty() { path.to_owned() } else { format!("{path}?{}", query.join("&")) }
+    let query: Vec<&str> = flags
+        .iter()
+        .filter(|(is_set, _)| *is_set)
+        .map(|(_, parameter)| *parameter)
+        .collect();
+    if query.is_empty() {
+        path.to_owned()
+    } else {
+        format!("{path}?{}", query.join("&"))
+    }
 }
 
-async fn transact(client: &Client, arguments: &ApplyArguments, items: &[Item], files: &Mutex<Files>) -> Result<Value, CallError> {
+async fn transact(
+    client: &Client,
+    arguments: &ApplyArguments,
+    items: &[Item],
+    files: &Mutex<Files>,
+) -> Result<Value, CallError> {
     let (method, path, begin, before, longer) = if arguments.prune || items.is_empty() {
         // What goes may be much more than what stands in the files.
         (Method::PUT, "/v1/config", BEGIN, "", ANSWER_TIME_MAX)
     } else {
-        (Method::POST, "/v1/transactions", r#"{"operations":["#, r#""op":"put","#, Duration::ZERO)
+        (
+            Method::POST,
+            "/v1/transactions",
+            r#"{"operations":["#,
+            r#""op":"put","#,
+            Duration::ZERO,
+        )
     };
     let mut body = begin.to_owned();
     write(items, before, &mut true, &mut body);
     body.push_str(END);
-    let answer = client.write_text(method, &path_of(path, arguments), body, longer).await;
+    let answer = client
+        .write_text(method, &path_of(path, arguments), body, longer)
+        .await;
     let answer = answer.map_err(|error| located(error, &lock(files), items))?;
-    Ok(reworded(answer, |text| lock(files).locate_warning(text, items)))
+    Ok(reworded(answer, |text| {
+        lock(files).locate_warning(text, items)
+    }))
 }
 
 /// What stands before and after the items of a configuration.
@@ -118,7 +169,12 @@ fn write(items: &[Item], before: &str, is_first: &mut bool, text: &mut String) {
     }
 }
 
-async fn upload(client: &Client, arguments: &ApplyArguments, first: Vec<Item>, reading: Reading) -> anyhow::Result<Value> {
+async fn upload(
+    client: &Client,
+    arguments: &ApplyArguments,
+    first: Vec<Item>,
+    reading: Reading,
+) -> anyhow::Result<Value> {
     let server = client.choose().await?;
     let files = reading.files();
     let fault = Arc::new(Mutex::new(None));
@@ -132,13 +188,17 @@ async fn upload(client: &Client, arguments: &ApplyArguments, first: Vec<Item>, r
         is_over: false,
         fault: Arc::clone(&fault),
     };
-    let answer = client.upload(&server, &path_of("/v1/config", arguments), body.pieces()).await;
+    let answer = client
+        .upload(&server, &path_of("/v1/config", arguments), body.pieces())
+        .await;
     lock(&files).warnings().for_each(|text| warning(&text));
     if let Some(error) = lock(&fault).take() {
         anyhow::bail!("{error}\n  {BROKEN_OFF}");
     }
     let answer = answer.map_err(|error| again(located(error, &lock(&files), &[])))?;
-    Ok(reworded(answer, |text| lock(&files).locate_warning(text, &[])))
+    Ok(reworded(answer, |text| {
+        lock(&files).locate_warning(text, &[])
+    }))
 }
 
 /// A body that is made of what is read.
@@ -160,14 +220,20 @@ struct Upload {
 impl Upload {
     /// The body piece by piece; `None` breaks it off.
     fn pieces(self) -> impl Stream<Item = Option<Bytes>> + Send + 'static {
-        stream::unfold(self, |mut upload| async { upload.next().await.map(|piece| (piece, upload)) })
+        stream::unfold(self, |mut upload| async {
+            upload.next().await.map(|piece| (piece, upload))
+        })
     }
 
     async fn next(&mut self) -> Option<Option<Bytes>> {
         if self.is_over {
             return None;
         }
-        let mut text = if self.is_first { BEGIN.to_owned() } else { String::new() };
+        let mut text = if self.is_first {
+            BEGIN.to_owned()
+        } else {
+            String::new()
+        };
         match self.batch().await {
             Ok(Some(items)) => write(&items, "", &mut self.is_first, &mut text),
             Ok(None) => {
@@ -190,7 +256,13 @@ impl Upload {
         }
         let batch = self.reading.next().await?;
         if batch.is_none() {
-            check(&self.client, self.is_pruning, self.is_strict, &self.reading.files()).await?;
+            check(
+                &self.client,
+                self.is_pruning,
+                self.is_strict,
+                &self.reading.files(),
+            )
+            .await?;
         }
         Ok(batch)
     }

@@ -39,7 +39,9 @@ where
 }
 
 /// Answers each request with what `answer` makes of its method and target, and its body; nothing, and the connection is closed.
-pub(in crate::ctl) async fn serve_all<A>(answer: impl Fn(String, Incoming) -> A + Clone + Send + 'static) -> String
+pub(in crate::ctl) async fn serve_all<A>(
+    answer: impl Fn(String, Incoming) -> A + Clone + Send + 'static,
+) -> String
 where
     A: Future<Output = Option<(StatusCode, Value)>> + Send + 'static,
 {
@@ -53,7 +55,9 @@ where
                 let target = format!("{} {}", request.method(), request.uri());
                 let answered = answer(target, request.into_body());
                 async move {
-                    let (status, body) = answered.await.ok_or_else(|| io::Error::other("no answer"))?;
+                    let (status, body) = answered
+                        .await
+                        .ok_or_else(|| io::Error::other("no answer"))?;
                     let body = Full::new(Bytes::from(body.to_string()));
                     Ok::<_, io::Error>(Response::builder().status(status).body(body).unwrap())
                 }
@@ -65,13 +69,24 @@ where
 }
 
 pub(in crate::ctl) async fn whole(body: Incoming) -> Option<Bytes> {
-    body.collect().await.ok().map(http_body_util::Collected::to_bytes)
+    body.collect()
+        .await
+        .ok()
+        .map(http_body_util::Collected::to_bytes)
 }
 
 pub(in crate::ctl) fn client(servers: &[&str]) -> Client {
     let server = servers.iter().map(|server| (*server).to_owned()).collect();
     let (token, ca, cert, key) = (None, None, None, None);
-    Client::new(&Connection { server, token, ca, cert, key, timeout: Duration::from_secs(5) }).unwrap()
+    Client::new(&Connection {
+        server,
+        token,
+        ca,
+        cert,
+        key,
+        timeout: Duration::from_secs(5),
+    })
+    .unwrap()
 }
 
 fn arguments() -> ApplyArguments {
@@ -101,7 +116,9 @@ impl<I: Iterator<Item = String>> Read for Made<I> {
                 self.given.fetch_add(count, Ordering::Relaxed);
                 return Ok(count);
             }
-            let Some(part) = self.parts.next() else { return Ok(0) };
+            let Some(part) = self.parts.next() else {
+                return Ok(0);
+            };
             self.part = Cursor::new(part);
         }
     }
@@ -111,12 +128,22 @@ impl<I: Iterator<Item = String>> Read for Made<I> {
 fn file(count: usize, pad: usize, end: &'static str) -> (Reading, Arc<AtomicUsize>) {
     let item = move |n| {
         let separator = if n == 0 { r#"{"items":["# } else { "," };
-        format!(r#"{separator}{{"kind":"Service","name":"s{n}","spec":{{"endpoints":[],"pad":"{}"}}}}"#, "x".repeat(pad))
+        format!(
+            r#"{separator}{{"kind":"Service","name":"s{n}","spec":{{"endpoints":[],"pad":"{}"}}}}"#,
+            "x".repeat(pad)
+        )
     };
     let given = Arc::new(AtomicUsize::new(0));
     let parts = (0..count).map(item).chain([end.to_owned()]);
-    let text = Made { parts, part: Cursor::new(String::new()), given: Arc::clone(&given) };
-    (Reading::by(move |batches| read_file("pipe", text, batches)), given)
+    let text = Made {
+        parts,
+        part: Cursor::new(String::new()),
+        given: Arc::clone(&given),
+    };
+    (
+        Reading::by(move |batches| read_file("pipe", text, batches)),
+        given,
+    )
 }
 
 /// Waits until nothing more is read.
@@ -127,7 +154,11 @@ async fn at_rest(given: &AtomicUsize) -> usize {
         assert!(Instant::now() < end, "it does not come to rest");
         sleep(Duration::from_millis(10)).await;
         let now = given.load(Ordering::Relaxed);
-        polls = if now == before && now > 0 { polls + 1 } else { 0 };
+        polls = if now == before && now > 0 {
+            polls + 1
+        } else {
+            0
+        };
         before = now;
     }
     before
@@ -146,7 +177,11 @@ async fn what_fits_into_one_transaction_is_one() {
     })
     .await;
     let spec = json!({"endpoints": [], "pad": ""});
-    let prune = ApplyArguments { prune: true, dry_run: true, ..arguments() };
+    let prune = ApplyArguments {
+        prune: true,
+        dry_run: true,
+        ..arguments()
+    };
     for (arguments, target, body) in [
         (
             arguments(),
@@ -160,14 +195,24 @@ async fn what_fits_into_one_transaction_is_one() {
             json!({"items": [{"kind": "Service", "name": "s0", "spec": spec}, {"kind": "Service", "name": "s1", "spec": spec}]}),
         ),
     ] {
-        let answer = send(&client(&[&address]), &arguments, file(2, 0, "]}").0).await.unwrap();
+        let answer = send(&client(&[&address]), &arguments, file(2, 0, "]}").0)
+            .await
+            .unwrap();
         assert_eq!(answer["revision"], 7);
         assert_eq!(calls.recv().await.unwrap(), (target.to_owned(), body));
     }
     let (limit, _) = file(TRANSACTION_OPERATIONS_MAX, 0, "]}");
-    send(&client(&[&address]), &arguments(), limit).await.unwrap();
+    send(&client(&[&address]), &arguments(), limit)
+        .await
+        .unwrap();
     let (target, body) = calls.recv().await.unwrap();
-    assert_eq!((target.as_str(), body["operations"].as_array().unwrap().len()), ("POST /v1/transactions", 10_000));
+    assert_eq!(
+        (
+            target.as_str(),
+            body["operations"].as_array().unwrap().len()
+        ),
+        ("POST /v1/transactions", 10_000)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -184,21 +229,38 @@ async fn a_larger_one_is_read_no_faster_than_it_is_taken() {
             gate.wait_for(|is_open| *is_open).await.unwrap();
             let body: Value = serde_json::from_slice(&whole(body).await?).unwrap();
             seen.send((target, body)).unwrap();
-            Some((StatusCode::OK, json!({"revision": 8, "results": [], "operations": {"put": COUNT, "delete": 0}})))
+            Some((
+                StatusCode::OK,
+                json!({"revision": 8, "results": [], "operations": {"put": COUNT, "delete": 0}}),
+            ))
         }
     })
     .await;
     let (reading, given) = file(COUNT, 600, "]}");
-    let arguments = ApplyArguments { prune: true, ..arguments() };
-    let applied = tokio::spawn(async move { send(&client(&["127.0.0.1:1", &address]), &arguments, reading).await });
+    let arguments = ApplyArguments {
+        prune: true,
+        ..arguments()
+    };
+    let applied = tokio::spawn(async move {
+        send(&client(&["127.0.0.1:1", &address]), &arguments, reading).await
+    });
     let ahead = at_rest(&given).await;
     assert!(ahead < AHEAD_BYTES_MAX, "{ahead} bytes were read");
     open.send(true).unwrap();
-    assert_eq!(timeout(DEADLINE, applied).await.unwrap().unwrap().unwrap()["operations"]["put"], COUNT);
+    assert_eq!(
+        timeout(DEADLINE, applied).await.unwrap().unwrap().unwrap()["operations"]["put"],
+        COUNT
+    );
     let (target, body) = calls.recv().await.unwrap();
     assert_eq!(target, "PUT /v1/config?prune=true");
     let items = body["items"].as_array().unwrap();
-    assert!(items.iter().enumerate().all(|(n, item)| item["name"] == format!("s{n}")) && items.len() == COUNT);
+    assert!(
+        items
+            .iter()
+            .enumerate()
+            .all(|(n, item)| item["name"] == format!("s{n}"))
+            && items.len() == COUNT
+    );
     assert!(given.load(Ordering::Relaxed) > 2 * AHEAD_BYTES_MAX);
 }
 
@@ -218,19 +280,31 @@ async fn a_bad_document_breaks_the_upload_off() {
             r#",{"kind":"Route"}]}"#,
             "pipe: document 1, /items/12000: `name` is missing\n  the upload was broken off, and nothing was applied",
         ),
-        (r#"],"kind":"x"}"#, "pipe: document 1: unknown field `kind` beside `items`\n  the upload was broken off"),
+        (
+            r#"],"kind":"x"}"#,
+            "pipe: document 1: unknown field `kind` beside `items`\n  the upload was broken off",
+        ),
         ("", "pipe: document 1: EOF while parsing a list"),
     ];
     for (end, expected) in ends {
-        let error = send(&client(&[&address]), &arguments(), file(12_000, 0, end).0).await.unwrap_err().to_string();
+        let error = send(&client(&[&address]), &arguments(), file(12_000, 0, end).0)
+            .await
+            .unwrap_err()
+            .to_string();
         assert!(error.starts_with(expected), "{error}");
-        assert_eq!(timeout(DEADLINE, calls.recv()).await.unwrap(), Some(None), "the body looks whole");
+        assert_eq!(
+            timeout(DEADLINE, calls.recv()).await.unwrap(),
+            Some(None),
+            "the body looks whole"
+        );
     }
 }
 
 #[tokio::test]
 async fn a_reader_that_dies_is_no_end_of_the_files() {
-    let address = serve(|_, body| async move { whole(body).await.map(|_| (StatusCode::OK, json!({}))) }).await;
+    let address =
+        serve(|_, body| async move { whole(body).await.map(|_| (StatusCode::OK, json!({}))) })
+            .await;
     let (parts, given) = (
         (0..60_000).map(|n| {
             assert!(n < 40_000, "this reader dies");
@@ -238,10 +312,20 @@ async fn a_reader_that_dies_is_no_end_of_the_files() {
         }),
         Arc::new(AtomicUsize::new(0)),
     );
-    let text = Made { parts, part: Cursor::new(String::new()), given };
+    let text = Made {
+        parts,
+        part: Cursor::new(String::new()),
+        given,
+    };
     let reading = Reading::by(move |batches| read_file("pipe", text, batches));
-    let error = send(&client(&[&address]), &arguments(), reading).await.unwrap_err().to_string();
-    assert_eq!(error, "the files were not read to their end\n  the upload was broken off, and nothing was applied");
+    let error = send(&client(&[&address]), &arguments(), reading)
+        .await
+        .unwrap_err()
+        .to_string();
+    assert_eq!(
+        error,
+        "the files were not read to their end\n  the upload was broken off, and nothing was applied"
+    );
 }
 
 #[tokio::test]
@@ -255,11 +339,18 @@ async fn a_refusal_ends_the_upload_and_is_told_in_the_words_of_the_files() {
     })
     .await;
     let (reading, given) = file(usize::MAX, 600, "");
-    let error = timeout(DEADLINE, send(&client(&[&address]), &arguments(), reading)).await.unwrap().unwrap_err().to_string();
-    let expected =
-        "The content is invalid (422)\n  pipe: document 1, /items/11000: /spec/pad: unknown field\n  nothing was applied";
+    let error = timeout(DEADLINE, send(&client(&[&address]), &arguments(), reading))
+        .await
+        .unwrap()
+        .unwrap_err()
+        .to_string();
+    let expected = "The content is invalid (422)\n  pipe: document 1, /items/11000: /spec/pad: unknown field\n  nothing was applied";
     // It may not have been read as far as that.
-    assert!(error == expected || error == expected.replace("pipe: document 1, /items/11000: ", "/items/11000"), "{error}");
+    assert!(
+        error == expected
+            || error == expected.replace("pipe: document 1, /items/11000: ", "/items/11000"),
+        "{error}"
+    );
     at_rest(&given).await;
 }
 
@@ -270,21 +361,40 @@ async fn an_upload_without_an_answer_may_have_been_applied() {
         None
     })
     .await;
-    let error = send(&client(&[&address]), &arguments(), file(12_000, 0, "]}").0).await.unwrap_err().to_string();
-    assert!(error.contains("it may have been applied anyway; the same command can be run again"), "{error}");
+    let error = send(&client(&[&address]), &arguments(), file(12_000, 0, "]}").0)
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("it may have been applied anyway; the same command can be run again"),
+        "{error}"
+    );
     let address = serve(|_, body| async move {
         whole(body).await?;
-        Some((StatusCode::GATEWAY_TIMEOUT, json!({"title": "Timed out", "detail": "d", "outcome": "unknown"})))
+        Some((
+            StatusCode::GATEWAY_TIMEOUT,
+            json!({"title": "Timed out", "detail": "d", "outcome": "unknown"}),
+        ))
     })
     .await;
-    let error = send(&client(&[&address]), &arguments(), file(12_000, 0, "]}").0).await.unwrap_err().to_string();
+    let error = send(&client(&[&address]), &arguments(), file(12_000, 0, "]}").0)
+        .await
+        .unwrap_err()
+        .to_string();
     let expected = "Timed out (504): d; the same command can be run again: what is so already is not changed\n  it may have";
     assert!(error.starts_with(expected), "{error}");
 }
 
 #[tokio::test]
 async fn nobody_there_is_told_before_anything_is_sent() {
-    let error = send(&client(&["127.0.0.1:1"]), &arguments(), file(12_000, 0, "]}").0).await.unwrap_err().to_string();
+    let error = send(
+        &client(&["127.0.0.1:1"]),
+        &arguments(),
+        file(12_000, 0, "]}").0,
+    )
+    .await
+    .unwrap_err()
+    .to_string();
     assert!(error.starts_with("no server responded:"), "{error}");
 }
 
@@ -297,7 +407,10 @@ fn rivals(count: usize, older: &str, younger: &str) -> Reading {
              '{year}-05-01T00:00:00Z'}}\nspec: {{hostnames: [a.com], parentRefs: [{{name: edge}}], rules: [{{backendRefs: [{{name: {name}}}]}}]}}\n---\n"
         )
     };
-    let text = (0..count).map(service).chain([route(younger, 2026), route(older, 2023)]).collect::<String>();
+    let text = (0..count)
+        .map(service)
+        .chain([route(younger, 2026), route(older, 2023)])
+        .collect::<String>();
     Reading::by(move |batches| read_file("dump.yaml", text.as_bytes(), batches))
 }
 
@@ -316,12 +429,23 @@ async fn the_route_that_is_older_in_kubernetes_must_get_the_requests() {
                     Some(name) if name.replace("%5F", "_").replace("%2D", "-") != stored => {
                         Some((StatusCode::NOT_FOUND, json!({"title": "Not found"})))
                     }
-                    _ => whole(body).await.map(|_| (StatusCode::OK, json!({"revision": 7}))),
+                    _ => whole(body)
+                        .await
+                        .map(|_| (StatusCode::OK, json!({"revision": 7}))),
                 }
             })
             .await;
-            let sent = send(&client(&[&address]), &arguments(), rivals(count, older, younger)).await;
-            let error = sent.map(|_| ()).map_err(|error| error.to_string()).err().unwrap_or_default();
+            let sent = send(
+                &client(&[&address]),
+                &arguments(),
+                rivals(count, older, younger),
+            )
+            .await;
+            let error = sent
+                .map(|_| ())
+                .map_err(|error| error.to_string())
+                .err()
+                .unwrap_or_default();
             if !is_refused {
                 assert_eq!(error, "", "{stored} {older} {younger}");
                 continue;
@@ -339,7 +463,11 @@ async fn the_route_that_is_older_in_kubernetes_must_get_the_requests() {
 
 #[tokio::test]
 async fn a_gateway_on_several_listeners_is_a_warning() {
-    for (listeners, is_told) in [(json!(["public", "private"]), true), (json!(["public"]), false), (json!(null), false)] {
+    for (listeners, is_told) in [
+        (json!(["public", "private"]), true),
+        (json!(["public"]), false),
+        (json!(null), false),
+    ] {
         let table = json!({"revision": 1, "listeners": listeners});
         let server = serve_all(move |target, _| {
             assert_eq!(target, "GET /v1/table");
@@ -347,26 +475,51 @@ async fn a_gateway_on_several_listeners_is_a_warning() {
             async move { Some((StatusCode::OK, table)) }
         })
         .await;
-        let warning = super::check::serves_everywhere(&client(&[&server]), "default/internal").await;
+        let warning =
+            super::check::serves_everywhere(&client(&[&server]), "default/internal").await;
         assert_eq!(warning.is_some(), is_told, "{warning:?}");
-        assert!(warning.is_none_or(|text| text.contains("(public, private); --gateway default/internal=LISTENER")));
+        assert!(warning.is_none_or(|text| {
+            text.contains("(public, private); --gateway default/internal=LISTENER")
+        }));
     }
 }
 
 #[tokio::test]
 async fn a_gateway_that_no_route_names_stops_a_prune() {
-    let address = serve(|_, body| async move { whole(body).await.map(|_| (StatusCode::OK, json!({"revision": 7}))) }).await;
+    let address = serve(|_, body| async move {
+        whole(body)
+            .await
+            .map(|_| (StatusCode::OK, json!({"revision": 7})))
+    })
+    .await;
     let reading = || {
-        let text =
-            "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: a}\nspec: {parentRefs: [{name: edge}]}";
+        let text = "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: a}\nspec: {parentRefs: [{name: edge}]}";
         Reading::by(move |batches| {
-            let gateway = |name: &str| GatewayArgument { namespace: None, name: name.to_owned(), listeners: Vec::new() };
+            let gateway = |name: &str| GatewayArgument {
+                namespace: None,
+                name: name.to_owned(),
+                listeners: Vec::new(),
+            };
             batches.with_files(|files| files.take_gateways(vec![gateway("edge"), gateway("egde")]));
             read_file("f.yaml", text.as_bytes(), batches)
         })
     };
-    assert!(send(&client(&[&address]), &arguments(), reading()).await.is_ok());
-    let prune = ApplyArguments { prune: true, ..arguments() };
-    let error = send(&client(&[&address]), &prune, reading()).await.unwrap_err().to_string();
-    assert!(error.contains("no route names egde; with --prune") && error.contains("nothing was applied"), "{error}");
+    assert!(
+        send(&client(&[&address]), &arguments(), reading())
+            .await
+            .is_ok()
+    );
+    let prune = ApplyArguments {
+        prune: true,
+        ..arguments()
+    };
+    let error = send(&client(&[&address]), &prune, reading())
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("no route names egde; with --prune")
+            && error.contains("nothing was applied"),
+        "{error}"
+    );
 }

@@ -188,7 +188,8 @@ pub enum ClusterCommand {
 }
 
 /// The ids of the options of [`Connection`].
-pub(super) const CONNECTION_OPTIONS: [&str; 6] = ["server", "token", "timeout", "ca", "cert", "key"];
+pub(super) const CONNECTION_OPTIONS: [&str; 6] =
+    ["server", "token", "timeout", "ca", "cert", "key"];
 
 /// Where to ask. Its options may stand before or after the command's name.
 #[derive(Debug, Clone, Args)]
@@ -331,13 +332,34 @@ pub struct Kind {
 
 /// All kinds.
 pub(in crate::ctl) const KINDS: [Kind; 7] = [
-    Kind { name: "Route", plural: "routes" },
-    Kind { name: "GRPCRoute", plural: "grpcroutes" },
-    Kind { name: "Service", plural: "services" },
-    Kind { name: "Certificate", plural: "certificates" },
-    Kind { name: "Discovery", plural: "discoveries" },
-    Kind { name: "Policy", plural: "policies" },
-    Kind { name: "Consumer", plural: "consumers" },
+    Kind {
+        name: "Route",
+        plural: "routes",
+    },
+    Kind {
+        name: "GRPCRoute",
+        plural: "grpcroutes",
+    },
+    Kind {
+        name: "Service",
+        plural: "services",
+    },
+    Kind {
+        name: "Certificate",
+        plural: "certificates",
+    },
+    Kind {
+        name: "Discovery",
+        plural: "discoveries",
+    },
+    Kind {
+        name: "Policy",
+        plural: "policies",
+    },
+    Kind {
+        name: "Consumer",
+        plural: "consumers",
+    },
 ];
 
 /// What `get` shows.
@@ -350,7 +372,13 @@ pub enum Kinds {
 }
 
 fn kinds(text: &str) -> Result<Kinds, String> {
-    if text.eq_ignore_ascii_case("all") { Ok(Kinds::All) } else { kind(text).map(Kinds::One).map_err(|error| error + "; or all") }
+    if text.eq_ignore_ascii_case("all") {
+        Ok(Kinds::All)
+    } else {
+        kind(text)
+            .map(Kinds::One)
+            .map_err(|error| error + "; or all")
+    }
 }
 
 /// Takes a kind as people write it: `Route`, `route`, `routes`.
@@ -359,14 +387,24 @@ pub(in crate::ctl) fn kind(text: &str) -> Result<Kind, String> {
     KINDS
         .into_iter()
         .find(|kind| lower == kind.plural || lower == kind.name.to_ascii_lowercase())
-        .ok_or_else(|| "expected Route, GRPCRoute, Service, Certificate, Discovery, Policy or Consumer".to_owned())
+        .ok_or_else(|| {
+            "expected Route, GRPCRoute, Service, Certificate, Discovery, Policy or Consumer"
+                .to_owned()
+        })
 }
 
 /// Takes a revision, or two with `..` between them.
 fn revisions(text: &str) -> Result<String, String> {
     let is_number = |text: &str| text.parse::<u64>().is_ok();
-    let is_known = text.split_once("..").map_or_else(|| is_number(text), |(from, to)| is_number(from) && is_number(to));
-    if is_known { Ok(text.to_owned()) } else { Err("expected a revision (7), or two (3..7)".to_owned()) }
+    let is_known = text.split_once("..").map_or_else(
+        || is_number(text),
+        |(from, to)| is_number(from) && is_number(to),
+    );
+    if is_known {
+        Ok(text.to_owned())
+    } else {
+        Err("expected a revision (7), or two (3..7)".to_owned())
+    }
 }
 
 fn header(text: &str) -> Result<(String, String), String> {
@@ -377,7 +415,11 @@ fn header(text: &str) -> Result<(String, String), String> {
 fn timeout(text: &str) -> Result<Duration, String> {
     let timeout = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     let allowed = Duration::from_millis(1)..=Duration::from_secs(30);
-    if allowed.contains(&timeout) { Ok(timeout) } else { Err("expected 1ms to 30s".to_owned()) }
+    if allowed.contains(&timeout) {
+        Ok(timeout)
+    } else {
+        Err("expected 1ms to 30s".to_owned())
+    }
 }
 
 #[cfg(test)]
@@ -392,10 +434,21 @@ mod tests {
         assert_eq!(kind("GRPCRoute").unwrap().plural, "grpcroutes");
         assert_eq!(kind("certificate").unwrap().plural, "certificates");
         assert!(kind("pod").is_err());
-        assert_eq!(header("X-Env: a:b").unwrap(), ("X-Env".to_owned(), "a:b".to_owned()));
+        assert_eq!(
+            header("X-Env: a:b").unwrap(),
+            ("X-Env".to_owned(), "a:b".to_owned())
+        );
         assert!(header("X-Env").is_err());
-        assert!(["7", "3..7", "7..3"].into_iter().all(|text| revisions(text).as_deref() == Ok(text)));
-        assert!(["", "x", "3..", "..7", "3...7", "-1"].into_iter().all(|text| revisions(text).is_err()));
+        assert!(
+            ["7", "3..7", "7..3"]
+                .into_iter()
+                .all(|text| revisions(text).as_deref() == Ok(text))
+        );
+        assert!(
+            ["", "x", "3..", "..7", "3...7", "-1"]
+                .into_iter()
+                .all(|text| revisions(text).is_err())
+        );
         assert!(timeout("31s").is_err() && timeout("250ms").is_ok());
     }
 }

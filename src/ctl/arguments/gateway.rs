@@ -34,8 +34,14 @@ impl fmt::Display for GatewayArgument {
 
 /// Reads the option's value.
 pub(super) fn gateway(text: &str) -> Result<GatewayArgument, String> {
-    let (gateway, listeners) = text.split_once('=').map_or((text, None), |(gateway, listeners)| (gateway, Some(listeners)));
-    let (namespace, name) = gateway.split_once('/').map_or((None, gateway), |(namespace, name)| (Some(namespace), name));
+    let (gateway, listeners) = text
+        .split_once('=')
+        .map_or((text, None), |(gateway, listeners)| {
+            (gateway, Some(listeners))
+        });
+    let (namespace, name) = gateway
+        .split_once('/')
+        .map_or((None, gateway), |(namespace, name)| (Some(namespace), name));
     if name.is_empty() || name.contains('/') || namespace == Some("") {
         return Err("expected NAME or NAMESPACE/NAME of a Gateway".to_owned());
     }
@@ -43,8 +49,16 @@ pub(super) fn gateway(text: &str) -> Result<GatewayArgument, String> {
         Ok(_) => Ok(text.to_owned()),
         Err(fault) => Err(format!("{text:?} is no listener's name: {fault}")),
     };
-    let listeners = listeners.into_iter().flat_map(|listeners| listeners.split(',')).map(listener).collect::<Result<_, _>>()?;
-    Ok(GatewayArgument { namespace: namespace.map(str::to_owned), name: name.to_owned(), listeners })
+    let listeners = listeners
+        .into_iter()
+        .flat_map(|listeners| listeners.split(','))
+        .map(listener)
+        .collect::<Result<_, _>>()?;
+    Ok(GatewayArgument {
+        namespace: namespace.map(str::to_owned),
+        name: name.to_owned(),
+        listeners,
+    })
 }
 
 #[cfg(test)]
@@ -53,16 +67,23 @@ mod tests {
 
     #[test]
     fn gateways_as_they_are_typed() {
-        let read = |text: &str| gateway(text).map(|read| (read.to_string(), read.listeners.join(" ")));
+        let read =
+            |text: &str| gateway(text).map(|read| (read.to_string(), read.listeners.join(" ")));
         for (text, name, listeners) in [
             ("edge", "edge", ""),
             ("infra/edge", "infra/edge", ""),
             ("edge=a", "edge", "a"),
             ("infra/edge=a,b", "infra/edge", "a b"),
         ] {
-            assert_eq!(read(text), Ok((name.to_owned(), listeners.to_owned())), "{text}");
+            assert_eq!(
+                read(text),
+                Ok((name.to_owned(), listeners.to_owned())),
+                "{text}"
+            );
         }
-        for text in ["", "=a", "/edge", "infra/", "a/b/c", "edge=", "edge=a,", "edge=-a"] {
+        for text in [
+            "", "=a", "/edge", "infra/", "a/b/c", "edge=", "edge=a,", "edge=-a",
+        ] {
             assert!(read(text).is_err(), "{text}");
         }
     }

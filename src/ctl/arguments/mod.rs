@@ -17,8 +17,8 @@ pub use self::certs::CertsCommand;
 pub(super) use self::certs::{CA_DAYS, CERTIFICATE_DAYS, CertsArguments};
 use self::client::CONNECTION_OPTIONS;
 pub(super) use self::client::{
-    ApplyArguments, CertificateCommand, ClusterCommand, DiffArguments, KINDS, Kind, Kinds, Output, RouteArguments, RouteCommand,
-    kind,
+    ApplyArguments, CertificateCommand, ClusterCommand, DiffArguments, KINDS, Kind, Kinds, Output,
+    RouteArguments, RouteCommand, kind,
 };
 pub use self::client::{ClientCommand, Connection, ConsumerCommand, EndpointCommand};
 pub(super) use self::gateway::GatewayArgument;
@@ -55,11 +55,13 @@ impl Arguments {
         // Known to local commands only for a clear refusal.
         let hidden = || options.iter().map(|option| option.clone().hide(true));
         // `certificate set` has a --cert and a --key of its own.
-        let renamed = options.iter().filter_map(|option| match option.get_long()? {
-            "cert" => Some(option.clone().long("client-cert")),
-            "key" => Some(option.clone().long("client-key")),
-            _ => None,
-        });
+        let renamed = options
+            .iter()
+            .filter_map(|option| match option.get_long()? {
+                "cert" => Some(option.clone().long("client-cert")),
+                "key" => Some(option.clone().long("client-key")),
+                _ => None,
+            });
         command.mut_subcommands(|command| match command.get_name() {
             "certificate" => command.args(renamed.clone()),
             name if ClientCommand::has_subcommand(name) => command,
@@ -67,15 +69,26 @@ impl Arguments {
         })
     }
 
-    fn read(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Arguments, clap::Error> {
+    fn read(
+        words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+    ) -> Result<Arguments, clap::Error> {
         let mut command = Arguments::definition();
-        let matches = command.try_get_matches_from_mut(words).map_err(without_secrets)?;
-        let arguments = Arguments::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
-        if let Some(name) = matches.subcommand_name().filter(|name| !ClientCommand::has_subcommand(name))
-            && let Some(option) = CONNECTION_OPTIONS.iter().find(|id| matches.value_source(id) == Some(ValueSource::CommandLine))
+        let matches = command
+            .try_get_matches_from_mut(words)
+            .map_err(without_secrets)?;
+        let arguments =
+            Arguments::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
+        if let Some(name) = matches
+            .subcommand_name()
+            .filter(|name| !ClientCommand::has_subcommand(name))
+            && let Some(option) = CONNECTION_OPTIONS
+                .iter()
+                .find(|id| matches.value_source(id) == Some(ValueSource::CommandLine))
         {
             // From the environment it is meant for other calls, and harmless.
-            let message = format!("--{option} cannot be used with `{name}`, which does not connect to a node");
+            let message = format!(
+                "--{option} cannot be used with `{name}`, which does not connect to a node"
+            );
             return Err(command.error(ErrorKind::ArgumentConflict, message));
         }
         Ok(arguments)
@@ -89,7 +102,9 @@ fn without_secrets(mut error: clap::Error) -> clap::Error {
         ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
         _ => ContextKind::InvalidValue,
     };
-    let could_be_secret = |word: &str| word.len() >= 20 || (word.len() >= 12 && word.contains(|c: char| c.is_ascii_digit()));
+    let could_be_secret = |word: &str| {
+        word.len() >= 20 || (word.len() >= 12 && word.contains(|c: char| c.is_ascii_digit()))
+    };
     if matches!(error.get(context), Some(ContextValue::String(word)) if could_be_secret(word)) {
         error.insert(context, ContextValue::String(HIDDEN.to_owned()));
         // Tips repeat the word.
@@ -153,7 +168,13 @@ pub struct CheckArguments {
     #[arg(value_name = "FILE", required_unless_present = "flagged")]
     pub files: Vec<PathBuf>,
     /// The same, named as for `apply` and `serve`
-    #[arg(long = "file", short = 'f', alias = "config", short_alias = 'c', hide = true)]
+    #[arg(
+        long = "file",
+        short = 'f',
+        alias = "config",
+        short_alias = 'c',
+        hide = true
+    )]
     pub flagged: Vec<PathBuf>,
     /// The Kubernetes Gateway whose routes count, as for `apply`
     #[arg(long = "gateway", value_name = "[NAMESPACE/]NAME[=LISTENER,...]", value_parser = gateway::gateway)]
@@ -180,7 +201,11 @@ pub struct NodeArguments {
 impl NodeArguments {
     /// The flags as the configuration takes them.
     pub fn overrides(&self) -> Overrides {
-        Overrides { node_id: self.node_id, data_dir: self.data_dir.clone(), ..Overrides::default() }
+        Overrides {
+            node_id: self.node_id,
+            data_dir: self.data_dir.clone(),
+            ..Overrides::default()
+        }
     }
 }
 
@@ -282,21 +307,32 @@ mod tests {
     }
 
     fn read(line: &str) -> Result<Arguments, String> {
-        Arguments::read(std::iter::once("raftgate").chain(line.split_whitespace())).map_err(|error| error.to_string())
+        Arguments::read(std::iter::once("raftgate").chain(line.split_whitespace()))
+            .map_err(|error| error.to_string())
     }
 
     #[test]
     fn variables_of_the_command_line_are_no_keys_of_a_node() {
         fn variables(command: &clap::Command, found: &mut Vec<String>) {
-            let of_arguments = command.get_arguments().filter_map(|argument| argument.get_env());
+            let of_arguments = command
+                .get_arguments()
+                .filter_map(|argument| argument.get_env());
             found.extend(of_arguments.map(|name| name.to_string_lossy().into_owned()));
-            command.get_subcommands().for_each(|command| variables(command, found));
+            command
+                .get_subcommands()
+                .for_each(|command| variables(command, found));
         }
         let mut found = Vec::new();
         variables(&Arguments::command(), &mut found);
-        assert!(found.iter().any(|name| name == "RAFTGATE_SERVER") && found.iter().any(|name| name == "RAFTGATE_CONFIG"));
+        assert!(
+            found.iter().any(|name| name == "RAFTGATE_SERVER")
+                && found.iter().any(|name| name == "RAFTGATE_CONFIG")
+        );
         for name in found {
-            assert!(!crate::config::gives_key(&name, "x"), "{name} would be an unknown key of the configuration");
+            assert!(
+                !crate::config::gives_key(&name, "x"),
+                "{name} would be an unknown key of the configuration"
+            );
         }
     }
 
@@ -310,37 +346,92 @@ mod tests {
             "--timeout 7s --token t route -s a:1,b:2 set x --to y",
         ];
         for line in lines {
-            let Connection { server, token, timeout, .. } =
-                read(line).unwrap_or_else(|error| panic!("{line}: {error}")).connection;
+            let Connection {
+                server,
+                token,
+                timeout,
+                ..
+            } = read(line)
+                .unwrap_or_else(|error| panic!("{line}: {error}"))
+                .connection;
             assert_eq!(server, ["a:1", "b:2"], "{line}");
-            assert_eq!((token.as_deref(), timeout), (Some("t"), Duration::from_secs(7)), "{line}");
+            assert_eq!(
+                (token.as_deref(), timeout),
+                (Some("t"), Duration::from_secs(7)),
+                "{line}"
+            );
         }
-        assert_eq!(read("--server a:1 get routes --server b:1").unwrap().connection.server, ["b:1"], "the nearer one counts");
+        assert_eq!(
+            read("--server a:1 get routes --server b:1")
+                .unwrap()
+                .connection
+                .server,
+            ["b:1"],
+            "the nearer one counts"
+        );
     }
 
     #[test]
     fn a_certificate_to_set_is_not_the_clients_own() {
-        for (before, after, own) in [("", "", None), ("--cert own", "", Some("own")), ("", "--client-cert own", Some("own"))] {
-            let Arguments { command, connection } =
-                read(&format!("{before} certificate set a --cert c --key k {after}")).unwrap();
-            let Command::Client(ClientCommand::Certificate(CertificateCommand::Set { chain, .. })) = command else { panic!() };
-            assert_eq!((chain, connection.cert), ("c".into(), own.map(PathBuf::from)));
+        for (before, after, own) in [
+            ("", "", None),
+            ("--cert own", "", Some("own")),
+            ("", "--client-cert own", Some("own")),
+        ] {
+            let Arguments {
+                command,
+                connection,
+            } = read(&format!(
+                "{before} certificate set a --cert c --key k {after}"
+            ))
+            .unwrap();
+            let Command::Client(ClientCommand::Certificate(CertificateCommand::Set {
+                chain, ..
+            })) = command
+            else {
+                panic!()
+            };
+            assert_eq!(
+                (chain, connection.cert),
+                ("c".into(), own.map(PathBuf::from))
+            );
         }
     }
 
     #[test]
     fn commands_that_ask_nobody_refuse_to_be_told_whom() {
-        for command in
-            ["serve", "init", "check f", "demo", "recover", "restore f", "secrets new-key f", "certs ca", "completions bash"]
-        {
+        for command in [
+            "serve",
+            "init",
+            "check f",
+            "demo",
+            "recover",
+            "restore f",
+            "secrets new-key f",
+            "certs ca",
+            "completions bash",
+        ] {
             assert!(read(command).is_ok(), "{command}");
             let help = read(&format!("{command} --help")).unwrap_err();
-            assert!(help.contains("Usage") && !help.contains("--server") && !help.contains("--token"), "{help}");
-            for option in ["--server a:1", "--token t", "--timeout 1s", "--ca f", "--cert f", "--key f"] {
+            assert!(
+                help.contains("Usage") && !help.contains("--server") && !help.contains("--token"),
+                "{help}"
+            );
+            for option in [
+                "--server a:1",
+                "--token t",
+                "--timeout 1s",
+                "--ca f",
+                "--cert f",
+                "--key f",
+            ] {
                 for line in [format!("{option} {command}"), format!("{command} {option}")] {
                     let error = read(&line).unwrap_err();
                     let name = option.split(' ').next().unwrap();
-                    assert!(error.contains(name) && error.contains("does not connect to a node"), "{line}: {error}");
+                    assert!(
+                        error.contains(name) && error.contains("does not connect to a node"),
+                        "{line}: {error}"
+                    );
                 }
             }
         }

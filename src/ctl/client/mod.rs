@@ -53,17 +53,25 @@ pub(super) enum CallError {
 }
 
 fn after_upload(is_sent: bool) -> String {
-    if is_sent { format!("it may have been applied anyway; {AGAIN}") } else { BROKEN_OFF.to_owned() }
+    if is_sent {
+        format!("it may have been applied anyway; {AGAIN}")
+    } else {
+        BROKEN_OFF.to_owned()
+    }
 }
 
 /// What came of an upload that did not get to its end.
 pub(super) const BROKEN_OFF: &str = "the upload was broken off, and nothing was applied";
 
 /// What to do about an upload that may have been applied.
-pub(super) const AGAIN: &str = "the same command can be run again: what is so already is not changed";
+pub(super) const AGAIN: &str =
+    "the same command can be run again: what is so already is not changed";
 
 fn lines(reasons: &[String]) -> String {
-    reasons.iter().map(|reason| format!("\n  {reason}")).collect()
+    reasons
+        .iter()
+        .map(|reason| format!("\n  {reason}"))
+        .collect()
 }
 
 /// A refusal, as RFC 9457 has it.
@@ -84,11 +92,18 @@ impl Problem {
     }
 
     fn read(status: StatusCode, body: &Value) -> Problem {
-        let text = |value: &Value, key: &str| value.get(key).and_then(Value::as_str).map(str::to_owned);
-        let fault = |error: &Value| (text(error, "path").unwrap_or_default(), text(error, "message").unwrap_or_default());
+        let text =
+            |value: &Value, key: &str| value.get(key).and_then(Value::as_str).map(str::to_owned);
+        let fault = |error: &Value| {
+            (
+                text(error, "path").unwrap_or_default(),
+                text(error, "message").unwrap_or_default(),
+            )
+        };
         Problem {
             status: status.as_u16(),
-            title: text(body, "title").unwrap_or_else(|| status.canonical_reason().unwrap_or("refused").to_owned()),
+            title: text(body, "title")
+                .unwrap_or_else(|| status.canonical_reason().unwrap_or("refused").to_owned()),
             detail: text(body, "detail").unwrap_or_default(),
             errors: body
                 .get("errors")
@@ -104,9 +119,16 @@ impl std::fmt::Display for Problem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} ({})", self.title, self.status)?;
         // A node's detail says the first fault as well.
-        let is_said_below = self.errors.first().is_some_and(|(_, message)| self.detail.contains(message.as_str()));
+        let is_said_below = self
+            .errors
+            .first()
+            .is_some_and(|(_, message)| self.detail.contains(message.as_str()));
         if !self.detail.is_empty() && !is_said_below {
-            write!(f, ": {}", self.detail.replace("?consistency=local", "`get --local`"))?;
+            write!(
+                f,
+                ": {}",
+                self.detail.replace("?consistency=local", "`get --local`")
+            )?;
         }
         for (path, message) in &self.errors {
             match path.as_str() {
@@ -143,11 +165,20 @@ struct Call<'a> {
 
 impl<'a> Call<'a> {
     fn new(method: &'a Method, path: &'a str, body: Option<Bytes>) -> Call<'a> {
-        Call { method, path, body, key: None, longer: Duration::ZERO }
+        Call {
+            method,
+            path,
+            body,
+            key: None,
+            longer: Duration::ZERO,
+        }
     }
 
     fn keyed(self) -> Call<'a> {
-        Call { key: Some(Uuid::new_v4().to_string()), ..self }
+        Call {
+            key: Some(Uuid::new_v4().to_string()),
+            ..self
+        }
     }
 }
 
@@ -168,8 +199,17 @@ impl Client {
             .redirect(reqwest::redirect::Policy::none())
             .build()?;
         let is_secured = connection.ca.is_some() || connection.cert.is_some();
-        let servers = connection.server.iter().map(|server| base(server, is_secured)).collect();
-        Ok(Client { http, servers, token: connection.token.clone(), timeout: connection.timeout })
+        let servers = connection
+            .server
+            .iter()
+            .map(|server| base(server, is_secured))
+            .collect();
+        Ok(Client {
+            http,
+            servers,
+            token: connection.token.clone(),
+            timeout: connection.timeout,
+        })
     }
 
     /// `GET` of a path and query.
@@ -179,12 +219,19 @@ impl Client {
 
     /// A `POST` that only asks.
     pub(super) async fn ask(&self, path: &str, body: &Value) -> Result<Value, CallError> {
-        self.call(&Call::new(&Method::POST, path, Some(json(body)))).await
+        self.call(&Call::new(&Method::POST, path, Some(json(body))))
+            .await
     }
 
     /// A write, applied once however often it has to be sent.
-    pub(super) async fn write(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, CallError> {
-        self.call(&Call::new(&method, path, body.map(json)).keyed()).await
+    pub(super) async fn write(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, CallError> {
+        self.call(&Call::new(&method, path, body.map(json)).keyed())
+            .await
     }
 
     /// A write whose JSON text is there already. `longer` is what the node may take beyond its deadline.
@@ -195,11 +242,20 @@ impl Client {
         body: String,
         longer: Duration,
     ) -> Result<Value, CallError> {
-        self.call(&Call { longer, ..Call::new(&method, path, Some(body.into())).keyed() }).await
+        self.call(&Call {
+            longer,
+            ..Call::new(&method, path, Some(body.into())).keyed()
+        })
+        .await
     }
 
     /// A change of the cluster's members: sent again it finds what it wants done already.
-    pub(super) async fn change(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, CallError> {
+    pub(super) async fn change(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, CallError> {
         self.call(&Call::new(&method, path, body.map(json))).await
     }
 
@@ -214,7 +270,9 @@ impl Client {
             match self.attempt(server, call).await? {
                 Attempt::Answered(body) => return Ok((server, body)),
                 // It did nothing, and never will again.
-                Attempt::Refused(problem) if problem.is_of_removed_node() && self.servers.len() > 1 => {
+                Attempt::Refused(problem)
+                    if problem.is_of_removed_node() && self.servers.len() > 1 =>
+                {
                     unreachable.push(format!("{server}: {problem}"))
                 }
                 Attempt::Refused(problem) => return Err(CallError::Refused(problem)),
@@ -227,12 +285,16 @@ impl Client {
     async fn attempt(&self, server: &str, call: &Call<'_>) -> Result<Attempt, CallError> {
         // The node answers by its own deadline; the rest is the way there and back.
         let time_max = self.timeout + call.longer + Duration::from_secs(2);
-        let mut request = self.request(call.method, server, call.path, self.timeout).timeout(time_max);
+        let mut request = self
+            .request(call.method, server, call.path, self.timeout)
+            .timeout(time_max);
         if let Some(key) = &call.key {
             request = request.header("idempotency-key", key);
         }
         if let Some(body) = &call.body {
-            request = request.header(CONTENT_TYPE, "application/json").body(body.clone());
+            request = request
+                .header(CONTENT_TYPE, "application/json")
+                .body(body.clone());
         }
         let received = match request.send().await {
             Ok(response) => receive(response).await,
@@ -240,11 +302,20 @@ impl Client {
         };
         match received {
             Ok((status, bytes)) => Attempt::of(server, status, bytes),
-            Err(error) => Ok(Attempt::Unreachable(format!("{server}: {}", innermost(&error)))),
+            Err(error) => Ok(Attempt::Unreachable(format!(
+                "{server}: {}",
+                innermost(&error)
+            ))),
         }
     }
 
-    fn request(&self, method: &Method, server: &str, path: &str, timeout: Duration) -> RequestBuilder {
+    fn request(
+        &self,
+        method: &Method,
+        server: &str,
+        path: &str,
+        timeout: Duration,
+    ) -> RequestBuilder {
         let request = self.http.request(method.clone(), format!("{server}{path}"));
         let request = request.header("raftgate-timeout", format!("{}ms", timeout.as_millis()));
         match &self.token {
@@ -257,12 +328,19 @@ impl Client {
 impl Attempt {
     /// What the answer of `server` is.
     fn of(server: &str, status: StatusCode, bytes: Option<Vec<u8>>) -> Result<Attempt, CallError> {
-        let strange = |message: String| CallError::NotAnAnswer { server: server.to_owned(), message };
-        let Some(bytes) = bytes else { return Err(strange(format!("a response over {ANSWER_BYTES_MAX} bytes"))) };
+        let strange = |message: String| CallError::NotAnAnswer {
+            server: server.to_owned(),
+            message,
+        };
+        let Some(bytes) = bytes else {
+            return Err(strange(format!("a response over {ANSWER_BYTES_MAX} bytes")));
+        };
         match serde_json::from_slice(&bytes) {
             Ok(body) if status.is_success() => Ok(Attempt::Answered(body)),
             Ok(body) => Ok(Attempt::Refused(Problem::read(status, &body))),
-            Err(_) => Err(strange(format!("{status} without JSON; is this an admin address?"))),
+            Err(_) => Err(strange(format!(
+                "{status} without JSON; is this an admin address?"
+            ))),
         }
     }
 }
@@ -272,7 +350,9 @@ fn json(value: &Value) -> Bytes {
 }
 
 /// The status and the body, unless it is too long.
-async fn receive(mut response: reqwest::Response) -> Result<(StatusCode, Option<Vec<u8>>), reqwest::Error> {
+async fn receive(
+    mut response: reqwest::Response,
+) -> Result<(StatusCode, Option<Vec<u8>>), reqwest::Error> {
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {
         body.extend_from_slice(&chunk);
@@ -285,19 +365,33 @@ async fn receive(mut response: reqwest::Response) -> Result<(StatusCode, Option<
 
 /// Calls of HTTP, and of HTTPS with what the caller brings.
 pub(super) fn builder(files: &ClientFiles) -> anyhow::Result<reqwest::ClientBuilder> {
-    let config = client_config(files).map_err(|error| anyhow::anyhow!("--{}: {error}", error.key))?;
-    Ok(reqwest::Client::builder().tls_backend_preconfigured(config).no_proxy())
+    let config =
+        client_config(files).map_err(|error| anyhow::anyhow!("--{}: {error}", error.key))?;
+    Ok(reqwest::Client::builder()
+        .tls_backend_preconfigured(config)
+        .no_proxy())
 }
 
 fn files(connection: &Connection) -> anyhow::Result<ClientFiles> {
     let identity = match (&connection.cert, &connection.key) {
         (Some(cert), Some(key)) => Some((cert.clone(), key.clone())),
         (None, None) => None,
-        (Some(_), None) => anyhow::bail!("--cert needs the certificate's key: --key FILE (or RAFTGATE_KEY)"),
-        (None, Some(_)) => anyhow::bail!("--key needs the certificate: --cert FILE (or RAFTGATE_CERT)"),
+        (Some(_), None) => {
+            anyhow::bail!("--cert needs the certificate's key: --key FILE (or RAFTGATE_KEY)")
+        }
+        (None, Some(_)) => {
+            anyhow::bail!("--key needs the certificate: --cert FILE (or RAFTGATE_CERT)")
+        }
     };
-    let system = connection.server.iter().any(|server| base(server, identity.is_some()).starts_with("https:"));
-    Ok(ClientFiles { ca: connection.ca.clone(), system, identity })
+    let system = connection
+        .server
+        .iter()
+        .any(|server| base(server, identity.is_some()).starts_with("https:"));
+    Ok(ClientFiles {
+        ca: connection.ca.clone(),
+        system,
+        identity,
+    })
 }
 
 /// The base URL of a server given as `host:port` or as a URL. Whoever brings a CA or a certificate means TLS.
@@ -315,15 +409,22 @@ fn innermost(error: &reqwest::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     loop {
         // A library's error stands inside of one of input and output, which does not give it as its source.
-        let inside = cause.downcast_ref::<std::io::Error>().and_then(|error| error.get_ref());
-        let next = inside.map(|inside| inside as &dyn std::error::Error).or_else(|| cause.source());
+        let inside = cause
+            .downcast_ref::<std::io::Error>()
+            .and_then(|error| error.get_ref());
+        let next = inside
+            .map(|inside| inside as &dyn std::error::Error)
+            .or_else(|| cause.source());
         match next {
             Some(next) => cause = next,
             None => break,
         }
     }
-    let is_no_http = cause.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse);
-    let secured = is_no_http.then_some("the server did not return HTTP; if the node has `admin.tls`, use https://");
+    let is_no_http = cause
+        .downcast_ref::<hyper::Error>()
+        .is_some_and(hyper::Error::is_parse);
+    let secured = is_no_http
+        .then_some("the server did not return HTTP; if the node has `admin.tls`, use https://");
     match advice(cause).or(secured) {
         Some(advice) => format!("{cause}; {advice}"),
         None => cause.to_string(),
@@ -340,7 +441,14 @@ mod tests {
 
     fn connection(server: Vec<String>) -> Connection {
         let (ca, cert, key) = (None, None, None);
-        Connection { server, token: Some("secret".to_owned()), ca, cert, key, timeout: Duration::from_secs(1) }
+        Connection {
+            server,
+            token: Some("secret".to_owned()),
+            ca,
+            cert,
+            key,
+            timeout: Duration::from_secs(1),
+        }
     }
 
     /// Takes one request and gives `answer`, or hangs up without one. Gives what it read.
@@ -366,11 +474,17 @@ mod tests {
 
     fn http(status: &str, body: &Value) -> String {
         let body = body.to_string();
-        format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}", body.len())
+        format!(
+            "HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
+            body.len()
+        )
     }
 
     fn key_of(request: &str) -> &str {
-        request.lines().find_map(|line| line.strip_prefix("idempotency-key: ")).unwrap()
+        request
+            .lines()
+            .find_map(|line| line.strip_prefix("idempotency-key: "))
+            .unwrap()
     }
 
     #[tokio::test]
@@ -380,13 +494,23 @@ mod tests {
         let (first, first_address) = listen().await;
         let (second, second_address) = listen().await;
         let first = tokio::spawn(serve_once(first, None));
-        let second = tokio::spawn(serve_once(second, Some(http("200 OK", &json!({"revision": 7})))));
+        let second = tokio::spawn(serve_once(
+            second,
+            Some(http("200 OK", &json!({"revision": 7}))),
+        ));
         let client = Client::new(&connection(vec![closed, first_address, second_address])).unwrap();
-        let answer = client.write(Method::PUT, "/v1/routes/a", Some(&json!({"a": 1}))).await.unwrap();
+        let answer = client
+            .write(Method::PUT, "/v1/routes/a", Some(&json!({"a": 1})))
+            .await
+            .unwrap();
         assert_eq!(answer["revision"], 7);
         let (first, second) = (first.await.unwrap(), second.await.unwrap());
         assert_eq!(key_of(&first), key_of(&second));
-        assert!(second.contains("authorization: Bearer secret") && second.contains("raftgate-timeout: 1000ms"), "{second}");
+        assert!(
+            second.contains("authorization: Bearer secret")
+                && second.contains("raftgate-timeout: 1000ms"),
+            "{second}"
+        );
     }
 
     #[tokio::test]
@@ -394,9 +518,15 @@ mod tests {
         let (listener, address) = listen().await;
         let problem = json!({"title": "The content is invalid", "status": 422, "detail": "d", "outcome": "notApplied",
             "errors": [{"path": "/rules/0/matchs", "message": "unknown field"}]});
-        let server = tokio::spawn(serve_once(listener, Some(http("422 Unprocessable Content", &problem))));
+        let server = tokio::spawn(serve_once(
+            listener,
+            Some(http("422 Unprocessable Content", &problem)),
+        ));
         let client = Client::new(&connection(vec![address, "127.0.0.1:1".to_owned()])).unwrap();
-        let error = client.write(Method::PUT, "/v1/routes/a", Some(&json!({"a": 1}))).await.unwrap_err();
+        let error = client
+            .write(Method::PUT, "/v1/routes/a", Some(&json!({"a": 1})))
+            .await
+            .unwrap_err();
         server.await.unwrap();
         let expected = "The content is invalid (422): d\n  /rules/0/matchs: unknown field\n  nothing was applied";
         assert_eq!(error.to_string(), expected);
@@ -407,19 +537,42 @@ mod tests {
         let problem = json!({"title": "The content is invalid", "detail": "/spec: \"a\" is unknown (and 1 more)",
             "errors": [{"path": "/spec", "message": "\"a\" is unknown"}, {"path": "", "message": "too long"}]});
         let problem = Problem::read(StatusCode::UNPROCESSABLE_ENTITY, &problem);
-        assert_eq!(problem.to_string(), "The content is invalid (422)\n  /spec: \"a\" is unknown\n  too long");
+        assert_eq!(
+            problem.to_string(),
+            "The content is invalid (422)\n  /spec: \"a\" is unknown\n  too long"
+        );
     }
 
     #[test]
     fn whoever_brings_a_ca_or_a_certificate_means_tls() {
-        let cases = [("h:1", false, "http://h:1"), ("h:1", true, "https://h:1"), ("http://h:1/", true, "http://h:1")];
+        let cases = [
+            ("h:1", false, "http://h:1"),
+            ("h:1", true, "https://h:1"),
+            ("http://h:1/", true, "http://h:1"),
+        ];
         for (server, is_secured, expected) in cases {
             assert_eq!(base(server, is_secured), expected, "{server}");
         }
-        let half = Connection { cert: Some("c.pem".into()), ..connection(vec!["h:1".to_owned()]) };
-        assert!(Client::new(&half).unwrap_err().to_string().contains("--cert needs the certificate's key"));
-        let missing = Connection { ca: Some("/nowhere/ca.pem".into()), ..connection(vec!["h:1".to_owned()]) };
-        assert!(Client::new(&missing).unwrap_err().to_string().contains("--ca: file /nowhere/ca.pem: cannot be read"));
+        let half = Connection {
+            cert: Some("c.pem".into()),
+            ..connection(vec!["h:1".to_owned()])
+        };
+        assert!(
+            Client::new(&half)
+                .unwrap_err()
+                .to_string()
+                .contains("--cert needs the certificate's key")
+        );
+        let missing = Connection {
+            ca: Some("/nowhere/ca.pem".into()),
+            ..connection(vec!["h:1".to_owned()])
+        };
+        assert!(
+            Client::new(&missing)
+                .unwrap_err()
+                .to_string()
+                .contains("--ca: file /nowhere/ca.pem: cannot be read")
+        );
     }
 
     #[tokio::test]
@@ -429,18 +582,31 @@ mod tests {
             let (mut socket, _) = listener.accept().await.unwrap();
             // An alert of TLS, to a request that is no handshake.
             assert!(socket.read(&mut [0; 1024]).await.unwrap() > 0);
-            socket.write_all(b"\x15\x03\x03\x00\x02\x02\x2f").await.unwrap();
+            socket
+                .write_all(b"\x15\x03\x03\x00\x02\x02\x2f")
+                .await
+                .unwrap();
             let _ = socket.read_to_end(&mut Vec::new()).await;
         });
         let client = Client::new(&connection(vec![address])).unwrap();
         let error = client.get("/v1/cluster").await.unwrap_err().to_string();
-        assert!(error.contains("if the node has `admin.tls`, use https://"), "{error}");
+        assert!(
+            error.contains("if the node has `admin.tls`, use https://"),
+            "{error}"
+        );
     }
 
     #[tokio::test]
     async fn nobody_there_names_every_server() {
-        let client = Client::new(&connection(vec!["127.0.0.1:1".to_owned(), "http://127.0.0.1:2/".to_owned()])).unwrap();
+        let client = Client::new(&connection(vec![
+            "127.0.0.1:1".to_owned(),
+            "http://127.0.0.1:2/".to_owned(),
+        ]))
+        .unwrap();
         let error = client.get("/v1/cluster").await.unwrap_err().to_string();
-        assert!(error.contains("http://127.0.0.1:1: ") && error.contains("http://127.0.0.1:2: "), "{error}");
+        assert!(
+            error.contains("http://127.0.0.1:1: ") && error.contains("http://127.0.0.1:2: "),
+            "{error}"
+        );
     }
 }

@@ -42,8 +42,14 @@ impl Progress {
     fn deadline(self) -> Option<(Instant, &'static str)> {
         match self {
             Progress::Waiting => None,
-            Progress::Sending(since) => Some((since + STALL_TIME_MAX, "took nothing more of the body for a minute")),
-            Progress::Sent(since) => Some((since + ANSWER_TIME_MAX, "did not respond within ten minutes")),
+            Progress::Sending(since) => Some((
+                since + STALL_TIME_MAX,
+                "took nothing more of the body for a minute",
+            )),
+            Progress::Sent(since) => Some((
+                since + ANSWER_TIME_MAX,
+                "did not respond within ten minutes",
+            )),
         }
     }
 }
@@ -51,7 +57,9 @@ impl Progress {
 impl Client {
     /// The first server that answers.
     pub(in crate::ctl) async fn choose(&self) -> Result<String, CallError> {
-        let (server, _) = self.first_answer(&Call::new(&Method::GET, "/v1/cluster", None)).await?;
+        let (server, _) = self
+            .first_answer(&Call::new(&Method::GET, "/v1/cluster", None))
+            .await?;
         Ok(server.to_owned())
     }
 
@@ -89,17 +97,24 @@ fn reported(
     pieces: impl Stream<Item = Option<Bytes>> + Send + 'static,
     report: watch::Sender<Progress>,
 ) -> impl Stream<Item = Result<Bytes, BrokenOff>> + Send + 'static {
-    stream::unfold((Box::pin(pieces), report), |(mut pieces, report)| async move {
-        if report.is_closed() {
-            // The answer came before the end of the body.
-            return Some((Err(BrokenOff), (pieces, report)));
-        }
-        report.send_replace(Progress::Waiting);
-        let piece = pieces.next().await;
-        let now = Instant::now();
-        report.send_replace(if piece.is_some() { Progress::Sending(now) } else { Progress::Sent(now) });
-        Some((piece?.ok_or(BrokenOff), (pieces, report)))
-    })
+    stream::unfold(
+        (Box::pin(pieces), report),
+        |(mut pieces, report)| async move {
+            if report.is_closed() {
+                // The answer came before the end of the body.
+                return Some((Err(BrokenOff), (pieces, report)));
+            }
+            report.send_replace(Progress::Waiting);
+            let piece = pieces.next().await;
+            let now = Instant::now();
+            report.send_replace(if piece.is_some() {
+                Progress::Sending(now)
+            } else {
+                Progress::Sent(now)
+            });
+            Some((piece?.ok_or(BrokenOff), (pieces, report)))
+        },
+    )
 }
 
 #[derive(Debug, Error)]
@@ -135,7 +150,9 @@ mod tests {
     async fn given_up_after(progress: Progress) -> Option<(u64, &'static str)> {
         let (_report, seen) = watch::channel(progress);
         let begin = Instant::now();
-        let message = tokio::time::timeout(Duration::from_secs(24 * 3600), stalled(seen)).await.ok()?;
+        let message = tokio::time::timeout(Duration::from_secs(24 * 3600), stalled(seen))
+            .await
+            .ok()?;
         Some((begin.elapsed().as_secs(), message))
     }
 
@@ -144,9 +161,15 @@ mod tests {
         let now = Instant::now();
         assert_eq!(given_up_after(Progress::Waiting).await, None);
         let now = now.max(Instant::now());
-        assert_eq!(given_up_after(Progress::Sending(now)).await, Some((60, "took nothing more of the body for a minute")));
+        assert_eq!(
+            given_up_after(Progress::Sending(now)).await,
+            Some((60, "took nothing more of the body for a minute"))
+        );
         let now = now.max(Instant::now());
-        assert_eq!(given_up_after(Progress::Sent(now)).await, Some((600, "did not respond within ten minutes")));
+        assert_eq!(
+            given_up_after(Progress::Sent(now)).await,
+            Some((600, "did not respond within ten minutes"))
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -160,6 +183,9 @@ mod tests {
             }
         };
         let (message, ()) = tokio::join!(stalled(seen), pieces);
-        assert_eq!((begin.elapsed().as_secs(), message), (560, "took nothing more of the body for a minute"));
+        assert_eq!(
+            (begin.elapsed().as_secs(), message),
+            (560, "took nothing more of the body for a minute")
+        );
     }
 }

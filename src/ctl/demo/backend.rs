@@ -36,7 +36,10 @@ impl Backend {
         let address = listener.local_addr()?;
         let mut tasks = JoinSet::new();
         tasks.spawn(accept(listener));
-        Ok(Backend { address, _tasks: tasks })
+        Ok(Backend {
+            address,
+            _tasks: tasks,
+        })
     }
 }
 
@@ -45,21 +48,33 @@ async fn accept(listener: TcpListener) {
     let mut connections = JoinSet::new();
     while let Ok(permit) = Arc::clone(&room).acquire_owned().await {
         while connections.try_join_next().is_some() {}
-        let Ok((stream, _)) = listener.accept().await else { continue };
+        let Ok((stream, _)) = listener.accept().await else {
+            continue;
+        };
         connections.spawn(async move {
             let mut server = http1::Builder::new();
-            server.timer(TokioTimer::new()).header_read_timeout(Duration::from_secs(60));
+            server
+                .timer(TokioTimer::new())
+                .header_read_timeout(Duration::from_secs(60));
             // A client that breaks off is its own affair.
-            let _ = server.serve_connection(TokioIo::new(stream), service_fn(echo)).await;
+            let _ = server
+                .serve_connection(TokioIo::new(stream), service_fn(echo))
+                .await;
             drop(permit);
         });
     }
 }
 
 async fn echo(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
-    let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
+    let host = request
+        .headers()
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok());
     let body = json!({"backend": "echo", "method": request.method().as_str(), "path": request.uri().path(), "host": host});
     let mut response = Response::new(Full::new(Bytes::from(format!("{body}\n"))));
-    response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static("application/json"));
+    response.headers_mut().insert(
+        header::CONTENT_TYPE,
+        header::HeaderValue::from_static("application/json"),
+    );
     Ok(response)
 }

@@ -56,8 +56,12 @@ fn sweep(parent: &Path) -> io::Result<()> {
         if !entry.file_name().to_string_lossy().starts_with(PREFIX) {
             continue;
         }
-        let Ok(directory) = open(&entry.path()) else { continue };
-        let is_own = directory.metadata().is_ok_and(|metadata| metadata.uid() == geteuid().as_raw());
+        let Ok(directory) = open(&entry.path()) else {
+            continue;
+        };
+        let is_own = directory
+            .metadata()
+            .is_ok_and(|metadata| metadata.uid() == geteuid().as_raw());
         if is_own && directory.try_lock().is_ok() {
             let _ = fs::remove_dir_all(entry.path());
         }
@@ -68,7 +72,10 @@ fn sweep(parent: &Path) -> io::Result<()> {
 /// Opens a directory; a link to one is refused.
 fn open(path: &Path) -> io::Result<File> {
     let flags = (OFlags::DIRECTORY | OFlags::NOFOLLOW).bits();
-    OpenOptions::new().read(true).custom_flags(flags.cast_signed()).open(path)
+    OpenOptions::new()
+        .read(true)
+        .custom_flags(flags.cast_signed())
+        .open(path)
 }
 
 #[cfg(test)]
@@ -95,7 +102,14 @@ mod tests {
 
         let next = Directory::make(parent.path()).unwrap();
         assert!(!killed.exists());
-        for path in [alive.path(), next.path(), &link, &linked.join("node1.toml"), &foreign.join("node1.toml"), &file] {
+        for path in [
+            alive.path(),
+            next.path(),
+            &link,
+            &linked.join("node1.toml"),
+            &foreign.join("node1.toml"),
+            &file,
+        ] {
             assert!(path.exists(), "{path:?}");
         }
         let gone = [alive.path().to_owned(), next.path().to_owned()];

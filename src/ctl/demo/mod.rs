@@ -47,11 +47,20 @@ pub(super) async fn run(arguments: &DemoArguments) -> anyhow::Result<bool> {
     outcome
 }
 
-async fn show(arguments: &DemoArguments, screen: &Screen, nodes: &mut Nodes, backend: &Backend) -> anyhow::Result<bool> {
+async fn show(
+    arguments: &DemoArguments,
+    screen: &Screen,
+    nodes: &mut Nodes,
+    backend: &Backend,
+) -> anyhow::Result<bool> {
     let started = Instant::now();
     nodes.start_all().await?;
     nodes.wait_for_leader(started + START_DEADLINE).await?;
-    screen.say(format!("{} three nodes formed a cluster in {} ms", styled(GOOD, "ready:"), started.elapsed().as_millis()));
+    screen.say(format!(
+        "{} three nodes formed a cluster in {} ms",
+        styled(GOOD, "ready:"),
+        started.elapsed().as_millis()
+    ));
     print_nodes(screen, nodes, backend);
     let holds = proof::run(screen, nodes, backend).await?;
     if arguments.once {
@@ -71,32 +80,56 @@ fn print_nodes(screen: &Screen, nodes: &Nodes, backend: &Backend) {
             styled(DIM, format!("pid {}", node.pid()))
         ));
     }
-    screen.say(format!("  {}  http://{}", styled(STRONG, "backend"), backend.address));
+    screen.say(format!(
+        "  {}  http://{}",
+        styled(STRONG, "backend"),
+        backend.address
+    ));
 }
 
 fn print_hints(screen: &Screen, nodes: &Nodes) {
     // As it was called: nobody has to put it on the path first.
-    let program = std::env::args().next().unwrap_or_else(|| "raftgate".to_owned());
+    let program = std::env::args()
+        .next()
+        .unwrap_or_else(|| "raftgate".to_owned());
     let [first, second, third] = [nodes.node(0), nodes.node(1), nodes.node(2)];
     screen.say(format!("\n{}", styled(STRONG, "Try, in another terminal:")));
     let hints = [
         (
             "one change, sent to node 2 ...",
-            format!("{program} route set hello --server {} --path /hello --to echo --wait", second.admin),
+            format!(
+                "{program} route set hello --server {} --path /hello --to echo --wait",
+                second.admin
+            ),
         ),
-        ("... is served by all", format!("curl -i http://{}/hello", third.proxy)),
+        (
+            "... is served by all",
+            format!("curl -i http://{}/hello", third.proxy),
+        ),
         (
             "which rule handles a request, and why others do not match",
-            format!("{program} explain http://any.host/hello --server {}", first.admin),
+            format!(
+                "{program} explain http://any.host/hello --server {}",
+                first.admin
+            ),
         ),
         (
             "who leads, who serves what",
-            format!("{program} cluster status --server {},{},{}", first.admin, second.admin, third.admin),
+            format!(
+                "{program} cluster status --server {},{},{}",
+                first.admin, second.admin, third.admin
+            ),
         ),
-        ("kill a node: the others go on, and it comes back after 5 s", format!("kill -9 {}", first.pid())),
+        (
+            "kill a node: the others go on, and it comes back after 5 s",
+            format!("kill -9 {}", first.pid()),
+        ),
     ];
     for (what, command) in hints {
-        screen.say(format!("  {}\n    {command}", styled(DIM, format!("# {what}"))));
+        screen.say(format!(
+            "  {}\n    {command}",
+            styled(DIM, format!("# {what}"))
+        ));
     }
     screen.say(format!(
         "\n  data and logs: {}\n  {} stops everything and removes them",
@@ -110,17 +143,26 @@ async fn watch(screen: &Screen, nodes: &mut Nodes) -> anyhow::Result<()> {
     loop {
         let (index, status) = nodes.wait_for_death().await?;
         let id = nodes.node(index).id;
-        screen.say(format!("\n{} node {id} ended ({status}); the others go on. It starts again in 5 s", styled(WARN, "down:")));
+        screen.say(format!(
+            "\n{} node {id} ended ({status}); the others go on. It starts again in 5 s",
+            styled(WARN, "down:")
+        ));
         sleep(RESTART_AFTER).await;
         let started = Instant::now();
         nodes.start(index).await?;
-        match nodes.wait_until_caught_up(index, started + START_DEADLINE).await {
+        match nodes
+            .wait_until_caught_up(index, started + START_DEADLINE)
+            .await
+        {
             Ok(revision) => {
                 let (took, pid) = (started.elapsed().as_millis(), nodes.node(index).pid());
                 let up = styled(GOOD, "up:");
                 screen.say(format!("{up} node {id} serves revision {revision} again, {took} ms after its start (pid {pid})"));
             }
-            Err(error) => screen.say(format!("{} node {id} did not catch up: {error:#}", styled(BAD, "failed:"))),
+            Err(error) => screen.say(format!(
+                "{} node {id} did not catch up: {error:#}",
+                styled(BAD, "failed:")
+            )),
         }
     }
 }

@@ -49,7 +49,14 @@ impl Node {
     pub(super) fn client(&self) -> anyhow::Result<Client> {
         let server = vec![self.admin.to_string()];
         let (token, ca, cert, key) = (None, None, None, None);
-        let connection = Connection { server, token, ca, cert, key, timeout: Duration::from_secs(10) };
+        let connection = Connection {
+            server,
+            token,
+            ca,
+            cert,
+            key,
+            timeout: Duration::from_secs(10),
+        };
         Client::new(&connection)
     }
 }
@@ -71,11 +78,24 @@ impl Nodes {
             let id = index as u64 + 1;
             let config = dir.path().join(format!("node{id}.toml"));
             let log = dir.path().join(format!("node{id}.log"));
-            nodes.push(Node { id, proxy: proxies[index], admin: admins[index], peer: peers[index], config, log, child: None });
+            nodes.push(Node {
+                id,
+                proxy: proxies[index],
+                admin: admins[index],
+                peer: peers[index],
+                config,
+                log,
+                child: None,
+            });
         }
-        let members = nodes.iter().map(|node| format!("{} = \"{}\"", node.id, node.peer)).collect::<Vec<_>>().join(", ");
+        let members = nodes
+            .iter()
+            .map(|node| format!("{} = \"{}\"", node.id, node.peer))
+            .collect::<Vec<_>>()
+            .join(", ");
         for node in &nodes {
-            fs::write(&node.config, configuration(node, dir.path(), &members)).context("a configuration file")?;
+            fs::write(&node.config, configuration(node, dir.path(), &members))
+                .context("a configuration file")?;
         }
         Ok(Nodes { nodes, dir })
     }
@@ -103,16 +123,35 @@ impl Nodes {
     /// Starts one. Its log goes to a file beside its data.
     pub(super) async fn start(&mut self, index: usize) -> anyhow::Result<()> {
         let node = &mut self.nodes[index];
-        let log = fs::OpenOptions::new().create(true).append(true).open(&node.log).context("a log file")?;
+        let log = fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(&node.log)
+            .context("a log file")?;
         let mut command = Command::new(env::current_exe().context("the path of this program")?);
-        for (name, _) in env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("RAFTGATE_")) {
+        for (name, _) in
+            env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("RAFTGATE_"))
+        {
             command.env_remove(name);
         }
         // In a process group of its own, so that Ctrl-C reaches the demo alone, which then stops the nodes in order. The pipe at its
         // standard input closes with this process, however that ends, and the node stops with it.
-        command.arg("serve").arg("--stop-with-stdin").arg("--config").arg(&node.config);
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).process_group(0).kill_on_drop(true);
-        node.child = Some(command.spawn().with_context(|| format!("starting node {}", node.id))?);
+        command
+            .arg("serve")
+            .arg("--stop-with-stdin")
+            .arg("--config")
+            .arg(&node.config);
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(log)
+            .process_group(0)
+            .kill_on_drop(true);
+        node.child = Some(
+            command
+                .spawn()
+                .with_context(|| format!("starting node {}", node.id))?,
+        );
         Ok(())
     }
 
@@ -122,12 +161,17 @@ impl Nodes {
             let client = self.nodes[index].client()?;
             loop {
                 self.check_running(index)?;
-                let is_ready = client.get("/readyz").await.is_ok() && client.get("/readyz/control").await.is_ok();
+                let is_ready = client.get("/readyz").await.is_ok()
+                    && client.get("/readyz/control").await.is_ok();
                 if is_ready {
                     break;
                 }
                 if Instant::now() >= deadline {
-                    bail!("node {} is not ready in time{}", self.nodes[index].id, self.log_tail(index));
+                    bail!(
+                        "node {} is not ready in time{}",
+                        self.nodes[index].id,
+                        self.log_tail(index)
+                    );
                 }
                 sleep(LOOK_INTERVAL).await;
             }
@@ -136,11 +180,19 @@ impl Nodes {
     }
 
     /// Waits until a node serves the revision that the others stood at when this began. Gives what it serves.
-    pub(super) async fn wait_until_caught_up(&mut self, index: usize, deadline: Instant) -> anyhow::Result<u64> {
+    pub(super) async fn wait_until_caught_up(
+        &mut self,
+        index: usize,
+        deadline: Instant,
+    ) -> anyhow::Result<u64> {
         let mut wanted = 0;
         for other in (0..COUNT).filter(|other| *other != index) {
             // One that is down as well knows nothing to wait for.
-            let table = self.nodes[other].client()?.get("/v1/table").await.unwrap_or(Value::Null);
+            let table = self.nodes[other]
+                .client()?
+                .get("/v1/table")
+                .await
+                .unwrap_or(Value::Null);
             wanted = wanted.max(revision_of(&table));
         }
         let client = self.nodes[index].client()?;
@@ -163,7 +215,9 @@ impl Nodes {
     pub(super) async fn wait_for_death(&mut self) -> io::Result<(usize, ExitStatus)> {
         loop {
             for (index, node) in self.nodes.iter_mut().enumerate() {
-                let Some(child) = &mut node.child else { continue };
+                let Some(child) = &mut node.child else {
+                    continue;
+                };
                 if let Some(status) = child.try_wait()? {
                     node.child = None;
                     return Ok((index, status));
@@ -184,7 +238,13 @@ impl Nodes {
         }
         let deadline = Instant::now() + STOP_DEADLINE;
         for mut child in self.nodes.iter_mut().filter_map(|node| node.child.take()) {
-            if timeout(deadline.saturating_duration_since(Instant::now()), child.wait()).await.is_err() {
+            if timeout(
+                deadline.saturating_duration_since(Instant::now()),
+                child.wait(),
+            )
+            .await
+            .is_err()
+            {
                 let _ = child.kill().await;
             }
         }
@@ -192,12 +252,21 @@ impl Nodes {
 
     fn check_running(&mut self, index: usize) -> anyhow::Result<()> {
         let node = &mut self.nodes[index];
-        let ended = node.child.as_mut().map(Child::try_wait).transpose()?.flatten();
+        let ended = node
+            .child
+            .as_mut()
+            .map(Child::try_wait)
+            .transpose()?
+            .flatten();
         match ended {
             None => Ok(()),
             Some(status) => {
                 node.child = None;
-                bail!("node {} ended at its start ({status}){}", self.nodes[index].id, self.log_tail(index))
+                bail!(
+                    "node {} ended at its start ({status}){}",
+                    self.nodes[index].id,
+                    self.log_tail(index)
+                )
             }
         }
     }
@@ -206,7 +275,11 @@ impl Nodes {
         let text = fs::read_to_string(&self.nodes[index].log).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
         let tail = &lines[lines.len().saturating_sub(8)..];
-        if tail.is_empty() { String::new() } else { format!("; the end of its log:\n{}", tail.join("\n")) }
+        if tail.is_empty() {
+            String::new()
+        } else {
+            format!("; the end of its log:\n{}", tail.join("\n"))
+        }
     }
 }
 
@@ -215,7 +288,13 @@ fn revision_of(table: &Value) -> u64 {
 }
 
 fn configuration(node: &Node, dir: &Path, members: &str) -> String {
-    let Node { id, proxy, admin, peer, .. } = node;
+    let Node {
+        id,
+        proxy,
+        admin,
+        peer,
+        ..
+    } = node;
     // A JSON string is a TOML string too.
     let data = json!(dir.join(format!("node{id}")).to_string_lossy());
     format!(
@@ -227,14 +306,22 @@ fn configuration(node: &Node, dir: &Path, members: &str) -> String {
 /// Addresses for peers, admin and proxies: the well-known ports where they are all free, others where not.
 fn addresses() -> io::Result<[Vec<SocketAddr>; 3]> {
     let loopback = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let wished: Vec<SocketAddr> = [7081, 9081, 8081].into_iter().flat_map(|first| (first..first + 3).map(loopback)).collect();
+    let wished: Vec<SocketAddr> = [7081, 9081, 8081]
+        .into_iter()
+        .flat_map(|first| (first..first + 3).map(loopback))
+        .collect();
     let held: io::Result<Vec<TcpListener>> = wished.iter().map(TcpListener::bind).collect();
     let found: Vec<SocketAddr> = match held {
         Ok(_) => wished,
         Err(_) => {
             // All are held until the last is found, so that none is found twice.
-            let held: Vec<TcpListener> = wished.iter().map(|_| TcpListener::bind(loopback(0))).collect::<io::Result<_>>()?;
-            held.iter().map(TcpListener::local_addr).collect::<io::Result<_>>()?
+            let held: Vec<TcpListener> = wished
+                .iter()
+                .map(|_| TcpListener::bind(loopback(0)))
+                .collect::<io::Result<_>>()?;
+            held.iter()
+                .map(TcpListener::local_addr)
+                .collect::<io::Result<_>>()?
         }
     };
     let group = |index: usize| found[index * COUNT..(index + 1) * COUNT].to_vec();
@@ -249,13 +336,19 @@ mod tests {
     #[tokio::test]
     async fn the_files_are_good_configurations_with_distinct_addresses_and_go_away() {
         let nodes = Nodes::prepare().await.unwrap();
-        let mut addresses: Vec<_> = nodes.iter().flat_map(|node| [node.proxy, node.admin, node.peer]).collect();
+        let mut addresses: Vec<_> = nodes
+            .iter()
+            .flat_map(|node| [node.proxy, node.admin, node.peer])
+            .collect();
         addresses.sort();
         addresses.dedup();
         assert_eq!(addresses.len(), 9);
         for node in nodes.iter() {
             let config = NodeConfig::load(Some(&node.config), Overrides::default()).unwrap();
-            assert_eq!((config.node_id, config.admin.address), (Some(node.id), node.admin));
+            assert_eq!(
+                (config.node_id, config.admin.address),
+                (Some(node.id), node.admin)
+            );
             assert_eq!(config.cluster.initial_members.len(), 3);
         }
         let dir = nodes.dir().to_owned();

@@ -17,13 +17,23 @@ pub(super) struct Screen {
 impl Screen {
     pub(super) fn open() -> io::Result<Screen> {
         let is_coloured = AutoStream::choice(&io::stdout()) != ColorChoice::Never;
-        Ok(Screen { lines: Background::start(io::stdout())?, is_coloured })
+        Ok(Screen {
+            lines: Background::start(io::stdout())?,
+            is_coloured,
+        })
     }
 
     /// Prints a line, or several.
     pub(super) fn say(&self, text: impl std::fmt::Display) {
         let text = format!("{text}\n");
-        self.lines.push(if self.is_coloured { text } else { strip_str(&text).to_string() }.into_bytes());
+        self.lines.push(
+            if self.is_coloured {
+                text
+            } else {
+                strip_str(&text).to_string()
+            }
+            .into_bytes(),
+        );
     }
 }
 

@@ -14,7 +14,10 @@ pub(super) struct Signals {
 impl Signals {
     /// From here on neither ends the process by itself.
     pub(super) fn install() -> io::Result<Signals> {
-        Ok(Signals { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
+        Ok(Signals {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+        })
     }
 
     /// Done at the first one.

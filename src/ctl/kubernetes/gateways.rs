@@ -61,10 +61,16 @@ impl Gateways {
             let is_same = |taken: &&mut Taken| taken.argument.to_string() == argument.to_string();
             match taken.iter_mut().find(is_same) {
                 Some(taken) => taken.argument.listeners.extend(argument.listeners),
-                None => taken.push(Taken { argument, met: None }),
+                None => taken.push(Taken {
+                    argument,
+                    met: None,
+                }),
             }
         }
-        Gateways { taken, ..Gateways::default() }
+        Gateways {
+            taken,
+            ..Gateways::default()
+        }
     }
 
     /// Whether `--gateway` says which routes are taken.
@@ -79,7 +85,10 @@ impl Gateways {
 
     /// The options that say which routes are taken, each behind a space.
     pub(super) fn options(&self) -> String {
-        self.taken.iter().map(|taken| format!(" {}", taken.argument.option())).collect()
+        self.taken
+            .iter()
+            .map(|taken| format!(" {}", taken.argument.option()))
+            .collect()
     }
 
     /// The Gateway whose routes serve on all listeners without anybody having said so.
@@ -89,14 +98,24 @@ impl Gateways {
 
     /// Those of `--gateway` that no route named.
     pub(super) fn not_met(&self) -> impl Iterator<Item = &GatewayArgument> {
-        self.taken.iter().filter(|taken| taken.met.is_none()).map(|taken| &taken.argument)
+        self.taken
+            .iter()
+            .filter(|taken| taken.met.is_none())
+            .map(|taken| &taken.argument)
     }
 
     /// Where a route serves that `gateway` is a parent of, by its listener `section`. `place` is the place of the parent.
     /// Errors: the Gateway, or the listener, may be another one of the same name.
-    pub(super) fn bind(&mut self, gateway: Gateway, section: Option<String>, place: &str) -> Result<Binding, String> {
+    pub(super) fn bind(
+        &mut self,
+        gateway: Gateway,
+        section: Option<String>,
+        place: &str,
+    ) -> Result<Binding, String> {
         if !self.are_named() {
-            let (only, first) = self.only.get_or_insert_with(|| (gateway.clone(), place.to_owned()));
+            let (only, first) = self
+                .only
+                .get_or_insert_with(|| (gateway.clone(), place.to_owned()));
             if *only != gateway {
                 return Err(format!(
                     "Gateway {gateway}, and Gateway {only} at {first}: here the routes of both would serve on the same listeners. Say which \
@@ -111,10 +130,14 @@ impl Gateways {
                 }
             });
         }
-        let Some(argument) = self.find(&gateway)? else { return Ok(Binding::Nowhere) };
+        let Some(argument) = self.find(&gateway)? else {
+            return Ok(Binding::Nowhere);
+        };
         match section {
             // A section that is one of the listeners means that one.
-            Some(section) if argument.listeners.contains(&section) => Ok(Binding::Listeners(vec![section])),
+            Some(section) if argument.listeners.contains(&section) => {
+                Ok(Binding::Listeners(vec![section]))
+            }
             _ if !argument.listeners.is_empty() => Ok(Binding::Listeners(argument.listeners)),
             None => Ok(Binding::All),
             Some(section) => self.own_section(gateway, section),
@@ -128,8 +151,14 @@ impl Gateways {
         };
         let position = [Some(gateway.namespace.as_str()), None]
             .into_iter()
-            .find_map(|namespace| self.taken.iter().position(|taken| is_meant(taken, namespace)));
-        let Some(taken) = position.and_then(|position| self.taken.get_mut(position)) else { return Ok(None) };
+            .find_map(|namespace| {
+                self.taken
+                    .iter()
+                    .position(|taken| is_meant(taken, namespace))
+            });
+        let Some(taken) = position.and_then(|position| self.taken.get_mut(position)) else {
+            return Ok(None);
+        };
         let met = taken.met.get_or_insert_with(|| gateway.clone());
         if met != gateway {
             return Err(format!(
@@ -142,9 +171,18 @@ impl Gateways {
 
     /// The listener that has the name of a Gateway's section. Sections of one name in two Gateways are two.
     fn own_section(&mut self, gateway: Gateway, section: String) -> Result<Binding, String> {
-        let is_of_other = |taken: &&Taken| taken.met.as_ref() != Some(&gateway) && taken.argument.listeners.contains(&section);
-        let other = self.taken.iter().find(is_of_other).map(|taken| taken.argument.to_string());
-        let owner = self.sections.entry(section.clone()).or_insert_with(|| gateway.clone());
+        let is_of_other = |taken: &&Taken| {
+            taken.met.as_ref() != Some(&gateway) && taken.argument.listeners.contains(&section)
+        };
+        let other = self
+            .taken
+            .iter()
+            .find(is_of_other)
+            .map(|taken| taken.argument.to_string());
+        let owner = self
+            .sections
+            .entry(section.clone())
+            .or_insert_with(|| gateway.clone());
         match other.or_else(|| (*owner != gateway).then(|| owner.to_string())) {
             Some(other) => Err(format!(
                 "listener {section:?} of Gateway {gateway}, and Gateway {other} has one of that name too: `--gateway {gateway}=LISTENER,...` \

@@ -32,8 +32,11 @@ type Fields = Map<String, Value>;
 const GROUP: &str = "gateway.networking.k8s.io";
 
 /// Version and kind of the documents that are taken, and the kind that they become.
-const TAKEN: [(&str, &str, &str); 3] =
-    [("v1", "HTTPRoute", "Route"), ("v1beta1", "HTTPRoute", "Route"), ("v1", "GRPCRoute", "GRPCRoute")];
+const TAKEN: [(&str, &str, &str); 3] = [
+    ("v1", "HTTPRoute", "Route"),
+    ("v1beta1", "HTTPRoute", "Route"),
+    ("v1", "GRPCRoute", "GRPCRoute"),
+];
 
 /// Kinds of the group that say nothing of where requests go here.
 const LEFT_OUT: [&str; 3] = ["Gateway", "GatewayClass", "ReferenceGrant"];
@@ -94,18 +97,27 @@ pub(super) fn is_document(fields: &Fields) -> bool {
 
 impl Kubernetes {
     /// Kind, name and spec that the document at `place` comes to; `None`: it is left out. Errors: what is wrong, with its JSON pointer.
-    pub(super) fn resource(&mut self, place: &str, mut fields: Fields) -> Result<Option<(String, String, Value)>, String> {
+    pub(super) fn resource(
+        &mut self,
+        place: &str,
+        mut fields: Fields,
+    ) -> Result<Option<(String, String, Value)>, String> {
         drop_nulls_of(&mut fields);
         let foreign = other_gateway(&fields);
         let version = text(&mut fields, "", "apiVersion")?.unwrap_or_default();
         let kind = text(&mut fields, "", "kind")?.ok_or("/kind is missing")?;
         let (group, number) = version.split_once('/').unwrap_or(("", &version));
-        let taken = TAKEN.iter().find(|(known, of, _)| (group, *known, *of) == (GROUP, number, kind.as_str()));
+        let taken = TAKEN
+            .iter()
+            .find(|(known, of, _)| (group, *known, *of) == (GROUP, number, kind.as_str()));
         let Some((_, kind_there, served)) = taken else {
             let is_list = kind == "List" || kind.ends_with("Route");
             if !is_list && (group != GROUP || LEFT_OUT.contains(&kind.as_str())) {
                 match foreign {
-                    Some(message) => self.note(kind.clone(), format!("{place}: {kind} was skipped: {message}")),
+                    Some(message) => self.note(
+                        kind.clone(),
+                        format!("{place}: {kind} was skipped: {message}"),
+                    ),
                     None => self.leave_out(place, &kind),
                 }
                 return Ok(None);
@@ -119,10 +131,18 @@ impl Kubernetes {
         };
         let mut metadata = object(&mut fields, "", "metadata")?.ok_or("/metadata is missing")?;
         let name = text(&mut metadata, "/metadata", "name")?.ok_or("/metadata/name is missing")?;
-        let namespace = text(&mut metadata, "/metadata", "namespace")?.unwrap_or_else(|| NAMESPACE_DEFAULT.to_owned());
+        let namespace = text(&mut metadata, "/metadata", "namespace")?
+            .unwrap_or_else(|| NAMESPACE_DEFAULT.to_owned());
         let who = format!("{kind} {namespace}/{name}");
-        let mut reading = Reading { met: self, place: format!("{place} ({who})"), namespace };
-        let Some((name, spec)) = reading.route(&name, &metadata, fields).map_err(|fault| format!("{who}: {fault}"))? else {
+        let mut reading = Reading {
+            met: self,
+            place: format!("{place} ({who})"),
+            namespace,
+        };
+        let Some((name, spec)) = reading
+            .route(&name, &metadata, fields)
+            .map_err(|fault| format!("{who}: {fault}"))?
+        else {
             self.others_count += 1;
             return Ok(None);
         };
@@ -165,16 +185,29 @@ impl Kubernetes {
 
     /// Notes a document of a kind that has no meaning here.
     fn leave_out(&mut self, place: &str, kind: &str) {
-        let hint = if kind == "Service" { ": give its endpoints as a Service of this gateway" } else { "" };
-        let text = format!("{place}: Kubernetes kind {kind} is not used here and was skipped{hint}");
+        let hint = if kind == "Service" {
+            ": give its endpoints as a Service of this gateway"
+        } else {
+            ""
+        };
+        let text =
+            format!("{place}: Kubernetes kind {kind} is not used here and was skipped{hint}");
         self.note(kind.to_owned(), text);
     }
 
     /// Notes a thing once, with how often it was met.
     fn note(&mut self, field: String, text: String) {
-        match self.ignored.iter_mut().find(|ignored| ignored.field == field) {
+        match self
+            .ignored
+            .iter_mut()
+            .find(|ignored| ignored.field == field)
+        {
             Some(ignored) => ignored.more += 1,
-            None => self.ignored.push(Ignored { field, text, more: 0 }),
+            None => self.ignored.push(Ignored {
+                field,
+                text,
+                more: 0,
+            }),
         }
     }
 
@@ -190,8 +223,14 @@ impl Kubernetes {
 
 impl Reading<'_> {
     /// Name and spec of a route; `None`: it is of another Gateway.
-    fn route(&mut self, name: &str, metadata: &Fields, mut fields: Fields) -> Result<Option<(String, Value)>, String> {
-        let name = resource_name(&self.namespace, name).map_err(|fault| format!("/metadata: {fault}"))?;
+    fn route(
+        &mut self,
+        name: &str,
+        metadata: &Fields,
+        mut fields: Fields,
+    ) -> Result<Option<(String, Value)>, String> {
+        let name =
+            resource_name(&self.namespace, name).map_err(|fault| format!("/metadata: {fault}"))?;
         for field in metadata.keys() {
             let path = format!("/metadata/{field}");
             if !METADATA.contains(&field.as_str()) {
@@ -209,7 +248,10 @@ impl Reading<'_> {
             return Err(format!("/{unknown}: unknown field"));
         }
         if spec.remove("useDefaultGateways").is_some() {
-            self.ignore("/spec/useDefaultGateways", "every route is one of this gateway");
+            self.ignore(
+                "/spec/useDefaultGateways",
+                "every route is one of this gateway",
+            );
         }
         if !self.parents(&mut spec)? {
             return Ok(None);
@@ -224,7 +266,8 @@ impl Reading<'_> {
 
     fn rule(&mut self, rule: &mut Fields, path: &str) -> Result<(), String> {
         self.filters(rule, path)?;
-        for (backend, path) in objects(rule.get_mut("backendRefs"), &format!("{path}/backendRefs")) {
+        for (backend, path) in objects(rule.get_mut("backendRefs"), &format!("{path}/backendRefs"))
+        {
             self.backend(backend, &path)?;
             self.filters(backend, &path)?;
         }
@@ -233,7 +276,9 @@ impl Reading<'_> {
 
     fn filters(&mut self, owner: &mut Fields, path: &str) -> Result<(), String> {
         for (filter, path) in objects(owner.get_mut("filters"), &format!("{path}/filters")) {
-            if let Some(Value::Object(backend)) = filter.get_mut("requestMirror").and_then(|mirror| mirror.get_mut("backendRef"))
+            if let Some(Value::Object(backend)) = filter
+                .get_mut("requestMirror")
+                .and_then(|mirror| mirror.get_mut("backendRef"))
             {
                 self.backend(backend, &format!("{path}/requestMirror/backendRef"))?;
             }
@@ -248,7 +293,10 @@ impl Reading<'_> {
 
     /// Manifests set `Connection` and `Upgrade` for WebSockets, as nginx needs it.
     fn drop_connection_headers(&mut self, modifier: &mut Fields, path: &str) {
-        for (list, headers) in modifier.iter_mut().filter_map(|(list, headers)| Some((list, headers.as_array_mut()?))) {
+        for (list, headers) in modifier
+            .iter_mut()
+            .filter_map(|(list, headers)| Some((list, headers.as_array_mut()?)))
+        {
             headers.retain(|header| {
                 let name = header.get("name").unwrap_or(header).as_str().unwrap_or_default();
                 let is_own = ["connection", "upgrade"].iter().any(|own| name.eq_ignore_ascii_case(own));
@@ -268,7 +316,9 @@ impl Reading<'_> {
         for (field, served) in [("group", ""), ("kind", "Service")] {
             match text(backend, path, field)? {
                 Some(other) if other != served => {
-                    return Err(format!("{path}/{field}: {other:?}; a backend is a Service of the core group"));
+                    return Err(format!(
+                        "{path}/{field}: {other:?}; a backend is a Service of the core group"
+                    ));
                 }
                 Some(_) => self.ignore(&format!("{path}/{field}"), "a backend is always a Service"),
                 None => {}
@@ -277,9 +327,13 @@ impl Reading<'_> {
         let name = text(backend, path, "name")?.ok_or(format!("{path}/name is missing"))?;
         let namespace = text(backend, path, "namespace")?.unwrap_or_else(|| self.namespace.clone());
         if namespace != self.namespace {
-            self.note(&format!("{path}/namespace"), &format!("{path}/namespace: ReferenceGrant is not checked here"));
+            self.note(
+                &format!("{path}/namespace"),
+                &format!("{path}/namespace: ReferenceGrant is not checked here"),
+            );
         }
-        let service = resource_name(&namespace, &name).map_err(|fault| format!("{path}: {fault}"))?;
+        let service =
+            resource_name(&namespace, &name).map_err(|fault| format!("{path}: {fault}"))?;
         if let Some(port) = backend.remove("port") {
             self.port(&service, port, &format!("{path}/port"))?;
         }
@@ -290,7 +344,11 @@ impl Reading<'_> {
     /// A service has its endpoints' ports: one that is asked for by two ports would be two services.
     fn port(&mut self, service: &str, port: Value, path: &str) -> Result<(), String> {
         let here = format!("{}: {path}", self.place);
-        let (known, at) = self.met.ports.entry(service.to_owned()).or_insert_with(|| (port.clone(), here));
+        let (known, at) = self
+            .met
+            .ports
+            .entry(service.to_owned())
+            .or_insert_with(|| (port.clone(), here));
         if *known != port {
             return Err(format!(
                 "{path}: {port}, and {known} at {at}; Service {service} has one set of endpoints, so give each port a Service"
@@ -305,7 +363,9 @@ impl Reading<'_> {
     }
 
     fn note(&mut self, path: &str, text: &str) {
-        let steps = path.split('/').filter(|step| step.parse::<usize>().is_err());
+        let steps = path
+            .split('/')
+            .filter(|step| step.parse::<usize>().is_err());
         let field = steps.collect::<Vec<_>>().join("/");
         self.met.note(field, format!("{}: {text}", self.place));
     }
@@ -314,15 +374,28 @@ impl Reading<'_> {
 /// The name here of what Kubernetes calls `namespace`/`name`.
 fn resource_name(namespace: &str, name: &str) -> Result<String, String> {
     let plain = |text: &str, others: &[u8]| {
-        text.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-' || others.contains(&byte))
+        text.bytes().all(|byte| {
+            byte.is_ascii_lowercase()
+                || byte.is_ascii_digit()
+                || byte == b'-'
+                || others.contains(&byte)
+        })
     };
     if namespace.is_empty() || !plain(namespace, b"") {
-        return Err(format!("namespace {namespace:?}: expected letters a-z, digits and `-` (RFC 1123 label)"));
+        return Err(format!(
+            "namespace {namespace:?}: expected letters a-z, digits and `-` (RFC 1123 label)"
+        ));
     }
     if !plain(name, b".") {
-        return Err(format!("name {name:?}: expected letters a-z, digits, `-` and `.` (RFC 1123 subdomain)"));
+        return Err(format!(
+            "name {name:?}: expected letters a-z, digits, `-` and `.` (RFC 1123 subdomain)"
+        ));
     }
-    let whole = if namespace == NAMESPACE_DEFAULT { name.to_owned() } else { format!("{namespace}_{name}") };
+    let whole = if namespace == NAMESPACE_DEFAULT {
+        name.to_owned()
+    } else {
+        format!("{namespace}_{name}")
+    };
     match Name::new(name).and_then(|_| Name::new(&whole)) {
         Ok(_) => Ok(whole),
         Err(fault) => Err(format!("name {whole:?}: {fault}")),
@@ -349,8 +422,14 @@ fn object(fields: &mut Fields, path: &str, field: &str) -> Result<Option<Fields>
 
 /// The objects of a list, with their pointers. What is none is left for the node to refuse.
 fn objects<'v>(list: Option<&'v mut Value>, path: &str) -> Vec<(&'v mut Fields, String)> {
-    let values = list.and_then(Value::as_array_mut).into_iter().flatten().enumerate();
-    values.filter_map(|(index, value)| Some((value.as_object_mut()?, format!("{path}/{index}")))).collect()
+    let values = list
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+        .enumerate();
+    values
+        .filter_map(|(index, value)| Some((value.as_object_mut()?, format!("{path}/{index}"))))
+        .collect()
 }
 
 fn drop_nulls_of(fields: &mut Fields) {

@@ -10,17 +10,26 @@ impl Reading<'_> {
     /// `parentRefs` becomes `listeners`: those of its Gateways, or all. False: its Gateways are others than those that are taken.
     pub(super) fn parents(&mut self, spec: &mut Fields) -> Result<bool, String> {
         if spec.contains_key("listeners") {
-            return Err("/spec/listeners: unknown field; listeners are named by parentRefs[].sectionName".to_owned());
+            return Err(
+                "/spec/listeners: unknown field; listeners are named by parentRefs[].sectionName"
+                    .to_owned(),
+            );
         }
         let mut parents = spec.remove("parentRefs");
-        let is_list =
-            parents.as_ref().is_none_or(|parents| parents.as_array().is_some_and(|list| list.iter().all(Value::is_object)));
+        let is_list = parents.as_ref().is_none_or(|parents| {
+            parents
+                .as_array()
+                .is_some_and(|list| list.iter().all(Value::is_object))
+        });
         if !is_list {
             return Err("/spec/parentRefs: expected an array of objects".to_owned());
         }
         let listed = parents.iter().filter_map(Value::as_array).flatten();
-        let names =
-            listed.filter_map(|parent| parent["name"].as_str()).map(|name| format!("{name:?}")).collect::<Vec<_>>().join(", ");
+        let names = listed
+            .filter_map(|parent| parent["name"].as_str())
+            .map(|name| format!("{name:?}"))
+            .collect::<Vec<_>>()
+            .join(", ");
         let (mut listeners, mut of_all): (Vec<String>, bool) = (Vec::new(), false);
         for (parent, path) in objects(parents.as_mut(), "/spec/parentRefs") {
             match self.binding(parent, &path)? {
@@ -39,11 +48,16 @@ impl Reading<'_> {
         if !listeners.is_empty() {
             spec.insert("listeners".to_owned(), json!(listeners));
         } else if self.met.gateways.are_named() {
-            let text = format!("/spec/parentRefs: none of [{names}] is a Gateway that --gateway names; the route is left out");
+            let text = format!(
+                "/spec/parentRefs: none of [{names}] is a Gateway that --gateway names; the route is left out"
+            );
             self.note("/spec/parentRefs", &text);
             return Ok(false);
         } else {
-            self.note("/spec/parentRefs", "/spec/parentRefs: there are none; the route serves on all listeners");
+            self.note(
+                "/spec/parentRefs",
+                "/spec/parentRefs: there are none; the route serves on all listeners",
+            );
         }
         Ok(true)
     }
@@ -53,13 +67,23 @@ impl Reading<'_> {
         let is_named = self.met.gateways.are_named();
         let group = text(parent, path, "group")?;
         let kind = text(parent, path, "kind")?;
-        if group.as_deref().is_some_and(|group| group != GROUP) || kind.as_deref().is_some_and(|kind| kind != "Gateway") {
-            let (group, kind) = (group.as_deref().unwrap_or(GROUP), kind.as_deref().unwrap_or("Gateway"));
+        if group.as_deref().is_some_and(|group| group != GROUP)
+            || kind.as_deref().is_some_and(|kind| kind != "Gateway")
+        {
+            let (group, kind) = (
+                group.as_deref().unwrap_or(GROUP),
+                kind.as_deref().unwrap_or("Gateway"),
+            );
             if is_named {
-                self.ignore(&format!("{path}/kind"), &format!("--gateway names no {kind}"));
+                self.ignore(
+                    &format!("{path}/kind"),
+                    &format!("--gateway names no {kind}"),
+                );
                 return Ok(Binding::Nowhere);
             }
-            return Err(format!("{path}: a parent of kind {kind} in group {group:?}; only a Gateway of {GROUP} can be one"));
+            return Err(format!(
+                "{path}: a parent of kind {kind} in group {group:?}; only a Gateway of {GROUP} can be one"
+            ));
         }
         let section = text(parent, path, "sectionName")?;
         if let Some(Err(fault)) = section.as_deref().map(Name::new) {
@@ -67,7 +91,8 @@ impl Reading<'_> {
         }
         let mut gateway = None;
         if let Some(name) = text(parent, path, "name")? {
-            let namespace = text(parent, path, "namespace")?.unwrap_or_else(|| self.namespace.clone());
+            let namespace =
+                text(parent, path, "namespace")?.unwrap_or_else(|| self.namespace.clone());
             gateway = Some(Gateway { namespace, name });
         }
         let has_port = parent.remove("port").is_some();
@@ -77,7 +102,10 @@ impl Reading<'_> {
         let binding = match (gateway, &section) {
             (Some(gateway), _) => {
                 let place = format!("{}: {path}", self.place);
-                self.met.gateways.bind(gateway, section.clone(), &place).map_err(|fault| format!("{path}: {fault}"))?
+                self.met
+                    .gateways
+                    .bind(gateway, section.clone(), &place)
+                    .map_err(|fault| format!("{path}: {fault}"))?
             }
             (None, _) if is_named => Binding::Nowhere,
             (None, Some(section)) => Binding::Listeners(vec![section.clone()]),
@@ -85,21 +113,31 @@ impl Reading<'_> {
         };
         match (&binding, section) {
             (Binding::All, _) if has_port => {
-                return Err(format!("{path}/port: listeners are not chosen by port; name one by sectionName"));
+                return Err(format!(
+                    "{path}/port: listeners are not chosen by port; name one by sectionName"
+                ));
             }
             (Binding::All, _) if self.met.gateways.are_several() => {
                 let text = "there is no sectionName, and the route serves on all listeners, those of other Gateways too; --gateway \
                             NAME=LISTENER,... says on which";
                 self.note(path, &format!("{path}: {text}"));
             }
-            (Binding::Listeners(names), Some(section)) if !names.contains(&section) && names.len() > 1 => {
-                let why = format!("the route serves on all listeners that --gateway names ({})", names.join(", "));
+            (Binding::Listeners(names), Some(section))
+                if !names.contains(&section) && names.len() > 1 =>
+            {
+                let why = format!(
+                    "the route serves on all listeners that --gateway names ({})",
+                    names.join(", ")
+                );
                 self.ignore(&format!("{path}/sectionName"), &why);
             }
             _ => {}
         }
         if has_port && binding != Binding::Nowhere {
-            self.ignore(&format!("{path}/port"), "the listener that is named has its own port");
+            self.ignore(
+                &format!("{path}/port"),
+                "the listener that is named has its own port",
+            );
         }
         Ok(binding)
     }

@@ -40,7 +40,9 @@ pub(in crate::ctl) struct Created {
 impl Created {
     /// Namespace and name in Kubernetes.
     pub(in crate::ctl) fn origin(&self) -> (&str, &str) {
-        self.name.split_once('_').unwrap_or((NAMESPACE_DEFAULT, &self.name))
+        self.name
+            .split_once('_')
+            .unwrap_or((NAMESPACE_DEFAULT, &self.name))
     }
 
     /// Whether it comes before `other` in Kubernetes.
@@ -50,7 +52,9 @@ impl Created {
 
     fn meets(&self, other: &Created) -> bool {
         let is_shared = |listener| other.listeners.contains(listener);
-        self.listeners.is_empty() || other.listeners.is_empty() || self.listeners.iter().any(is_shared)
+        self.listeners.is_empty()
+            || other.listeners.is_empty()
+            || self.listeners.iter().any(is_shared)
     }
 }
 
@@ -78,15 +82,28 @@ pub(super) struct Rivals {
 impl Rivals {
     /// Adds a route with its spec as this gateway takes it.
     pub(super) fn add(&mut self, kind: &'static str, name: &str, at: SystemTime, spec: &Value) {
-        let listeners = strings(&spec["listeners"]).into_iter().map(str::to_owned).collect();
-        let route = Created { kind, name: name.to_owned(), at, listeners };
+        let listeners = strings(&spec["listeners"])
+            .into_iter()
+            .map(str::to_owned)
+            .collect();
+        let route = Created {
+            kind,
+            name: name.to_owned(),
+            at,
+            listeners,
+        };
         let mut hosts = strings(&spec["hostnames"]);
         if hosts.is_empty() {
             hosts.push("");
         }
         let index = self.routes.len();
         let mut is_remembered = false;
-        for of_match in spec["rules"].as_array().into_iter().flatten().flat_map(matches_of) {
+        for of_match in spec["rules"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .flat_map(matches_of)
+        {
             for host in &hosts {
                 let key = self.hasher.hash_one((kind, host, &of_match));
                 is_remembered |= self.enter(key, &route, index);
@@ -105,14 +122,23 @@ impl Rivals {
             return true;
         }
         let mut place = None;
-        for (position, other) in
-            others.iter().enumerate().filter_map(|(position, other)| Some((position, self.routes.get(*other)?)))
+        for (position, other) in others
+            .iter()
+            .enumerate()
+            .filter_map(|(position, other)| Some((position, self.routes.get(*other)?)))
         {
             if !route.meets(other) || (other.kind, &other.name) == (route.kind, &route.name) {
                 continue;
             }
-            let (first, second) = if route.is_before(other) { (route, other) } else { (other, route) };
-            let rivalry = Rivalry { first: first.clone(), second: second.clone() };
+            let (first, second) = if route.is_before(other) {
+                (route, other)
+            } else {
+                (other, route)
+            };
+            let rivalry = Rivalry {
+                first: first.clone(),
+                second: second.clone(),
+            };
             if self.found.len() < RIVALRIES_MAX && !self.found.contains(&rivalry) {
                 self.found.push(rivalry);
             } else if self.found.len() >= RIVALRIES_MAX {
@@ -125,7 +151,9 @@ impl Rivals {
         if matches!(place, Some((_, false))) {
             return false;
         }
-        let is_full = index >= MATCHES_MAX || self.by_match.len() >= MATCHES_MAX || others.len() >= OF_ONE_MATCH_MAX;
+        let is_full = index >= MATCHES_MAX
+            || self.by_match.len() >= MATCHES_MAX
+            || others.len() >= OF_ONE_MATCH_MAX;
         if is_full {
             self.is_cut = true;
             return false;
@@ -150,17 +178,27 @@ impl Rivals {
 }
 
 fn strings(list: &Value) -> Vec<&str> {
-    list.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
+    list.as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+        .collect()
 }
 
 /// The matches of a rule in one spelling each: defaults are written out, and the order of headers and parameters does not count.
 fn matches_of(rule: &Value) -> Vec<String> {
-    let matches = rule["matches"].as_array().filter(|matches| !matches.is_empty());
-    matches.map_or_else(|| vec![spelled(&json!({}))], |matches| matches.iter().map(spelled).collect())
+    let matches = rule["matches"]
+        .as_array()
+        .filter(|matches| !matches.is_empty());
+    matches.map_or_else(
+        || vec![spelled(&json!({}))],
+        |matches| matches.iter().map(spelled).collect(),
+    )
 }
 
 fn spelled(of_match: &Value) -> String {
-    let text = |value: &Value, key: &str, default: &str| value[key].as_str().unwrap_or(default).to_owned();
+    let text =
+        |value: &Value, key: &str, default: &str| value[key].as_str().unwrap_or(default).to_owned();
     let path = &of_match["path"];
     let (path_type, mut path) = (text(path, "type", "PathPrefix"), text(path, "value", "/"));
     if path_type == "PathPrefix" {
@@ -169,7 +207,11 @@ fn spelled(of_match: &Value) -> String {
     }
     let method = match &of_match["method"] {
         // Of a GRPCRoute.
-        method @ Value::Object(_) => json!([text(method, "type", "Exact"), method["service"], method["method"]]),
+        method @ Value::Object(_) => json!([
+            text(method, "type", "Exact"),
+            method["service"],
+            method["method"]
+        ]),
         method => method.clone(),
     };
     let named = |list: &str| {
@@ -177,14 +219,25 @@ fn spelled(of_match: &Value) -> String {
         let mut values: Vec<_> = values
             .map(|value| {
                 let name = text(value, "name", "");
-                let name = if list == "headers" { name.to_ascii_lowercase() } else { name };
+                let name = if list == "headers" {
+                    name.to_ascii_lowercase()
+                } else {
+                    name
+                };
                 [name, text(value, "type", "Exact"), text(value, "value", "")]
             })
             .collect();
         values.sort();
         values
     };
-    json!([path_type, path, method, named("headers"), named("queryParams")]).to_string()
+    json!([
+        path_type,
+        path,
+        method,
+        named("headers"),
+        named("queryParams")
+    ])
+    .to_string()
 }
 
 #[cfg(test)]
@@ -203,7 +256,11 @@ mod tests {
 
     /// Names of the pairs, the first in Kubernetes first.
     fn pairs(rivals: &Rivals) -> Vec<(&str, &str)> {
-        rivals.found().iter().map(|rivalry| (rivalry.first.name.as_str(), rivalry.second.name.as_str())).collect()
+        rivals
+            .found()
+            .iter()
+            .map(|rivalry| (rivalry.first.name.as_str(), rivalry.second.name.as_str()))
+            .collect()
     }
 
     #[test]
@@ -225,11 +282,24 @@ mod tests {
             other["rules"][0]["matches"][0] = json!({"path": {"value": "/other"}});
             for (first, second) in [(old, young), (young, old)] {
                 let mut rivals = Rivals::default();
-                rivals.add("HTTPRoute", "a", first, &spec(&["a.com"], &["public"], &orders));
+                rivals.add(
+                    "HTTPRoute",
+                    "a",
+                    first,
+                    &spec(&["a.com"], &["public"], &orders),
+                );
                 rivals.add("HTTPRoute", "b", second, &other);
                 rivals.add("GRPCRoute", "c", second, &spec(&["a.com"], &[], &orders));
-                let expected = if first < second { ("a", "b") } else { ("b", "a") };
-                assert_eq!(pairs(&rivals), if is_met { vec![expected] } else { vec![] }, "{other}");
+                let expected = if first < second {
+                    ("a", "b")
+                } else {
+                    ("b", "a")
+                };
+                assert_eq!(
+                    pairs(&rivals),
+                    if is_met { vec![expected] } else { vec![] },
+                    "{other}"
+                );
             }
         }
     }
@@ -238,10 +308,19 @@ mod tests {
     fn each_route_is_compared_with_the_first_one() {
         let mut rivals = Rivals::default();
         let all = json!({"rules": [{}]});
-        for (name, at) in [("b", 2024), ("c", 2025), ("a", 2023), ("shop_d", 2026), ("d", 2026)] {
+        for (name, at) in [
+            ("b", 2024),
+            ("c", 2025),
+            ("a", 2023),
+            ("shop_d", 2026),
+            ("d", 2026),
+        ] {
             rivals.add("HTTPRoute", name, year(at), &all);
         }
-        assert_eq!(pairs(&rivals), [("b", "c"), ("a", "b"), ("a", "shop_d"), ("a", "d")]);
+        assert_eq!(
+            pairs(&rivals),
+            [("b", "c"), ("a", "b"), ("a", "shop_d"), ("a", "d")]
+        );
         // Of one second: by namespace and name, as Kubernetes knows them.
         let mut rivals = Rivals::default();
         for name in ["shop_a", "z", "a_a"] {
@@ -258,16 +337,31 @@ mod tests {
             rivals.add("HTTPRoute", "a", year(2023), &rule);
         }
         assert!(rivals.is_cut() && rivals.found().is_empty());
-        assert_eq!((rivals.routes.len(), rivals.by_match.len()), (MATCHES_MAX, MATCHES_MAX));
+        assert_eq!(
+            (rivals.routes.len(), rivals.by_match.len()),
+            (MATCHES_MAX, MATCHES_MAX)
+        );
         let all = json!({"rules": [{}]});
         let mut rivals = Rivals::default();
-        (0..1000).for_each(|number| rivals.add("HTTPRoute", &format!("r{number:04}"), year(2023), &all));
-        assert_eq!((rivals.found().len(), rivals.routes.len(), rivals.is_cut()), (RIVALRIES_MAX, 1, true));
+        (0..1000)
+            .for_each(|number| rivals.add("HTTPRoute", &format!("r{number:04}"), year(2023), &all));
+        assert_eq!(
+            (rivals.found().len(), rivals.routes.len(), rivals.is_cut()),
+            (RIVALRIES_MAX, 1, true)
+        );
         // Each is the first one when it comes.
         let mut rivals = Rivals::default();
         for number in 0..MATCHES_MAX as u64 + 10 {
-            rivals.add("HTTPRoute", &format!("r{number}"), year(2026) - Duration::from_secs(number), &all);
+            rivals.add(
+                "HTTPRoute",
+                &format!("r{number}"),
+                year(2026) - Duration::from_secs(number),
+                &all,
+            );
         }
-        assert_eq!((rivals.routes.len(), rivals.by_match.len()), (MATCHES_MAX, 1));
+        assert_eq!(
+            (rivals.routes.len(), rivals.by_match.len()),
+            (MATCHES_MAX, 1)
+        );
     }
 }

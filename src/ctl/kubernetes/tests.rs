@@ -74,7 +74,13 @@ fn a_printed_list_becomes_routes() {
         }],
     });
     let put = |name: &str, spec: &Value| json!({"kind": "Route", "name": name, "spec": spec});
-    assert_eq!(operations, [put("shop_orders", &first), put("old.orders", &json!({"rules": [{}]}))]);
+    assert_eq!(
+        operations,
+        [
+            put("shop_orders", &first),
+            put("old.orders", &json!({"rules": [{}]}))
+        ]
+    );
     for operation in &operations {
         // What comes out is a spec that a node takes.
         assert!(parse_route(&operation["spec"]).is_ok(), "{operation}");
@@ -96,17 +102,26 @@ fn what_has_no_meaning_is_told_once_with_its_place() {
         "/spec/rules/0/backendRefs/0/port is not used here: the endpoints of a Service have their ports (and in 2 more places)",
         "/spec/rules/0/backendRefs/1/namespace: ReferenceGrant is not checked here",
     ];
-    let expected = expected.map(|text| format!("f.yaml: document 1, /items/0 (HTTPRoute shop/orders): {text}"));
-    let (rest, first): (Vec<_>, Vec<_>) = warnings.into_iter().partition(|text| text.contains("default/old.orders"));
+    let expected = expected
+        .map(|text| format!("f.yaml: document 1, /items/0 (HTTPRoute shop/orders): {text}"));
+    let (rest, first): (Vec<_>, Vec<_>) = warnings
+        .into_iter()
+        .partition(|text| text.contains("default/old.orders"));
     assert_eq!(first, expected);
     assert_eq!(
         rest,
-        ["f.yaml: document 1, /items/1 (HTTPRoute default/old.orders): /metadata/labels is not used here: is not kept"]
+        [
+            "f.yaml: document 1, /items/1 (HTTPRoute default/old.orders): /metadata/labels is not used here: is not kept"
+        ]
     );
     let text = "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: a}\nspec: {rules: []}";
     let (_, warnings) = read(text).unwrap();
     assert_eq!(warnings.len(), 1, "{warnings:?}");
-    assert!(warnings[0].ends_with("/spec/parentRefs: there are none; the route serves on all listeners"), "{warnings:?}");
+    assert!(
+        warnings[0]
+            .ends_with("/spec/parentRefs: there are none; the route serves on all listeners"),
+        "{warnings:?}"
+    );
 }
 
 #[test]
@@ -131,30 +146,61 @@ spec:
             "backendRefs": [{"name": "shop_orders"}],
         }],
     });
-    assert_eq!(operations, [json!({"kind": "GRPCRoute", "name": "shop_orders", "spec": spec})]);
+    assert_eq!(
+        operations,
+        [json!({"kind": "GRPCRoute", "name": "shop_orders", "spec": spec})]
+    );
     assert!(parse_grpc_route(&spec).is_ok());
     assert_eq!(warnings.len(), 1, "{warnings:?}");
-    assert!(warnings[0].contains("(GRPCRoute shop/orders)"), "{warnings:?}");
+    assert!(
+        warnings[0].contains("(GRPCRoute shop/orders)"),
+        "{warnings:?}"
+    );
 }
 
 #[test]
 fn a_mirror_goes_to_a_service_as_backends_do() {
-    let mirror = "{type: RequestMirror, requestMirror: {backendRef: {name: s, port: 1}, percent: 5}}";
-    let spec = spec(&format!("[{{filters: [{mirror}], backendRefs: [{{name: b, filters: [{mirror}]}}]}}]")).unwrap();
+    let mirror =
+        "{type: RequestMirror, requestMirror: {backendRef: {name: s, port: 1}, percent: 5}}";
+    let spec = spec(&format!(
+        "[{{filters: [{mirror}], backendRefs: [{{name: b, filters: [{mirror}]}}]}}]"
+    ))
+    .unwrap();
     let expected = json!({"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "shop_s"}, "percent": 5}});
     assert_eq!(spec["rules"][0]["filters"][0], expected);
-    assert_eq!(spec["rules"][0]["backendRefs"][0], json!({"name": "shop_b", "filters": [expected]}));
+    assert_eq!(
+        spec["rules"][0]["backendRefs"][0],
+        json!({"name": "shop_b", "filters": [expected]})
+    );
 }
 
 #[test]
 fn what_would_change_where_requests_go_is_refused() {
     let rules = [
-        ("[{backendRefs: [{name: a, kind: ServiceImport}]}]", "/spec/rules/0/backendRefs/0/kind: \"ServiceImport\""),
-        ("[{}, {backendRefs: [{name: a, group: net.gke.io}]}]", "/spec/rules/1/backendRefs/0/group: \"net.gke.io\""),
-        ("[{backendRefs: [{port: 1}]}]", "/spec/rules/0/backendRefs/0/name is missing"),
-        ("[{backendRefs: [{name: a_b}]}]", "/spec/rules/0/backendRefs/0: name \"a_b\": expected letters"),
-        ("[{backendRefs: [{name: a, namespace: b.c}]}]", "/spec/rules/0/backendRefs/0: namespace \"b.c\": expected letters"),
-        ("[{backendRefs: [{name: a, port: 1}, {name: a, port: 2}]}]", "/spec/rules/0/backendRefs/1/port: 2, and 1 at f.yaml"),
+        (
+            "[{backendRefs: [{name: a, kind: ServiceImport}]}]",
+            "/spec/rules/0/backendRefs/0/kind: \"ServiceImport\"",
+        ),
+        (
+            "[{}, {backendRefs: [{name: a, group: net.gke.io}]}]",
+            "/spec/rules/1/backendRefs/0/group: \"net.gke.io\"",
+        ),
+        (
+            "[{backendRefs: [{port: 1}]}]",
+            "/spec/rules/0/backendRefs/0/name is missing",
+        ),
+        (
+            "[{backendRefs: [{name: a_b}]}]",
+            "/spec/rules/0/backendRefs/0: name \"a_b\": expected letters",
+        ),
+        (
+            "[{backendRefs: [{name: a, namespace: b.c}]}]",
+            "/spec/rules/0/backendRefs/0: namespace \"b.c\": expected letters",
+        ),
+        (
+            "[{backendRefs: [{name: a, port: 1}, {name: a, port: 2}]}]",
+            "/spec/rules/0/backendRefs/1/port: 2, and 1 at f.yaml",
+        ),
         (
             "[{filters: [{requestMirror: {backendRef: {name: a, kind: Pod}}}]}]",
             "/spec/rules/0/filters/0/requestMirror/backendRef/kind: \"Pod\"",
@@ -162,40 +208,87 @@ fn what_would_change_where_requests_go_is_refused() {
     ];
     for (rules, expected) in rules {
         let message = spec(rules).unwrap_err();
-        assert!(message.starts_with(&format!("f.yaml: document 1: HTTPRoute shop/r: {expected}")), "{rules}\n  gave {message}");
+        assert!(
+            message.starts_with(&format!("f.yaml: document 1: HTTPRoute shop/r: {expected}")),
+            "{rules}\n  gave {message}"
+        );
     }
     let documents = [
-        ("metadata: {name: r}\nspec: {parentRefs: [{name: g, port: 80}]}", "/spec/parentRefs/0/port: listeners are not chosen"),
+        (
+            "metadata: {name: r}\nspec: {parentRefs: [{name: g, port: 80}]}",
+            "/spec/parentRefs/0/port: listeners are not chosen",
+        ),
         (
             "metadata: {name: r}\nspec: {parentRefs: [{name: s, kind: Service, group: \"\"}]}",
             "/spec/parentRefs/0: a parent of kind",
         ),
-        ("metadata: {name: r}\nspec: {parentRefs: [{name: g, section: a}]}", "/spec/parentRefs/0/section: unknown field"),
-        ("metadata: {name: r}\nspec: {parentRefs: [{sectionName: -a}]}", "/spec/parentRefs/0/sectionName: a name starts"),
-        ("metadata: {name: r}\nspec: {parentRefs: {name: g}}", "/spec/parentRefs: expected an array"),
-        ("metadata: {name: r}\nspec: {listeners: [a]}", "/spec/listeners: unknown field"),
-        ("metadata: {name: r, nmespace: a}\nspec: {}", "/metadata/nmespace: unknown field"),
-        ("metadata: {name: r}\nspec: {}\nspecs: {}", "/specs: unknown field"),
+        (
+            "metadata: {name: r}\nspec: {parentRefs: [{name: g, section: a}]}",
+            "/spec/parentRefs/0/section: unknown field",
+        ),
+        (
+            "metadata: {name: r}\nspec: {parentRefs: [{sectionName: -a}]}",
+            "/spec/parentRefs/0/sectionName: a name starts",
+        ),
+        (
+            "metadata: {name: r}\nspec: {parentRefs: {name: g}}",
+            "/spec/parentRefs: expected an array",
+        ),
+        (
+            "metadata: {name: r}\nspec: {listeners: [a]}",
+            "/spec/listeners: unknown field",
+        ),
+        (
+            "metadata: {name: r, nmespace: a}\nspec: {}",
+            "/metadata/nmespace: unknown field",
+        ),
+        (
+            "metadata: {name: r}\nspec: {}\nspecs: {}",
+            "/specs: unknown field",
+        ),
         ("metadata: {name: r}", "/spec is missing"),
         ("metadata: {generateName: r}", "/metadata/name is missing"),
         ("metadata: {name: [r]}", "/metadata/name: expected a string"),
     ];
     for (text, expected) in documents {
-        let message = read(&format!("apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\n{text}")).unwrap_err();
+        let message = read(&format!(
+            "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\n{text}"
+        ))
+        .unwrap_err();
         assert!(message.contains(expected), "{text}\n  gave {message}");
     }
     let group = "gateway.networking.k8s.io";
-    let others = ["v1alpha2\nkind: HTTPRoute", "v1beta1\nkind: GRPCRoute", "v1\nkind: BackendTLSPolicy", "v1\nkind: TLSRoute"];
+    let others = [
+        "v1alpha2\nkind: HTTPRoute",
+        "v1beta1\nkind: GRPCRoute",
+        "v1\nkind: BackendTLSPolicy",
+        "v1\nkind: TLSRoute",
+    ];
     let others = others.map(|kind| format!("{group}/{kind}")).into_iter();
-    for kind in others.chain(["v1\nkind: List", "v1\nkind: HTTPRoute", "x.example/v1\nkind: UDPRoute"].map(str::to_owned)) {
-        let message = read(&format!("apiVersion: {kind}\nmetadata: {{name: r}}\nspec: {{}}")).unwrap_err();
-        assert!(message.contains("of Kubernetes, HTTPRoute of gateway.networking.k8s.io/v1"), "{kind}\n  gave {message}");
+    for kind in others.chain(
+        [
+            "v1\nkind: List",
+            "v1\nkind: HTTPRoute",
+            "x.example/v1\nkind: UDPRoute",
+        ]
+        .map(str::to_owned),
+    ) {
+        let message = read(&format!(
+            "apiVersion: {kind}\nmetadata: {{name: r}}\nspec: {{}}"
+        ))
+        .unwrap_err();
+        assert!(
+            message.contains("of Kubernetes, HTTPRoute of gateway.networking.k8s.io/v1"),
+            "{kind}\n  gave {message}"
+        );
     }
 }
 
 #[test]
 fn what_stands_beside_routes_is_left_out_and_told() {
-    let document = |kind: &str, name: &str| format!("apiVersion: {kind}\nmetadata: {{name: {name}}}\nspec: {{}}\n---\n");
+    let document = |kind: &str, name: &str| {
+        format!("apiVersion: {kind}\nmetadata: {{name: {name}}}\nspec: {{}}\n---\n")
+    };
     let beside = [
         document("gateway.networking.k8s.io/v1\nkind: GatewayClass", "class"),
         document("gateway.networking.k8s.io/v1\nkind: Gateway", "edge"),
@@ -204,19 +297,32 @@ fn what_stands_beside_routes_is_left_out_and_told() {
         document("apps/v1\nkind: Deployment", "orders"),
     ];
     let route = document("gateway.networking.k8s.io/v1\nkind: HTTPRoute", "orders");
-    let (operations, warnings) = read(&[&beside.concat(), &route].map(String::as_str).concat()).unwrap();
-    assert_eq!((operations.len(), &operations[0]["name"]), (1, &json!("orders")));
+    let (operations, warnings) =
+        read(&[&beside.concat(), &route].map(String::as_str).concat()).unwrap();
+    assert_eq!(
+        (operations.len(), &operations[0]["name"]),
+        (1, &json!("orders"))
+    );
     for expected in [
         "f.yaml: document 1: Kubernetes kind GatewayClass is not used here",
         "document 2: Kubernetes kind Gateway is",
         "document 3: Kubernetes kind Service is not used here and was skipped: give its endpoints as a Service of this gateway (and in one more place)",
         "document 5: Kubernetes kind Deployment is",
     ] {
-        assert!(warnings.iter().any(|warning| warning.contains(expected)), "{expected} in {warnings:#?}");
+        assert!(
+            warnings.iter().any(|warning| warning.contains(expected)),
+            "{expected} in {warnings:#?}"
+        );
     }
     // By themselves they are nothing to apply, and nothing that --prune could be meant by.
-    let lines = warnings[..4].iter().map(|warning| format!("\n  {warning}")).collect::<String>();
-    assert_eq!(read(&beside.concat()).unwrap_err(), format!("f.yaml: no documents{lines}"));
+    let lines = warnings[..4]
+        .iter()
+        .map(|warning| format!("\n  {warning}"))
+        .collect::<String>();
+    assert_eq!(
+        read(&beside.concat()).unwrap_err(),
+        format!("f.yaml: no documents{lines}")
+    );
 }
 
 #[test]
@@ -236,17 +342,29 @@ fn no_two_resources_of_kubernetes_get_one_name() {
     for (namespace, name, expected) in cases {
         let found = resource_name(namespace, name).ok();
         assert_eq!(found.as_deref(), expected, "{namespace}/{name}");
-        assert!(found.is_none_or(|name| seen.insert(name)), "{namespace}/{name}");
+        assert!(
+            found.is_none_or(|name| seen.insert(name)),
+            "{namespace}/{name}"
+        );
     }
     let fault = resource_name("shop", &"a".repeat(250)).unwrap_err();
     assert!(fault.contains("at most 253 characters"), "{fault}");
 }
 
 /// What is read of routes, each with its namespace, name and parents: the listeners by name (`-` for all), and the warnings.
-fn bound(gateways: &[&str], routes: &[(&str, &str, &str)]) -> Result<(Vec<String>, Vec<String>), String> {
+fn bound(
+    gateways: &[&str],
+    routes: &[(&str, &str, &str)],
+) -> Result<(Vec<String>, Vec<String>), String> {
     let mut kept = Kept::default();
-    let words = ["raftgate", "apply", "-f", "x"].into_iter().chain(gateways.iter().flat_map(|gateway| ["--gateway", gateway]));
-    let Command::Client(ClientCommand::Apply { apply }) = Arguments::try_parse_from(words).unwrap().command else { panic!() };
+    let words = ["raftgate", "apply", "-f", "x"]
+        .into_iter()
+        .chain(gateways.iter().flat_map(|gateway| ["--gateway", gateway]));
+    let Command::Client(ClientCommand::Apply { apply }) =
+        Arguments::try_parse_from(words).unwrap().command
+    else {
+        panic!()
+    };
     kept.files.take_gateways(apply.gateways);
     for (namespace, name, parents) in routes {
         let text = format!(
@@ -254,18 +372,32 @@ fn bound(gateways: &[&str], routes: &[(&str, &str, &str)]) -> Result<(Vec<String
              {{parentRefs: [{parents}]}}"
         );
         // Each in a file of its own: a call's files are read as one.
-        read_file(&format!("{name}.yaml"), text.as_bytes(), &mut kept).map_err(|error| error.to_string())?;
+        read_file(&format!("{name}.yaml"), text.as_bytes(), &mut kept)
+            .map_err(|error| error.to_string())?;
     }
     let listeners = |route: &Value| {
         let listeners = route["spec"]["listeners"].as_array().into_iter().flatten();
         let listeners: Vec<&str> = listeners.filter_map(Value::as_str).collect();
-        format!("{} {}", route["name"].as_str().unwrap(), if listeners.is_empty() { "-".to_owned() } else { listeners.join(",") })
+        format!(
+            "{} {}",
+            route["name"].as_str().unwrap(),
+            if listeners.is_empty() {
+                "-".to_owned()
+            } else {
+                listeners.join(",")
+            }
+        )
     };
-    Ok((kept.values().iter().map(listeners).collect(), kept.files.warnings().collect()))
+    Ok((
+        kept.values().iter().map(listeners).collect(),
+        kept.files.warnings().collect(),
+    ))
 }
 
-const INTERNAL_AND_EXTERNAL: [(&str, &str, &str); 2] =
-    [("default", "admin", "{name: internal}"), ("default", "shop", "{name: external}")];
+const INTERNAL_AND_EXTERNAL: [(&str, &str, &str); 2] = [
+    ("default", "admin", "{name: internal}"),
+    ("default", "shop", "{name: external}"),
+];
 
 #[test]
 fn routes_of_several_gateways_need_a_listener_each() {
@@ -280,41 +412,96 @@ fn routes_of_several_gateways_need_a_listener_each() {
     // In one route, and of one name in two namespaces.
     assert!(bound(&[], &[("a", "r", "{name: x}, {name: y}")]).is_err());
     assert!(bound(&[], &[("a", "r", "{name: x}"), ("b", "s", "{name: x}")]).is_err());
-    let (listeners, _) = bound(&[], &[("a", "r", "{name: x}"), ("b", "s", "{name: x, namespace: a, sectionName: l}")]).unwrap();
+    let (listeners, _) = bound(
+        &[],
+        &[
+            ("a", "r", "{name: x}"),
+            ("b", "s", "{name: x, namespace: a, sectionName: l}"),
+        ],
+    )
+    .unwrap();
     assert_eq!(listeners, ["a_r -", "b_s l"]);
 }
 
 #[test]
 fn the_gateways_that_are_named_bind_their_routes() {
-    let bind = |gateways: &[&str], routes: &[(&str, &str, &str)]| bound(gateways, routes).unwrap().0;
-    assert_eq!(bind(&["internal=private", "external=public"], &INTERNAL_AND_EXTERNAL), ["admin private", "shop public"]);
+    let bind =
+        |gateways: &[&str], routes: &[(&str, &str, &str)]| bound(gateways, routes).unwrap().0;
+    assert_eq!(
+        bind(
+            &["internal=private", "external=public"],
+            &INTERNAL_AND_EXTERNAL
+        ),
+        ["admin private", "shop public"]
+    );
     let (listeners, warnings) = bound(&["external=public"], &INTERNAL_AND_EXTERNAL).unwrap();
     assert_eq!(listeners, ["shop public"]);
-    assert!(warnings.iter().any(|text| text.contains("admin.yaml") && text.contains("the route is left out")), "{warnings:?}");
+    assert!(
+        warnings
+            .iter()
+            .any(|text| text.contains("admin.yaml") && text.contains("the route is left out")),
+        "{warnings:?}"
+    );
 
     // Sections of one name are two listeners.
-    let sections = [("a", "r", "{name: x, sectionName: https}"), ("b", "s", "{name: y, sectionName: https}")];
+    let sections = [
+        ("a", "r", "{name: x, sectionName: https}"),
+        ("b", "s", "{name: y, sectionName: https}"),
+    ];
     assert_eq!(bind(&["x=one", "y=two"], &sections), ["a_r one", "b_s two"]);
-    assert_eq!(bind(&["x=https,http", "y=two"], &sections), ["a_r https", "b_s two"]);
-    assert_eq!(bind(&["x=one,other", "y=two"], &sections), ["a_r one,other", "b_s two"]);
+    assert_eq!(
+        bind(&["x=https,http", "y=two"], &sections),
+        ["a_r https", "b_s two"]
+    );
+    assert_eq!(
+        bind(&["x=one,other", "y=two"], &sections),
+        ["a_r one,other", "b_s two"]
+    );
     for gateways in [["x", "y"], ["x=https", "y"], ["x", "y=https"]] {
-        let error = bound(&gateways, &sections).map(|_| ()).err().unwrap_or_default();
-        assert!(error.contains("has one of that name too"), "{gateways:?}: {error}");
+        let error = bound(&gateways, &sections)
+            .map(|_| ())
+            .err()
+            .unwrap_or_default();
+        assert!(
+            error.contains("has one of that name too"),
+            "{gateways:?}: {error}"
+        );
     }
 
     // Namespaces tell Gateways of one name apart.
-    let namespaces = [("a", "r", "{name: x}"), ("b", "s", "{name: x}"), ("c", "t", "{name: x, namespace: a}")];
-    assert_eq!(bind(&["a/x=one", "b/x=two"], &namespaces), ["a_r one", "b_s two", "c_t one"]);
-    assert_eq!(bind(&["a/x=one", "x=two"], &namespaces), ["a_r one", "b_s two", "c_t one"]);
+    let namespaces = [
+        ("a", "r", "{name: x}"),
+        ("b", "s", "{name: x}"),
+        ("c", "t", "{name: x, namespace: a}"),
+    ];
+    assert_eq!(
+        bind(&["a/x=one", "b/x=two"], &namespaces),
+        ["a_r one", "b_s two", "c_t one"]
+    );
+    assert_eq!(
+        bind(&["a/x=one", "x=two"], &namespaces),
+        ["a_r one", "b_s two", "c_t one"]
+    );
     assert_eq!(bind(&["a/x=one"], &namespaces), ["a_r one", "c_t one"]);
     assert!(
-        bound(&["x=one"], &namespaces).unwrap_err().contains("means Gateway a/x and Gateway b/x: name each with its namespace")
+        bound(&["x=one"], &namespaces)
+            .unwrap_err()
+            .contains("means Gateway a/x and Gateway b/x: name each with its namespace")
     );
 
     // Several parents, one of which is no Gateway; and all listeners.
-    let several = [("a", "r", "{name: x}, {name: y}, {name: s, kind: Service, group: ''}")];
+    let several = [(
+        "a",
+        "r",
+        "{name: x}, {name: y}, {name: s, kind: Service, group: ''}",
+    )];
     assert_eq!(bind(&["x=one", "y=two"], &several), ["a_r one,two"]);
     let (listeners, warnings) = bound(&["x", "y=two"], &several).unwrap();
     assert_eq!(listeners, ["a_r -"]);
-    assert!(warnings.iter().any(|text| text.contains("serves on all listeners, those of other Gateways too")), "{warnings:?}");
+    assert!(
+        warnings
+            .iter()
+            .any(|text| text.contains("serves on all listeners, those of other Gateways too")),
+        "{warnings:?}"
+    );
 }

@@ -24,9 +24,12 @@ pub(super) fn change_route(
 ) -> anyhow::Result<Value> {
     let name = &arguments.name;
     let Some(stored) = stored else {
-        let Some(service) = service else { bail!("route {name} does not exist: a new one needs --to SERVICE or --to HOST:PORT") };
+        let Some(service) = service else {
+            bail!("route {name} does not exist: a new one needs --to SERVICE or --to HOST:PORT")
+        };
         let path = arguments.path.as_deref().unwrap_or(PATH_DEFAULT);
-        let rule = json!({"matches": [{"path": path_match(path)}], "backendRefs": [{"name": service}]});
+        let rule =
+            json!({"matches": [{"path": path_match(path)}], "backendRefs": [{"name": service}]});
         let mut spec = json!({"rules": [rule]});
         if !arguments.hosts.is_empty() {
             spec["hostnames"] = json!(arguments.hosts);
@@ -42,7 +45,12 @@ pub(super) fn change_route(
     }
     parts.push(part("hosts", &hosts_before, &hosts(&spec)));
 
-    if spec.get("rules").and_then(Value::as_array).is_none_or(Vec::is_empty) && service.is_none() {
+    if spec
+        .get("rules")
+        .and_then(Value::as_array)
+        .is_none_or(Vec::is_empty)
+        && service.is_none()
+    {
         bail!("route {name} has no rule yet: set its service with --to");
     }
     let rule = only(&mut spec, "rules", name)?;
@@ -64,14 +72,25 @@ pub(super) fn change_route(
 }
 
 /// The spec of the service `name` after the change: `address` is its only endpoint, and all else stays.
-pub(super) fn change_service(stored: Option<&Value>, name: &str, address: &str, parts: &mut Vec<String>) -> Value {
-    let Some(stored) = stored else { return json!({"endpoints": [{"address": address}]}) };
+pub(super) fn change_service(
+    stored: Option<&Value>,
+    name: &str,
+    address: &str,
+    parts: &mut Vec<String>,
+) -> Value {
+    let Some(stored) = stored else {
+        return json!({"endpoints": [{"address": address}]});
+    };
     let mut spec = stored.clone();
     let before = addresses(&spec);
     if before != address {
         spec["endpoints"] = json!([{"address": address}]);
     }
-    parts.push(part(&format!("endpoints of service {name}"), &before, address));
+    parts.push(part(
+        &format!("endpoints of service {name}"),
+        &before,
+        address,
+    ));
     spec
 }
 
@@ -94,7 +113,11 @@ fn only<'a>(owner: &'a mut Fields, list: &str, name: &str) -> anyhow::Result<&'a
 }
 
 fn path_match(value: &str) -> Value {
-    let path_type = if value.contains('{') { "PathTemplate" } else { "PathPrefix" };
+    let path_type = if value.contains('{') {
+        "PathTemplate"
+    } else {
+        "PathPrefix"
+    };
     json!({"type": path_type, "value": value})
 }
 
@@ -104,7 +127,9 @@ fn change_path(of_match: &mut Fields, value: &str, name: &str) -> anyhow::Result
     match of_match.get("path").and_then(|path| path["type"].as_str()) {
         Some("Exact") if path["type"] == "PathPrefix" => path["type"] = json!("Exact"),
         Some("RegularExpression") => {
-            bail!("route {name} has a regular expression as its path: change it in a file, with `raftgate apply`")
+            bail!(
+                "route {name} has a regular expression as its path: change it in a file, with `raftgate apply`"
+            )
         }
         _ => {}
     }
@@ -114,7 +139,10 @@ fn change_path(of_match: &mut Fields, value: &str, name: &str) -> anyhow::Result
 
 /// Puts `service` in the place of all backends. The other fields of a backend stay if it is the only one or has that name.
 fn change_backends(rule: &mut Fields, service: &str) {
-    let stored = rule.get("backendRefs").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
+    let stored = rule
+        .get("backendRefs")
+        .and_then(Value::as_array)
+        .map_or(&[][..], Vec::as_slice);
     let kept = match stored {
         [only] => Some(only),
         several => several.iter().find(|backend| backend["name"] == service),
@@ -130,15 +158,25 @@ fn change_backends(rule: &mut Fields, service: &str) {
 
 /// `path: /a -> /b`, or `path: /a (unchanged)`.
 fn part(what: &str, before: &str, after: &str) -> String {
-    if before == after { format!("{what}: {after} (unchanged)") } else { format!("{what}: {before} -> {after}") }
+    if before == after {
+        format!("{what}: {after} (unchanged)")
+    } else {
+        format!("{what}: {before} -> {after}")
+    }
 }
 
 fn hosts(spec: &Fields) -> String {
-    joined(spec.get("hostnames"), |host| host.as_str().map(str::to_owned)).unwrap_or_else(|| "all".to_owned())
+    joined(spec.get("hostnames"), |host| {
+        host.as_str().map(str::to_owned)
+    })
+    .unwrap_or_else(|| "all".to_owned())
 }
 
 fn path(rule: &Fields) -> String {
-    let path = rule.get("matches").and_then(|matches| matches.get(0)).and_then(|first| first.get("path"));
+    let path = rule
+        .get("matches")
+        .and_then(|matches| matches.get(0))
+        .and_then(|first| first.get("path"));
     let text = |key: &str| path.and_then(|path| path.get(key)).and_then(Value::as_str);
     let value = text("value").unwrap_or(PATH_DEFAULT);
     match text("type") {
@@ -159,8 +197,10 @@ fn backends(rule: &Fields) -> String {
 }
 
 fn addresses(service: &Value) -> String {
-    joined(service.get("endpoints"), |endpoint| endpoint["address"].as_str().map(str::to_owned))
-        .unwrap_or_else(|| "none".to_owned())
+    joined(service.get("endpoints"), |endpoint| {
+        endpoint["address"].as_str().map(str::to_owned)
+    })
+    .unwrap_or_else(|| "none".to_owned())
 }
 
 /// The words of a list; `None`: it is empty.
@@ -175,12 +215,26 @@ mod tests {
 
     fn arguments(path: Option<&str>, hosts: &[&str]) -> RouteArguments {
         let hosts = hosts.iter().map(|host| (*host).to_owned()).collect();
-        RouteArguments { name: "shop".to_owned(), hosts, any_host: false, path: path.map(str::to_owned), to: None, wait: false }
+        RouteArguments {
+            name: "shop".to_owned(),
+            hosts,
+            any_host: false,
+            path: path.map(str::to_owned),
+            to: None,
+            wait: false,
+        }
     }
 
-    fn changed(stored: &Value, arguments: &RouteArguments, service: Option<&str>) -> (Value, Vec<String>) {
+    fn changed(
+        stored: &Value,
+        arguments: &RouteArguments,
+        service: Option<&str>,
+    ) -> (Value, Vec<String>) {
         let mut parts = Vec::new();
-        (change_route(Some(stored), arguments, service, &mut parts).unwrap(), parts)
+        (
+            change_route(Some(stored), arguments, service, &mut parts).unwrap(),
+            parts,
+        )
     }
 
     /// A route with everything that `route set` has no flag for.
@@ -205,47 +259,91 @@ mod tests {
         let mut expected = stored();
         expected["rules"][0]["backendRefs"][0]["name"] = json!("py");
         assert_eq!(spec, expected);
-        let expected_parts =
-            ["hosts: shop.example.com (unchanged)", "path: /orders (unchanged)", "service: orders (weight 1) -> py (weight 1)"];
+        let expected_parts = [
+            "hosts: shop.example.com (unchanged)",
+            "path: /orders (unchanged)",
+            "service: orders (weight 1) -> py (weight 1)",
+        ];
         assert_eq!(parts, expected_parts);
 
-        let (spec, parts) = changed(&stored(), &arguments(Some("/v2/{id}"), &["b.com", "c.com"]), None);
+        let (spec, parts) = changed(
+            &stored(),
+            &arguments(Some("/v2/{id}"), &["b.com", "c.com"]),
+            None,
+        );
         let mut expected = stored();
         expected["hostnames"] = json!(["b.com", "c.com"]);
-        expected["rules"][0]["matches"][0]["path"] = json!({"type": "PathTemplate", "value": "/v2/{id}"});
+        expected["rules"][0]["matches"][0]["path"] =
+            json!({"type": "PathTemplate", "value": "/v2/{id}"});
         assert_eq!(spec, expected);
-        assert_eq!(parts[..2], ["hosts: shop.example.com -> b.com, c.com", "path: /orders -> /v2/{id}"]);
+        assert_eq!(
+            parts[..2],
+            [
+                "hosts: shop.example.com -> b.com, c.com",
+                "path: /orders -> /v2/{id}"
+            ]
+        );
 
-        let (spec, parts) = changed(&stored(), &RouteArguments { any_host: true, ..arguments(None, &[]) }, None);
+        let (spec, parts) = changed(
+            &stored(),
+            &RouteArguments {
+                any_host: true,
+                ..arguments(None, &[])
+            },
+            None,
+        );
         let mut expected = stored();
         expected.as_object_mut().unwrap().remove("hostnames");
-        assert_eq!((spec, parts[0].as_str()), (expected, "hosts: shop.example.com -> all"));
+        assert_eq!(
+            (spec, parts[0].as_str()),
+            (expected, "hosts: shop.example.com -> all")
+        );
     }
 
     #[test]
     fn a_rule_without_matches_and_an_exact_path_stay_what_they_are() {
-        for rule in
-            [json!({"backendRefs": [{"name": "a"}]}), json!({"matches": [{"method": "GET"}], "backendRefs": [{"name": "a"}]})]
-        {
-            let (spec, parts) = changed(&json!({"rules": [rule]}), &arguments(None, &[]), Some("b"));
+        for rule in [
+            json!({"backendRefs": [{"name": "a"}]}),
+            json!({"matches": [{"method": "GET"}], "backendRefs": [{"name": "a"}]}),
+        ] {
+            let (spec, parts) =
+                changed(&json!({"rules": [rule]}), &arguments(None, &[]), Some("b"));
             let mut expected = rule;
             expected["backendRefs"][0]["name"] = json!("b");
             assert_eq!(spec, json!({"rules": [expected]}));
-            assert_eq!(parts, ["hosts: all (unchanged)", "path: / (unchanged)", "service: a -> b"]);
+            assert_eq!(
+                parts,
+                [
+                    "hosts: all (unchanged)",
+                    "path: / (unchanged)",
+                    "service: a -> b"
+                ]
+            );
         }
         let exact = json!({"rules": [{"matches": [{"path": {"type": "Exact", "value": "/a"}}]}]});
         let (spec, parts) = changed(&exact, &arguments(Some("/b"), &[]), None);
-        assert_eq!(spec["rules"][0]["matches"][0]["path"], json!({"type": "Exact", "value": "/b"}));
-        assert_eq!(parts[1..], ["path: /a (Exact) -> /b (Exact)", "service: none (unchanged)"]);
+        assert_eq!(
+            spec["rules"][0]["matches"][0]["path"],
+            json!({"type": "Exact", "value": "/b"})
+        );
+        assert_eq!(
+            parts[1..],
+            [
+                "path: /a (Exact) -> /b (Exact)",
+                "service: none (unchanged)"
+            ]
+        );
     }
 
     #[test]
     fn one_service_takes_the_place_of_several() {
         let mut route = stored();
-        route["rules"][0]["backendRefs"] =
-            json!([{"name": "a", "weight": 9}, {"name": "b", "weight": 0, "filters": [{"type": "x"}]}]);
+        route["rules"][0]["backendRefs"] = json!([{"name": "a", "weight": 9}, {"name": "b", "weight": 0, "filters": [{"type": "x"}]}]);
         let (spec, parts) = changed(&route, &arguments(None, &[]), Some("b"));
-        assert_eq!(spec["rules"][0]["backendRefs"], json!([{"name": "b", "filters": [{"type": "x"}]}]));
+        assert_eq!(
+            spec["rules"][0]["backendRefs"],
+            json!([{"name": "b", "filters": [{"type": "x"}]}])
+        );
         assert_eq!(parts[2], "service: a (weight 9), b (weight 0) -> b");
         let (spec, _) = changed(&route, &arguments(None, &[]), Some("c"));
         assert_eq!(spec["rules"][0]["backendRefs"], json!([{"name": "c"}]));
@@ -254,38 +352,83 @@ mod tests {
     #[test]
     fn what_cannot_be_said_by_flags_is_refused() {
         let rule = json!({"backendRefs": [{"name": "a"}]});
-        let regular = json!({"matches": [{"path": {"type": "RegularExpression", "value": "/a.*"}}]});
+        let regular =
+            json!({"matches": [{"path": {"type": "RegularExpression", "value": "/a.*"}}]});
         for (route, expected) in [
-            (json!({"rules": [rule, rule]}), "route shop has several rules"),
-            (json!({"rules": [{"matches": [{"method": "GET"}, {"method": "PUT"}]}]}), "route shop has several matches"),
+            (
+                json!({"rules": [rule, rule]}),
+                "route shop has several rules",
+            ),
+            (
+                json!({"rules": [{"matches": [{"method": "GET"}, {"method": "PUT"}]}]}),
+                "route shop has several matches",
+            ),
             (json!({"rules": [regular]}), "a regular expression"),
         ] {
-            let error =
-                change_route(Some(&route), &arguments(Some("/b"), &[]), Some("b"), &mut Vec::new()).unwrap_err().to_string();
-            assert!(error.contains(expected) && error.contains("raftgate apply"), "{error}");
+            let error = change_route(
+                Some(&route),
+                &arguments(Some("/b"), &[]),
+                Some("b"),
+                &mut Vec::new(),
+            )
+            .unwrap_err()
+            .to_string();
+            assert!(
+                error.contains(expected) && error.contains("raftgate apply"),
+                "{error}"
+            );
         }
-        let error = change_route(None, &arguments(Some("/b"), &[]), None, &mut Vec::new()).unwrap_err().to_string();
-        assert!(error.contains("route shop does not exist: a new one needs --to"), "{error}");
+        let error = change_route(None, &arguments(Some("/b"), &[]), None, &mut Vec::new())
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains("route shop does not exist: a new one needs --to"),
+            "{error}"
+        );
     }
 
     #[test]
     fn a_new_route_is_for_every_host_and_path() {
-        let new = |arguments: &RouteArguments| change_route(None, arguments, Some("s"), &mut Vec::new()).unwrap();
-        let rule = |path: Value| json!([{"matches": [{"path": path}], "backendRefs": [{"name": "s"}]}]);
-        assert_eq!(new(&arguments(None, &[])), json!({"rules": rule(json!({"type": "PathPrefix", "value": "/"}))}));
+        let new = |arguments: &RouteArguments| {
+            change_route(None, arguments, Some("s"), &mut Vec::new()).unwrap()
+        };
+        let rule =
+            |path: Value| json!([{"matches": [{"path": path}], "backendRefs": [{"name": "s"}]}]);
+        assert_eq!(
+            new(&arguments(None, &[])),
+            json!({"rules": rule(json!({"type": "PathPrefix", "value": "/"}))})
+        );
         let template = rule(json!({"type": "PathTemplate", "value": "/v1/{id}"}));
-        assert_eq!(new(&arguments(Some("/v1/{id}"), &["a.com"])), json!({"hostnames": ["a.com"], "rules": template}));
+        assert_eq!(
+            new(&arguments(Some("/v1/{id}"), &["a.com"])),
+            json!({"hostnames": ["a.com"], "rules": template})
+        );
     }
 
     #[test]
     fn an_address_changes_the_endpoints_of_a_service_and_nothing_else() {
         let stored = json!({"endpoints": [{"address": "h:1", "weight": 3}], "protocol": "h2", "tls": {"hostname": "a"}});
         let mut parts = Vec::new();
-        assert_eq!(change_service(Some(&stored), "shop", "h:1", &mut parts), stored);
+        assert_eq!(
+            change_service(Some(&stored), "shop", "h:1", &mut parts),
+            stored
+        );
         let mut expected = stored.clone();
         expected["endpoints"] = json!([{"address": "h:2"}]);
-        assert_eq!(change_service(Some(&stored), "shop", "h:2", &mut parts), expected);
-        assert_eq!(parts, ["endpoints of service shop: h:1 (unchanged)", "endpoints of service shop: h:1 -> h:2"]);
-        assert_eq!(change_service(None, "shop", "h:2", &mut parts), json!({"endpoints": [{"address": "h:2"}]}));
+        assert_eq!(
+            change_service(Some(&stored), "shop", "h:2", &mut parts),
+            expected
+        );
+        assert_eq!(
+            parts,
+            [
+                "endpoints of service shop: h:1 (unchanged)",
+                "endpoints of service shop: h:1 -> h:2"
+            ]
+        );
+        assert_eq!(
+            change_service(None, "shop", "h:2", &mut parts),
+            json!({"endpoints": [{"address": "h:2"}]})
+        );
     }
 }

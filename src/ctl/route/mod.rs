@@ -40,15 +40,25 @@ enum Target<'a> {
 impl Target<'_> {
     /// A service's name has no colon, an address always has one.
     fn of(text: &str) -> anyhow::Result<Target<'_>> {
-        ensure!(!text.contains("://"), "--to: `{text}`: expected a service's name or host:port, not a URL");
-        Ok(if text.contains(':') { Target::Endpoint(text) } else { Target::Service(text) })
+        ensure!(
+            !text.contains("://"),
+            "--to: `{text}`: expected a service's name or host:port, not a URL"
+        );
+        Ok(if text.contains(':') {
+            Target::Endpoint(text)
+        } else {
+            Target::Service(text)
+        })
     }
 }
 
 /// Makes the route, or changes what `arguments` name of it; and the service too, if an address is given. All in one transaction.
 pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::Result<()> {
     let target = arguments.to.as_deref().map(Target::of).transpose()?;
-    let path = format!("/v1/transactions{}", if arguments.wait { "?wait=live" } else { "" });
+    let path = format!(
+        "/v1/transactions{}",
+        if arguments.wait { "?wait=live" } else { "" }
+    );
     let mut attempt = 1;
     loop {
         let Write { body, parts } = Write::of(client, arguments, target.as_ref()).await?;
@@ -77,21 +87,38 @@ struct Write {
 }
 
 impl Write {
-    async fn of(client: &Client, arguments: &RouteArguments, target: Option<&Target<'_>>) -> anyhow::Result<Write> {
+    async fn of(
+        client: &Client,
+        arguments: &RouteArguments,
+        target: Option<&Target<'_>>,
+    ) -> anyhow::Result<Write> {
         let name = &arguments.name;
-        let mut write = Write { body: json!({"preconditions": [], "operations": []}), parts: Vec::new() };
+        let mut write = Write {
+            body: json!({"preconditions": [], "operations": []}),
+            parts: Vec::new(),
+        };
         let service = match target {
             None => None,
             Some(Target::Service(service)) => Some(*service),
             Some(Target::Endpoint(address)) => {
                 let stored = find(client, "services", name).await?;
-                let spec = change_service(stored.as_ref().map(|service| &service["spec"]), name, address, &mut write.parts);
+                let spec = change_service(
+                    stored.as_ref().map(|service| &service["spec"]),
+                    name,
+                    address,
+                    &mut write.parts,
+                );
                 write.put("Service", name, stored.as_ref(), &spec);
                 Some(name.as_str())
             }
         };
         let stored = find(client, "routes", name).await?;
-        let spec = change_route(stored.as_ref().map(|route| &route["spec"]), arguments, service, &mut write.parts)?;
+        let spec = change_route(
+            stored.as_ref().map(|route| &route["spec"]),
+            arguments,
+            service,
+            &mut write.parts,
+        )?;
         write.put("Route", name, stored.as_ref(), &spec);
         Ok(write)
     }
@@ -99,9 +126,19 @@ impl Write {
     /// Puts `spec` in the place of what is `stored`, and of nothing else.
     fn put(&mut self, kind: &str, name: &str, stored: Option<&Value>, spec: &Value) {
         let revision = stored.map_or(json!(0), |resource| resource["revision"].clone());
-        let add = |list: &mut Value, item: Value| list.as_array_mut().into_iter().for_each(|list| list.push(item.clone()));
-        add(&mut self.body["preconditions"], json!({"kind": kind, "name": name, "revision": revision}));
-        add(&mut self.body["operations"], json!({"op": "put", "kind": kind, "name": name, "spec": spec}));
+        let add = |list: &mut Value, item: Value| {
+            list.as_array_mut()
+                .into_iter()
+                .for_each(|list| list.push(item.clone()))
+        };
+        add(
+            &mut self.body["preconditions"],
+            json!({"kind": kind, "name": name, "revision": revision}),
+        );
+        add(
+            &mut self.body["operations"],
+            json!({"op": "put", "kind": kind, "name": name, "spec": spec}),
+        );
     }
 }
 
@@ -156,10 +193,21 @@ mod tests {
         let (set, writes) = contested(2).await;
         set.unwrap();
         assert_eq!(writes.len(), 3);
-        assert_eq!(writes[2]["preconditions"], json!([{"kind": "Route", "name": "orders", "revision": 3}]));
+        assert_eq!(
+            writes[2]["preconditions"],
+            json!([{"kind": "Route", "name": "orders", "revision": 3}])
+        );
         let rule = json!({"timeouts": {"request": "3s"}, "backendRefs": [{"name": "py"}]});
-        assert_eq!(writes[2]["operations"], json!([{"op": "put", "kind": "Route", "name": "orders", "spec": {"rules": [rule]}}]));
+        assert_eq!(
+            writes[2]["operations"],
+            json!([{"op": "put", "kind": "Route", "name": "orders", "spec": {"rules": [rule]}}])
+        );
         let (set, writes) = contested(u64::MAX).await;
-        assert!(set.unwrap_err().to_string().contains("others changed it 5 times") && writes.len() == ATTEMPTS_MAX);
+        assert!(
+            set.unwrap_err()
+                .to_string()
+                .contains("others changed it 5 times")
+                && writes.len() == ATTEMPTS_MAX
+        );
     }
 }

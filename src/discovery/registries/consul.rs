@@ -52,7 +52,9 @@ pub(super) async fn follow(consul: Consul, access: Access) {
         polls: Semaphore::new(POLLING_MAX),
         consul,
     });
-    access.each_service(|access, service| Arc::clone(&client).follow(access, service)).await;
+    access
+        .each_service(|access, service| Arc::clone(&client).follow(access, service))
+        .await;
 }
 
 struct Client {
@@ -87,15 +89,20 @@ impl Client {
             turn = turn.or_else(|| self.turns.try_acquire().ok());
             let waits = turn.is_some() || service == NAMES;
             let response = if waits {
-                self.next_listing(&mut client, &access, &service, index).await
+                self.next_listing(&mut client, &access, &service, index)
+                    .await
             } else {
                 let _poll = self.polls.acquire().await;
-                self.query(&mut HttpClient::new(&self.connector), &access, &service, 0).await
+                self.query(&mut HttpClient::new(&self.connector), &access, &service, 0)
+                    .await
             };
             match response {
-                Ok(listing) if listing.found.instances.is_empty() && listing.is_denied_by_default && !trusts_empty => {
-                    let error =
-                        "Consul lists nothing and denies access by default: set a `token` with service:read and node:read";
+                Ok(listing)
+                    if listing.found.instances.is_empty()
+                        && listing.is_denied_by_default
+                        && !trusts_empty =>
+                {
+                    let error = "Consul lists nothing and denies access by default: set a `token` with service:read and node:read";
                     access.report(&service, Err(error.to_owned())).await;
                     index = listing.index.max(1);
                 }
@@ -130,7 +137,8 @@ impl Client {
         let listing = self.query(client, access, service, index).await?;
         // Caused by a restored snapshot or a revoked token. Index 0 is sent as 1.
         let went_back = listing.index.max(1) < index;
-        let may_be_filtered = index > 0 && listing.is_streamed && listing.found.instances.is_empty();
+        let may_be_filtered =
+            index > 0 && listing.is_streamed && listing.found.instances.is_empty();
         if !went_back && !may_be_filtered {
             return Ok(listing);
         }
@@ -142,18 +150,34 @@ impl Client {
         Ok(direct)
     }
 
-    async fn query(&self, client: &mut HttpClient<'_>, access: &Access, service: &str, index: u64) -> Result<Listing, String> {
+    async fn query(
+        &self,
+        client: &mut HttpClient<'_>,
+        access: &Access,
+        service: &str,
+        index: u64,
+    ) -> Result<Listing, String> {
         let mut request = Request::get(self.target(service, index));
         if let Some(token) = &self.consul.token {
             let token = access.open("token", token)?;
-            let mut token = HeaderValue::from_str(&token).map_err(|_| "/token has characters that no token has".to_owned())?;
+            let mut token = HeaderValue::from_str(&token)
+                .map_err(|_| "/token has characters that no token has".to_owned())?;
             token.set_sensitive(true);
             request = request.header(TOKEN, token);
         }
-        let request = request.body(Full::default()).map_err(|error| error.to_string())?;
+        let request = request
+            .body(Full::default())
+            .map_err(|error| error.to_string())?;
         // Consul adds up to a sixteenth. A query without an index does not wait.
-        let wait = if index > 0 { WAIT + WAIT / 16 } else { Duration::ZERO };
-        let response = client.send(request, wait + RESPONSE_TIMEOUT).await.map_err(|error| error.message)?;
+        let wait = if index > 0 {
+            WAIT + WAIT / 16
+        } else {
+            Duration::ZERO
+        };
+        let response = client
+            .send(request, wait + RESPONSE_TIMEOUT)
+            .await
+            .map_err(|error| error.message)?;
         check_leader(response.headers(), self.consul.is_stale_allowed)?;
         read(response.headers(), response.body(), service == NAMES)
     }
@@ -179,9 +203,11 @@ impl Client {
             add("index", Some(&index.to_string()));
             add("wait", Some(&format!("{}s", WAIT.as_secs())));
         }
-        for (name, value) in
-            [("dc", &self.consul.datacenter), ("ns", &self.consul.namespace), ("partition", &self.consul.partition)]
-        {
+        for (name, value) in [
+            ("dc", &self.consul.datacenter),
+            ("ns", &self.consul.namespace),
+            ("partition", &self.consul.partition),
+        ] {
             if let Some(value) = value {
                 add(name, Some(value));
             }
@@ -201,7 +227,10 @@ struct Pace {
 
 impl Pace {
     fn new() -> Pace {
-        Pace { left: BURST, since: Instant::now() }
+        Pace {
+            left: BURST,
+            since: Instant::now(),
+        }
     }
 
     async fn wait(&mut self) {
@@ -219,11 +248,15 @@ impl Pace {
 }
 
 fn is_streamed(headers: &HeaderMap) -> bool {
-    headers.get(BACKEND).is_some_and(|backend| backend == "streaming")
+    headers
+        .get(BACKEND)
+        .is_some_and(|backend| backend == "streaming")
 }
 
 fn check_leader(headers: &HeaderMap, is_stale_allowed: bool) -> Result<(), String> {
-    let has_leader = headers.get(KNOWN_LEADER).is_none_or(|known| known != "false");
+    let has_leader = headers
+        .get(KNOWN_LEADER)
+        .is_none_or(|known| known != "false");
     if has_leader || is_stale_allowed || is_streamed(headers) {
         Ok(())
     } else {
@@ -235,23 +268,39 @@ fn read(headers: &HeaderMap, body: &[u8], has_names: bool) -> Result<Listing, St
     let value = |name: &HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
     // A token for only some services always gets a filtered list of names.
     if !has_names && value(&FILTERED) == Some("true") {
-        return Err("the token may not read all instances: give it service:read and node:read".to_owned());
+        return Err(
+            "the token may not read all instances: give it service:read and node:read".to_owned(),
+        );
     }
     let malformed = |error| format!("not a response of Consul: {error}");
     let found = if has_names {
-        let names: BTreeMap<String, IgnoredAny> = serde_json::from_slice(body).map_err(malformed)?;
-        names.into_keys().map(|name| Instance::new(name, None)).collect::<Vec<_>>().into()
+        let names: BTreeMap<String, IgnoredAny> =
+            serde_json::from_slice(body).map_err(malformed)?;
+        names
+            .into_keys()
+            .map(|name| Instance::new(name, None))
+            .collect::<Vec<_>>()
+            .into()
     } else {
         let entries: Vec<Entry> = serde_json::from_slice(body).map_err(malformed)?;
         let total = entries.len();
         let instances: Vec<_> = entries.into_iter().filter_map(Entry::instance).collect();
         let skipped = total - instances.len();
-        let problem = (skipped > 0).then(|| format!("{skipped} of its {total} entries have no valid address and are skipped"));
+        let problem = (skipped > 0).then(|| {
+            format!("{skipped} of its {total} entries have no valid address and are skipped")
+        });
         Found { instances, problem }
     };
-    let index = value(&INDEX).and_then(|index| index.parse().ok()).unwrap_or(0);
+    let index = value(&INDEX)
+        .and_then(|index| index.parse().ok())
+        .unwrap_or(0);
     let is_denied_by_default = value(&DEFAULT_POLICY) == Some("deny");
-    Ok(Listing { index, found, is_streamed: is_streamed(headers), is_denied_by_default })
+    Ok(Listing {
+        index,
+        found,
+        is_streamed: is_streamed(headers),
+        is_denied_by_default,
+    })
 }
 
 /// An element of `/v1/health/service/...`.
@@ -305,16 +354,31 @@ impl Entry {
     fn instance(self) -> Option<Instance> {
         let service = self.service?;
         let port = Some(u16::try_from(service.port).ok()?).filter(|port| *port > 0);
-        let host = if service.address.is_empty() { self.node?.address } else { service.address };
+        let host = if service.address.is_empty() {
+            self.node?.address
+        } else {
+            service.address
+        };
         if host.is_empty() {
             return None;
         }
         let checks = self.checks.unwrap_or_default();
         let has = |status: &str| checks.iter().any(|check| check.status == status);
-        let weights = service.weights.unwrap_or(Weights { passing: 1, warning: 1 });
+        let weights = service.weights.unwrap_or(Weights {
+            passing: 1,
+            warning: 1,
+        });
         Some(Instance {
-            weight: if has("warning") { weights.warning } else { weights.passing },
-            status: if has("critical") { InstanceStatus::Unready } else { InstanceStatus::Ready },
+            weight: if has("warning") {
+                weights.warning
+            } else {
+                weights.passing
+            },
+            status: if has("critical") {
+                InstanceStatus::Unready
+            } else {
+                InstanceStatus::Ready
+            },
             tags: service.tags.unwrap_or_default(),
             metadata: service.meta.unwrap_or_default(),
             ..Instance::new(without_brackets(&host), port)
@@ -343,15 +407,29 @@ mod tests {
         let listing = read(&headers, body.as_bytes(), false).unwrap();
         assert_eq!(listing.index, 42);
         let Found { instances, problem } = listing.found;
-        let found: Vec<_> = instances.iter().map(|found| format!("{} {} {:?}", found.id(), found.weight, found.status)).collect();
-        let expected =
-            ["10.0.0.1:80 2 Ready", "web.internal:81 1 Unready", "10.0.0.3 1 Ready", "[::1]:82 1 Ready", "[::1]:82 1 Ready"];
+        let found: Vec<_> = instances
+            .iter()
+            .map(|found| format!("{} {} {:?}", found.id(), found.weight, found.status))
+            .collect();
+        let expected = [
+            "10.0.0.1:80 2 Ready",
+            "web.internal:81 1 Unready",
+            "10.0.0.3 1 Ready",
+            "[::1]:82 1 Ready",
+            "[::1]:82 1 Ready",
+        ];
         assert_eq!(found, expected);
         assert_eq!(instances[3].tags, BTreeSet::from(["staging".to_owned()]));
         assert!(problem.unwrap().starts_with("2 of its 7 entries"));
         headers.insert(FILTERED, HeaderValue::from_static("true"));
-        let names = read(&headers, br#"{"consul":[],"web":["v1"]}"#, true).unwrap().found.instances;
-        assert_eq!(names.iter().map(Instance::id).collect::<Vec<_>>(), ["consul", "web"]);
+        let names = read(&headers, br#"{"consul":[],"web":["v1"]}"#, true)
+            .unwrap()
+            .found
+            .instances;
+        assert_eq!(
+            names.iter().map(Instance::id).collect::<Vec<_>>(),
+            ["consul", "web"]
+        );
         assert!(read(&headers, b"[]", false).is_err_and(|error| error.contains("service:read")));
         headers.insert(KNOWN_LEADER, HeaderValue::from_static("false"));
         assert!(check_leader(&headers, false).is_err_and(|error| error.contains("no leader")));

@@ -23,10 +23,19 @@ const TTL_OF_ZERO: Duration = Duration::from_secs(5);
 pub(super) async fn follow(dns: Dns, access: Access) {
     let secured = SecuredResolver::new(&dns, &access).map(Arc::new);
     let dns = Arc::new(dns);
-    access.each_service(|access, service| follow_name(Arc::clone(&dns), secured.clone(), access, service)).await;
+    access
+        .each_service(|access, service| {
+            follow_name(Arc::clone(&dns), secured.clone(), access, service)
+        })
+        .await;
 }
 
-async fn follow_name(dns: Arc<Dns>, secured: Option<Arc<SecuredResolver>>, access: Access, service: String) {
+async fn follow_name(
+    dns: Arc<Dns>,
+    secured: Option<Arc<SecuredResolver>>,
+    access: Access,
+    service: String,
+) {
     let (mut retry, mut seen) = (Retry::default(), Seen::default());
     let is_srv = dns.is_always_srv || Dns::is_srv_name(&service);
     loop {
@@ -41,9 +50,15 @@ async fn follow_name(dns: Arc<Dns>, secured: Option<Arc<SecuredResolver>>, acces
         match found {
             Ok((Found { instances, problem }, ttl)) => {
                 let instances = seen.keep(instances, dns.keep, Instant::now());
-                access.report(&service, Ok(Found { instances, problem })).await;
+                access
+                    .report(&service, Ok(Found { instances, problem }))
+                    .await;
                 retry.reset();
-                let ttl = if ttl.is_zero() { TTL_OF_ZERO } else { ttl.clamp(TTL_MIN, TTL_MAX) };
+                let ttl = if ttl.is_zero() {
+                    TTL_OF_ZERO
+                } else {
+                    ttl.clamp(TTL_MIN, TTL_MAX)
+                };
                 tokio::time::sleep(ttl.mul_f64(1.0 + fastrand::f64() / 10.0)).await;
             }
             Err(error) => {
@@ -63,19 +78,46 @@ struct Seen {
 }
 
 impl Seen {
-    async fn look_up(&mut self, resolver: &impl RecordSource, name: &str, is_srv: bool) -> Result<(Found, Duration), String> {
+    async fn look_up(
+        &mut self,
+        resolver: &impl RecordSource,
+        name: &str,
+        is_srv: bool,
+    ) -> Result<(Found, Duration), String> {
         if !is_srv {
-            let (addresses, ttl) = self.addresses(resolver, name).await.map_err(|error| error.to_string())?;
-            return Ok((addresses.into_iter().map(|ip| Instance::new(ip.to_string(), None)).collect::<Vec<_>>().into(), ttl));
+            let (addresses, ttl) = self
+                .addresses(resolver, name)
+                .await
+                .map_err(|error| error.to_string())?;
+            return Ok((
+                addresses
+                    .into_iter()
+                    .map(|ip| Instance::new(ip.to_string(), None))
+                    .collect::<Vec<_>>()
+                    .into(),
+                ttl,
+            ));
         }
-        let Records { found, mut ttl } = resolver.services(name).await.map_err(|error| error.to_string())?;
+        let Records { found, mut ttl } = resolver
+            .services(name)
+            .await
+            .map_err(|error| error.to_string())?;
         let (mut instances, mut problem, mut without_address) = (Vec::new(), None, None);
         for record in found {
-            let (addresses, ttl_of_target) = self.addresses(resolver, &record.target).await.unwrap_or_else(|error| {
-                // It keeps its last addresses, and does not hold up the other targets.
-                problem = Some(format!("target {}: {error}", record.target));
-                (self.families.get(&record.target).map(|known| known.concat()).unwrap_or_default(), TTL_OF_ZERO)
-            });
+            let (addresses, ttl_of_target) = self
+                .addresses(resolver, &record.target)
+                .await
+                .unwrap_or_else(|error| {
+                    // It keeps its last addresses, and does not hold up the other targets.
+                    problem = Some(format!("target {}: {error}", record.target));
+                    (
+                        self.families
+                            .get(&record.target)
+                            .map(|known| known.concat())
+                            .unwrap_or_default(),
+                        TTL_OF_ZERO,
+                    )
+                });
             ttl = ttl.min(ttl_of_target);
             if addresses.is_empty() {
                 without_address = Some(format!("target {} has no address", record.target));
@@ -93,12 +135,25 @@ impl Seen {
         {
             return Err(problem);
         }
-        Ok((Found { instances, problem: problem.or(without_address) }, ttl))
+        Ok((
+            Found {
+                instances,
+                problem: problem.or(without_address),
+            },
+            ttl,
+        ))
     }
 
     /// If one family is not known at present, its last addresses stay.
-    async fn addresses(&mut self, resolver: &impl RecordSource, name: &str) -> Result<(Vec<IpAddr>, Duration), LookupError> {
-        let (ipv4, ipv6) = tokio::join!(resolver.addresses(name, false), resolver.addresses(name, true));
+    async fn addresses(
+        &mut self,
+        resolver: &impl RecordSource,
+        name: &str,
+    ) -> Result<(Vec<IpAddr>, Duration), LookupError> {
+        let (ipv4, ipv6) = tokio::join!(
+            resolver.addresses(name, false),
+            resolver.addresses(name, true)
+        );
         let known = self.families.entry(name.to_owned()).or_default();
         let mut ttl = TTL_MAX;
         let mut errors = Vec::new();
@@ -128,8 +183,12 @@ impl Seen {
         for instance in found {
             self.instances.insert(instance.id(), (instance, now));
         }
-        self.instances.retain(|_, (_, at)| now.duration_since(*at) <= keep);
-        self.instances.values().map(|(instance, _)| instance.clone()).collect()
+        self.instances
+            .retain(|_, (_, at)| now.duration_since(*at) <= keep);
+        self.instances
+            .values()
+            .map(|(instance, _)| instance.clone())
+            .collect()
     }
 }
 
@@ -143,29 +202,51 @@ mod tests {
     struct Server(Option<IpAddr>);
 
     impl RecordSource for Server {
-        async fn query(&self, _: Name, record_type: RecordType) -> Result<Records<RData>, LookupError> {
+        async fn query(
+            &self,
+            _: Name,
+            record_type: RecordType,
+        ) -> Result<Records<RData>, LookupError> {
             let found = match record_type {
                 RecordType::A => vec![self.0.ok_or(LookupError::Failed("timeout".into()))?.into()],
                 _ => Vec::new(),
             };
-            Ok(Records { found, ttl: Duration::from_secs(10) })
+            Ok(Records {
+                found,
+                ttl: Duration::from_secs(10),
+            })
         }
     }
 
     #[tokio::test]
     async fn a_family_that_fails_keeps_its_addresses_and_is_asked_again_soon() {
         let (mut seen, address) = (Seen::default(), IpAddr::from([10, 0, 0, 1]));
-        assert_eq!(seen.addresses(&Server(Some(address)), "a.test").await, Ok((vec![address], Duration::from_secs(10))));
-        assert_eq!(seen.addresses(&Server(None), "a.test").await, Ok((vec![address], TTL_MIN)));
+        assert_eq!(
+            seen.addresses(&Server(Some(address)), "a.test").await,
+            Ok((vec![address], Duration::from_secs(10)))
+        );
+        assert_eq!(
+            seen.addresses(&Server(None), "a.test").await,
+            Ok((vec![address], TTL_MIN))
+        );
     }
 
     #[test]
     fn addresses_are_kept_as_long_as_asked_for() {
         let (mut seen, start) = (Seen::default(), Instant::now());
         let mut ports = |found: &[u16], keep, seconds| {
-            let found = found.iter().map(|port| Instance::new("a", Some(*port))).collect();
-            let kept = seen.keep(found, Duration::from_secs(keep), start + Duration::from_secs(seconds));
-            kept.iter().filter_map(|instance| instance.port).collect::<Vec<_>>()
+            let found = found
+                .iter()
+                .map(|port| Instance::new("a", Some(*port)))
+                .collect();
+            let kept = seen.keep(
+                found,
+                Duration::from_secs(keep),
+                start + Duration::from_secs(seconds),
+            );
+            kept.iter()
+                .filter_map(|instance| instance.port)
+                .collect::<Vec<_>>()
         };
         assert_eq!(ports(&[1, 2], 10, 0), [1, 2]);
         assert_eq!(ports(&[2, 3], 10, 10), [1, 2, 3]);

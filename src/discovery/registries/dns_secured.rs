@@ -41,9 +41,15 @@ impl SecuredResolver {
     /// `None` if `dns` has neither TLS nor a key.
     pub(super) fn new(dns: &Dns, access: &Access) -> Option<SecuredResolver> {
         let is_tls = dns.tls.is_some();
-        let address = |server: &SocketAddr| ServerAddress { is_tls, host: server.ip().to_string(), port: server.port() };
-        let servers =
-            RegistryServers { addresses: dns.servers.iter().map(address).collect(), tls: dns.tls.clone().unwrap_or_default() };
+        let address = |server: &SocketAddr| ServerAddress {
+            is_tls,
+            host: server.ip().to_string(),
+            port: server.port(),
+        };
+        let servers = RegistryServers {
+            addresses: dns.servers.iter().map(address).collect(),
+            tls: dns.tls.clone().unwrap_or_default(),
+        };
         (is_tls || dns.key.is_some()).then(|| SecuredResolver {
             connector: access.connector(&servers),
             server_count: dns.servers.len(),
@@ -76,51 +82,110 @@ impl SecuredResolver {
         request.metadata.recursion_desired = true;
         request.add_query(query.clone());
         let verifier = self.sign(&mut request)?;
-        let (connection, bytes) = self.send(server, &request.to_vec().map_err(io::Error::other)?).await?;
+        let (connection, bytes) = self
+            .send(server, &request.to_vec().map_err(io::Error::other)?)
+            .await?;
         let response = read_response(&request, &bytes, verifier).map_err(io::Error::other)?;
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).push((server.clone(), connection));
+        self.idle
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push((server.clone(), connection));
         Ok(response)
     }
 
     fn sign(&self, request: &mut Message) -> io::Result<Option<TSigVerifier>> {
-        let Some(key) = &self.key else { return Ok(None) };
-        let secret = self.access.open("keySecret", &key.secret).map_err(io::Error::other)?;
-        let secret = STANDARD.decode(secret.trim()).map_err(|_| io::Error::other("/keySecret is not in base64"))?;
-        let signer =
-            TSigner::new(secret, key.algorithm.clone(), key.name.to_lowercase(), CLOCK_SKEW_MAX).map_err(io::Error::other)?;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
+        let Some(key) = &self.key else {
+            return Ok(None);
+        };
+        let secret = self
+            .access
+            .open("keySecret", &key.secret)
+            .map_err(io::Error::other)?;
+        let secret = STANDARD
+            .decode(secret.trim())
+            .map_err(|_| io::Error::other("/keySecret is not in base64"))?;
+        let signer = TSigner::new(
+            secret,
+            key.algorithm.clone(),
+            key.name.to_lowercase(),
+            CLOCK_SKEW_MAX,
+        )
+        .map_err(io::Error::other)?;
+        let now = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .map_or(0, |now| now.as_secs());
         request.finalize(&signer, now).map_err(io::Error::other)
     }
 
-    async fn send(&self, server: &ServerAddress, request: &[u8]) -> io::Result<(ServerConnection, Vec<u8>)> {
-        let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+    async fn send(
+        &self,
+        server: &ServerAddress,
+        request: &[u8],
+    ) -> io::Result<(ServerConnection, Vec<u8>)> {
+        let idle = self
+            .idle
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .pop();
         // The server may have closed it since.
         if let Some((_, mut connection)) = idle.filter(|(other, _)| other == server)
             && let Ok(response) = exchange(&mut connection, request).await
         {
             return Ok((connection, response));
         }
-        let mut connection = self.connector.connect_to(server, 0, ServerProtocol::Dns).await?;
+        let mut connection = self
+            .connector
+            .connect_to(server, 0, ServerProtocol::Dns)
+            .await?;
         let response = exchange(&mut connection, request).await?;
         Ok((connection, response))
     }
 }
 
 impl RecordSource for SecuredResolver {
-    async fn query(&self, mut name: Name, record_type: RecordType) -> Result<Records<RData>, LookupError> {
+    async fn query(
+        &self,
+        mut name: Name,
+        record_type: RecordType,
+    ) -> Result<Records<RData>, LookupError> {
         let mut ttl = None;
         for aliases in 0..ALIASES_MAX {
             let response = self.ask_any(&Query::query(name.clone(), record_type)).await;
-            let response = response
-                .map_err(|error| if aliases == 0 { error } else { LookupError::Failed(format!("alias {name}: {error}")) })?;
-            ttl = response.answers.iter().map(|record| record.ttl).chain(ttl).min();
-            let found: Vec<RData> = response.answers.into_iter().map(|record| record.data).collect();
+            let response = response.map_err(|error| {
+                if aliases == 0 {
+                    error
+                } else {
+                    LookupError::Failed(format!("alias {name}: {error}"))
+                }
+            })?;
+            ttl = response
+                .answers
+                .iter()
+                .map(|record| record.ttl)
+                .chain(ttl)
+                .min();
+            let found: Vec<RData> = response
+                .answers
+                .into_iter()
+                .map(|record| record.data)
+                .collect();
             match found.last() {
-                Some(RData::CNAME(alias)) if found.iter().all(|data| data.record_type() != record_type) => name = alias.0.clone(),
-                _ => return Ok(Records { found, ttl: Duration::from_secs(ttl.unwrap_or(0).into()) }),
+                Some(RData::CNAME(alias))
+                    if found.iter().all(|data| data.record_type() != record_type) =>
+                {
+                    name = alias.0.clone()
+                }
+                _ => {
+                    return Ok(Records {
+                        found,
+                        ttl: Duration::from_secs(ttl.unwrap_or(0).into()),
+                    });
+                }
             }
         }
-        Err(LookupError::Failed(format!("the name leads through more than {ALIASES_MAX} aliases")))
+        Err(LookupError::Failed(format!(
+            "the name leads through more than {ALIASES_MAX} aliases"
+        )))
     }
 }
 
@@ -128,39 +193,83 @@ impl RecordSource for SecuredResolver {
 async fn exchange(connection: &mut ServerConnection, request: &[u8]) -> io::Result<Vec<u8>> {
     let length = u16::try_from(request.len()).map_err(io::Error::other)?;
     let exchanged = tokio::time::timeout(RESPONSE_TIMEOUT, async {
-        connection.write_all(&[&length.to_be_bytes(), request].concat()).await?;
+        connection
+            .write_all(&[&length.to_be_bytes(), request].concat())
+            .await?;
         connection.flush().await?;
         let mut response = vec![0; connection.read_u16().await?.into()];
         connection.read_exact(&mut response).await?;
         Ok(response)
     });
-    let exchanged = exchanged.await.unwrap_or_else(|_| Err(io::Error::other(format!("no response within {RESPONSE_TIMEOUT:?}"))));
+    let exchanged = exchanged.await.unwrap_or_else(|_| {
+        Err(io::Error::other(format!(
+            "no response within {RESPONSE_TIMEOUT:?}"
+        )))
+    });
     exchanged.map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
-            io::Error::other("the server closed the connection: it may demand TLS or a client certificate (`tls`)")
-        }
-        _ => TlsProblem::behind(&error).map_or(error, |problem| io::Error::other(problem.to_string())),
+        io::ErrorKind::UnexpectedEof
+        | io::ErrorKind::ConnectionReset
+        | io::ErrorKind::BrokenPipe => io::Error::other(
+            "the server closed the connection: it may demand TLS or a client certificate (`tls`)",
+        ),
+        _ => TlsProblem::behind(&error)
+            .map_or(error, |problem| io::Error::other(problem.to_string())),
     })
 }
 
 /// The response to `request`, if it can be trusted and says which records there are.
-fn read_response(request: &Message, bytes: &[u8], verifier: Option<TSigVerifier>) -> Result<Message, String> {
-    let response = Message::from_vec(bytes).map_err(|error| format!("the response is malformed: {error}"))?;
+fn read_response(
+    request: &Message,
+    bytes: &[u8],
+    verifier: Option<TSigVerifier>,
+) -> Result<Message, String> {
+    let response =
+        Message::from_vec(bytes).map_err(|error| format!("the response is malformed: {error}"))?;
     if let Some(mut verifier) = verifier {
-        match response.signature().ok_or("the response is not signed: the server may not support keys (TSIG)")?.data.error {
-            None => drop(verifier.verify(bytes).map_err(|error| format!("the signature of the response is wrong: {error}"))?),
-            Some(TsigError::BadKey) => return Err("the server does not know the key: check `keyName` and `keyAlgorithm`".into()),
-            Some(TsigError::BadTime) => return Err(format!("the server's clock differs by more than {CLOCK_SKEW_MAX}s")),
+        match response
+            .signature()
+            .ok_or("the response is not signed: the server may not support keys (TSIG)")?
+            .data
+            .error
+        {
+            None => drop(
+                verifier
+                    .verify(bytes)
+                    .map_err(|error| format!("the signature of the response is wrong: {error}"))?,
+            ),
+            Some(TsigError::BadKey) => {
+                return Err(
+                    "the server does not know the key: check `keyName` and `keyAlgorithm`".into(),
+                );
+            }
+            Some(TsigError::BadTime) => {
+                return Err(format!(
+                    "the server's clock differs by more than {CLOCK_SKEW_MAX}s"
+                ));
+            }
             Some(_) => return Err("the server rejects the signature: check `keySecret`".into()),
         }
     }
-    if !matches!(response.response_code, ResponseCode::NoError | ResponseCode::NXDomain) {
-        return Err(format!("the DNS server responded with {}", response.response_code));
+    if !matches!(
+        response.response_code,
+        ResponseCode::NoError | ResponseCode::NXDomain
+    ) {
+        return Err(format!(
+            "the DNS server responded with {}",
+            response.response_code
+        ));
     }
-    if response.message_type != MessageType::Response || response.id != request.id || response.queries != request.queries {
+    if response.message_type != MessageType::Response
+        || response.id != request.id
+        || response.queries != request.queries
+    {
         return Err("the response is for another query".into());
     }
-    if response.truncation { Err("the response is truncated".into()) } else { Ok(response) }
+    if response.truncation {
+        Err("the response is truncated".into())
+    } else {
+        Ok(response)
+    }
 }
 
 #[cfg(test)]
@@ -174,16 +283,32 @@ mod tests {
 
     /// Reads an empty response to a query that was signed with the secret "right".
     fn read(secret: Option<&str>, change: fn(&mut Message)) -> Result<Message, String> {
-        let signer = |secret: &str| TSigner::new(secret.into(), TsigAlgorithm::HmacSha256, Name::root(), CLOCK_SKEW_MAX).unwrap();
+        let signer = |secret: &str| {
+            TSigner::new(
+                secret.into(),
+                TsigAlgorithm::HmacSha256,
+                Name::root(),
+                CLOCK_SKEW_MAX,
+            )
+            .unwrap()
+        };
         let mut request = Message::query();
-        request.add_query(Query::query(Name::from_ascii("a.test.").unwrap(), RecordType::A));
+        request.add_query(Query::query(
+            Name::from_ascii("a.test.").unwrap(),
+            RecordType::A,
+        ));
         let mut response = request.clone();
         response.metadata.message_type = MessageType::Response;
         change(&mut response);
         let verifier = request.finalize(&signer("right"), NOW).unwrap();
         if let Some(secret) = secret {
-            let context =
-                TSigResponseContext::new(response.id, NOW, signer(secret), request.signature().unwrap().data.mac.clone(), None);
+            let context = TSigResponseContext::new(
+                response.id,
+                NOW,
+                signer(secret),
+                request.signature().unwrap().data.mac.clone(),
+                None,
+            );
             response.set_signature(context.sign(&response.to_vec().unwrap()).unwrap());
         }
         read_response(&request, &response.to_vec().unwrap(), verifier)
@@ -194,12 +319,31 @@ mod tests {
         read(Some("right"), |_| {}).unwrap();
         for (result, part) in [
             (read(None, |_| {}), "not signed"),
-            (read(Some("wrong"), |_| {}), "signature of the response is wrong"),
-            (read(Some("right"), |response| response.metadata.id ^= 1), "another query"),
-            (read(Some("right"), |response| response.metadata.truncation = true), "truncated"),
-            (read(Some("right"), |response| response.metadata.response_code = ResponseCode::ServFail), "Server Failure"),
+            (
+                read(Some("wrong"), |_| {}),
+                "signature of the response is wrong",
+            ),
+            (
+                read(Some("right"), |response| response.metadata.id ^= 1),
+                "another query",
+            ),
+            (
+                read(Some("right"), |response| {
+                    response.metadata.truncation = true
+                }),
+                "truncated",
+            ),
+            (
+                read(Some("right"), |response| {
+                    response.metadata.response_code = ResponseCode::ServFail
+                }),
+                "Server Failure",
+            ),
         ] {
-            assert!(result.as_ref().is_err_and(|error| error.contains(part)), "{part}: {result:?}");
+            assert!(
+                result.as_ref().is_err_and(|error| error.contains(part)),
+                "{part}: {result:?}"
+            );
         }
     }
 }

@@ -24,7 +24,8 @@ use super::etcd_values::read;
 use super::{Access, Found, NAMES, Retry, grpc_client, grpc_error};
 use crate::model::spec::{Etcd, EtcdFormat, Instance, ServerAddress};
 use crate::pb::etcd::{
-    AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+    AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, WatchCreateRequest,
+    WatchRequest, WatchResponse,
 };
 use crate::upstream::Connector;
 
@@ -45,7 +46,11 @@ const DELETED: i32 = 1;
 const AUTH_DISABLED: &str = "authentication is not enabled";
 /// Errors that a new login fixes: the token expired, users or roles changed, or authentication was
 /// turned on. etcd's own client also recognizes them by their text.
-const LOGIN_ERRORS: [&str; 3] = ["invalid auth token", "revision of auth store is old", "user name is empty"];
+const LOGIN_ERRORS: [&str; 3] = [
+    "invalid auth token",
+    "revision of auth store is old",
+    "user name is empty",
+];
 const WATCH_ENDED: &str = "etcd ended the watch";
 
 /// The keys under one prefix. A value is read once, when it changes.
@@ -63,7 +68,11 @@ impl Values {
             NAMES => (etcd.prefix.clone(), None),
             _ => (format!("{}{service}/", etcd.prefix), Some(etcd.format)),
         };
-        Values { prefix, format, instances: BTreeMap::new() }
+        Values {
+            prefix,
+            format,
+            instances: BTreeMap::new(),
+        }
     }
 
     fn without_prefix<'k>(&self, key: &'k [u8]) -> Cow<'k, str> {
@@ -71,21 +80,42 @@ impl Values {
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) {
-        let instances = self.format.and_then(|format| read(format, &self.without_prefix(key), value));
-        self.instances.insert(Bytes::copy_from_slice(key), instances);
+        let instances = self
+            .format
+            .and_then(|format| read(format, &self.without_prefix(key), value));
+        self.instances
+            .insert(Bytes::copy_from_slice(key), instances);
     }
 
     fn found(&self) -> Found {
         if self.format.is_none() {
             let name = |key: &Bytes| Some(self.without_prefix(key).split_once('/')?.0.to_owned());
-            let names: BTreeSet<String> = self.instances.keys().filter_map(name).filter(|name| !name.is_empty()).collect();
-            return names.into_iter().map(|name| Instance::new(name, None)).collect::<Vec<_>>().into();
+            let names: BTreeSet<String> = self
+                .instances
+                .keys()
+                .filter_map(name)
+                .filter(|name| !name.is_empty())
+                .collect();
+            return names
+                .into_iter()
+                .map(|name| Instance::new(name, None))
+                .collect::<Vec<_>>()
+                .into();
         }
         if self.instances.is_empty() {
-            let problem = format!("the registry lists no instance of it: no key begins with {:?}", self.prefix);
-            return Found { instances: Vec::new(), problem: Some(problem) };
+            let problem = format!(
+                "the registry lists no instance of it: no key begins with {:?}",
+                self.prefix
+            );
+            return Found {
+                instances: Vec::new(),
+                problem: Some(problem),
+            };
         }
-        let mut unread = self.instances.iter().filter(|(_, instances)| instances.is_none());
+        let mut unread = self
+            .instances
+            .iter()
+            .filter(|(_, instances)| instances.is_none());
         let problem = unread.next().map(|(first, _)| {
             format!(
                 "{} values are not known to hold an address, such as that of {:?}",
@@ -93,7 +123,16 @@ impl Values {
                 self.without_prefix(first)
             )
         });
-        Found { instances: self.instances.values().flatten().flatten().cloned().collect(), problem }
+        Found {
+            instances: self
+                .instances
+                .values()
+                .flatten()
+                .flatten()
+                .cloned()
+                .collect(),
+            problem,
+        }
     }
 }
 
@@ -101,7 +140,9 @@ pub(super) async fn follow(etcd: Etcd, access: Access) {
     let connector = access.connector(&etcd.servers);
     let session = Mutex::new(Session::new(Arc::new(etcd), &connector));
     let client = Arc::new(Client { connector, session });
-    access.each_service(|access, service| Arc::clone(&client).follow(access, service)).await;
+    access
+        .each_service(|access, service| Arc::clone(&client).follow(access, service))
+        .await;
 }
 
 struct Client {
@@ -117,7 +158,11 @@ impl Client {
             let session = Arc::clone(&*self.session.lock().await);
             // Without an error it is time to read everything again.
             if let Err(error) = session.follow_once(&access, &service, &mut retry).await {
-                let error = grpc_error(&session.server, error, "name the client port of etcd, usually 2379");
+                let error = grpc_error(
+                    &session.server,
+                    error,
+                    "name the client port of etcd, usually 2379",
+                );
                 self.replace(session).await;
                 access.report(&service, Err(error)).await;
                 retry.wait(&access).await;
@@ -156,7 +201,9 @@ impl Login {
     /// Builds a request that a member without a leader refuses instead of staying silent.
     fn request<M>(self, message: M) -> Request<M> {
         let mut request = Request::new(message);
-        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+        request
+            .metadata_mut()
+            .insert("hasleader", MetadataValue::from_static("true"));
         if let Some(token) = self.token {
             request.metadata_mut().insert("token", token);
         }
@@ -168,28 +215,56 @@ impl Session {
     fn new(etcd: Arc<Etcd>, connector: &Connector) -> Arc<Session> {
         let server = connector.server().clone();
         let grpc = grpc_client(connector.clone(), 0);
-        Arc::new(Session { etcd, server, grpc, login: Mutex::default() })
+        Arc::new(Session {
+            etcd,
+            server,
+            grpc,
+            login: Mutex::default(),
+        })
     }
 
     /// Returns a login newer than `generation`. Services that need one at the same time share it.
     async fn login_after(&self, access: &Access, generation: u64) -> Result<Login, String> {
-        let Some((user, password)) = &self.etcd.login else { return Ok(Login::default()) };
+        let Some((user, password)) = &self.etcd.login else {
+            return Ok(Login::default());
+        };
         let mut login = self.login.lock().await;
         if login.generation == generation {
-            let request = AuthenticateRequest { name: user.clone(), password: access.open("password", password)? };
+            let request = AuthenticateRequest {
+                name: user.clone(),
+                password: access.open("password", password)?,
+            };
             let path = PathAndQuery::from_static("/etcdserverpb.Auth/Authenticate");
-            let token = match unary::<_, AuthenticateResponse>(self.grpc.clone(), Request::new(request), path).await {
-                Ok(response) => Some(response.token.parse().map_err(|_| "etcd's login returned no valid token")?),
+            let token = match unary::<_, AuthenticateResponse>(
+                self.grpc.clone(),
+                Request::new(request),
+                path,
+            )
+            .await
+            {
+                Ok(response) => Some(
+                    response
+                        .token
+                        .parse()
+                        .map_err(|_| "etcd's login returned no valid token")?,
+                ),
                 Err(status) if status.message().contains(AUTH_DISABLED) => None,
                 Err(status) => return Err(told(status)),
             };
-            *login = Login { generation: generation + 1, token };
+            *login = Login {
+                generation: generation + 1,
+                token,
+            };
         }
         Ok(login.clone())
     }
 
     /// Runs `call`, and repeats it once with a new login if etcd rejects the current one.
-    async fn with_login<T, F>(&self, access: &Access, call: impl Fn(Login) -> F) -> Result<T, String>
+    async fn with_login<T, F>(
+        &self,
+        access: &Access,
+        call: impl Fn(Login) -> F,
+    ) -> Result<T, String>
     where
         F: Future<Output = Result<T, String>>,
     {
@@ -203,13 +278,22 @@ impl Session {
     }
 
     /// Reads and watches until it is time to read again.
-    async fn follow_once(&self, access: &Access, service: &str, retry: &mut Retry) -> Result<(), String> {
+    async fn follow_once(
+        &self,
+        access: &Access,
+        service: &str,
+        retry: &mut Retry,
+    ) -> Result<(), String> {
         let mut values = Values::of(service, &self.etcd);
         let read_again = Instant::now() + READ_INTERVAL.mul_f64(0.9 + fastrand::f64() / 5.0);
         let revision = self.read_all(access, &mut values).await?;
         access.report(service, Ok(values.found())).await;
         // The sender keeps the watch open.
-        let (mut watch, _sender) = self.with_login(access, |login| self.watch(login, &values.prefix, revision + 1)).await?;
+        let (mut watch, _sender) = self
+            .with_login(access, |login| {
+                self.watch(login, &values.prefix, revision + 1)
+            })
+            .await?;
         retry.reset();
         loop {
             let look_again = read_again.min(Instant::now() + REPORT_AGAIN);
@@ -240,12 +324,21 @@ impl Session {
     async fn read_all(&self, access: &Access, values: &mut Values) -> Result<i64, String> {
         let (mut revision, mut key) = (0, Bytes::from(values.prefix.clone()));
         loop {
-            let request = RangeRequest { key, range_end: end_of(&values.prefix), limit: PAGE_KEYS, revision };
-            let page = self.with_login(access, |login| self.range(login.request(request.clone()))).await?;
+            let request = RangeRequest {
+                key,
+                range_end: end_of(&values.prefix),
+                limit: PAGE_KEYS,
+                revision,
+            };
+            let page = self
+                .with_login(access, |login| self.range(login.request(request.clone())))
+                .await?;
             if revision == 0 {
                 revision = page.header.map_or(0, |header| header.revision);
             }
-            page.pairs.iter().for_each(|pair| values.put(&pair.key, &pair.value));
+            page.pairs
+                .iter()
+                .for_each(|pair| values.put(&pair.key, &pair.value));
             match values.instances.last_key_value() {
                 Some((last, _)) if page.more => key = [last.as_ref(), b"\0"].concat().into(),
                 _ => return Ok(revision),
@@ -254,7 +347,13 @@ impl Session {
     }
 
     async fn range(&self, request: Request<RangeRequest>) -> Result<RangeResponse, String> {
-        unary(self.grpc.clone(), request, PathAndQuery::from_static("/etcdserverpb.KV/Range")).await.map_err(told)
+        unary(
+            self.grpc.clone(),
+            request,
+            PathAndQuery::from_static("/etcdserverpb.KV/Range"),
+        )
+        .await
+        .map_err(told)
     }
 
     /// Watches from `start_revision` on, as long as the sender lives.
@@ -266,20 +365,39 @@ impl Session {
     ) -> Result<(Streaming<WatchResponse>, mpsc::Sender<WatchRequest>), String> {
         let (sender, requests) = mpsc::channel(1);
         let key = Bytes::copy_from_slice(prefix.as_bytes());
-        let create = WatchCreateRequest { key, range_end: end_of(prefix), start_revision, fragment: true };
+        let create = WatchCreateRequest {
+            key,
+            range_end: end_of(prefix),
+            start_revision,
+            fragment: true,
+        };
         // There is room for one.
-        let _ = sender.try_send(WatchRequest { create: Some(create) });
+        let _ = sender.try_send(WatchRequest {
+            create: Some(create),
+        });
         let request = login.request(ReceiverStream::new(requests));
         let mut grpc = self.grpc.clone();
         let open = async {
-            grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+            grpc.ready()
+                .await
+                .map_err(|error| Status::unavailable(error.to_string()))?;
             let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
-            grpc.streaming(request, path, ProstCodec::<WatchRequest, WatchResponse>::default()).await
+            grpc.streaming(
+                request,
+                path,
+                ProstCodec::<WatchRequest, WatchResponse>::default(),
+            )
+            .await
         };
-        let stream = timeout(CALL_TIMEOUT, open).await.unwrap_or_else(|_| Err(late())).map_err(told)?;
+        let stream = timeout(CALL_TIMEOUT, open)
+            .await
+            .unwrap_or_else(|_| Err(late()))
+            .map_err(told)?;
         let mut stream = stream.into_inner();
         // The first message has no events: it confirms or refuses the watch.
-        timeout(CALL_TIMEOUT, receive(&mut stream)).await.map_err(|_| told(late()))??;
+        timeout(CALL_TIMEOUT, receive(&mut stream))
+            .await
+            .map_err(|_| told(late()))??;
         Ok((stream, sender))
     }
 }
@@ -290,16 +408,26 @@ fn needs_login(error: &str) -> bool {
     is_refused_watch || LOGIN_ERRORS.iter().any(|known| error.contains(known))
 }
 
-async fn unary<M, R>(mut grpc: Grpc<Channel>, request: Request<M>, path: PathAndQuery) -> Result<R, Status>
+async fn unary<M, R>(
+    mut grpc: Grpc<Channel>,
+    request: Request<M>,
+    path: PathAndQuery,
+) -> Result<R, Status>
 where
     M: Message + Send + Sync + 'static,
     R: Message + Default + Send + Sync + 'static,
 {
     let call = async {
-        grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        grpc.unary(request, path, ProstCodec::<M, R>::default()).await
+        grpc.ready()
+            .await
+            .map_err(|error| Status::unavailable(error.to_string()))?;
+        grpc.unary(request, path, ProstCodec::<M, R>::default())
+            .await
     };
-    timeout(CALL_TIMEOUT, call).await.unwrap_or_else(|_| Err(late())).map(tonic::Response::into_inner)
+    timeout(CALL_TIMEOUT, call)
+        .await
+        .unwrap_or_else(|_| Err(late()))
+        .map(tonic::Response::into_inner)
 }
 
 fn late() -> Status {
@@ -339,8 +467,14 @@ async fn next(watch: &mut Streaming<WatchResponse>, values: &mut Values) -> Resu
 }
 
 fn told(status: Status) -> String {
-    let mut causes = std::iter::successors(std::error::Error::source(&status), |cause| cause.source());
-    match causes.by_ref().last().map(ToString::to_string).filter(|cause| !status.message().contains(cause)) {
+    let mut causes =
+        std::iter::successors(std::error::Error::source(&status), |cause| cause.source());
+    match causes
+        .by_ref()
+        .last()
+        .map(ToString::to_string)
+        .filter(|cause| !status.message().contains(cause))
+    {
         Some(cause) => format!("etcd: {}: {cause}", status.message()),
         None => format!("etcd: {}", status.message()),
     }

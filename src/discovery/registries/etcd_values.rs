@@ -18,8 +18,17 @@ pub(super) fn read(format: EtcdFormat, key: &str, value: &[u8]) -> Option<Vec<In
     if format == EtcdFormat::GoFrame {
         // `{version}/{host:port,host:port}`; the value holds metadata.
         let addresses = key.rsplit('/').next()?;
-        let metadata = serde_json::from_str(text).ok().map(|value: Value| texts(&value)).unwrap_or_default();
-        let instances = addresses.split(',').filter_map(at).map(|instance| Instance { metadata: metadata.clone(), ..instance });
+        let metadata = serde_json::from_str(text)
+            .ok()
+            .map(|value: Value| texts(&value))
+            .unwrap_or_default();
+        let instances = addresses
+            .split(',')
+            .filter_map(at)
+            .map(|instance| Instance {
+                metadata: metadata.clone(),
+                ..instance
+            });
         return non_empty(instances.collect());
     }
     match serde_json::from_str(text) {
@@ -31,14 +40,22 @@ pub(super) fn read(format: EtcdFormat, key: &str, value: &[u8]) -> Option<Vec<In
 
 fn of_object(fields: &Map<String, Value>) -> Option<Vec<Instance>> {
     let field = |names: &[&str]| {
-        let found = fields.iter().find(|(name, _)| names.iter().any(|wanted| name.eq_ignore_ascii_case(wanted)));
+        let found = fields
+            .iter()
+            .find(|(name, _)| names.iter().any(|wanted| name.eq_ignore_ascii_case(wanted)));
         found.map(|(_, value)| value)
     };
     let metadata = || field(&["metadata"]).map(texts).unwrap_or_default();
     // go-micro: a list of nodes. Its `endpoints` describe methods, not addresses.
     if let Some(Value::Array(nodes)) = field(&["nodes"]) {
-        let instances = nodes.iter().filter_map(|node| of_object(node.as_object()?)).flatten();
-        let inherit = |node: Instance| Instance { metadata: metadata().into_iter().chain(node.metadata).collect(), ..node };
+        let instances = nodes
+            .iter()
+            .filter_map(|node| of_object(node.as_object()?))
+            .flatten();
+        let inherit = |node: Instance| Instance {
+            metadata: metadata().into_iter().chain(node.metadata).collect(),
+            ..node
+        };
         return non_empty(instances.map(inherit).collect());
     }
     // Kratos: a URL for each protocol.
@@ -46,8 +63,16 @@ fn of_object(fields: &Map<String, Value>) -> Option<Vec<Instance>> {
         let instances = endpoints.iter().filter_map(|url| {
             let (scheme, address) = url.as_str()?.split_once("://")?;
             let address = address.split(['/', '?']).next()?;
-            let scheme = if scheme.starts_with("grpc") { "grpc" } else { "http" };
-            Some(Instance { metadata: metadata(), scheme: Some(scheme.to_owned()), ..at(address)? })
+            let scheme = if scheme.starts_with("grpc") {
+                "grpc"
+            } else {
+                "http"
+            };
+            Some(Instance {
+                metadata: metadata(),
+                scheme: Some(scheme.to_owned()),
+                ..at(address)?
+            })
         });
         if let Some(instances) = non_empty(instances.collect()) {
             return Some(instances);
@@ -55,27 +80,43 @@ fn of_object(fields: &Map<String, Value>) -> Option<Vec<Instance>> {
     }
     // etcd's gRPC naming, Kitex, Hertz, and custom values.
     let text = field(&["addr", "address", "host", "ip"])?.as_str()?;
-    let port = field(&["port"]).and_then(|port| port.as_u64().or_else(|| port.as_str()?.parse().ok()));
+    let port =
+        field(&["port"]).and_then(|port| port.as_u64().or_else(|| port.as_str()?.parse().ok()));
     let instance = match port.filter(|port| *port > 0) {
         // The text is either a host or a complete address.
-        Some(port) if authority(text).parse::<Ipv6Addr>().is_ok() => at(&format!("{}:{port}", authority(text)))?,
+        Some(port) if authority(text).parse::<Ipv6Addr>().is_ok() => {
+            at(&format!("{}:{port}", authority(text)))?
+        }
         Some(port) => at(&format!("{}:{port}", authority(text))).or_else(|| at(text))?,
         None => at(text)?,
     };
     let (tags, labels) = match field(&["tags"]) {
-        Some(Value::Array(tags)) => (tags.iter().filter_map(Value::as_str).map(str::to_owned).collect(), BTreeMap::new()),
+        Some(Value::Array(tags)) => (
+            tags.iter()
+                .filter_map(Value::as_str)
+                .map(str::to_owned)
+                .collect(),
+            BTreeMap::new(),
+        ),
         Some(labels) => (BTreeSet::new(), texts(labels)),
         None => Default::default(),
     };
     let weight = field(&["weight"]).and_then(Value::as_u64);
     // Kitex and Hertz write 0 if no weight is set. In other values, 0 stops requests.
     let weight = match field(&["network"]) {
-        Some(_) => weight.filter(|weight| *weight > 0).unwrap_or(CLOUDWEGO_WEIGHT),
+        Some(_) => weight
+            .filter(|weight| *weight > 0)
+            .unwrap_or(CLOUDWEGO_WEIGHT),
         None => weight.unwrap_or(1),
     };
     let weight = u32::try_from(weight).unwrap_or(u32::MAX).min(WEIGHT_MAX);
     let metadata = labels.into_iter().chain(metadata()).collect();
-    Some(vec![Instance { weight, tags, metadata, ..instance }])
+    Some(vec![Instance {
+        weight,
+        tags,
+        metadata,
+        ..instance
+    }])
 }
 
 fn non_empty(instances: Vec<Instance>) -> Option<Vec<Instance>> {
@@ -89,20 +130,31 @@ fn texts(value: &Value) -> BTreeMap<String, String> {
         Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
         _ => None,
     };
-    value.as_object().into_iter().flatten().filter_map(|(name, value)| Some((name.clone(), text(value)?))).collect()
+    value
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter_map(|(name, value)| Some((name.clone(), text(value)?)))
+        .collect()
 }
 
 /// Removes the scheme and trailing slashes from an address.
 fn authority(address: &str) -> &str {
     let address = address.trim();
-    address.split_once("://").map_or(address, |(_, rest)| rest).trim_end_matches('/')
+    address
+        .split_once("://")
+        .map_or(address, |(_, rest)| rest)
+        .trim_end_matches('/')
 }
 
 /// Parses `host:port`, with an optional scheme and trailing slash.
 fn at(address: &str) -> Option<Instance> {
     let (host, port) = authority(address).rsplit_once(':')?;
     let host = without_brackets(host);
-    let is_name = !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+    let is_name = !host.is_empty()
+        && host
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
     let is_host = is_name || host.parse::<Ipv6Addr>().is_ok();
     let port = port.parse().ok().filter(|port| *port > 0)?;
     is_host.then(|| Instance::new(host, Some(port)))
@@ -120,12 +172,18 @@ mod tests {
             ("10.0.0.7:8080", vec!["10.0.0.7:8080"]),
             (" http://a.internal:80\n", vec!["a.internal:80"]),
             (r#""[::1]:80""#, vec!["[::1]:80"]),
-            (r#"{"Op":0,"Addr":"10.0.0.7:80","Metadata":null}"#, vec!["10.0.0.7:80"]),
+            (
+                r#"{"Op":0,"Addr":"10.0.0.7:80","Metadata":null}"#,
+                vec!["10.0.0.7:80"],
+            ),
             (
                 r#"{"id":"1","name":"n","version":"","metadata":{"a":"b"},"endpoints":["http://10.0.0.7:8000","grpc://10.0.0.7:9000?isSecure=false"]}"#,
                 vec!["10.0.0.7:8000", "10.0.0.7:9000"],
             ),
-            (r#"{"network":"tcp","address":"10.0.0.7:8888","weight":10,"tags":{"v":"1"}}"#, vec!["10.0.0.7:8888"]),
+            (
+                r#"{"network":"tcp","address":"10.0.0.7:8888","weight":10,"tags":{"v":"1"}}"#,
+                vec!["10.0.0.7:8888"],
+            ),
             (
                 r#"{"name":"n","version":"1","nodes":[{"id":"x","address":"10.0.0.7:1","metadata":{}},{"id":"y","address":"10.0.0.8:1"}]}"#,
                 vec!["10.0.0.7:1", "10.0.0.8:1"],
@@ -139,41 +197,92 @@ mod tests {
             (r#"{"address":"a:80","port":0}"#, vec!["a:80"]),
             (r#"{"ip":"::1","port":80}"#, vec!["[::1]:80"]),
             (r#"{"ip":"[::1]","port":80}"#, vec!["[::1]:80"]),
-            (r#"{"address":"a:80","endpoints":["/orders"]}"#, vec!["a:80"]),
-            (r#"{"metadata":null,"endpoints":[],"nodes":[{"id":"x","address":"a:1"}]}"#, vec!["a:1"]),
-            (r#"{"endpoints":[{"name":"Orders.List","request":null}],"nodes":[{"address":"a","port":1}]}"#, vec!["a:1"]),
+            (
+                r#"{"address":"a:80","endpoints":["/orders"]}"#,
+                vec!["a:80"],
+            ),
+            (
+                r#"{"metadata":null,"endpoints":[],"nodes":[{"id":"x","address":"a:1"}]}"#,
+                vec!["a:1"],
+            ),
+            (
+                r#"{"endpoints":[{"name":"Orders.List","request":null}],"nodes":[{"address":"a","port":1}]}"#,
+                vec!["a:1"],
+            ),
         ];
         for (value, expected) in table {
             let found = read(EtcdFormat::Auto, "x", value.as_bytes()).unwrap();
-            assert_eq!(found.iter().map(Instance::id).collect::<Vec<_>>(), expected, "{value}");
+            assert_eq!(
+                found.iter().map(Instance::id).collect::<Vec<_>>(),
+                expected,
+                "{value}"
+            );
         }
-        let found = read(EtcdFormat::GoFrame, "v1/10.0.0.7:80,10.0.0.8:80", br#"{"insecure":true}"#).unwrap();
+        let found = read(
+            EtcdFormat::GoFrame,
+            "v1/10.0.0.7:80,10.0.0.8:80",
+            br#"{"insecure":true}"#,
+        )
+        .unwrap();
         assert!(found.len() == 2 && found[1].metadata["insecure"] == "true");
-        let kitex = read(EtcdFormat::Auto, "x", br#"{"address":"a:1","weight":10,"tags":{"v":"1"}}"#).unwrap();
+        let kitex = read(
+            EtcdFormat::Auto,
+            "x",
+            br#"{"address":"a:1","weight":10,"tags":{"v":"1"}}"#,
+        )
+        .unwrap();
         assert!(kitex[0].weight == 10 && kitex[0].metadata["v"] == "1");
-        for value in
-            ["", "x", "a:0", "a:99999", "{}", "[]", r#"{"endpoints":[]}"#, r#"{"addr":5}"#, "a b:80", "::1", "http://a:80/api"]
-        {
-            assert_eq!(read(EtcdFormat::Auto, "x", value.as_bytes()), None, "{value}");
+        for value in [
+            "",
+            "x",
+            "a:0",
+            "a:99999",
+            "{}",
+            "[]",
+            r#"{"endpoints":[]}"#,
+            r#"{"addr":5}"#,
+            "a b:80",
+            "::1",
+            "http://a:80/api",
+        ] {
+            assert_eq!(
+                read(EtcdFormat::Auto, "x", value.as_bytes()),
+                None,
+                "{value}"
+            );
         }
     }
 
     #[test]
     fn weight_zero_is_the_default_only_for_kitex_and_hertz() {
         for (value, expected) in [
-            (r#"{"network":"tcp","address":"a:1","weight":0,"tags":null}"#, 10),
-            (r#"{"network":"tcp","address":"a:1","weight":-1,"tags":null}"#, 10),
-            (r#"{"network":"tcp","address":"a:1","weight":3,"tags":null}"#, 3),
+            (
+                r#"{"network":"tcp","address":"a:1","weight":0,"tags":null}"#,
+                10,
+            ),
+            (
+                r#"{"network":"tcp","address":"a:1","weight":-1,"tags":null}"#,
+                10,
+            ),
+            (
+                r#"{"network":"tcp","address":"a:1","weight":3,"tags":null}"#,
+                3,
+            ),
             (r#"{"address":"a:1","weight":0}"#, 0),
             (r#"{"address":"a:1"}"#, 1),
         ] {
-            assert_eq!(read(EtcdFormat::Auto, "x", value.as_bytes()).unwrap()[0].weight, expected, "{value}");
+            assert_eq!(
+                read(EtcdFormat::Auto, "x", value.as_bytes()).unwrap()[0].weight,
+                expected,
+                "{value}"
+            );
         }
     }
 
     #[test]
     fn go_micro_nodes_inherit_the_metadata_of_their_service() {
-        let value = br#"{"metadata":{"a":"1","b":"1"},"nodes":[{"address":"a:1","metadata":{"b":"2"}}]}"#;
+        let value =
+            br#"{"metadata":{"a":"1","b":"1"},"nodes":[{"address":"a:1","metadata":{"b":"2"}}]}"#;
         let metadata = &read(EtcdFormat::Auto, "x", value).unwrap()[0].metadata;
         assert_eq!([&metadata["a"], &metadata["b"]], ["1", "2"]);
     }

@@ -74,23 +74,37 @@ pub(super) struct Found {
 
 impl From<Vec<Instance>> for Found {
     fn from(instances: Vec<Instance>) -> Found {
-        Found { instances, problem: None }
+        Found {
+            instances,
+            problem: None,
+        }
     }
 }
 
 /// Removes the brackets with which some frameworks register an IPv6 address.
 fn without_brackets(host: &str) -> &str {
-    host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
+    host.strip_prefix('[')
+        .and_then(|host| host.strip_suffix(']'))
+        .unwrap_or(host)
 }
 
 /// A gRPC client that connects by itself, to the port that is `above` the configured one.
 fn grpc_client(connector: Connector, above: u16) -> Grpc<Channel> {
     // The address is not used: the connector knows where to go.
-    let endpoint = Endpoint::from_static("http://registry").http2_keep_alive_interval(KEEP_ALIVE).keep_alive_timeout(KEEP_ALIVE);
-    let channel = endpoint.keep_alive_while_idle(true).connect_with_connector_lazy(service_fn(move |_: Uri| {
-        let connector = connector.clone();
-        async move { connector.connect(above, ServerProtocol::Http2).await.map(TokioIo::new) }
-    }));
+    let endpoint = Endpoint::from_static("http://registry")
+        .http2_keep_alive_interval(KEEP_ALIVE)
+        .keep_alive_timeout(KEEP_ALIVE);
+    let channel = endpoint
+        .keep_alive_while_idle(true)
+        .connect_with_connector_lazy(service_fn(move |_: Uri| {
+            let connector = connector.clone();
+            async move {
+                connector
+                    .connect(above, ServerProtocol::Http2)
+                    .await
+                    .map(TokioIo::new)
+            }
+        }));
     Grpc::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
@@ -117,24 +131,46 @@ pub(super) async fn follow(registry: Registry, access: Access) {
 impl Access {
     /// Tells of `service`. If nobody listens any more, this client ends soon.
     async fn report(&self, service: &str, answer: Result<Found, String>) {
-        let _ = self.reports.send(Report { service: service.to_owned(), answer }).await;
+        let _ = self
+            .reports
+            .send(Report {
+                service: service.to_owned(),
+                answer,
+            })
+            .await;
     }
 
     /// A secret of the resource in plain text.
     fn open(&self, field: &'static str, secret: &Secret) -> Result<String, String> {
-        let Secret::Sealed(sealed) = secret else { return Err(format!("/{field} is not stored")) };
-        let place = SecretLocation { kind: Kind::Discovery, name: &self.name, field };
-        let plain = self.live.keyring().open(place, sealed).map_err(|error| format!("/{field}: {error}"))?;
+        let Secret::Sealed(sealed) = secret else {
+            return Err(format!("/{field} is not stored"));
+        };
+        let place = SecretLocation {
+            kind: Kind::Discovery,
+            name: &self.name,
+            field,
+        };
+        let plain = self
+            .live
+            .keyring()
+            .open(place, sealed)
+            .map_err(|error| format!("/{field}: {error}"))?;
         Ok(String::from_utf8_lossy(&plain).into_owned())
     }
 
     fn connector(&self, servers: &RegistryServers) -> Connector {
-        let id = ServiceId { name: self.name.clone(), created_revision: self.created_revision };
+        let id = ServiceId {
+            name: self.name.clone(),
+            created_revision: self.created_revision,
+        };
         Connector::new(servers.clone(), id, Arc::clone(&self.live))
     }
 
     /// Runs `follow` for each service that is wanted, as long as it is.
-    async fn each_service<F: Future<Output = ()> + Send + 'static>(mut self, follow: impl Fn(Access, String) -> F) {
+    async fn each_service<F: Future<Output = ()> + Send + 'static>(
+        mut self,
+        follow: impl Fn(Access, String) -> F,
+    ) {
         let mut tasks = JoinSet::new();
         let mut running = BTreeMap::new();
         loop {
@@ -147,7 +183,9 @@ impl Access {
                 is_wanted
             });
             for service in wanted {
-                running.entry(service.clone()).or_insert_with(|| tasks.spawn(follow(self.clone(), service)));
+                running
+                    .entry(service.clone())
+                    .or_insert_with(|| tasks.spawn(follow(self.clone(), service)));
             }
             if self.services.changed().await.is_err() {
                 return;
@@ -171,8 +209,12 @@ impl Retry {
 
     async fn wait(&mut self, access: &Access) {
         let services = u32::try_from(access.services.borrow().len()).unwrap_or(u32::MAX);
-        let limit = RETRY_PER_SERVICE.saturating_mul(services).clamp(RETRY_LONGEST_MIN, RETRY_LONGEST_MAX);
-        let longest = RETRY_FIRST.saturating_mul(1 << self.failures.min(10)).min(limit);
+        let limit = RETRY_PER_SERVICE
+            .saturating_mul(services)
+            .clamp(RETRY_LONGEST_MIN, RETRY_LONGEST_MAX);
+        let longest = RETRY_FIRST
+            .saturating_mul(1 << self.failures.min(10))
+            .min(limit);
         self.failures += 1;
         tokio::time::sleep(longest.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
     }

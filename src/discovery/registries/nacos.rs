@@ -58,9 +58,15 @@ pub(super) async fn follow(nacos: Nacos, mut access: Access) {
         // Both login paths and gRPC use one server, although the first path may fail.
         let pinned = connector.pinned();
         let server = pinned.server();
-        let Err(error) = follow_once(&nacos, &pinned, &mut access, &mut retry).await else { return };
+        let Err(error) = follow_once(&nacos, &pinned, &mut access, &mut retry).await else {
+            return;
+        };
         connector.avoid(server);
-        let error = grpc_error(server, error, "name the HTTP port of Nacos, usually 8848; gRPC is at that port + 1000");
+        let error = grpc_error(
+            server,
+            error,
+            "name the HTTP port of Nacos, usually 8848; gRPC is at that port + 1000",
+        );
         let wanted = access.services.borrow().clone();
         for service in wanted {
             access.report(&service, Err(error.clone())).await;
@@ -102,7 +108,12 @@ struct Token {
 }
 
 /// Runs until the connection fails, or nobody wants anything any more.
-async fn follow_once(nacos: &Nacos, connector: &Connector, access: &mut Access, retry: &mut Retry) -> Result<(), String> {
+async fn follow_once(
+    nacos: &Nacos,
+    connector: &Connector,
+    access: &mut Access,
+    retry: &mut Retry,
+) -> Result<(), String> {
     let token = log_in(nacos, connector, access).await?;
     let grpc = grpc_client(connector.clone(), GRPC_PORT_OFFSET);
     let mut session = Session {
@@ -118,14 +129,17 @@ async fn follow_once(nacos: &Nacos, connector: &Connector, access: &mut Access, 
     let (mut replies, mut pushes, _stream) = open_stream(nacos, grpc).await?;
     let mut health = tokio::time::interval_at(Instant::now() + HEALTH_INTERVAL, HEALTH_INTERVAL);
     health.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut subscribe_again, mut list_again) = (Instant::now() + SUBSCRIBE_INTERVAL, Instant::now());
+    let (mut subscribe_again, mut list_again) =
+        (Instant::now() + SUBSCRIBE_INTERVAL, Instant::now());
     loop {
         let mut wanted = access.services.borrow_and_update().clone();
         let mut wake = subscribe_again;
         if wanted.remove(NAMES) {
             if list_again <= Instant::now() {
                 let names = match session.names(access).await? {
-                    Err(refusal) if refusal.is_server_fault() && wanted.is_empty() => return Err(refusal.message),
+                    Err(refusal) if refusal.is_server_fault() && wanted.is_empty() => {
+                        return Err(refusal.message);
+                    }
                     names => names.map(Found::from).map_err(|refusal| refusal.message),
                 };
                 access.report(NAMES, names).await;
@@ -137,7 +151,9 @@ async fn follow_once(nacos: &Nacos, connector: &Connector, access: &mut Access, 
         if renews {
             subscribe_again = Instant::now() + SUBSCRIBE_INTERVAL;
         }
-        session.update_subscriptions(access, &wanted, renews).await?;
+        session
+            .update_subscriptions(access, &wanted, renews)
+            .await?;
         retry.reset();
         tokio::select! {
             push = pushes.recv() => {
@@ -171,7 +187,10 @@ async fn open_stream(
         "clientVersion": concat!("raftgate:v", env!("CARGO_PKG_VERSION")), "tenant": nacos.namespace, "labels": labels,
         "abilities": {}, "abilityTable": {}, "module": "internal",
     });
-    replies.send(Payload::new("ConnectionSetupRequest", &setup, None)).await.map_err(|error| error.to_string())?;
+    replies
+        .send(Payload::new("ConnectionSetupRequest", &setup, None))
+        .await
+        .map_err(|error| error.to_string())?;
     let mut task = JoinSet::new();
     task.spawn(async move {
         let path = PathAndQuery::from_static("/BiRequestStream/requestBiStream");
@@ -179,7 +198,12 @@ async fn open_stream(
             return;
         }
         let request = tonic::Request::new(ReceiverStream::new(outgoing));
-        let Ok(stream) = grpc.streaming(request, path, ProstCodec::<Payload, Payload>::default()).await else { return };
+        let Ok(stream) = grpc
+            .streaming(request, path, ProstCodec::<Payload, Payload>::default())
+            .await
+        else {
+            return;
+        };
         let mut stream = stream.into_inner();
         while let Ok(Some(push)) = stream.message().await {
             if incoming.send(push).await.is_err() {
@@ -193,25 +217,45 @@ async fn open_stream(
 impl Session<'_> {
     /// Calls the server, and reads its answer.
     async fn call(&mut self, name: &str, body: Value) -> Result<Value, String> {
-        let payload = Payload::new(name, &body, self.token.as_ref().map(|token| token.text.as_str()));
+        let payload = Payload::new(
+            name,
+            &body,
+            self.token.as_ref().map(|token| token.text.as_str()),
+        );
         let path = PathAndQuery::from_static("/Request/request");
         let call = async {
             self.grpc.ready().await.map_err(|error| error.to_string())?;
             let codec = ProstCodec::<Payload, Payload>::default();
-            let answer = self.grpc.unary(tonic::Request::new(payload), path, codec).await;
+            let answer = self
+                .grpc
+                .unary(tonic::Request::new(payload), path, codec)
+                .await;
             answer.map_err(|status| status.message().to_owned())
         };
-        let answer = timeout(CALL_TIMEOUT, call).await.map_err(|_| "Nacos does not respond".to_owned())??;
-        answer.into_inner().json().ok_or_else(|| format!("Nacos responded to {name} with no JSON"))
+        let answer = timeout(CALL_TIMEOUT, call)
+            .await
+            .map_err(|_| "Nacos does not respond".to_owned())??;
+        answer
+            .into_inner()
+            .json()
+            .ok_or_else(|| format!("Nacos responded to {name} with no JSON"))
     }
 
     /// Makes the subscriptions match `wanted`, and repeats the existing ones if `renews` is true.
-    async fn update_subscriptions(&mut self, access: &Access, wanted: &BTreeSet<String>, renews: bool) -> Result<(), String> {
+    async fn update_subscriptions(
+        &mut self,
+        access: &Access,
+        wanted: &BTreeSet<String>,
+        renews: bool,
+    ) -> Result<(), String> {
         self.refused.retain(|service| wanted.contains(service));
         for service in &self.subscribed - wanted {
             self.subscribed.remove(&service);
             // One subscription serves both spellings of a name, with and without its group.
-            if !wanted.iter().any(|other| self.name(other) == self.name(&service)) {
+            if !wanted
+                .iter()
+                .any(|other| self.name(other) == self.name(&service))
+            {
                 // A refusal is harmless, because pushes for unwanted services are ignored.
                 let _ = self.subscribe(access, &service, false).await?;
             }
@@ -237,21 +281,34 @@ impl Session<'_> {
             }
         }
         // A server that fails for every service is replaced by the next one.
-        server_fault.filter(|_| self.subscribed.is_empty()).map_or(Ok(()), Err)
+        server_fault
+            .filter(|_| self.subscribed.is_empty())
+            .map_or(Ok(()), Err)
     }
 
     /// Starts or ends the subscription to a service.
-    async fn subscribe(&mut self, access: &Access, service: &str, subscribes: bool) -> Result<Result<Value, Refusal>, String> {
+    async fn subscribe(
+        &mut self,
+        access: &Access,
+        service: &str,
+        subscribes: bool,
+    ) -> Result<Result<Value, Refusal>, String> {
         let (group, name) = self.name(service);
         let request = json!({
             "namespace": self.nacos.namespace, "serviceName": name, "groupName": group, "subscribe": subscribes, "clusters": "",
             "module": "naming",
         });
-        self.request(access, "SubscribeServiceRequest", request).await
+        self.request(access, "SubscribeServiceRequest", request)
+            .await
     }
 
     /// Sends a request that the server may refuse. The outer error means that the connection failed.
-    async fn request(&mut self, access: &Access, name: &str, request: Value) -> Result<Result<Value, Refusal>, String> {
+    async fn request(
+        &mut self,
+        access: &Access,
+        name: &str,
+        request: Value,
+    ) -> Result<Result<Value, Refusal>, String> {
         let deadline = Instant::now() + SETUP_TIMEOUT;
         loop {
             let response = self.call(name, request.clone()).await?;
@@ -263,7 +320,9 @@ impl Session<'_> {
             let message = format!("Nacos refuses the request: {reason}");
             match code {
                 // The server registers a new connection asynchronously.
-                Some(UNREGISTERED) if Instant::now() < deadline => tokio::time::sleep(SETUP_RETRY).await,
+                Some(UNREGISTERED) if Instant::now() < deadline => {
+                    tokio::time::sleep(SETUP_RETRY).await
+                }
                 Some(UNREGISTERED) => return Err(message),
                 // An invalid token has the same code as a missing permission.
                 Some(FORBIDDEN) if self.token.is_some() && self.relogin_at <= Instant::now() => {
@@ -271,7 +330,9 @@ impl Session<'_> {
                     self.relogin_at = Instant::now() + RELOGIN_INTERVAL;
                 }
                 Some(FORBIDDEN) => {
-                    let message = format!("{message}; check `username` and `password`, and the user's permissions");
+                    let message = format!(
+                        "{message}; check `username` and `password`, and the user's permissions"
+                    );
                     return Ok(Err(Refusal { code, message }));
                 }
                 _ => return Ok(Err(Refusal { code, message })),
@@ -291,8 +352,15 @@ impl Session<'_> {
                 Ok(response) => response,
                 Err(refusal) => return Ok(Err(refusal)),
             };
-            let found = answer["serviceNames"].as_array().ok_or("Nacos gives no list of services")?;
-            names.extend(found.iter().filter_map(Value::as_str).map(|name| Instance::new(name, None)));
+            let found = answer["serviceNames"]
+                .as_array()
+                .ok_or("Nacos gives no list of services")?;
+            names.extend(
+                found
+                    .iter()
+                    .filter_map(Value::as_str)
+                    .map(|name| Instance::new(name, None)),
+            );
             if found.len() < PAGE_NAMES {
                 break;
             }
@@ -302,24 +370,42 @@ impl Session<'_> {
 
     /// `group@@service` names another group.
     fn name<'s>(&'s self, service: &'s str) -> (&'s str, &'s str) {
-        service.split_once("@@").unwrap_or((&self.nacos.group, service))
+        service
+            .split_once("@@")
+            .unwrap_or((&self.nacos.group, service))
     }
 
     /// Answers a request of the server.
-    async fn answer(&mut self, access: &Access, push: Payload, replies: &mut mpsc::Sender<Payload>) -> Result<(), String> {
+    async fn answer(
+        &mut self,
+        access: &Access,
+        push: Payload,
+        replies: &mut mpsc::Sender<Payload>,
+    ) -> Result<(), String> {
         let name = push.name().to_owned();
         let body = push.json().unwrap_or_default();
         if name == "ConnectResetRequest" {
             return Err("Nacos asks for another connection".to_owned());
         }
-        let Some(kind) = name.strip_suffix("Request") else { return Ok(()) };
+        let Some(kind) = name.strip_suffix("Request") else {
+            return Ok(());
+        };
         let reply = json!({"resultCode": 200, "errorCode": 0, "success": true, "requestId": body["requestId"]});
         let reply = Payload::new(&format!("{kind}Response"), &reply, None);
-        replies.send(reply).await.map_err(|_| "Nacos ended the connection".to_owned())?;
+        replies
+            .send(reply)
+            .await
+            .map_err(|_| "Nacos ended the connection".to_owned())?;
         if name == "NotifySubscriberRequest" {
             let info = &body["serviceInfo"];
             let wanted = access.services.borrow().clone();
-            let told = |field: &str| info[field].as_str().or_else(|| body[field].as_str()).unwrap_or_default().to_owned();
+            let told = |field: &str| {
+                info[field]
+                    .as_str()
+                    .or_else(|| body[field].as_str())
+                    .unwrap_or_default()
+                    .to_owned()
+            };
             let told_name = told("name");
             let (group, told_name) = match told_name.split_once("@@") {
                 Some((group, name)) => (group.to_owned(), name.to_owned()),
@@ -374,21 +460,31 @@ impl Host {
             true => InstanceStatus::Ready,
             false => InstanceStatus::Unready,
         };
-        let metadata = self.metadata.into_iter().flatten().filter_map(|(key, value)| Some((key, value?)));
+        let metadata = self
+            .metadata
+            .into_iter()
+            .flatten()
+            .filter_map(|(key, value)| Some((key, value?)));
         Instance {
             status,
             weight: ((self.weight * WEIGHT_FACTOR).round() as u32).clamp(1, 1_000_000),
             metadata: metadata.collect(),
-            ..Instance::new(without_brackets(&self.ip), Some(self.port).filter(|port| *port > 0))
+            ..Instance::new(
+                without_brackets(&self.ip),
+                Some(self.port).filter(|port| *port > 0),
+            )
         }
     }
 }
 
 fn read(info: &Value) -> Result<Found, String> {
-    let info =
-        ServiceInfo::deserialize(info).map_err(|error| format!("Nacos describes the service in an unknown format: {error}"))?;
+    let info = ServiceInfo::deserialize(info)
+        .map_err(|error| format!("Nacos describes the service in an unknown format: {error}"))?;
     let mut found = Found::default();
-    for host in info.hosts.ok_or("the response of Nacos has no list of instances")? {
+    for host in info
+        .hosts
+        .ok_or("the response of Nacos has no list of instances")?
+    {
         match Host::deserialize(host) {
             Ok(host) if host.enabled => found.instances.push(host.instance()),
             Ok(_) => {}
@@ -403,23 +499,46 @@ fn read(info: &Value) -> Result<Found, String> {
 }
 
 /// Logs in, if there is a user.
-async fn log_in(nacos: &Nacos, connector: &Connector, access: &Access) -> Result<Option<Token>, String> {
-    let Some((username, password)) = &nacos.login else { return Ok(None) };
+async fn log_in(
+    nacos: &Nacos,
+    connector: &Connector,
+    access: &Access,
+) -> Result<Option<Token>, String> {
+    let Some((username, password)) = &nacos.login else {
+        return Ok(None);
+    };
     let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
-    let form = format!("username={}&password={}", encoded(username), encoded(&access.open("password", password)?));
+    let form = format!(
+        "username={}&password={}",
+        encoded(username),
+        encoded(&access.open("password", password)?)
+    );
     let mut client = HttpClient::new(connector);
     let mut error = String::new();
     for path in LOGIN_PATHS {
         let request = Request::post(path).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-        let request = request.body(Full::new(Bytes::from(form.clone()))).map_err(|error| error.to_string())?;
+        let request = request
+            .body(Full::new(Bytes::from(form.clone())))
+            .map_err(|error| error.to_string())?;
         match client.send(request, LOGIN_TIMEOUT).await {
             Ok(response) => {
-                let answer: Value = serde_json::from_slice(response.body()).map_err(|error| format!("Nacos' login: {error}"))?;
+                let answer: Value = serde_json::from_slice(response.body())
+                    .map_err(|error| format!("Nacos' login: {error}"))?;
                 // Version 3 may wrap it.
-                let answer = if answer["data"].is_object() { &answer["data"] } else { &answer };
-                let text = answer["accessToken"].as_str().ok_or("Nacos' login gave no token")?.to_owned();
+                let answer = if answer["data"].is_object() {
+                    &answer["data"]
+                } else {
+                    &answer
+                };
+                let text = answer["accessToken"]
+                    .as_str()
+                    .ok_or("Nacos' login gave no token")?
+                    .to_owned();
                 let ttl = Duration::from_secs(answer["tokenTtl"].as_u64().unwrap_or(600));
-                return Ok(Some(Token { text, renew_at: Instant::now() + ttl.mul_f64(0.9) }));
+                return Ok(Some(Token {
+                    text,
+                    renew_at: Instant::now() + ttl.mul_f64(0.9),
+                }));
             }
             Err(failure) => {
                 error = failure.message;
@@ -444,8 +563,18 @@ mod tests {
             {"ip": "10.0.0.3", "port": 80, "weight": 0.0},
             {"ip": "10.0.0.4", "port": 80, "enabled": false}]});
         let found = read(&info).unwrap().instances;
-        let found: Vec<_> = found.iter().map(|found| (found.weight, found.status)).collect();
-        assert_eq!(found, [(100, InstanceStatus::Ready), (50, InstanceStatus::Unready), (1, InstanceStatus::Draining)]);
+        let found: Vec<_> = found
+            .iter()
+            .map(|found| (found.weight, found.status))
+            .collect();
+        assert_eq!(
+            found,
+            [
+                (100, InstanceStatus::Ready),
+                (50, InstanceStatus::Unready),
+                (1, InstanceStatus::Draining)
+            ]
+        );
         assert!(read(&json!({"name": "s"})).is_err() && read(&Value::Null).is_err());
     }
 
@@ -456,7 +585,11 @@ mod tests {
             {"ip": "a", "port": 0},
             {"ip": "b", "port": -1}]});
         let found = read(&info).unwrap();
-        let instances: Vec<_> = found.instances.iter().map(|found| format!("{} {}", found.id(), found.weight)).collect();
+        let instances: Vec<_> = found
+            .instances
+            .iter()
+            .map(|found| format!("{} {}", found.id(), found.weight))
+            .collect();
         assert_eq!(instances, ["[::1]:80 29", "a 100"]);
         assert!(found.problem.unwrap().contains("malformed"));
         assert!(read(&json!({"hosts": [{"port": 80}]})).is_err());

@@ -49,7 +49,11 @@ impl Scanner<'_> {
 
     /// One line break on.
     pub(super) fn skip_break(&mut self) {
-        self.place = TextPosition { byte: self.place.byte + self.break_at(0), line: self.place.line + 1, column: 0 };
+        self.place = TextPosition {
+            byte: self.place.byte + self.break_at(0),
+            line: self.place.line + 1,
+            column: 0,
+        };
     }
 
     pub(super) fn skip_blanks(&mut self) {

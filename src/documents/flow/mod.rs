@@ -67,15 +67,29 @@ struct Scanner<'a> {
 
 impl<'a> Scanner<'a> {
     fn new(text: &'a [u8]) -> Scanner<'a> {
-        let place = TextPosition { byte: 0, line: 0, column: 0 };
-        Scanner { text, place, depth: 0, indent: 0, indents: Vec::new(), key: None, is_key_allowed: true }
+        let place = TextPosition {
+            byte: 0,
+            line: 0,
+            column: 0,
+        };
+        Scanner {
+            text,
+            place,
+            depth: 0,
+            indent: 0,
+            indents: Vec::new(),
+            key: None,
+            is_key_allowed: true,
+        }
     }
 
     /// Passes the next token; false: there is none.
     fn token(&mut self) -> bool {
         self.skip_to_token();
         let place = self.place;
-        self.key = self.key.filter(|key| key.line == place.line && key.byte + KEY_BYTES_MAX >= place.byte);
+        self.key = self
+            .key
+            .filter(|key| key.line == place.line && key.byte + KEY_BYTES_MAX >= place.byte);
         self.unroll(place.column + 1);
         let in_flow = self.depth > 0;
         match self.at(0) {
@@ -134,10 +148,13 @@ impl<'a> Scanner<'a> {
 
     fn skip_to_token(&mut self) {
         loop {
-            if self.place.column == 0 && [self.at(0), self.at(1), self.at(2)] == [0xEF, 0xBB, 0xBF] {
+            if self.place.column == 0 && [self.at(0), self.at(1), self.at(2)] == [0xEF, 0xBB, 0xBF]
+            {
                 self.skip();
             }
-            while self.at(0) == b' ' || self.at(0) == b'\t' && (self.depth > 0 || !self.is_key_allowed) {
+            while self.at(0) == b' '
+                || self.at(0) == b'\t' && (self.depth > 0 || !self.is_key_allowed)
+            {
                 self.skip();
             }
             if self.at(0) == b'#' {

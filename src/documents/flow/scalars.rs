@@ -22,7 +22,8 @@ impl Scanner<'_> {
         if is_verbatim {
             self.skip();
         }
-        let is_of_uri = |byte: u8| byte.is_ascii_alphanumeric() || b"_-;/?:@&=+$.%!~*'()".contains(&byte);
+        let is_of_uri =
+            |byte: u8| byte.is_ascii_alphanumeric() || b"_-;/?:@&=+$.%!~*'()".contains(&byte);
         while is_of_uri(self.at(0)) || is_verbatim && matches!(self.at(0), b',' | b'[' | b']') {
             self.skip();
         }
@@ -55,7 +56,11 @@ impl Scanner<'_> {
         }
         self.skip_break();
         // The column of the block around it, which has one less than `self.indent`, and the increment.
-        let mut indent = if increment > 0 { self.indent.saturating_sub(1) + increment } else { 0 };
+        let mut indent = if increment > 0 {
+            self.indent.saturating_sub(1) + increment
+        } else {
+            0
+        };
         self.skip_indents(&mut indent);
         while self.place.column == indent && !self.is_end() {
             self.skip_line();

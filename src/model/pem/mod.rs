@@ -25,8 +25,7 @@ const CERTIFICATE: &str = "CERTIFICATE";
 const CERTIFICATE_WORDS: [&[u8]; 2] = [b"BEGIN CERTIFICATE", b"END CERTIFICATE"];
 
 /// What is wrong with a boundary that is none.
-const MISSPELT: &str =
-    "a block is written as `-----BEGIN CERTIFICATE-----` and `-----END CERTIFICATE-----`, with five hyphens on each side";
+const MISSPELT: &str = "a block is written as `-----BEGIN CERTIFICATE-----` and `-----END CERTIFICATE-----`, with five hyphens on each side";
 
 /// Labels of blocks that hold certificates in another form, and what writes them in this one.
 const OTHER_FORMS: [(&str, &str); 6] = [
@@ -34,7 +33,10 @@ const OTHER_FORMS: [(&str, &str); 6] = [
     ("X509 CERTIFICATE", "`openssl x509 -in FILE`"),
     ("X.509 CERTIFICATE", "`openssl x509 -in FILE`"),
     ("PKCS7", "`openssl pkcs7 -print_certs -in FILE`"),
-    ("PKCS #7 SIGNED DATA", "`openssl pkcs7 -print_certs -in FILE`"),
+    (
+        "PKCS #7 SIGNED DATA",
+        "`openssl pkcs7 -print_certs -in FILE`",
+    ),
     ("CMS", "`openssl pkcs7 -print_certs -in FILE`"),
 ];
 
@@ -62,8 +64,12 @@ pub fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemErro
         let block = block?;
         if block.label == CERTIFICATE {
             certificates.extend(block.decode()?.map(|(_, der)| CertificateDer::from(der)));
-        } else if let Some((label, fix)) = OTHER_FORMS.iter().find(|(label, _)| block.label == *label) {
-            return Err(block.error(format!("`BEGIN {label}` is not read; {fix} writes it as `BEGIN {CERTIFICATE}`")));
+        } else if let Some((label, fix)) =
+            OTHER_FORMS.iter().find(|(label, _)| block.label == *label)
+        {
+            return Err(block.error(format!(
+                "`BEGIN {label}` is not read; {fix} writes it as `BEGIN {CERTIFICATE}`"
+            )));
         }
     }
     Ok(certificates)
@@ -98,7 +104,10 @@ struct Block<'a> {
 
 impl Block<'_> {
     fn error(&self, problem: String) -> PemError {
-        PemError { line: self.line, problem }
+        PemError {
+            line: self.line,
+            problem,
+        }
     }
 
     /// Whether it has the field that encrypted keys of PKCS#1 and SEC1 begin with (RFC 1421 4.6.1.1).
@@ -108,7 +117,8 @@ impl Block<'_> {
 
     /// Its kind and content. `None`: the library does not know its label.
     fn decode(&self) -> Result<Option<(SectionKind, Vec<u8>)>, PemError> {
-        let is_of_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/= \t\r\n\x0b\x0c".contains(byte);
+        let is_of_base64 =
+            |byte: &u8| byte.is_ascii_alphanumeric() || b"+/= \t\r\n\x0b\x0c".contains(byte);
         if let Some(at) = self.body.iter().position(|byte| !is_of_base64(byte)) {
             let line = self.line + line_ends(&self.body[..at]);
             // The block may be a key: nothing of it is repeated.
@@ -119,11 +129,25 @@ impl Block<'_> {
             return Err(PemError { line, problem });
         }
         // In the one spelling that the library reads.
-        let (begin, end) = (format!("-----BEGIN {}-----\n", self.label), format!("\n-----END {}-----\n", self.label));
-        let mut text = Zeroizing::new(Vec::with_capacity(begin.len() + self.body.len() + end.len()));
-        [begin.as_bytes(), self.body, end.as_bytes()].into_iter().for_each(|part| text.extend_from_slice(part));
-        let sections = <(SectionKind, Vec<u8>)>::pem_slice_iter(&text).next().transpose();
-        sections.map_err(|_| self.error(format!("the block `{}` is damaged: its base64 is not complete", self.label)))
+        let (begin, end) = (
+            format!("-----BEGIN {}-----\n", self.label),
+            format!("\n-----END {}-----\n", self.label),
+        );
+        let mut text = Zeroizing::new(Vec::with_capacity(
+            begin.len() + self.body.len() + end.len(),
+        ));
+        [begin.as_bytes(), self.body, end.as_bytes()]
+            .into_iter()
+            .for_each(|part| text.extend_from_slice(part));
+        let sections = <(SectionKind, Vec<u8>)>::pem_slice_iter(&text)
+            .next()
+            .transpose();
+        sections.map_err(|_| {
+            self.error(format!(
+                "the block `{}` is damaged: its base64 is not complete",
+                self.label
+            ))
+        })
     }
 }
 
@@ -140,9 +164,16 @@ impl<'a> Blocks<'a> {
     fn of(text: &'a [u8]) -> Result<Blocks<'a>, PemError> {
         // As PowerShell's `>` writes it.
         if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
-            return Err(PemError { line: 1, problem: "the text is UTF-16: save it as UTF-8 or ASCII".to_owned() });
+            return Err(PemError {
+                line: 1,
+                problem: "the text is UTF-16: save it as UTF-8 or ASCII".to_owned(),
+            });
         }
-        Ok(Blocks { text, at: 0, line: 1 })
+        Ok(Blocks {
+            text,
+            at: 0,
+            line: 1,
+        })
     }
 
     fn rest(&self) -> &'a [u8] {
@@ -158,12 +189,19 @@ impl<'a> Blocks<'a> {
     fn label(&mut self, marker: &[u8]) -> Result<String, PemError> {
         let line = &self.rest()[..line_length(self.rest())];
         let name = &line[marker.len()..];
-        let length = find(name, DASHES).filter(|length| *length <= LABEL_BYTES_MAX && find(&name[..*length], b"--").is_none());
+        let length = find(name, DASHES)
+            .filter(|length| *length <= LABEL_BYTES_MAX && find(&name[..*length], b"--").is_none());
         let Some(length) = length else {
-            return Err(PemError { line: self.line, problem: MISSPELT.to_owned() });
+            return Err(PemError {
+                line: self.line,
+                problem: MISSPELT.to_owned(),
+            });
         };
         self.skip(marker.len() + length + DASHES.len());
-        Ok(String::from_utf8_lossy(&name[..length]).trim().escape_debug().to_string())
+        Ok(String::from_utf8_lossy(&name[..length])
+            .trim()
+            .escape_debug()
+            .to_string())
     }
 
     /// Reads the block that begins here.
@@ -171,7 +209,8 @@ impl<'a> Blocks<'a> {
         let line = self.line;
         let label = self.label(BEGIN)?;
         let rest = self.rest();
-        let Some(length) = find(rest, END).filter(|end| find(&rest[..*end], BEGIN).is_none()) else {
+        let Some(length) = find(rest, END).filter(|end| find(&rest[..*end], BEGIN).is_none())
+        else {
             let problem = format!("the block is truncated: `BEGIN {label}` has no `END {label}`");
             return Err(PemError { line, problem });
         };
@@ -180,9 +219,16 @@ impl<'a> Blocks<'a> {
         let end = self.label(END)?;
         if end != label {
             let problem = format!("`END {end}` does not fit `BEGIN {label}` in line {line}");
-            return Err(PemError { line: end_line, problem });
+            return Err(PemError {
+                line: end_line,
+                problem,
+            });
         }
-        Ok(Block { line, label, body: &rest[..length] })
+        Ok(Block {
+            line,
+            label,
+            body: &rest[..length],
+        })
     }
 
     fn find_block(&mut self) -> Result<Option<Block<'a>>, PemError> {
@@ -196,14 +242,27 @@ impl<'a> Blocks<'a> {
                 }
                 if find(line, END).is_some() {
                     let problem = "the block is truncated: this `END` has no `BEGIN`".to_owned();
-                    return Err(PemError { line: self.line, problem });
+                    return Err(PemError {
+                        line: self.line,
+                        problem,
+                    });
                 }
-                if CERTIFICATE_WORDS.iter().any(|words| find(line, words).is_some()) {
-                    return Err(PemError { line: self.line, problem: MISSPELT.to_owned() });
+                if CERTIFICATE_WORDS
+                    .iter()
+                    .any(|words| find(line, words).is_some())
+                {
+                    return Err(PemError {
+                        line: self.line,
+                        problem: MISSPELT.to_owned(),
+                    });
                 }
             }
             let after = &self.rest()[line.len()..];
-            let end = if after.starts_with(b"\r\n") { 2 } else { after.len().min(1) };
+            let end = if after.starts_with(b"\r\n") {
+                2
+            } else {
+                after.len().min(1)
+            };
             self.skip(line.len() + end);
         }
         Ok(None)
@@ -230,7 +289,9 @@ fn line_length(text: &[u8]) -> usize {
 /// Line ends: LF, CR LF or CR.
 fn line_ends(text: &[u8]) -> usize {
     // Of CR LF the LF counts.
-    memchr2_iter(b'\n', b'\r', text).filter(|end| !text[*end..].starts_with(b"\r\n")).count()
+    memchr2_iter(b'\n', b'\r', text)
+        .filter(|end| !text[*end..].starts_with(b"\r\n"))
+        .count()
 }
 
 #[cfg(test)]

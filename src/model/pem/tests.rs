@@ -14,8 +14,15 @@ struct Made {
 
 fn made(host: &str) -> Made {
     let key = KeyPair::generate().unwrap();
-    let certificate = CertificateParams::new(vec![host.to_owned()]).unwrap().self_signed(&key).unwrap();
-    Made { certificate: certificate.pem().replace("\r\n", "\n"), key: key.serialize_pem(), der: certificate.der().clone() }
+    let certificate = CertificateParams::new(vec![host.to_owned()])
+        .unwrap()
+        .self_signed(&key)
+        .unwrap();
+    Made {
+        certificate: certificate.pem().replace("\r\n", "\n"),
+        key: key.serialize_pem(),
+        der: certificate.der().clone(),
+    }
 }
 
 static LEAF: LazyLock<Made> = LazyLock::new(|| made("leaf.example"));
@@ -25,36 +32,74 @@ static CA: LazyLock<Made> = LazyLock::new(|| made("ca.example"));
 fn every_spelling_gives_all_certificates() {
     let (leaf, ca) = (LEAF.certificate.trim_end(), CA.certificate.trim_end());
     let both = format!("{leaf}\n{ca}\n");
-    let indented = both.lines().map(|line| format!("    {line}\n")).collect::<String>();
+    let indented = both
+        .lines()
+        .map(|line| format!("    {line}\n"))
+        .collect::<String>();
     let spellings = [
         ("as it is", both.clone()),
         ("without a line end between them", format!("{leaf}{ca}")),
         ("with a byte order mark", format!("\u{feff}{both}")),
-        ("with a byte order mark between them", format!("{leaf}\n\u{feff}{ca}")),
-        ("with a byte order mark and no line end", format!("{leaf}\u{feff}{ca}")),
+        (
+            "with a byte order mark between them",
+            format!("{leaf}\n\u{feff}{ca}"),
+        ),
+        (
+            "with a byte order mark and no line end",
+            format!("{leaf}\u{feff}{ca}"),
+        ),
         ("CR LF", both.replace('\n', "\r\n")),
         ("CR", both.replace('\n', "\r")),
         ("indented", indented),
-        ("with spaces at the ends of lines", both.replace('\n', "  \n")),
-        ("each in one line", format!("{}\n{}", leaf.replace('\n', " "), ca.replace('\n', ""))),
-        ("behind text without a line end", format!("leaf:{leaf}\nissuer:{ca}")),
+        (
+            "with spaces at the ends of lines",
+            both.replace('\n', "  \n"),
+        ),
+        (
+            "each in one line",
+            format!("{}\n{}", leaf.replace('\n', " "), ca.replace('\n', "")),
+        ),
+        (
+            "behind text without a line end",
+            format!("leaf:{leaf}\nissuer:{ca}"),
+        ),
         (
             "openssl x509 -text",
-            format!("Certificate:\n    Data:\n        Version: 3 (0x2)\n{leaf}\nCertificate:\n    Data:\n{ca}\n"),
+            format!(
+                "Certificate:\n    Data:\n        Version: 3 (0x2)\n{leaf}\nCertificate:\n    Data:\n{ca}\n"
+            ),
         ),
         (
             "openssl pkcs12",
-            format!("Bag Attributes\n    localKeyID: 01 02\nsubject=CN = a\n{leaf}\nBag Attributes: <No Attributes>\n{ca}"),
+            format!(
+                "Bag Attributes\n    localKeyID: 01 02\nsubject=CN = a\n{leaf}\nBag Attributes: <No Attributes>\n{ca}"
+            ),
         ),
-        ("beside a key", format!("{leaf}\n{}{ca}", LEAF.key.trim_end())),
+        (
+            "beside a key",
+            format!("{leaf}\n{}{ca}", LEAF.key.trim_end()),
+        ),
         (
             "beside one that is commented out",
-            format!("{leaf}\n{}{ca}", made("x").certificate.lines().map(|line| format!("# {line}\n")).collect::<String>()),
+            format!(
+                "{leaf}\n{}{ca}",
+                made("x")
+                    .certificate
+                    .lines()
+                    .map(|line| format!("# {line}\n"))
+                    .collect::<String>()
+            ),
         ),
-        ("beside other blocks", format!("{leaf}\n-----BEGIN DH PARAMETERS-----\nnot read\n-----END DH PARAMETERS-----\n{ca}")),
+        (
+            "beside other blocks",
+            format!(
+                "{leaf}\n-----BEGIN DH PARAMETERS-----\nnot read\n-----END DH PARAMETERS-----\n{ca}"
+            ),
+        ),
     ];
     for (spelling, text) in spellings {
-        let read = certificates(text.as_bytes()).unwrap_or_else(|error| panic!("{spelling}: {error}"));
+        let read =
+            certificates(text.as_bytes()).unwrap_or_else(|error| panic!("{spelling}: {error}"));
         assert_eq!(read, [LEAF.der.clone(), CA.der.clone()], "{spelling}");
     }
     assert_eq!(certificates(b"\xe9 is Latin-1\n"), Ok(vec![]));
@@ -64,18 +109,54 @@ fn every_spelling_gives_all_certificates() {
 fn what_cannot_be_read_is_named_with_its_line() {
     let (leaf, ca) = (LEAF.certificate.trim_end(), CA.certificate.trim_end());
     let lines = leaf.lines().count();
-    let half = |text: &str| text.lines().take(4).map(|line| format!("{line}\n")).collect::<String>();
-    let end = |text: &str| text.lines().skip(4).map(|line| format!("{line}\n")).collect::<String>();
+    let half = |text: &str| {
+        text.lines()
+            .take(4)
+            .map(|line| format!("{line}\n"))
+            .collect::<String>()
+    };
+    let end = |text: &str| {
+        text.lines()
+            .skip(4)
+            .map(|line| format!("{line}\n"))
+            .collect::<String>()
+    };
     let relabelled = |text: &str, label: &str| text.replace("CERTIFICATE", label);
     for (text, line, words) in [
-        (half(leaf), 1, "`BEGIN CERTIFICATE` has no `END CERTIFICATE`"),
-        (format!("{}{ca}", half(leaf)), 1, "`BEGIN CERTIFICATE` has no `END CERTIFICATE`"),
+        (
+            half(leaf),
+            1,
+            "`BEGIN CERTIFICATE` has no `END CERTIFICATE`",
+        ),
+        (
+            format!("{}{ca}", half(leaf)),
+            1,
+            "`BEGIN CERTIFICATE` has no `END CERTIFICATE`",
+        ),
         (format!("{leaf}\n{}", half(ca)), lines + 1, "is truncated"),
-        (format!("{leaf}\r\n\r\n{}", half(ca)).replace("\r\n", "\n").replace('\n', "\r\n"), lines + 2, "is truncated"),
-        (format!("{}{ca}", end(leaf)), lines - 4, "this `END` has no `BEGIN`"),
-        (format!("{ca}\n{}", leaf.replacen("-----", "----", 1)), lines + 1, "five hyphens"),
+        (
+            format!("{leaf}\r\n\r\n{}", half(ca))
+                .replace("\r\n", "\n")
+                .replace('\n', "\r\n"),
+            lines + 2,
+            "is truncated",
+        ),
+        (
+            format!("{}{ca}", end(leaf)),
+            lines - 4,
+            "this `END` has no `BEGIN`",
+        ),
+        (
+            format!("{ca}\n{}", leaf.replacen("-----", "----", 1)),
+            lines + 1,
+            "five hyphens",
+        ),
         (leaf.replacen("-----", "\u{2014}", 1), 1, "five hyphens"),
-        (leaf.replacen("CERTIFICATE-----", "CERTIFICATE--", 1), 1, "five hyphens"),
+        (
+            leaf.replacen("CERTIFICATE-----", "CERTIFICATE--", 1),
+            1,
+            "five hyphens",
+        ),
         (
             leaf.replace("END CERTIFICATE", "END PRIVATE KEY"),
             lines,
@@ -83,14 +164,28 @@ fn what_cannot_be_read_is_named_with_its_line() {
         ),
         (leaf.replacen('\n', "\n\n!", 1), 3, "is not base64"),
         (leaf.replace('\n', "\\n"), 1, "written as `\\n`"),
-        (leaf.replacen("MII", "M=I", 1), 1, "its base64 is not complete"),
-        (format!("{leaf}\n{}", relabelled(ca, "TRUSTED CERTIFICATE")), lines + 1, "openssl x509"),
+        (
+            leaf.replacen("MII", "M=I", 1),
+            1,
+            "its base64 is not complete",
+        ),
+        (
+            format!("{leaf}\n{}", relabelled(ca, "TRUSTED CERTIFICATE")),
+            lines + 1,
+            "openssl x509",
+        ),
         (relabelled(ca, "PKCS7"), 1, "openssl pkcs7 -print_certs"),
     ] {
         let error = certificates(text.as_bytes()).expect_err(words);
-        assert!(error.line == line && error.problem.contains(words), "{error}\n  expected line {line}: {words}");
+        assert!(
+            error.line == line && error.problem.contains(words),
+            "{error}\n  expected line {line}: {words}"
+        );
     }
-    let utf16: Vec<u8> = "\u{feff}x".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let utf16: Vec<u8> = "\u{feff}x"
+        .encode_utf16()
+        .flat_map(u16::to_le_bytes)
+        .collect();
     assert!(certificates(&utf16).unwrap_err().problem.contains("UTF-16"));
 }
 
@@ -104,16 +199,26 @@ fn the_first_key_that_can_be_used_is_read() {
         format!("\u{feff}{key}"),
         key.replace('\n', "\r"),
         format!("{}{key}", LEAF.certificate.trim_end()),
-        format!("-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----{key}"),
+        format!(
+            "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----{key}"
+        ),
         format!("{encrypted}\n{key}"),
     ] {
-        assert_eq!(private_key(text.as_bytes()).unwrap().as_ref(), Some(&expected), "{text}");
+        assert_eq!(
+            private_key(text.as_bytes()).unwrap().as_ref(),
+            Some(&expected),
+            "{text}"
+        );
     }
     for text in ["", LEAF.certificate.as_str(), encrypted] {
         assert_eq!(private_key(text.as_bytes()), Ok(None), "{text}");
     }
     let secret = &key.lines().nth(1).unwrap()[..20];
-    for text in [key.replacen("KEY-----\n", "KEY--", 1), key.replacen('\n', "!", 1), key.replace("-----END", "----END")] {
+    for text in [
+        key.replacen("KEY-----\n", "KEY--", 1),
+        key.replacen('\n', "!", 1),
+        key.replace("-----END", "----END"),
+    ] {
         let error = private_key(text.as_bytes()).unwrap_err().to_string();
         assert!(!error.contains(secret), "{error}");
     }

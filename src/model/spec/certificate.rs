@@ -19,7 +19,12 @@ pub struct CertificateSpec {
 /// What of PEM (RFC 7468) is no certificate, whether it can be read or not: the label of the first other section, or the words of a key. What
 /// stands beside certificates is kept and shown as they are, in clear.
 pub fn other_section(pem: &str) -> Option<&str> {
-    let mut labels = pem.split("-----BEGIN ").skip(1).filter_map(|section| section.split(['-', '\r', '\n']).next());
+    let mut labels = pem
+        .split("-----BEGIN ")
+        .skip(1)
+        .filter_map(|section| section.split(['-', '\r', '\n']).next());
     let is_key = || pem.to_ascii_uppercase().contains(PRIVATE_KEY);
-    labels.find(|label| *label != "CERTIFICATE").or_else(|| is_key().then_some(PRIVATE_KEY))
+    labels
+        .find(|label| *label != "CERTIFICATE")
+        .or_else(|| is_key().then_some(PRIVATE_KEY))
 }

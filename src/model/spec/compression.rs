@@ -33,7 +33,12 @@ impl ContentCoding {
 impl Compression {
     /// Whether responses of this `Content-Type` are compressed. A stream of events never is: clients wait for each one.
     pub fn includes(&self, content_type: &str) -> bool {
-        let name = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+        let name = content_type
+            .split(';')
+            .next()
+            .unwrap_or_default()
+            .trim()
+            .to_ascii_lowercase();
         if name == "text/event-stream" || name.starts_with("application/grpc") {
             return false;
         }
@@ -59,7 +64,10 @@ fn is_worth_it(name: &str) -> bool {
         "application/manifest+json",
         "font/ttf",
     ];
-    name.starts_with("text/") || name.ends_with("+json") || name.ends_with("+xml") || OTHERS.contains(&name)
+    name.starts_with("text/")
+        || name.ends_with("+json")
+        || name.ends_with("+xml")
+        || OTHERS.contains(&name)
 }
 
 #[cfg(test)]
@@ -68,8 +76,15 @@ mod tests {
 
     #[test]
     fn types_are_told_without_parameters() {
-        let usual = Compression { encodings: [ContentCoding::Gzip].into(), min_size: 0, content_types: None };
-        let own = Compression { content_types: Some(["image/*".into(), "application/pdf".into()].into()), ..usual.clone() };
+        let usual = Compression {
+            encodings: [ContentCoding::Gzip].into(),
+            min_size: 0,
+            content_types: None,
+        };
+        let own = Compression {
+            content_types: Some(["image/*".into(), "application/pdf".into()].into()),
+            ..usual.clone()
+        };
         for (content_type, is_usual, is_own) in [
             ("text/html; charset=utf-8", true, false),
             ("Application/JSON", true, false),
@@ -81,7 +96,11 @@ mod tests {
             ("application/grpc+proto", false, false),
             ("", false, false),
         ] {
-            assert_eq!((usual.includes(content_type), own.includes(content_type)), (is_usual, is_own), "{content_type}");
+            assert_eq!(
+                (usual.includes(content_type), own.includes(content_type)),
+                (is_usual, is_own),
+                "{content_type}"
+            );
         }
     }
 }

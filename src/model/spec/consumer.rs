@@ -32,7 +32,10 @@ pub struct TokenSubject {
 
 /// Whether `text` can be a group's name: it goes into a header, in a list with commas.
 pub fn is_group(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',')
+    !text.is_empty()
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && byte != b',')
 }
 
 /// A key, by a name that tells it from the others in logs.
@@ -101,7 +104,9 @@ impl fmt::Debug for HashedSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             HashedSecret::Plain(_) | HashedSecret::Given(_) => f.write_str("Plain(..)"),
-            HashedSecret::Kept { digest } | HashedSecret::Hashed { digest, .. } => write!(f, "Secret({digest})"),
+            HashedSecret::Kept { digest } | HashedSecret::Hashed { digest, .. } => {
+                write!(f, "Secret({digest})")
+            }
         }
     }
 }

@@ -85,12 +85,19 @@ impl<'a> Origin<'a> {
         let (host, port) = match rest.rsplit_once(':') {
             Some((host, port)) if !port.ends_with(']') => {
                 let is_number = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
-                (host, port.parse().ok().filter(|port| is_number && *port > 0)?)
+                (
+                    host,
+                    port.parse().ok().filter(|port| is_number && *port > 0)?,
+                )
             }
             _ => (rest, default),
         };
         let is_host = !host.is_empty() && !host.contains(['/', '\\', '?', '#', '@', ' ']);
-        is_host.then_some(Origin { is_https, host, port })
+        is_host.then_some(Origin {
+            is_https,
+            host,
+            port,
+        })
     }
 }
 
@@ -100,7 +107,9 @@ impl OriginPattern {
         let is_host = match &self.host {
             OriginHost::Any => true,
             OriginHost::Exact(host) => host == origin.host,
-            OriginHost::Under(suffix) => origin.host.len() > suffix.len() && origin.host.ends_with(suffix.as_str()),
+            OriginHost::Under(suffix) => {
+                origin.host.len() > suffix.len() && origin.host.ends_with(suffix.as_str())
+            }
         };
         self.is_https == origin.is_https && self.port == origin.port && is_host
     }

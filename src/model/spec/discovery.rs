@@ -62,13 +62,20 @@ impl RouteTemplate {
 
 /// Whether `text` is `pattern`, in which `*` stands for any text.
 fn is_like(pattern: &str, text: &str) -> bool {
-    let Some((first, rest)) = pattern.split_once('*') else { return pattern == text };
-    let Some(mut text) = text.strip_prefix(first) else { return false };
+    let Some((first, rest)) = pattern.split_once('*') else {
+        return pattern == text;
+    };
+    let Some(mut text) = text.strip_prefix(first) else {
+        return false;
+    };
     let mut parts: Vec<&str> = rest.split('*').collect();
     let last = parts.pop().unwrap_or_default();
     for part in parts {
         // The first place leaves the most for the others.
-        let Some((_, after)) = text.split_once(part).filter(|_| !part.is_empty()).or(part.is_empty().then_some(("", text)))
+        let Some((_, after)) = text
+            .split_once(part)
+            .filter(|_| !part.is_empty())
+            .or(part.is_empty().then_some(("", text)))
         else {
             return false;
         };
@@ -215,7 +222,10 @@ pub struct ServiceDiscovery {
 
 impl DropGuard {
     /// What applies unless the resource says otherwise.
-    pub const DEFAULT: DropGuard = DropGuard { max_drop_percent: 50, hold: Duration::from_secs(60) };
+    pub const DEFAULT: DropGuard = DropGuard {
+        max_drop_percent: 50,
+        hold: Duration::from_secs(60),
+    };
 }
 
 impl Registry {
@@ -233,8 +243,14 @@ impl Registry {
     pub fn secrets(&self) -> impl Iterator<Item = (&'static str, &Secret)> {
         let (field, secret) = match self {
             Registry::Consul(consul) => ("token", consul.token.as_ref()),
-            Registry::Etcd(etcd) => ("password", etcd.login.as_ref().map(|(_, password)| password)),
-            Registry::Nacos(nacos) => ("password", nacos.login.as_ref().map(|(_, password)| password)),
+            Registry::Etcd(etcd) => (
+                "password",
+                etcd.login.as_ref().map(|(_, password)| password),
+            ),
+            Registry::Nacos(nacos) => (
+                "password",
+                nacos.login.as_ref().map(|(_, password)| password),
+            ),
             Registry::Dns(dns) => ("keySecret", dns.key.as_ref().map(|key| &key.secret)),
         };
         secret.map(|secret| (field, secret)).into_iter()
@@ -268,13 +284,22 @@ impl ServiceDiscovery {
 impl ServerAddress {
     /// `host:port`.
     pub fn authority(&self) -> String {
-        if self.host.contains(':') { format!("[{}]:{}", self.host, self.port) } else { format!("{}:{}", self.host, self.port) }
+        if self.host.contains(':') {
+            format!("[{}]:{}", self.host, self.port)
+        } else {
+            format!("{}:{}", self.host, self.port)
+        }
     }
 }
 
 impl fmt::Display for ServerAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}://{}", if self.is_tls { "https" } else { "http" }, self.authority())
+        write!(
+            f,
+            "{}://{}",
+            if self.is_tls { "https" } else { "http" },
+            self.authority()
+        )
     }
 }
 

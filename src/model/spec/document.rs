@@ -44,7 +44,10 @@ impl<'j> Fields<'j> {
 
     /// The field of this name.
     pub fn get(&self, name: &str) -> Option<&Document<'j>> {
-        self.0.iter().find(|(field, _)| field == name).map(|(_, value)| value)
+        self.0
+            .iter()
+            .find(|(field, _)| field == name)
+            .map(|(_, value)| value)
     }
 
     /// All fields, in order.
@@ -67,7 +70,9 @@ impl<'j> From<&'j Value> for Document<'j> {
             Value::String(text) => Document::String(Cow::Borrowed(text)),
             Value::Array(values) => Document::Array(values.iter().map(Document::from).collect()),
             Value::Object(map) => Document::Object(Fields::of(
-                map.iter().map(|(name, value)| (Cow::Borrowed(name.as_str()), value.into())).collect(),
+                map.iter()
+                    .map(|(name, value)| (Cow::Borrowed(name.as_str()), value.into()))
+                    .collect(),
             )),
         }
     }
@@ -82,9 +87,13 @@ impl Document<'_> {
             Document::Number(number) => Value::Number(number.clone()),
             Document::String(text) => Value::String(text.clone().into_owned()),
             Document::Array(values) => values.iter().map(Document::to_json).collect(),
-            Document::Object(fields) => {
-                Value::Object(fields.0.iter().map(|(name, value)| (name.clone().into_owned(), value.to_json())).collect())
-            }
+            Document::Object(fields) => Value::Object(
+                fields
+                    .0
+                    .iter()
+                    .map(|(name, value)| (name.clone().into_owned(), value.to_json()))
+                    .collect(),
+            ),
         }
     }
 }
@@ -193,15 +202,24 @@ mod tests {
             assert_eq!(document, Document::from(&value), "{text}");
         }
         for text in ["", "{", r#"{"a":1}}"#, r#"{1:2}"#, "nul"] {
-            assert!(serde_json::from_str::<Document<'_>>(text).is_err(), "{text}");
+            assert!(
+                serde_json::from_str::<Document<'_>>(text).is_err(),
+                "{text}"
+            );
         }
-        assert!(serde_json::from_str::<Document<'_>>(&"[".repeat(100_000)).is_err(), "the depth is bounded");
+        assert!(
+            serde_json::from_str::<Document<'_>>(&"[".repeat(100_000)).is_err(),
+            "the depth is bounded"
+        );
     }
 
     #[test]
     fn plain_texts_are_not_copied() {
-        let document: Document<'_> = serde_json::from_str(r#"{"plain":"text","esc\t":"\t"}"#).unwrap();
-        let Document::Object(Fields(fields)) = document else { panic!("no object") };
+        let document: Document<'_> =
+            serde_json::from_str(r#"{"plain":"text","esc\t":"\t"}"#).unwrap();
+        let Document::Object(Fields(fields)) = document else {
+            panic!("no object")
+        };
         let is_borrowed = |text: &Cow<'_, str>| matches!(text, Cow::Borrowed(_));
         let found: Vec<_> = fields
             .iter()

@@ -10,8 +10,9 @@ const DIGITS_MAX: usize = 5;
 
 /// Reads a duration. Errors: a sentence that names the fault.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let fault =
-        || "a duration is one to four parts of at most five digits and h, m, s or ms, as in \"1h30m\" or \"250ms\"".to_owned();
+    let fault = || {
+        "a duration is one to four parts of at most five digits and h, m, s or ms, as in \"1h30m\" or \"250ms\"".to_owned()
+    };
     let mut rest = text;
     let mut milliseconds = 0;
     for _ in 0..PARTS_MAX {
@@ -47,8 +48,16 @@ pub fn format_duration(duration: Duration) -> String {
         (milliseconds / 1_000 % 60, "s"),
         (milliseconds % 1_000, "ms"),
     ];
-    let text: String = parts.iter().filter(|(count, _)| *count > 0).map(|(count, unit)| format!("{count}{unit}")).collect();
-    if text.is_empty() { "0s".to_owned() } else { text }
+    let text: String = parts
+        .iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, unit)| format!("{count}{unit}"))
+        .collect();
+    if text.is_empty() {
+        "0s".to_owned()
+    } else {
+        text
+    }
 }
 
 #[cfg(test)]
@@ -71,9 +80,28 @@ mod tests {
             ("00001s", 1_000),
         ];
         for (text, milliseconds) in table {
-            assert_eq!(parse_duration(text), Ok(Duration::from_millis(milliseconds)), "{text}");
+            assert_eq!(
+                parse_duration(text),
+                Ok(Duration::from_millis(milliseconds)),
+                "{text}"
+            );
         }
-        for text in ["", "1", "s", "1.5s", "-1s", "+1s", "1us", "1d", "100000s", "1s ", " 1s", "1h1m1s1ms1ms", "1S", "١s"] {
+        for text in [
+            "",
+            "1",
+            "s",
+            "1.5s",
+            "-1s",
+            "+1s",
+            "1us",
+            "1d",
+            "100000s",
+            "1s ",
+            " 1s",
+            "1h1m1s1ms1ms",
+            "1S",
+            "١s",
+        ] {
             assert!(parse_duration(text).is_err(), "{text}");
         }
         assert_eq!(format_duration(Duration::from_micros(999)), "0s");

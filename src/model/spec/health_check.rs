@@ -95,8 +95,11 @@ impl PassiveCheck {
 impl HealthCheck {
     /// Of services that say nothing else.
     pub fn standard() -> &'static HealthCheck {
-        static STANDARD: LazyLock<HealthCheck> =
-            LazyLock::new(|| HealthCheck { active: None, passive: PassiveCheck::DEFAULT, panic_percent: 0 });
+        static STANDARD: LazyLock<HealthCheck> = LazyLock::new(|| HealthCheck {
+            active: None,
+            passive: PassiveCheck::DEFAULT,
+            panic_percent: 0,
+        });
         &STANDARD
     }
 }

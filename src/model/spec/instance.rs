@@ -42,7 +42,11 @@ pub struct Instance {
     #[serde(default, skip_serializing_if = "Option::is_none", rename = "heldAmong")]
     pub held_among: Option<u32>,
     /// Whether it changes so often that it only gets requests if no other instance is ready.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not", rename = "flapping")]
+    #[serde(
+        default,
+        skip_serializing_if = "std::ops::Not::not",
+        rename = "flapping"
+    )]
     pub is_flapping: bool,
     /// The priority of an SRV record. The lowest is used first.
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -120,13 +124,19 @@ impl Instance {
     /// Returns true if it has all of these tags and metadata.
     pub fn has_all(&self, tags: &[String], metadata: &BTreeMap<String, String>) -> bool {
         tags.iter().all(|tag| self.tags.contains(tag))
-            && metadata.iter().all(|(key, value)| self.metadata.get(key) == Some(value))
+            && metadata
+                .iter()
+                .all(|(key, value)| self.metadata.get(key) == Some(value))
     }
 
     /// `host:port` for a service that may override the port; `None` if nobody names one.
     pub fn address(&self, port: Option<u16>) -> Option<String> {
         let port = port.or(self.port)?;
-        Some(if self.host.contains(':') { format!("[{}]:{port}", self.host) } else { format!("{}:{port}", self.host) })
+        Some(if self.host.contains(':') {
+            format!("[{}]:{port}", self.host)
+        } else {
+            format!("{}:{port}", self.host)
+        })
     }
 
     /// Its name among those of a service: one address is one instance.
@@ -136,7 +146,10 @@ impl Instance {
 
     /// Whether a service with these settings takes it; `is_grpc`: it speaks gRPC.
     pub fn is_selected(&self, discovery: &ServiceDiscovery, is_grpc: bool) -> bool {
-        let has_scheme = self.scheme.as_deref().is_none_or(|scheme| (scheme == "grpc") == is_grpc);
+        let has_scheme = self
+            .scheme
+            .as_deref()
+            .is_none_or(|scheme| (scheme == "grpc") == is_grpc);
         has_scheme && self.has_all(&discovery.tags, &discovery.metadata)
     }
 
@@ -152,12 +165,18 @@ impl Instance {
             }
             is_cut = true;
             // The longest first: what people select by is short.
-            let longest = instance.metadata.iter().max_by_key(|(key, value)| key.len() + value.len()).map(|(key, _)| key.clone());
+            let longest = instance
+                .metadata
+                .iter()
+                .max_by_key(|(key, value)| key.len() + value.len())
+                .map(|(key, _)| key.clone());
             match longest {
                 Some(key) => drop(instance.metadata.remove(&key)),
                 None => {
                     let longest = instance.tags.iter().max_by_key(|tag| tag.len()).cloned();
-                    let Some(tag) = longest else { return (Bytes::new(), true) };
+                    let Some(tag) = longest else {
+                        return (Bytes::new(), true);
+                    };
                     instance.tags.remove(&tag);
                 }
             }
@@ -178,16 +197,28 @@ mod tests {
     #[test]
     fn documents_are_short_and_read_again() {
         let mut instance = Instance::new("10.0.0.1", Some(80));
-        assert_eq!(instance.document(), (Bytes::from_static(br#"{"host":"10.0.0.1","port":80}"#), false));
+        assert_eq!(
+            instance.document(),
+            (
+                Bytes::from_static(br#"{"host":"10.0.0.1","port":80}"#),
+                false
+            )
+        );
         instance.status = InstanceStatus::Unready;
         instance.tags.insert("v1".into());
         instance.metadata.insert("zone".into(), "a".into());
-        assert_eq!(Instance::read(&instance.document().0), Some(instance.clone()));
+        assert_eq!(
+            Instance::read(&instance.document().0),
+            Some(instance.clone())
+        );
         instance.metadata.insert("large".into(), "x".repeat(5_000));
         let (document, is_cut) = instance.document();
         let read = Instance::read(&document).unwrap();
         assert!(is_cut && read.metadata.len() == 1 && read.tags == instance.tags);
-        assert_eq!(Instance::new("::1", None).address(Some(80)).as_deref(), Some("[::1]:80"));
+        assert_eq!(
+            Instance::new("::1", None).address(Some(80)).as_deref(),
+            Some("[::1]:80")
+        );
     }
 
     #[test]
@@ -196,11 +227,29 @@ mod tests {
         instance.tags.insert("v1".into());
         instance.metadata.insert("zone".into(), "a".into());
         let source = Name::new("c").unwrap();
-        let all = ServiceDiscovery { source, service: None, tags: vec![], metadata: BTreeMap::new(), port: None };
-        let tagged = |tag: &str| ServiceDiscovery { tags: vec![tag.into()], ..all.clone() };
-        let with = |zone: &str| ServiceDiscovery { metadata: BTreeMap::from([("zone".into(), zone.into())]), ..all.clone() };
-        assert!([&all, &tagged("v1"), &with("a")].into_iter().all(|wanted| instance.is_selected(wanted, false)));
-        assert!(!instance.is_selected(&tagged("v2"), false) && !instance.is_selected(&with("b"), false));
+        let all = ServiceDiscovery {
+            source,
+            service: None,
+            tags: vec![],
+            metadata: BTreeMap::new(),
+            port: None,
+        };
+        let tagged = |tag: &str| ServiceDiscovery {
+            tags: vec![tag.into()],
+            ..all.clone()
+        };
+        let with = |zone: &str| ServiceDiscovery {
+            metadata: BTreeMap::from([("zone".into(), zone.into())]),
+            ..all.clone()
+        };
+        assert!(
+            [&all, &tagged("v1"), &with("a")]
+                .into_iter()
+                .all(|wanted| instance.is_selected(wanted, false))
+        );
+        assert!(
+            !instance.is_selected(&tagged("v2"), false) && !instance.is_selected(&with("b"), false)
+        );
         instance.scheme = Some("grpc".into());
         assert!(instance.is_selected(&all, true) && !instance.is_selected(&all, false));
     }

@@ -7,7 +7,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::Value;
 
-use super::jwt::SignatureAlgorithm::{self, ES256, ES384, EdDSA, PS256, PS384, PS512, RS256, RS384, RS512};
+use super::jwt::SignatureAlgorithm::{
+    self, ES256, ES384, EdDSA, PS256, PS384, PS512, RS256, RS384, RS512,
+};
 
 /// A key that can verify tokens.
 #[derive(Debug)]
@@ -43,19 +45,31 @@ impl Jwk {
             (Some("EC"), Some("P-256")) => (point(key, 32)?, vec![ES256]),
             (Some("EC"), Some("P-384")) => (point(key, 48)?, vec![ES384]),
             (Some("OKP"), Some("Ed25519")) => {
-                let point = bytes(key, "x").filter(|point| point.len() == 32).ok_or("`x` must be 32 bytes in base64url")?;
+                let point = bytes(key, "x")
+                    .filter(|point| point.len() == 32)
+                    .ok_or("`x` must be 32 bytes in base64url")?;
                 (KeyMaterial::Ed25519(point), vec![EdDSA])
             }
-            _ => return Err("`kty` must be RSA, EC with `crv` P-256 or P-384, or OKP with `crv` Ed25519"),
+            _ => {
+                return Err(
+                    "`kty` must be RSA, EC with `crv` P-256 or P-384, or OKP with `crv` Ed25519",
+                );
+            }
         };
         if let Some(named) = text("alg") {
-            let named = SignatureAlgorithm::NAMES.iter().find(|(name, _)| *name == named);
+            let named = SignatureAlgorithm::NAMES
+                .iter()
+                .find(|(name, _)| *name == named);
             algorithms.retain(|algorithm| named.is_some_and(|(_, named)| named == algorithm));
         }
         if algorithms.is_empty() {
             return Err("`alg` must be a signature algorithm for this type of key");
         }
-        Ok(Jwk { id: text("kid").map(str::to_owned), material, algorithms })
+        Ok(Jwk {
+            id: text("kid").map(str::to_owned),
+            material,
+            algorithms,
+        })
     }
 }
 
@@ -71,8 +85,10 @@ fn rsa(key: &Value) -> Result<KeyMaterial, &'static str> {
 fn point(key: &Value, width: usize) -> Result<KeyMaterial, &'static str> {
     let mut point = vec![4];
     for name in ["x", "y"] {
-        let coordinate = number(key, name).filter(|coordinate| (1..=width).contains(&coordinate.len()));
-        let coordinate = coordinate.ok_or("`x` and `y` must be coordinates of the curve in base64url")?;
+        let coordinate =
+            number(key, name).filter(|coordinate| (1..=width).contains(&coordinate.len()));
+        let coordinate =
+            coordinate.ok_or("`x` and `y` must be coordinates of the curve in base64url")?;
         point.resize(point.len() + width - coordinate.len(), 0);
         point.extend(coordinate);
     }
@@ -80,12 +96,19 @@ fn point(key: &Value, width: usize) -> Result<KeyMaterial, &'static str> {
 }
 
 fn number(key: &Value, name: &str) -> Option<Vec<u8>> {
-    Some(bytes(key, name)?.into_iter().skip_while(|byte| *byte == 0).collect())
+    Some(
+        bytes(key, name)?
+            .into_iter()
+            .skip_while(|byte| *byte == 0)
+            .collect(),
+    )
 }
 
 fn bytes(key: &Value, name: &str) -> Option<Vec<u8>> {
     let text = key.get(name)?.as_str()?.trim_end_matches('=');
-    URL_SAFE_NO_PAD.decode(text.replace('+', "-").replace('/', "_")).ok()
+    URL_SAFE_NO_PAD
+        .decode(text.replace('+', "-").replace('/', "_"))
+        .ok()
 }
 
 #[cfg(test)]
@@ -100,6 +123,9 @@ mod tests {
         let long = [&[0][..], &[0xfb; 32]].concat();
         let key = json!({"kty": "EC", "crv": "P-256", "x": STANDARD.encode(long), "y": STANDARD.encode([7; 31])});
         let point = [&[4][..], &[0xfb; 32], &[0], &[7; 31]].concat();
-        assert_eq!(Jwk::read(&key).unwrap().material, KeyMaterial::EllipticCurve(point));
+        assert_eq!(
+            Jwk::read(&key).unwrap().material,
+            KeyMaterial::EllipticCurve(point)
+        );
     }
 }

@@ -122,7 +122,11 @@ pub struct ClaimPath(pub Box<str>);
 impl ClaimPath {
     /// The claim's value.
     pub fn of<'c>(&self, claims: &'c Value) -> Option<&'c Value> {
-        let value = if self.0.starts_with('/') { claims.pointer(&self.0) } else { claims.get(&*self.0) };
+        let value = if self.0.starts_with('/') {
+            claims.pointer(&self.0)
+        } else {
+            claims.get(&*self.0)
+        };
         value.filter(|value| !value.is_null())
     }
 
@@ -139,7 +143,9 @@ impl ClaimPath {
     pub fn entries<'c>(&self, claims: &'c Value) -> Vec<&'c str> {
         match self.of(claims) {
             Some(Value::Array(values)) => values.iter().filter_map(Value::as_str).collect(),
-            Some(Value::String(text)) if matches!(self.0.rsplit('/').next(), Some("scope" | "scp")) => {
+            Some(Value::String(text))
+                if matches!(self.0.rsplit('/').next(), Some("scope" | "scp")) =>
+            {
                 text.split_whitespace().collect()
             }
             Some(Value::String(text)) => vec![text],
@@ -152,7 +158,10 @@ impl KeySource {
     /// The URL that is asked first; `None`: nobody has to be.
     pub fn url(&self) -> Option<String> {
         match self {
-            KeySource::Issuer(issuer) => Some(format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'))),
+            KeySource::Issuer(issuer) => Some(format!(
+                "{}/.well-known/openid-configuration",
+                issuer.trim_end_matches('/')
+            )),
             KeySource::Url(url) => Some(url.to_string()),
             KeySource::Inline(_) => None,
             KeySource::WithTls(source, _) => source.url(),

@@ -42,22 +42,34 @@ pub struct Reference<'a> {
 impl RouteSpec {
     /// Every service that the route names, in the order of the document's rules.
     pub fn references(&self) -> impl Iterator<Item = Reference<'_>> {
-        self.rules.iter().enumerate().flat_map(|(rule_index, rule)| {
-            let backends = rule.backend_refs.iter().enumerate().map(move |(index, backend)| Reference {
-                pointer: format!("/rules/{rule_index}/backendRefs/{index}"),
-                service: &backend.name,
-                is_mirror: false,
-            });
-            let mirrors = rule.filters.iter().enumerate().filter_map(move |(index, filter)| match filter {
-                Filter::RequestMirror(mirror) => Some(Reference {
-                    pointer: format!("/rules/{rule_index}/filters/{index}/requestMirror/backendRef"),
-                    service: &mirror.service,
-                    is_mirror: true,
-                }),
-                _ => None,
-            });
-            backends.chain(mirrors)
-        })
+        self.rules
+            .iter()
+            .enumerate()
+            .flat_map(|(rule_index, rule)| {
+                let backends = rule
+                    .backend_refs
+                    .iter()
+                    .enumerate()
+                    .map(move |(index, backend)| Reference {
+                        pointer: format!("/rules/{rule_index}/backendRefs/{index}"),
+                        service: &backend.name,
+                        is_mirror: false,
+                    });
+                let mirrors =
+                    rule.filters.iter().enumerate().filter_map(
+                        move |(index, filter)| match filter {
+                            Filter::RequestMirror(mirror) => Some(Reference {
+                                pointer: format!(
+                                    "/rules/{rule_index}/filters/{index}/requestMirror/backendRef"
+                                ),
+                                service: &mirror.service,
+                                is_mirror: true,
+                            }),
+                            _ => None,
+                        },
+                    );
+                backends.chain(mirrors)
+            })
     }
 }
 
@@ -68,12 +80,32 @@ mod tests {
     #[test]
     fn a_share_holds_its_part_of_all_points() {
         let held = |numerator, denominator| {
-            let share = Share { numerator, denominator };
-            (0..1000).filter(|n| share.holds(u64::MAX / 2000 * (2 * n + 1))).count()
+            let share = Share {
+                numerator,
+                denominator,
+            };
+            (0..1000)
+                .filter(|n| share.holds(u64::MAX / 2000 * (2 * n + 1)))
+                .count()
         };
-        assert_eq!([held(0, 100), held(100, 100), held(1, 1), held(1, 1000)], [0, 1000, 1000, 1]);
+        assert_eq!(
+            [held(0, 100), held(100, 100), held(1, 1), held(1, 1000)],
+            [0, 1000, 1000, 1]
+        );
         assert!((249..=251).contains(&held(25, 100)), "{}", held(25, 100));
-        assert!(Share { numerator: 1, denominator: 1 }.holds(u64::MAX));
-        assert!(!Share { numerator: u32::MAX - 1, denominator: u32::MAX }.holds(u64::MAX));
+        assert!(
+            Share {
+                numerator: 1,
+                denominator: 1
+            }
+            .holds(u64::MAX)
+        );
+        assert!(
+            !Share {
+                numerator: u32::MAX - 1,
+                denominator: u32::MAX
+            }
+            .holds(u64::MAX)
+        );
     }
 }

@@ -32,11 +32,13 @@ mod tls;
 
 pub use certificate::{CertificateSpec, other_section};
 pub use compression::{Compression, ContentCoding};
-pub use consumer::{ApiKey, CertificateName, ConsumerSpec, HashedSecret, Password, TokenSubject, is_group};
+pub use consumer::{
+    ApiKey, CertificateName, ConsumerSpec, HashedSecret, Password, TokenSubject, is_group,
+};
 pub use cors::{Cors, Listed, Origin, OriginHost, OriginPattern, Origins};
 pub use discovery::{
-    Consul, DiscoverySpec, Dns, DnsKey, DropGuard, Etcd, EtcdFormat, Nacos, Registry, RegistryServers, RouteTemplate,
-    ServerAddress, ServiceDiscovery,
+    Consul, DiscoverySpec, Dns, DnsKey, DropGuard, Etcd, EtcdFormat, Nacos, Registry,
+    RegistryServers, RouteTemplate, ServerAddress, ServiceDiscovery,
 };
 pub use document::{Document, Fields};
 pub use duration::*;
@@ -49,18 +51,21 @@ pub use mirror::{Reference, RequestMirror, Share};
 pub use networks::{Networks, canonical_network, client_network};
 pub use overload::{BreakerPolicy, Limits, OverloadPolicy};
 pub use parse::{
-    FieldError, Parsed, canonical, check_bundle, hostname_or_wildcard, parse_certificate, parse_consumer, parse_discovery,
-    parse_grpc_route, parse_policy, parse_registration, parse_route, parse_service, read_grpc_route, read_route,
+    FieldError, Parsed, canonical, check_bundle, hostname_or_wildcard, parse_certificate,
+    parse_consumer, parse_discovery, parse_grpc_route, parse_policy, parse_registration,
+    parse_route, parse_service, read_grpc_route, read_route,
 };
 pub use pattern::{PATTERN_BYTES_MAX, Pattern};
 pub use policy::{
-    ALL_LISTENERS, AccessRule, AddressRules, ApiKeyMethod, Authentication, BasicMethod, ClaimRule, ExternalAuth, FixedResponse,
-    LimitKey, PolicyRef, PolicySpec, Quota, RateLimit, SecurityHeaders,
+    ALL_LISTENERS, AccessRule, AddressRules, ApiKeyMethod, Authentication, BasicMethod, ClaimRule,
+    ExternalAuth, FixedResponse, LimitKey, PolicyRef, PolicySpec, Quota, RateLimit,
+    SecurityHeaders,
 };
 pub use registration::Registration;
 pub use route::{
-    BackendRef, Filter, HeaderMatch, HeaderModifier, HeaderValue, MostlyOne, PathMatch, PathMatchType, PathModifier, QueryMatch,
-    RedirectScheme, RequestRedirect, Retry, RouteMatch, RouteSpec, Rule, RuleLimits, Timeouts, UrlRewrite, ValueMatch,
+    BackendRef, Filter, HeaderMatch, HeaderModifier, HeaderValue, MostlyOne, PathMatch,
+    PathMatchType, PathModifier, QueryMatch, RedirectScheme, RequestRedirect, Retry, RouteMatch,
+    RouteSpec, Rule, RuleLimits, Timeouts, UrlRewrite, ValueMatch,
 };
 pub use secret::{SealedSecret, Secret, redact};
 pub use service::{Endpoint, Protocol, ServiceSpec};

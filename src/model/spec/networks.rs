@@ -17,11 +17,18 @@ impl Networks {
         let (mut v4, mut v6) = (Vec::new(), Vec::new());
         for network in networks {
             match network {
-                IpNet::V4(network) => v4.push((network.network().to_bits(), network.broadcast().to_bits())),
-                IpNet::V6(network) => v6.push((network.network().to_bits(), network.broadcast().to_bits())),
+                IpNet::V4(network) => {
+                    v4.push((network.network().to_bits(), network.broadcast().to_bits()))
+                }
+                IpNet::V6(network) => {
+                    v6.push((network.network().to_bits(), network.broadcast().to_bits()))
+                }
             }
         }
-        Networks { v4: merged(v4), v6: merged(v6) }
+        Networks {
+            v4: merged(v4),
+            v6: merged(v6),
+        }
     }
 
     /// Whether there is none.
@@ -40,7 +47,9 @@ impl Networks {
 
 fn has<T: Ord + Copy>(ranges: &[(T, T)], address: T) -> bool {
     let after = ranges.partition_point(|(first, _)| *first <= address);
-    after.checked_sub(1).is_some_and(|index| address <= ranges[index].1)
+    after
+        .checked_sub(1)
+        .is_some_and(|index| address <= ranges[index].1)
 }
 
 /// The ranges in order, without those that lie in another one. Networks overlap in no other way.
@@ -57,23 +66,30 @@ fn merged<T: Ord + Copy>(mut ranges: Vec<(T, T)>) -> Box<[(T, T)]> {
 
 /// Reads `10.0.0.0/8`, `2001:db8::/32` or an address alone. Errors: a sentence that names the fault.
 pub(super) fn parse_network(text: &str) -> Result<IpNet, String> {
-    let shape = || "must be a network or an IP address, such as \"10.0.0.0/8\" or \"2001:db8::1\"".to_owned();
+    let shape = || {
+        "must be a network or an IP address, such as \"10.0.0.0/8\" or \"2001:db8::1\"".to_owned()
+    };
     if let Ok(address) = text.parse::<IpAddr>() {
         return Ok(IpNet::from(address.to_canonical()));
     }
     let network = text.parse::<IpNet>().map_err(|_| shape())?;
     let whole = network.trunc();
     if whole != network {
-        return Err(format!("{network} has bits after its prefix: write {whole}"));
+        return Err(format!(
+            "{network} has bits after its prefix: write {whole}"
+        ));
     }
     Ok(canonical_network(whole))
 }
 
 /// `::ffff:10.0.0.0/104` is `10.0.0.0/8`.
 pub fn canonical_network(network: IpNet) -> IpNet {
-    let IpNet::V6(v6) = network else { return network };
+    let IpNet::V6(v6) = network else {
+        return network;
+    };
     let mapped = v6.addr().to_ipv4_mapped().filter(|_| v6.prefix_len() >= 96);
-    let v4 = mapped.and_then(|address: Ipv4Addr| ipnet::Ipv4Net::new(address, v6.prefix_len() - 96).ok());
+    let v4 = mapped
+        .and_then(|address: Ipv4Addr| ipnet::Ipv4Net::new(address, v6.prefix_len() - 96).ok());
     v4.map_or(network, IpNet::V4)
 }
 
@@ -91,7 +107,14 @@ mod tests {
 
     #[test]
     fn an_address_is_in_a_network_or_not() {
-        let texts = ["10.0.0.0/8", "10.1.0.0/16", "192.0.2.7", "2001:db8::/32", "::ffff:172.16.0.0/108", "::1"];
+        let texts = [
+            "10.0.0.0/8",
+            "10.1.0.0/16",
+            "192.0.2.7",
+            "2001:db8::/32",
+            "::ffff:172.16.0.0/108",
+            "::1",
+        ];
         let networks = Networks::of(texts.map(|text| parse_network(text).unwrap()));
         for (address, expected) in [
             ("10.0.0.0", true),
@@ -109,10 +132,19 @@ mod tests {
             ("::1", true),
             ("::2", false),
         ] {
-            assert_eq!(networks.contains(address.parse().unwrap()), expected, "{address}");
+            assert_eq!(
+                networks.contains(address.parse().unwrap()),
+                expected,
+                "{address}"
+            );
         }
-        assert!(Networks::default().is_empty() && !Networks::default().contains("::1".parse().unwrap()));
-        assert!(Networks::of([parse_network("0.0.0.0/0").unwrap()]).contains("255.255.255.255".parse().unwrap()));
+        assert!(
+            Networks::default().is_empty() && !Networks::default().contains("::1".parse().unwrap())
+        );
+        assert!(
+            Networks::of([parse_network("0.0.0.0/0").unwrap()])
+                .contains("255.255.255.255".parse().unwrap())
+        );
     }
 
     #[test]
@@ -133,6 +165,9 @@ mod tests {
         let one = client_network("2001:db8:1:2:3::4".parse().unwrap());
         assert_eq!(one, client_network("2001:db8:1:2:9::9".parse().unwrap()));
         assert_ne!(one, client_network("2001:db8:1:3::4".parse().unwrap()));
-        assert_eq!(client_network("::ffff:10.0.0.1".parse().unwrap()).to_string(), "10.0.0.1");
+        assert_eq!(
+            client_network("::ffff:10.0.0.1".parse().unwrap()).to_string(),
+            "10.0.0.1"
+        );
     }
 }

@@ -43,34 +43,56 @@ enum Form {
     /// The value.
     Whole(Arc<Regex>),
     /// The service and the method of a path `/service/method`; any name where there is no expression.
-    Call { service: Option<Arc<Regex>>, method: Option<Arc<Regex>> },
+    Call {
+        service: Option<Arc<Regex>>,
+        method: Option<Arc<Regex>>,
+    },
 }
 
 impl Pattern {
     /// Compiles `text` (the syntax of crate `regex`: no look-around, no back-references). Errors: what is wrong with it, for people.
     pub fn new(text: &str) -> Result<Pattern, String> {
         // The expression is read by itself first: what only works inside the group below, `a)|(b` say, is refused.
-        let tree =
-            ParserBuilder::new().utf8(false).unicode(false).nest_limit(NEST_MAX).build().parse(text).map_err(
-                |error| match error {
-                    regex_syntax::Error::Parse(error) => {
-                        format!("not a regular expression: {} at byte {}", error.kind(), error.span().start.offset)
-                    }
-                    regex_syntax::Error::Translate(error) => {
-                        format!("not a regular expression: {} at byte {}", error.kind(), error.span().start.offset)
-                    }
-                    error => format!("not a regular expression: {error}"),
-                },
-            )?;
+        let tree = ParserBuilder::new()
+            .utf8(false)
+            .unicode(false)
+            .nest_limit(NEST_MAX)
+            .build()
+            .parse(text)
+            .map_err(|error| match error {
+                regex_syntax::Error::Parse(error) => {
+                    format!(
+                        "not a regular expression: {} at byte {}",
+                        error.kind(),
+                        error.span().start.offset
+                    )
+                }
+                regex_syntax::Error::Translate(error) => {
+                    format!(
+                        "not a regular expression: {} at byte {}",
+                        error.kind(),
+                        error.span().start.offset
+                    )
+                }
+                error => format!("not a regular expression: {error}"),
+            })?;
         let regex = compiled(&KNOWN, text)?;
         let is_literal = matches!(tree.kind(), HirKind::Literal(_));
         let (form, literal) = (Form::Whole(regex), leading_literal(&tree).into());
-        Ok(Pattern { text: text.into(), form, literal, lengths: (text.len(), 0), is_literal })
+        Ok(Pattern {
+            text: text.into(),
+            form,
+            literal,
+            lengths: (text.len(), 0),
+            is_literal,
+        })
     }
 
     /// The paths of gRPC calls whose service and method these match, each by itself and as a whole: neither reaches over a `/`.
     pub fn of_call(service: Option<&Pattern>, method: Option<&Pattern>) -> Pattern {
-        let text = |part: Option<&Pattern>| part.map_or_else(|| "[^/]+".to_owned(), |part| format!("(?:{})", part.text));
+        let text = |part: Option<&Pattern>| {
+            part.map_or_else(|| "[^/]+".to_owned(), |part| format!("(?:{})", part.text))
+        };
         let regex = |part: Option<&Pattern>| match &part?.form {
             Form::Whole(regex) => Some(Arc::clone(regex)),
             Form::Call { .. } => None,
@@ -81,9 +103,14 @@ impl Pattern {
         }
         Pattern {
             text: format!("/{}/{}", text(service), text(method)).into(),
-            form: Form::Call { service: regex(service), method: regex(method) },
+            form: Form::Call {
+                service: regex(service),
+                method: regex(method),
+            },
             literal: literal.into(),
-            lengths: [service, method].map(|part| part.map_or(0, |part| part.text.len())).into(),
+            lengths: [service, method]
+                .map(|part| part.map_or(0, |part| part.text.len()))
+                .into(),
             is_literal: false,
         }
     }
@@ -94,17 +121,31 @@ impl Pattern {
             return None;
         }
         // An expression that becomes too large keeps its case.
-        let relaxed =
-            |regex: &Arc<Regex>| compiled(&KNOWN, &format!("(?i){}", regex.as_str())).unwrap_or_else(|_| Arc::clone(regex));
+        let relaxed = |regex: &Arc<Regex>| {
+            compiled(&KNOWN, &format!("(?i){}", regex.as_str()))
+                .unwrap_or_else(|_| Arc::clone(regex))
+        };
         let form = match &self.form {
             Form::Whole(regex) => Form::Whole(relaxed(regex)),
-            Form::Call { service, method } => {
-                Form::Call { service: service.as_ref().map(relaxed), method: method.as_ref().map(relaxed) }
-            }
+            Form::Call { service, method } => Form::Call {
+                service: service.as_ref().map(relaxed),
+                method: method.as_ref().map(relaxed),
+            },
         };
         // Escapes keep their upper-case digits in a path, so the literal ends before the first.
-        let literal = self.literal.iter().take_while(|byte| **byte != b'%').map(u8::to_ascii_lowercase).collect();
-        Some(Pattern { text: self.text.clone(), form, literal, lengths: self.lengths, is_literal: false })
+        let literal = self
+            .literal
+            .iter()
+            .take_while(|byte| **byte != b'%')
+            .map(u8::to_ascii_lowercase)
+            .collect();
+        Some(Pattern {
+            text: self.text.clone(),
+            form,
+            literal,
+            lengths: self.lengths,
+            is_literal: false,
+        })
     }
 
     /// The text that it was made of.
@@ -126,10 +167,14 @@ impl Pattern {
     pub fn matches(&self, value: &[u8]) -> bool {
         match &self.form {
             Form::Whole(regex) => regex.is_match(value),
-            Form::Call { service, method } => call_parts(value).is_some_and(|(service_name, method_name)| {
-                let holds = |regex: &Option<Arc<Regex>>, name| regex.as_ref().is_none_or(|regex| regex.is_match(name));
-                holds(service, service_name) && holds(method, method_name)
-            }),
+            Form::Call { service, method } => {
+                call_parts(value).is_some_and(|(service_name, method_name)| {
+                    let holds = |regex: &Option<Arc<Regex>>, name| {
+                        regex.as_ref().is_none_or(|regex| regex.is_match(name))
+                    };
+                    holds(service, service_name) && holds(method, method_name)
+                })
+            }
         }
     }
 
@@ -137,7 +182,9 @@ impl Pattern {
     pub fn regex_count(&self) -> usize {
         match &self.form {
             Form::Whole(_) => 1,
-            Form::Call { service, method } => usize::from(service.is_some()) + usize::from(method.is_some()),
+            Form::Call { service, method } => {
+                usize::from(service.is_some()) + usize::from(method.is_some())
+            }
         }
     }
 }
@@ -191,7 +238,9 @@ fn compile(text: &str) -> Result<Regex, String> {
         .build()
         .map_err(|error| match error {
             regex::Error::CompiledTooBig(limit) => {
-                format!("compiles to more than {limit} bytes: use fewer repetitions or smaller classes")
+                format!(
+                    "compiles to more than {limit} bytes: use fewer repetitions or smaller classes"
+                )
             }
             _ => "not a regular expression: a comment or flag of it does not end".to_owned(),
         })
@@ -201,7 +250,9 @@ fn compile(text: &str) -> Result<Regex, String> {
 fn call_parts(path: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut parts = path.strip_prefix(b"/")?.split(|byte| *byte == b'/');
     match (parts.next(), parts.next(), parts.next()) {
-        (Some(service), Some(method), None) if !service.is_empty() && !method.is_empty() => Some((service, method)),
+        (Some(service), Some(method), None) if !service.is_empty() && !method.is_empty() => {
+            Some((service, method))
+        }
         _ => None,
     }
 }
@@ -210,22 +261,33 @@ fn leading_literal(tree: &Hir) -> &[u8] {
     match tree.kind() {
         HirKind::Literal(literal) => &literal.0,
         HirKind::Concat(parts) => {
-            let first = parts.iter().find(|part| !matches!(part.kind(), HirKind::Look(Look::Start)));
+            let first = parts
+                .iter()
+                .find(|part| !matches!(part.kind(), HirKind::Look(Look::Start)));
             first.map_or(&[], leading_literal)
         }
         HirKind::Capture(capture) => leading_literal(&capture.sub),
-        HirKind::Alternation(branches) => branches.iter().map(leading_literal).reduce(common_prefix).unwrap_or_default(),
+        HirKind::Alternation(branches) => branches
+            .iter()
+            .map(leading_literal)
+            .reduce(common_prefix)
+            .unwrap_or_default(),
         _ => &[],
     }
 }
 
 fn common_prefix<'a>(left: &'a [u8], right: &[u8]) -> &'a [u8] {
-    &left[..left.iter().zip(right).take_while(|(left, right)| left == right).count()]
+    &left[..left
+        .iter()
+        .zip(right)
+        .take_while(|(left, right)| left == right)
+        .count()]
 }
 
 impl PartialEq for Pattern {
     fn eq(&self, other: &Pattern) -> bool {
-        self.text == other.text && matches!(self.form, Form::Whole(_)) == matches!(other.form, Form::Whole(_))
+        self.text == other.text
+            && matches!(self.form, Form::Whole(_)) == matches!(other.form, Form::Whole(_))
     }
 }
 
@@ -251,22 +313,47 @@ mod tests {
 
     #[test]
     fn services_and_methods_are_matched_each_by_itself() {
-        let [service, method] = ["shop[.].*|^user$", "Get|List$"].map(|text| Pattern::new(text).unwrap());
+        let [service, method] =
+            ["shop[.].*|^user$", "Get|List$"].map(|text| Pattern::new(text).unwrap());
         let call = Pattern::of_call(Some(&service), Some(&method));
-        assert_eq!((call.text(), call.literal(), call.regex_count()), ("/(?:shop[.].*|^user$)/(?:Get|List$)", &b"/"[..], 2));
+        assert_eq!(
+            (call.text(), call.literal(), call.regex_count()),
+            ("/(?:shop[.].*|^user$)/(?:Get|List$)", &b"/"[..], 2)
+        );
         for path in ["/shop.A/Get", "/shop./List", "/user/Get"] {
             assert!(call.matches(path.as_bytes()), "{path}");
         }
-        for path in ["/shop.A/B/Get", "/shop.A/Gets", "/users/Get", "/shop.A/", "//Get", "shop.A/Get", "/shop.A/Get/", "/", ""] {
+        for path in [
+            "/shop.A/B/Get",
+            "/shop.A/Gets",
+            "/users/Get",
+            "/shop.A/",
+            "//Get",
+            "shop.A/Get",
+            "/shop.A/Get/",
+            "/",
+            "",
+        ] {
             assert!(!call.matches(path.as_bytes()), "{path}");
         }
         let of_service = Pattern::of_call(Some(&Pattern::new("shop.*").unwrap()), None);
-        assert_eq!((of_service.literal(), of_service.regex_count()), (&b"/shop"[..], 1));
-        assert!(of_service.matches(b"/shop.A/X") && !of_service.matches(b"/shop.A/") && !of_service.matches(b"/shop/a/X"));
+        assert_eq!(
+            (of_service.literal(), of_service.regex_count()),
+            (&b"/shop"[..], 1)
+        );
+        assert!(
+            of_service.matches(b"/shop.A/X")
+                && !of_service.matches(b"/shop.A/")
+                && !of_service.matches(b"/shop/a/X")
+        );
         let of_one_service = Pattern::of_call(Some(&Pattern::new(r"shop\.A").unwrap()), None);
         assert!(of_one_service.literal() == b"/shop.A/" && of_one_service.matches(b"/shop.A/X"));
         let of_method = Pattern::of_call(None, Some(&Pattern::new(".*").unwrap()));
-        assert!(of_method.matches(b"/a/X") && !of_method.matches(b"//X") && !of_method.matches(b"/a/b/X"));
+        assert!(
+            of_method.matches(b"/a/X")
+                && !of_method.matches(b"//X")
+                && !of_method.matches(b"/a/b/X")
+        );
         assert_ne!(Pattern::new(of_method.text()).unwrap(), of_method);
     }
 
@@ -279,14 +366,23 @@ mod tests {
         let [one, other] = [(), ()].map(|()| Pattern::new("one text, [0-9]+ times").unwrap());
         assert!(Arc::ptr_eq(&whole(&one), &whole(&other)));
         let known = Mutex::new(Known::default());
-        let held: Vec<_> = (0..10).map(|number| compiled(&known, &format!("held {number}")).unwrap()).collect();
+        let held: Vec<_> = (0..10)
+            .map(|number| compiled(&known, &format!("held {number}")).unwrap())
+            .collect();
         for number in 0..10 * SWEEP_MIN {
             compiled(&known, &format!("let go of {number}")).unwrap();
         }
         assert!(Arc::ptr_eq(&held[3], &compiled(&known, "held 3").unwrap()));
         let mut known = known.into_inner().unwrap();
-        assert!(known.by_text.len() <= 2 * SWEEP_MIN, "{}", known.by_text.len());
-        assert!(Arc::ptr_eq(&held[4], &known.keep("held 4", compile("held 4").unwrap())), "the first one stays");
+        assert!(
+            known.by_text.len() <= 2 * SWEEP_MIN,
+            "{}",
+            known.by_text.len()
+        );
+        assert!(
+            Arc::ptr_eq(&held[4], &known.keep("held 4", compile("held 4").unwrap())),
+            "the first one stays"
+        );
     }
 
     #[test]
@@ -301,7 +397,11 @@ mod tests {
             ("/ab*", "/a"),
             ("", ""),
         ] {
-            assert_eq!(String::from_utf8_lossy(Pattern::new(text).unwrap().literal()), expected, "{text}");
+            assert_eq!(
+                String::from_utf8_lossy(Pattern::new(text).unwrap().literal()),
+                expected,
+                "{text}"
+            );
         }
     }
 

@@ -122,7 +122,11 @@ pub enum LimitKey {
 impl RateLimit {
     /// Whether it has to be known who asks.
     pub fn needs_caller(&self) -> bool {
-        !self.groups.is_empty() || self.by.iter().any(|key| matches!(key, LimitKey::Consumer | LimitKey::Claim(_)))
+        !self.groups.is_empty()
+            || self
+                .by
+                .iter()
+                .any(|key| matches!(key, LimitKey::Consumer | LimitKey::Claim(_)))
     }
 }
 
@@ -223,14 +227,22 @@ pub struct SecurityHeaders {
 impl RouteSpec {
     /// Every policy that has to be there for the route, with the JSON pointer of the place that names it.
     pub fn policies(&self) -> impl Iterator<Item = (String, &Name)> {
-        let of_route = self.policies.iter().enumerate().map(|(index, name)| (format!("/policies/{index}"), name));
+        let of_route = self
+            .policies
+            .iter()
+            .enumerate()
+            .map(|(index, name)| (format!("/policies/{index}"), name));
         let of_rules = self.rules.iter().enumerate().flat_map(|(rule, spec)| {
-            spec.filters.iter().enumerate().filter_map(move |(index, filter)| match filter {
-                Filter::Policy(reference) if reference.enabled => {
-                    Some((format!("/rules/{rule}/filters/{index}/policy"), &reference.name))
-                }
-                _ => None,
-            })
+            spec.filters
+                .iter()
+                .enumerate()
+                .filter_map(move |(index, filter)| match filter {
+                    Filter::Policy(reference) if reference.enabled => Some((
+                        format!("/rules/{rule}/filters/{index}/policy"),
+                        &reference.name,
+                    )),
+                    _ => None,
+                })
         });
         of_route.chain(of_rules)
     }
@@ -239,6 +251,8 @@ impl RouteSpec {
 impl PolicySpec {
     /// Whether it is attached to the listener of this name.
     pub fn holds_for_listener(&self, listener: &str) -> bool {
-        self.listeners.iter().any(|name| name == ALL_LISTENERS || name == listener)
+        self.listeners
+            .iter()
+            .any(|name| name == ALL_LISTENERS || name == listener)
     }
 }

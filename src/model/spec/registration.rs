@@ -22,7 +22,11 @@ pub struct Registration {
 impl Registration {
     /// Its document. Equal registrations have equal ones.
     pub fn document(&self) -> Value {
-        let status = if self.is_draining { "Draining" } else { "Ready" };
+        let status = if self.is_draining {
+            "Draining"
+        } else {
+            "Ready"
+        };
         json!({"address": self.address, "weight": self.weight, "ttl": format_duration(self.ttl), "status": status})
     }
 }

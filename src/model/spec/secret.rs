@@ -55,7 +55,11 @@ impl SealedSecret {
 /// Puts into the place of each secret of a document of `kind` what may be shown of it: its digest, `null` where it has none.
 pub fn redact(kind: Kind, document: &mut Value) {
     if kind == Kind::Consumer {
-        let lists = document.as_object_mut().into_iter().flat_map(Map::values_mut).filter_map(Value::as_array_mut);
+        let lists = document
+            .as_object_mut()
+            .into_iter()
+            .flat_map(Map::values_mut)
+            .filter_map(Value::as_array_mut);
         return lists.flatten().for_each(|entry| redact_fields(kind, entry));
     }
     redact_fields(kind, document);
@@ -64,8 +68,14 @@ pub fn redact(kind: Kind, document: &mut Value) {
 fn redact_fields(kind: Kind, document: &mut Value) {
     for field in kind.secret_fields() {
         if let Some(secret) = document.get_mut(field) {
-            let digest = secret.get_mut("secretDigest").map_or(Value::Null, Value::take);
-            let shown = if digest.is_string() { digest } else { Value::Null };
+            let digest = secret
+                .get_mut("secretDigest")
+                .map_or(Value::Null, Value::take);
+            let shown = if digest.is_string() {
+                digest
+            } else {
+                Value::Null
+            };
             *secret = Value::Object(Map::from_iter([("secretDigest".to_owned(), shown)]));
         }
     }
@@ -78,10 +88,19 @@ mod tests {
     #[test]
     fn whatever_stands_in_a_secret_field_only_its_digest_is_shown() {
         for (stored, shown) in [
-            (json!({"sealed": "AAAA", "keyId": "k", "secretDigest": "d", "later": 1}), json!({"secretDigest": "d"})),
+            (
+                json!({"sealed": "AAAA", "keyId": "k", "secretDigest": "d", "later": 1}),
+                json!({"secretDigest": "d"}),
+            ),
             (json!("-----BEGIN"), json!({"secretDigest": null})),
-            (json!({"secretDigest": {"inner": "x"}}), json!({"secretDigest": null})),
-            (json!([{"secretDigest": "d"}]), json!({"secretDigest": null})),
+            (
+                json!({"secretDigest": {"inner": "x"}}),
+                json!({"secretDigest": null}),
+            ),
+            (
+                json!([{"secretDigest": "d"}]),
+                json!({"secretDigest": null}),
+            ),
         ] {
             let mut document = json!({"certificate": "c", "privateKey": stored});
             redact(Kind::Certificate, &mut document);
@@ -89,7 +108,10 @@ mod tests {
         }
         let mut consumer = json!({"groups": ["a"], "apiKeys": [{"name": "a", "key": {"hash": "h", "secretDigest": "d"}}]});
         redact(Kind::Consumer, &mut consumer);
-        assert_eq!(consumer, json!({"groups": ["a"], "apiKeys": [{"name": "a", "key": {"secretDigest": "d"}}]}));
+        assert_eq!(
+            consumer,
+            json!({"groups": ["a"], "apiKeys": [{"name": "a", "key": {"secretDigest": "d"}}]})
+        );
         let mut route = json!({"privateKey": 1});
         redact(Kind::Route, &mut route);
         assert_eq!(route, json!({"privateKey": 1}));

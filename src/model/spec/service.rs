@@ -63,7 +63,9 @@ pub enum Protocol {
 impl ServiceSpec {
     /// When endpoints get no requests.
     pub fn health_check(&self) -> &HealthCheck {
-        self.health_check.as_deref().unwrap_or_else(|| HealthCheck::standard())
+        self.health_check
+            .as_deref()
+            .unwrap_or_else(|| HealthCheck::standard())
     }
 
     /// The `Certificate` resource that is shown to its endpoints.

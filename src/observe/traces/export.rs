@@ -6,7 +6,9 @@ use std::mem;
 use std::time::{Duration, Instant};
 
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_client::TraceServiceClient;
-use opentelemetry_proto::tonic::collector::trace::v1::{ExportTracePartialSuccess, ExportTraceServiceRequest};
+use opentelemetry_proto::tonic::collector::trace::v1::{
+    ExportTracePartialSuccess, ExportTraceServiceRequest,
+};
 use opentelemetry_proto::tonic::trace::v1 as otlp;
 use prost::Message as _;
 use tokio::sync::mpsc;
@@ -28,10 +30,20 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A message is sent once its spans have so many bytes. Collectors accept 4 MiB by default.
 const BATCH_BYTES: usize = 1024 * 1024;
 /// Waits before the retries of a message.
-const BACKOFFS: [Duration; 3] = [Duration::from_millis(100), Duration::from_millis(300), Duration::from_millis(900)];
+const BACKOFFS: [Duration; 3] = [
+    Duration::from_millis(100),
+    Duration::from_millis(300),
+    Duration::from_millis(900),
+];
 /// Those that OTLP allows a retry for.
-const RETRYABLE: [Code; 6] =
-    [Code::Cancelled, Code::DeadlineExceeded, Code::Aborted, Code::OutOfRange, Code::Unavailable, Code::DataLoss];
+const RETRYABLE: [Code; 6] = [
+    Code::Cancelled,
+    Code::DeadlineExceeded,
+    Code::Aborted,
+    Code::OutOfRange,
+    Code::Unavailable,
+    Code::DataLoss,
+];
 
 pub(super) struct ExportTask {
     client: TraceServiceClient<Channel>,
@@ -42,9 +54,14 @@ pub(super) struct ExportTask {
 }
 
 impl ExportTask {
-    pub(super) fn new(options: &TraceOptions, metrics: &Metrics) -> Result<ExportTask, TracesError> {
+    pub(super) fn new(
+        options: &TraceOptions,
+        metrics: &Metrics,
+    ) -> Result<ExportTask, TracesError> {
         Ok(ExportTask {
-            client: TraceServiceClient::new(Endpoint::from_shared(options.endpoint.clone())?.connect_lazy()),
+            client: TraceServiceClient::new(
+                Endpoint::from_shared(options.endpoint.clone())?.connect_lazy(),
+            ),
             headers: MetadataMap::from_headers(environment::headers()),
             encoder: Encoder::new(options),
             counted: metrics.spans.clone(),
@@ -61,7 +78,11 @@ impl ExportTask {
                     let span = self.encoder.span(span);
                     bytes += span.encoded_len();
                     batch.push(span);
-                    next = if batch.len() < BATCH_MAX && bytes < BATCH_BYTES { waiting.recv().await } else { None };
+                    next = if batch.len() < BATCH_MAX && bytes < BATCH_BYTES {
+                        waiting.recv().await
+                    } else {
+                        None
+                    };
                 }
             };
             // What was gathered by then is sent.
@@ -74,11 +95,18 @@ impl ExportTask {
         let count = batch.len() as u64;
         let message = self.encoder.request(batch);
         let (failed, error) = match timeout(EXPORT_TIMEOUT, self.send(message)).await {
-            Ok(Ok(partial)) => (u64::try_from(partial.rejected_spans).unwrap_or(0).min(count), partial.error_message),
+            Ok(Ok(partial)) => (
+                u64::try_from(partial.rejected_spans)
+                    .unwrap_or(0)
+                    .min(count),
+                partial.error_message,
+            ),
             Ok(Err(status)) => (count, status.to_string()),
             Err(_) => (count, "no response in time".to_owned()),
         };
-        self.counted.with_label_values(&["exported"]).inc_by(count - failed);
+        self.counted
+            .with_label_values(&["exported"])
+            .inc_by(count - failed);
         self.counted.with_label_values(&["failed"]).inc_by(failed);
         if failed == 0 {
             if self.failing.end(&()) {
@@ -89,14 +117,21 @@ impl ExportTask {
         }
     }
 
-    async fn send(&mut self, message: ExportTraceServiceRequest) -> Result<ExportTracePartialSuccess, Status> {
+    async fn send(
+        &mut self,
+        message: ExportTraceServiceRequest,
+    ) -> Result<ExportTracePartialSuccess, Status> {
         let mut backoffs = BACKOFFS.into_iter();
         loop {
             let mut request = Request::new(message.clone());
             *request.metadata_mut() = self.headers.clone();
             match (self.client.export(request).await, backoffs.next()) {
-                (Err(status), Some(backoff)) if RETRYABLE.contains(&status.code()) => sleep(backoff).await,
-                (response, _) => return Ok(response?.into_inner().partial_success.unwrap_or_default()),
+                (Err(status), Some(backoff)) if RETRYABLE.contains(&status.code()) => {
+                    sleep(backoff).await
+                }
+                (response, _) => {
+                    return Ok(response?.into_inner().partial_success.unwrap_or_default());
+                }
             }
         }
     }

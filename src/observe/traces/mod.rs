@@ -100,11 +100,21 @@ impl Traces {
     /// Begins. The handle ends after the last clone. Needs a runtime of tokio.
     ///
     /// Errors: the endpoint cannot be one. A collector that is away is none.
-    pub fn start(options: TraceOptions, metrics: &Metrics) -> Result<(Traces, JoinHandle<()>), TracesError> {
+    pub fn start(
+        options: TraceOptions,
+        metrics: &Metrics,
+    ) -> Result<(Traces, JoinHandle<()>), TracesError> {
         let (spans, waiting) = mpsc::channel(WAITING_MAX);
         let task = tokio::spawn(ExportTask::new(&options, metrics)?.run(waiting));
         let sampled_below = (1 << 63) / MILLION * u64::from(options.sampled_per_million);
-        Ok((Traces { spans, sampled_below, dropped: metrics.spans.clone() }, task))
+        Ok((
+            Traces {
+                spans,
+                sampled_below,
+                dropped: metrics.spans.clone(),
+            },
+            task,
+        ))
     }
 
     /// Whether a trace that begins here is sampled.
@@ -137,7 +147,13 @@ mod tests {
         };
         let metrics = Metrics::new();
         let (traces, task) = Traces::start(options, &metrics).unwrap();
-        let trace = Trace { trace_id: 7.into(), span_id: 7.into(), parent: None, is_sampled: true, is_random: false };
+        let trace = Trace {
+            trace_id: 7.into(),
+            span_id: 7.into(),
+            parent: None,
+            is_sampled: true,
+            is_random: false,
+        };
         for _ in 0..WAITING_MAX + 100 {
             let entry = AccessEntry::default();
             traces.record(Span {

@@ -43,7 +43,17 @@ impl<I> FramingGuard<I> {
         let follower = FramingChecker::new(connection.listener().options.header_bytes_max);
         let connection = Rc::clone(connection);
         let (refusal, early, interim) = (None, None, Bytes::new());
-        FramingGuard { io, connection, follower, refusal, early, interim, flushed: 0, is_ended: false, is_told: false }
+        FramingGuard {
+            io,
+            connection,
+            follower,
+            refusal,
+            early,
+            interim,
+            flushed: 0,
+            is_ended: false,
+            is_told: false,
+        }
     }
 
     /// The socket alone, for what is no HTTP/1.1.
@@ -62,19 +72,25 @@ impl<I> FramingGuard<I> {
 
     /// What is still to be answered: hyper has stopped because of it, and everything before is answered.
     pub(super) fn unanswered(&self) -> Option<FramingError> {
-        self.refusal.filter(|_| self.is_told).map(|refusal| refusal.flaw)
+        self.refusal
+            .filter(|_| self.is_told)
+            .map(|refusal| refusal.flaw)
     }
 
     /// Whether the client may be sending something that nobody is going to read.
     pub(super) fn may_have_more(&self) -> bool {
-        let is_unread = !self.follower.is_between_messages() || self.follower.heads() > self.connection.exchanges_ended();
+        let is_unread = !self.follower.is_between_messages()
+            || self.follower.heads() > self.connection.exchanges_ended();
         !self.is_ended && (is_unread || self.has_refused())
     }
 
     /// Reading goes no further. What hyper gets instead.
     fn poll_refused(&mut self, refusal: Refusal) -> Poll<io::Result<()>> {
         if refusal.is_within_body {
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, refusal.flaw.detail)));
+            return Poll::Ready(Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                refusal.flaw.detail,
+            )));
         }
         // Woken by the flush that makes it true.
         if !self.is_at_rest() {
@@ -95,7 +111,9 @@ impl<I> FramingGuard<I> {
 
     /// Passes on what waits for room; whether there was anything.
     fn pass_early(&mut self, buffer: &mut ReadBuf<'_>) -> bool {
-        let Some(early) = &mut self.early else { return false };
+        let Some(early) = &mut self.early else {
+            return false;
+        };
         let count = early.len().min(buffer.remaining());
         buffer.put_slice(&early.split_to(count));
         if early.is_empty() {
@@ -118,7 +136,11 @@ impl<I: AsyncRead + AsyncWrite + Unpin> FramingGuard<I> {
 }
 
 impl<I: AsyncRead + AsyncWrite + Unpin> AsyncRead for FramingGuard<I> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let this = &mut *self;
         if this.pass_early(buffer) {
             return Poll::Ready(Ok(()));
@@ -132,10 +154,18 @@ impl<I: AsyncRead + AsyncWrite + Unpin> AsyncRead for FramingGuard<I> {
         this.is_ended = read.is_empty();
         this.connection.is_flushed.set(false);
         let followed = this.follower.follow(read);
-        let is_unfinished = followed.map_or_else(|refusal| refusal.is_within_body, |()| this.follower.is_in_body());
-        this.connection.unfinished.set(is_unfinished.then(|| this.follower.heads()));
-        let has_begun_next = followed.is_err() || !(is_unfinished || this.follower.is_between_messages());
-        this.connection.messages_begun.set(this.follower.heads() + u64::from(has_begun_next));
+        let is_unfinished = followed.map_or_else(
+            |refusal| refusal.is_within_body,
+            |()| this.follower.is_in_body(),
+        );
+        this.connection
+            .unfinished
+            .set(is_unfinished.then(|| this.follower.heads()));
+        let has_begun_next =
+            followed.is_err() || !(is_unfinished || this.follower.is_between_messages());
+        this.connection
+            .messages_begun
+            .set(this.follower.heads() + u64::from(has_begun_next));
         match followed {
             Ok(()) => {
                 this.pass(buffer, before);
@@ -146,7 +176,11 @@ impl<I: AsyncRead + AsyncWrite + Unpin> AsyncRead for FramingGuard<I> {
                 this.refusal = Some(refusal);
                 buffer.set_filled(before + refusal.passed);
                 this.pass(buffer, before);
-                if refusal.passed > 0 { Poll::Ready(Ok(())) } else { this.poll_refused(refusal) }
+                if refusal.passed > 0 {
+                    Poll::Ready(Ok(()))
+                } else {
+                    this.poll_refused(refusal)
+                }
             }
         }
     }
@@ -171,16 +205,27 @@ fn written(interim: &[Response<()>]) -> Bytes {
     for head in interim {
         let status = head.status();
         bytes.extend_from_slice(
-            format!("HTTP/1.1 {} {}\r\n", status.as_str(), status.canonical_reason().unwrap_or("")).as_bytes(),
+            format!(
+                "HTTP/1.1 {} {}\r\n",
+                status.as_str(),
+                status.canonical_reason().unwrap_or("")
+            )
+            .as_bytes(),
         );
-        head.headers().iter().for_each(|(name, value)| write_field(&mut bytes, name, value));
+        head.headers()
+            .iter()
+            .for_each(|(name, value)| write_field(&mut bytes, name, value));
         bytes.extend_from_slice(b"\r\n");
     }
     bytes.into()
 }
 
 impl<I: AsyncWrite + Unpin> AsyncWrite for FramingGuard<I> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         ready!(self.poll_interim(cx))?;
         Pin::new(&mut self.io).poll_write(cx, bytes)
     }
@@ -216,7 +261,8 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for FramingGuard<I> {
                 cx.waker().wake_by_ref();
             }
         }
-        let is_flushed = self.is_at_rest() && self.follower.is_between_messages() && !self.has_refused();
+        let is_flushed =
+            self.is_at_rest() && self.follower.is_between_messages() && !self.has_refused();
         self.connection.is_flushed.set(is_flushed);
         Poll::Ready(Ok(()))
     }

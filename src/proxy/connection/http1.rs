@@ -40,7 +40,10 @@ where
 
 /// The same, until the connection is at rest: then hyper's buffers and what it keeps for an exchange are let go of, and the socket is given
 /// back. What few connections come to is boxed where it begins, for all others would take its room too.
-async fn serve_until_rest<I>(connection: &Rc<ClientConnection>, framed: FramingGuard<I>) -> Option<FramingGuard<I>>
+async fn serve_until_rest<I>(
+    connection: &Rc<ClientConnection>,
+    framed: FramingGuard<I>,
+) -> Option<FramingGuard<I>>
 where
     I: AsyncRead + AsyncWrite + Unpin + 'static,
 {
@@ -51,7 +54,9 @@ where
     // Without `max_headers`: hyper's own bound is the follower's (FIELDS_MAX), and one that is set costs a walk over as many places.
     builder.half_close(false).max_header_size(header_bytes_max);
     builder.max_buf_size(header_bytes_max.max(BUFFER_BYTES_MIN));
-    let service = service_fn(|request| exchange::serve(Rc::clone(connection), request.map(ClientBody::Http1)));
+    let service = service_fn(|request| {
+        exchange::serve(Rc::clone(connection), request.map(ClientBody::Http1))
+    });
     let mut serving = builder.serve_connection(TokioIo::new(framed), service);
     let until_rest = pin!(poll_fn(|cx| {
         let mut served = Pin::new(&mut serving).poll(cx);
@@ -66,7 +71,11 @@ where
         }
     }));
     let Some(served) = connection.unless_closed(until_rest).await else {
-        Box::pin(lingering_close::part(connection, serving.into_parts().io.into_inner())).await;
+        Box::pin(lingering_close::part(
+            connection,
+            serving.into_parts().io.into_inner(),
+        ))
+        .await;
         return None;
     };
     let parts = serving.into_parts();
@@ -89,7 +98,9 @@ where
         }
     }
     let Some(tunnel) = connection.tunnel.take() else {
-        connection.unless_closed(Box::pin(lingering_close::end(connection, framed)).as_mut()).await;
+        connection
+            .unless_closed(Box::pin(lingering_close::end(connection, framed)).as_mut())
+            .await;
         return None;
     };
     if !parts.read_buf.is_empty() || framed.has_refused() {
@@ -97,6 +108,8 @@ where
         tracing::debug!(client = %connection.peer(), "bytes of another protocol came before it was agreed on");
         return None;
     }
-    connection.unless_closed(Box::pin(tunnel.run(connection, framed.into_inner())).as_mut()).await;
+    connection
+        .unless_closed(Box::pin(tunnel.run(connection, framed.into_inner())).as_mut())
+        .await;
     None
 }

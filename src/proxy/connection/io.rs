@@ -36,10 +36,19 @@ impl<I> Watched<I> {
     }
 
     /// Follows what was read into `buffer` behind its first `before` bytes, and takes out what the library may not have.
-    fn follow(&mut self, cx: &Context<'_>, buffer: &mut ReadBuf<'_>, before: usize) -> Poll<io::Result<()>> {
+    fn follow(
+        &mut self,
+        cx: &Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+        before: usize,
+    ) -> Poll<io::Result<()>> {
         if let Some(frames) = &mut self.frames {
             let connection = &self.connection;
-            frames.blocks.filter(buffer, before, connection.worker().now(), |flaw| connection.count_refusal(flaw.reason));
+            frames
+                .blocks
+                .filter(buffer, before, connection.worker().now(), |flaw| {
+                    connection.count_refusal(flaw.reason)
+                });
             connection.note_block(frames.blocks.are_open(), frames.blocks.take_ended());
             if buffer.filled().len() == before {
                 // An empty read would mean the end of the connection.
@@ -52,12 +61,19 @@ impl<I> Watched<I> {
 
     fn note_written<'b>(&mut self, mut count: usize, slices: impl IntoIterator<Item = &'b [u8]>) {
         self.connection.note_write();
-        let Some(frames) = &mut self.frames else { return };
+        let Some(frames) = &mut self.frames else {
+            return;
+        };
         for slice in slices {
             let written = &slice[..count.min(slice.len())];
             count -= written.len();
             let (bodies, bytes) = frames.sent.follow(written, |reason| {
-                self.connection.worker().metrics.streams_reset.with_label_values(&[reason_name(reason)]).inc();
+                self.connection
+                    .worker()
+                    .metrics
+                    .streams_reset
+                    .with_label_values(&[reason_name(reason)])
+                    .inc();
             });
             frames.blocks.note_sent(bodies, bytes);
         }
@@ -66,7 +82,12 @@ impl<I> Watched<I> {
 
 impl<I: AsyncRead + AsyncWrite + Unpin> Watched<I> {
     pub(super) fn new(io: I, connection: &Rc<ClientConnection>) -> Watched<I> {
-        Watched { io, connection: Rc::clone(connection), early: Bytes::new(), frames: None }
+        Watched {
+            io,
+            connection: Rc::clone(connection),
+            early: Bytes::new(),
+            frames: None,
+        }
     }
 
     /// Reads as much as is needed to tell the protocols apart, and keeps it for the next reader.
@@ -103,14 +124,33 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Watched<I> {
 }
 
 impl<I: AsyncRead + Unpin> AsyncRead for Watched<I> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.frames.as_mut().is_some_and(|frames| frames.blocks.flush(buffer)) {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self
+            .frames
+            .as_mut()
+            .is_some_and(|frames| frames.blocks.flush(buffer))
+        {
             return Poll::Ready(Ok(()));
         }
-        if self.frames.as_ref().is_some_and(|frames| frames.blocks.are_lost()) {
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, "a header block cannot be read")));
+        if self
+            .frames
+            .as_ref()
+            .is_some_and(|frames| frames.blocks.are_lost())
+        {
+            return Poll::Ready(Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "a header block cannot be read",
+            )));
         }
-        if self.frames.as_ref().is_some_and(|frames| frames.blocks.are_ending()) {
+        if self
+            .frames
+            .as_ref()
+            .is_some_and(|frames| frames.blocks.are_ending())
+        {
             // The connection ends by what its task says to that (`http2`), in this very turn.
             return Poll::Pending;
         }
@@ -134,7 +174,11 @@ impl<I: AsyncRead + Unpin> AsyncRead for Watched<I> {
 }
 
 impl<I: AsyncWrite + Unpin> AsyncWrite for Watched<I> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.io).poll_write(cx, bytes);
         if let Poll::Ready(written) = &polled {
             self.note_written(*written.as_ref().unwrap_or(&0), [bytes]);
@@ -149,7 +193,10 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for Watched<I> {
     ) -> Poll<io::Result<usize>> {
         let polled = poll_write_gathered(Pin::new(&mut self.io), cx, slices);
         if let Poll::Ready(written) = &polled {
-            self.note_written(*written.as_ref().unwrap_or(&0), slices.iter().map(|slice| &**slice));
+            self.note_written(
+                *written.as_ref().unwrap_or(&0),
+                slices.iter().map(|slice| &**slice),
+            );
         }
         polled
     }

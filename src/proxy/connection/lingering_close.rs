@@ -32,7 +32,9 @@ pub(super) async fn end<I>(connection: &ClientConnection, mut framed: FramingGua
 where
     I: AsyncRead + AsyncWrite + Unpin,
 {
-    let answer = framed.unanswered().map(|flaw| connection.answer_refused(&flaw));
+    let answer = framed
+        .unanswered()
+        .map(|flaw| connection.answer_refused(&flaw));
     let may_have_more = framed.may_have_more();
     finish(connection, framed.io(), answer.as_deref(), may_have_more).await;
 }
@@ -47,7 +49,10 @@ where
         let answer = connection.answer_refused(&HEAD_LATE);
         return finish(connection, framed.io(), Some(&answer), false).await;
     }
-    if connection.secured().is_some() && connection.phase.get() == Phase::Idle && framed.is_at_rest() {
+    if connection.secured().is_some()
+        && connection.phase.get() == Phase::Idle
+        && framed.is_at_rest()
+    {
         finish(connection, framed.io(), None, false).await;
     }
 }
@@ -61,8 +66,12 @@ where
     finish(connection, &mut io, answer.as_deref(), true).await;
 }
 
-async fn finish<I>(connection: &ClientConnection, io: &mut I, answer: Option<&[u8]>, may_have_more: bool)
-where
+async fn finish<I>(
+    connection: &ClientConnection,
+    io: &mut I,
+    answer: Option<&[u8]>,
+    may_have_more: bool,
+) where
     I: AsyncRead + AsyncWrite + Unpin,
 {
     connection.enter(Phase::Ending);
@@ -107,7 +116,11 @@ impl ClientConnection {
 
     /// Counts what was refused before it was a request.
     pub(in super::super) fn count_refusal(&self, reason: &str) {
-        self.worker().metrics.requests_refused.with_label_values(&[reason]).inc();
+        self.worker()
+            .metrics
+            .requests_refused
+            .with_label_values(&[reason])
+            .inc();
     }
 
     /// The answer to a message that never became a request, as it goes over the wire. It is accounted for as far as it was understood.
@@ -122,8 +135,17 @@ impl ClientConnection {
         }
         self.count_refusal(flaw.reason);
         let metrics = &self.worker().metrics;
-        metrics.proxy_errors.with_label_values(&[fault.error()]).inc();
-        let labels = Labels { kind: "", route: None, service: None, method: "other", status: fault.status() };
+        metrics
+            .proxy_errors
+            .with_label_values(&[fault.error()])
+            .inc();
+        let labels = Labels {
+            kind: "",
+            route: None,
+            service: None,
+            method: "other",
+            status: fault.status(),
+        };
         self.worker().counters.handle(labels).record(0.0);
         if let Some(log) = &self.worker().sinks.access_log {
             log.record(AccessEntry {
@@ -149,7 +171,12 @@ fn written(status: StatusCode, mut headers: HeaderMap, body: &[u8]) -> Vec<u8> {
     if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now())) {
         headers.insert(DATE, date);
     }
-    let mut message = format!("HTTP/1.1 {} {}\r\n", status.as_str(), status.canonical_reason().unwrap_or_default()).into_bytes();
+    let mut message = format!(
+        "HTTP/1.1 {} {}\r\n",
+        status.as_str(),
+        status.canonical_reason().unwrap_or_default()
+    )
+    .into_bytes();
     for (name, value) in &headers {
         message.extend_from_slice(name.as_str().as_bytes());
         message.extend_from_slice(b": ");

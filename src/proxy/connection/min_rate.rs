@@ -81,7 +81,10 @@ impl MinRate {
     /// Whether the client was too slow up to now. `sent` are bytes of the request since this was asked last; `is_to_send` says whether it
     /// is the client's turn.
     pub(super) fn is_too_slow(&self, sent: u64, is_to_send: bool, now: Instant) -> bool {
-        let due = bytes_in(now.saturating_duration_since(self.looked_at.replace(now)), self.rate);
+        let due = bytes_in(
+            now.saturating_duration_since(self.looked_at.replace(now)),
+            self.rate,
+        );
         if self.is_exempt.get() {
             return false;
         }
@@ -92,7 +95,8 @@ impl MinRate {
         if self.is_to_take.get() {
             self.taken.grow(due);
         }
-        let is_too_slow = self.sent.0.get() > self.slack || self.taken.0.get() > self.slack.saturating_add(self.piece.get());
+        let is_too_slow = self.sent.0.get() > self.slack
+            || self.taken.0.get() > self.slack.saturating_add(self.piece.get());
         if is_too_slow {
             self.forgive();
         }
@@ -131,10 +135,16 @@ mod tests {
         assert_eq!(seconds(|_, _| (1, true)), Some(11));
         // As fast as asked; a burst now and then; the backend's turn.
         assert_eq!(seconds(|_, _| (1000, true)), None);
-        assert_eq!(seconds(|second, _| (if second % 9 == 0 { 9000 } else { 0 }, true)), None);
+        assert_eq!(
+            seconds(|second, _| (if second % 9 == 0 { 9000 } else { 0 }, true)),
+            None
+        );
         assert_eq!(seconds(|_, _| (0, false)), None);
         // A burst at the beginning buys no time.
-        assert_eq!(seconds(|second, _| (if second == 1 { 1_000_000 } else { 0 }, true)), Some(11));
+        assert_eq!(
+            seconds(|second, _| (if second == 1 { 1_000_000 } else { 0 }, true)),
+            Some(11)
+        );
     }
 
     #[test]

@@ -79,11 +79,23 @@ struct Peer {
 }
 
 impl Peer {
-    fn new(worker: &Rc<Worker>, listener: &Rc<Listener>, address: IpAddr, secured: Option<Secured>) -> Option<Rc<Peer>> {
+    fn new(
+        worker: &Rc<Worker>,
+        listener: &Rc<Listener>,
+        address: IpAddr,
+        secured: Option<Secured>,
+    ) -> Option<Rc<Peer>> {
         let forwarded_for = HeaderValue::try_from(address.to_string()).ok()?;
         let is_trusted = listener.options.trusts(address);
         let (worker, listener) = (Rc::clone(worker), Rc::clone(listener));
-        Some(Rc::new(Peer { worker, listener, address, is_trusted, forwarded_for, secured }))
+        Some(Rc::new(Peer {
+            worker,
+            listener,
+            address,
+            is_trusted,
+            forwarded_for,
+            secured,
+        }))
     }
 }
 
@@ -130,9 +142,15 @@ pub(super) struct ClientConnection {
 }
 
 impl ClientConnection {
-    fn new(peer: Rc<Peer>, protocol: Protocol, parent: Option<Rc<ClientConnection>>) -> ClientConnection {
+    fn new(
+        peer: Rc<Peer>,
+        protocol: Protocol,
+        parent: Option<Rc<ClientConnection>>,
+    ) -> ClientConnection {
         let (options, now) = (&peer.listener.options, peer.worker.now());
-        let pace = options.body_rate_min.map(|rate| Box::new(MinRate::new(rate, options.body_rate_window, now)));
+        let pace = options
+            .body_rate_min
+            .map(|rate| Box::new(MinRate::new(rate, options.body_rate_window, now)));
         ClientConnection {
             since: Cell::new(now),
             pace,
@@ -202,7 +220,8 @@ impl ClientConnection {
 
     /// Whether nothing would be lost by closing it: no request, and no byte for two ticks (an answer may still be on its way out).
     pub(super) fn is_idle(&self) -> bool {
-        self.phase.get() == Phase::Idle && self.worker().now().duration_since(self.since.get()) >= 2 * super::worker::TICK
+        self.phase.get() == Phase::Idle
+            && self.worker().now().duration_since(self.since.get()) >= 2 * super::worker::TICK
     }
 
     /// Whether the present exchange stood still for so long that it is to be answered with 504, or 408. Only the connection's own task asks,
@@ -237,7 +256,10 @@ impl ClientConnection {
 
     /// Whether every byte of the present request's body was asked for, as far as anybody follows it.
     pub(super) fn is_body_read(&self) -> bool {
-        self.progress.borrow().as_ref().is_none_or(|progress| progress.state() == BodyState::Complete)
+        self.progress
+            .borrow()
+            .as_ref()
+            .is_none_or(|progress| progress.state() == BodyState::Complete)
     }
 
     /// Whether something came behind the present request; of HTTP/1.1 alone.
@@ -282,7 +304,11 @@ impl ClientConnection {
     }
 
     /// Takes what comes of this body for signs of life, and judges its rate. Calls of gRPC may be silent.
-    pub(super) fn follow(&self, progress: Option<Rc<BodyProgress>>, is_grpc: impl FnOnce() -> bool) {
+    pub(super) fn follow(
+        &self,
+        progress: Option<Rc<BodyProgress>>,
+        is_grpc: impl FnOnce() -> bool,
+    ) {
         if let Some(pace) = self.pace.as_ref().filter(|_| is_grpc()) {
             pace.exempt();
         }
@@ -291,7 +317,10 @@ impl ClientConnection {
 
     /// Whether the present exchange began to ask for its request's body since this was asked last.
     fn is_body_just_asked(&self) -> bool {
-        self.progress.borrow().as_ref().is_some_and(|progress| progress.is_just_asked())
+        self.progress
+            .borrow()
+            .as_ref()
+            .is_some_and(|progress| progress.is_just_asked())
     }
 
     /// An interim answer came: the backend lives, whether the client can be told or not.
@@ -308,7 +337,13 @@ impl ClientConnection {
     pub(super) async fn interim_responses_sent(&self) {
         if self.protocol.get() == Protocol::Http1 && !self.interim.borrow().is_empty() {
             // The task that writes them is this one.
-            let informed = poll_fn(|_| if self.interim.borrow().is_empty() { Poll::Ready(()) } else { Poll::Pending });
+            let informed = poll_fn(|_| {
+                if self.interim.borrow().is_empty() {
+                    Poll::Ready(())
+                } else {
+                    Poll::Pending
+                }
+            });
             self.unless_stalled(pin!(informed)).await;
             self.interim.take();
         }
@@ -327,7 +362,10 @@ impl ClientConnection {
 
     /// Takes no further request and ends the connection once those under way are answered, where the protocol can say so (GOAWAY).
     pub(super) fn leave(&self) {
-        if self.is_socket() && self.protocol.get() == Protocol::Http2 && !self.is_leaving.replace(true) {
+        if self.is_socket()
+            && self.protocol.get() == Protocol::Http2
+            && !self.is_leaving.replace(true)
+        {
             self.since.set(self.worker().now());
             self.wake();
         }
@@ -346,7 +384,10 @@ impl ClientConnection {
     }
 
     /// `future`'s output, or `None` once the exchange stood still for too long.
-    pub(super) async fn unless_stalled<F: Future>(&self, mut future: Pin<&mut F>) -> Option<F::Output> {
+    pub(super) async fn unless_stalled<F: Future>(
+        &self,
+        mut future: Pin<&mut F>,
+    ) -> Option<F::Output> {
         poll_fn(|cx| match future.as_mut().poll(cx) {
             Poll::Ready(output) => Poll::Ready(Some(output)),
             Poll::Pending if self.is_stalled() => Poll::Ready(None),
@@ -356,7 +397,12 @@ impl ClientConnection {
     }
 
     fn keep_waker(&self, waker: &Waker) {
-        if !self.waker.borrow().as_ref().is_some_and(|kept| kept.will_wake(waker)) {
+        if !self
+            .waker
+            .borrow()
+            .as_ref()
+            .is_some_and(|kept| kept.will_wake(waker))
+        {
             self.waker.replace(Some(waker.clone()));
         }
     }
@@ -393,12 +439,19 @@ impl ClientConnection {
 }
 
 /// Serves one connection until either side is done with it. `secured` is what both sides agreed on already, if they did.
-pub(super) async fn serve<I>(worker: Rc<Worker>, listener: Rc<Listener>, io: I, address: IpAddr, secured: Option<Secured>)
-where
+pub(super) async fn serve<I>(
+    worker: Rc<Worker>,
+    listener: Rc<Listener>,
+    io: I,
+    address: IpAddr,
+    secured: Option<Secured>,
+) where
     I: AsyncRead + AsyncWrite + Unpin + 'static,
 {
     let protocol = secured.as_ref().map(|secured| secured.protocol);
-    let Some(peer) = Peer::new(&worker, &listener, address, secured) else { return };
+    let Some(peer) = Peer::new(&worker, &listener, address, secured) else {
+        return;
+    };
     // Until it is known otherwise: the first bytes are a head then.
     let connection = Rc::new(ClientConnection::new(peer, Protocol::Http1, None));
     let _registration = Registration::new(&connection);
@@ -427,7 +480,10 @@ pub(super) struct Registration {
 
 impl Registration {
     pub(super) fn new(connection: &Rc<ClientConnection>) -> Registration {
-        Registration { id: connection.worker().add(Rc::clone(connection)), connection: Rc::clone(connection) }
+        Registration {
+            id: connection.worker().add(Rc::clone(connection)),
+            connection: Rc::clone(connection),
+        }
     }
 }
 
@@ -451,13 +507,19 @@ mod tests {
         size_of::<R>()
     }
 
-    fn size_of_exchange<R>(_function: impl FnOnce(Rc<ClientConnection>, Request<ClientBody>) -> R) -> usize {
+    fn size_of_exchange<R>(
+        _function: impl FnOnce(Rc<ClientConnection>, Request<ClientBody>) -> R,
+    ) -> usize {
         size_of::<R>()
     }
 
     #[test]
     fn a_connection_at_rest_is_small() {
-        let (task, exchange, own) = (size(serve::<TcpStream>), size_of_exchange(exchange::serve), size_of::<ClientConnection>());
+        let (task, exchange, own) = (
+            size(serve::<TcpStream>),
+            size_of_exchange(exchange::serve),
+            size_of::<ClientConnection>(),
+        );
         assert!(task + own <= 1536, "{task} bytes of a task, {own} beside");
         // It is kept between the requests of a connection that is not at rest.
         assert!(exchange <= 5 * 1024, "{exchange} bytes of an exchange");

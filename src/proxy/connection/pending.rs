@@ -18,20 +18,37 @@ pub(in crate::proxy) struct Arrival(Registration);
 
 impl Arrival {
     /// One from `address`.
-    pub(in crate::proxy) fn new(worker: &Rc<Worker>, listener: &Rc<Listener>, address: IpAddr) -> Option<Arrival> {
-        let connection = Rc::new(ClientConnection::new(Peer::new(worker, listener, address, None)?, Protocol::Http1, None));
+    pub(in crate::proxy) fn new(
+        worker: &Rc<Worker>,
+        listener: &Rc<Listener>,
+        address: IpAddr,
+    ) -> Option<Arrival> {
+        let connection = Rc::new(ClientConnection::new(
+            Peer::new(worker, listener, address, None)?,
+            Protocol::Http1,
+            None,
+        ));
         connection.enter(Phase::Head);
         Some(Arrival(Registration::new(&connection)))
     }
 
     /// What `future` gives, or `None` once its time is over.
-    pub(in crate::proxy) async fn in_time<F: Future + Unpin>(&self, mut future: F) -> Option<F::Output> {
+    pub(in crate::proxy) async fn in_time<F: Future + Unpin>(
+        &self,
+        mut future: F,
+    ) -> Option<F::Output> {
         self.0.connection.unless_closed(Pin::new(&mut future)).await
     }
 
     /// Ends it: answers as HTTP would where there is a `flaw` to tell, and lets the client finish.
-    pub(in crate::proxy) async fn refuse(&self, io: impl AsyncRead + AsyncWrite + Unpin, flaw: Option<FramingError>) {
+    pub(in crate::proxy) async fn refuse(
+        &self,
+        io: impl AsyncRead + AsyncWrite + Unpin,
+        flaw: Option<FramingError>,
+    ) {
         let connection = &self.0.connection;
-        connection.unless_closed(Box::pin(lingering_close::refuse(connection, io, flaw)).as_mut()).await;
+        connection
+            .unless_closed(Box::pin(lingering_close::refuse(connection, io, flaw)).as_mut())
+            .await;
     }
 }

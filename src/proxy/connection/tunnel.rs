@@ -25,8 +25,15 @@ impl Tunnel {
     where
         C: AsyncRead + AsyncWrite + Unpin,
     {
-        let Tunnel { mut upstream, mut tally } = *self;
-        let mut client = Counted { io: client, connection, bytes: 0 };
+        let Tunnel {
+            mut upstream,
+            mut tally,
+        } = *self;
+        let mut client = Counted {
+            io: client,
+            connection,
+            bytes: 0,
+        };
         let copied = {
             let copying = pin!(copy_bidirectional(&mut client, &mut upstream));
             connection.unless_stalled(copying).await
@@ -49,7 +56,11 @@ struct Counted<'a, C> {
 }
 
 impl<C: AsyncRead + Unpin> AsyncRead for Counted<'_, C> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.io).poll_read(cx, buffer);
         if polled.is_ready() {
             self.connection.note_progress();
@@ -59,7 +70,11 @@ impl<C: AsyncRead + Unpin> AsyncRead for Counted<'_, C> {
 }
 
 impl<C: AsyncWrite + Unpin> AsyncWrite for Counted<'_, C> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.io).poll_write(cx, bytes);
         if let Poll::Ready(Ok(count)) = polled {
             self.bytes += count;

@@ -33,7 +33,8 @@ pub(super) fn admit<'c>(
         return Err(ProxyError::method(refusal));
     }
     if head.version == Version::HTTP_2 {
-        framing::check_head(head, connection.listener().options.header_bytes_max).map_err(|flaw| refused(connection, &flaw))?;
+        framing::check_head(head, connection.listener().options.header_bytes_max)
+            .map_err(|flaw| refused(connection, &flaw))?;
     }
     headers::check_framing(&head.headers, present)?;
     headers::check_expectation(&head.headers, present)?;
@@ -42,8 +43,14 @@ pub(super) fn admit<'c>(
         return Err(ProxyError::bad_request("the request target is not a path"));
     }
     let authority = authority(head)?;
-    let options = connection.listener().of_host(authority.host()).ok_or_else(ProxyError::no_listener)?;
-    if connection.secured().is_some_and(|secured| secured.listener.as_ref() != Some(&options.name)) {
+    let options = connection
+        .listener()
+        .of_host(authority.host())
+        .ok_or_else(ProxyError::no_listener)?;
+    if connection
+        .secured()
+        .is_some_and(|secured| secured.listener.as_ref() != Some(&options.name))
+    {
         return Err(ProxyError::misdirected());
     }
     let path = match uri.path() {
@@ -53,12 +60,22 @@ pub(super) fn admit<'c>(
             Ok(Cow::Owned(normal)) => Some(normal),
             // Over HTTP/1.1 the framing guard has escaped what clients send unescaped.
             Err(PathError::Byte(0x80..)) => {
-                path::normalize(&path::escaped_for_clients(path), options.escaped_slashes).ok().map(Cow::into_owned)
+                path::normalize(&path::escaped_for_clients(path), options.escaped_slashes)
+                    .ok()
+                    .map(Cow::into_owned)
             }
-            Err(_) => return Err(ProxyError::bad_request("the path is not valid, or contains an escaped slash")),
+            Err(_) => {
+                return Err(ProxyError::bad_request(
+                    "the path is not valid, or contains an escaped slash",
+                ));
+            }
         },
     };
-    Ok(Admitted { options, authority, path: NormalPath(path) })
+    Ok(Admitted {
+        options,
+        authority,
+        path: NormalPath(path),
+    })
 }
 
 /// What over HTTP/1.1 is refused, and counted, before it is a request.
@@ -74,14 +91,20 @@ fn is_target(head: &request::Parts, is_secured: bool) -> bool {
     // `Uri::path` says `/` where there is a query alone, which only the absolute form may leave it to (RFC 9112 3.2.2).
     let is_path = match uri.scheme() {
         Some(_) if head.version != Version::HTTP_2 => uri.path().starts_with('/'),
-        _ => uri.path_and_query().is_some_and(|target| target.as_str().starts_with('/')),
+        _ => uri
+            .path_and_query()
+            .is_some_and(|target| target.as_str().starts_with('/')),
     };
     let is_server = path::is_whole_server(&head.method, uri.path());
     match uri.scheme_str() {
         // Of HTTP/2 either scheme of HTTP is taken over either kind of connection, as Envoy does: behind something that ends TLS and passes the
         // bytes on, as below something that begins it, the client's own word is not that of its connection. Nothing goes by it.
         scheme if head.version == Version::HTTP_2 => {
-            let is_http = |scheme: &str| ["http", "https"].iter().any(|http| scheme.eq_ignore_ascii_case(http));
+            let is_http = |scheme: &str| {
+                ["http", "https"]
+                    .iter()
+                    .any(|http| scheme.eq_ignore_ascii_case(http))
+            };
             scheme.is_none_or(is_http) && (is_path || is_server)
         }
         None => uri.authority().is_none() && (is_path || is_server),
@@ -97,7 +120,9 @@ pub(super) fn set_client_headers(
     present: HeaderSet,
 ) {
     let (is_trusted, secured) = (connection.is_trusted(), connection.secured());
-    let client = secured.and_then(|secured| secured.client.as_ref()).map(|client| &client.element);
+    let client = secured
+        .and_then(|secured| secured.client.as_ref())
+        .map(|client| &client.element);
     if client.is_some() || present.has(HeaderSet::CLIENT_CERTIFICATE) {
         client_info::set_client_certificate(&mut head.headers, client, is_trusted);
     }
@@ -108,5 +133,10 @@ pub(super) fn set_client_headers(
         makes_claims: present.has(HeaderSet::FORWARDING),
         version: head.version,
     };
-    client_info::set_forwarded(&mut head.headers, &authority.field, authority.is_host, client);
+    client_info::set_forwarded(
+        &mut head.headers,
+        &authority.field,
+        authority.is_host,
+        client,
+    );
 }

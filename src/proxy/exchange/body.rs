@@ -75,13 +75,29 @@ impl Turn {
 impl ResponseBody {
     /// The gateway's own.
     pub(crate) fn whole(bytes: Bytes, tally: Box<ExchangeRecord>) -> ResponseBody {
-        let source = if bytes.is_empty() { Source::Nothing } else { Source::Whole(bytes) };
-        ResponseBody { source, trailers: Trailers::OfHead, deadline: None, turn: Turn(0), tally: Some(tally) }
+        let source = if bytes.is_empty() {
+            Source::Nothing
+        } else {
+            Source::Whole(bytes)
+        };
+        ResponseBody {
+            source,
+            trailers: Trailers::OfHead,
+            deadline: None,
+            turn: Turn(0),
+            tally: Some(tally),
+        }
     }
 
     /// None: the connection goes on as a tunnel.
     pub(crate) fn none() -> ResponseBody {
-        ResponseBody { source: Source::Nothing, trailers: Trailers::OfHead, deadline: None, turn: Turn(0), tally: None }
+        ResponseBody {
+            source: Source::Nothing,
+            trailers: Trailers::OfHead,
+            deadline: None,
+            turn: Turn(0),
+            tally: None,
+        }
     }
 
     /// A backend's. Its connection is kept where the body came to its end, and closed where it did not.
@@ -92,10 +108,22 @@ impl ResponseBody {
         tally: Box<ExchangeRecord>,
     ) -> ResponseBody {
         if body.is_end_stream() {
-            return ResponseBody { source: Source::Nothing, trailers, deadline: None, turn: Turn(0), tally: Some(tally) };
+            return ResponseBody {
+                source: Source::Nothing,
+                trailers,
+                deadline: None,
+                turn: Turn(0),
+                tally: Some(tally),
+            };
         }
         let deadline = deadline.map(|deadline| Box::pin(sleep_until(deadline)));
-        ResponseBody { source: Source::Backend(body), trailers, deadline, turn: Turn(0), tally: Some(tally) }
+        ResponseBody {
+            source: Source::Backend(body),
+            trailers,
+            deadline,
+            turn: Turn(0),
+            tally: Some(tally),
+        }
     }
 
     /// The same, compressed on its way.
@@ -119,7 +147,11 @@ impl ResponseBody {
 
     /// Ends with this error, one turn later: it ends the connection or the stream at once, and the head and what came of the body go out before.
     /// A call of gRPC is told in its own way that it took too long, where trailers can follow.
-    fn fail(&mut self, error: BodyError, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn fail(
+        &mut self,
+        error: BodyError,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         if let Some(tally) = &mut self.tally {
             tally.note_error(match error {
                 BodyError::Broken(_) => "http_response_incomplete",
@@ -136,7 +168,12 @@ impl ResponseBody {
         }
         // What has a length is short of it.
         let is_open = self.size_hint().exact().is_none();
-        if is_open && matches!((&error, &self.trailers), (BodyError::Deadline, Trailers::OfGrpc)) {
+        if is_open
+            && matches!(
+                (&error, &self.trailers),
+                (BodyError::Deadline, Trailers::OfGrpc)
+            )
+        {
             self.source = Source::Nothing;
             return Poll::Ready(Some(Ok(Frame::trailers(grpc::late()))));
         }
@@ -150,7 +187,10 @@ impl Body for ResponseBody {
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = &mut *self;
         match &mut this.source {
             Source::Backend(_) | Source::Compressed(_) => {}
@@ -162,7 +202,8 @@ impl Body for ResponseBody {
                 return Poll::Ready(Some(Ok(Frame::data(bytes))));
             }
             Source::Failed(_) => {
-                let Source::Failed(error) = std::mem::replace(&mut this.source, Source::Nothing) else {
+                let Source::Failed(error) = std::mem::replace(&mut this.source, Source::Nothing)
+                else {
                     return Poll::Ready(None);
                 };
                 return Poll::Ready(Some(Err(error)));
@@ -212,8 +253,15 @@ impl Body for ResponseBody {
                 if let Some(tally) = &this.tally {
                     tally.note_awaiting();
                 }
-                let is_over = this.deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready());
-                if is_over { this.fail(BodyError::Deadline, cx) } else { Poll::Pending }
+                let is_over = this
+                    .deadline
+                    .as_mut()
+                    .is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready());
+                if is_over {
+                    this.fail(BodyError::Deadline, cx)
+                } else {
+                    Poll::Pending
+                }
             }
         }
     }

@@ -51,7 +51,10 @@ impl std::fmt::Debug for Encoder {
 impl Encoder {
     fn new(coding: ContentCoding, length: Option<u64>) -> io::Result<Encoder> {
         Ok(match coding {
-            ContentCoding::Gzip => Encoder::Gzip(Box::new(GzEncoder::new(Vec::new(), flate2::Compression::new(GZIP_LEVEL)))),
+            ContentCoding::Gzip => Encoder::Gzip(Box::new(GzEncoder::new(
+                Vec::new(),
+                flate2::Compression::new(GZIP_LEVEL),
+            ))),
             ContentCoding::Zstd => {
                 let mut encoder = ZstdEncoder::new(Vec::new(), ZSTD_LEVEL)?;
                 encoder.window_log(ZSTD_WINDOW_LOG)?;
@@ -95,13 +98,22 @@ impl CompressedBody {
     /// Errors: no encoder could be made.
     pub(super) fn new(body: UpstreamBody, coding: ContentCoding) -> io::Result<CompressedBody> {
         let encoder = Encoder::new(coding, body.size_hint().exact())?;
-        Ok(CompressedBody { body, encoder: Some(encoder), is_behind: false, trailers: None })
+        Ok(CompressedBody {
+            body,
+            encoder: Some(encoder),
+            is_behind: false,
+            trailers: None,
+        })
     }
 
     fn end(&mut self) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         match self.encoder.take().map(Encoder::finish) {
             None => Poll::Ready(self.trailers.take().map(Ok)),
-            Some(finished) => Poll::Ready(Some(finished.map(|rest| Frame::data(rest.into())).map_err(BodyError::Compression))),
+            Some(finished) => Poll::Ready(Some(
+                finished
+                    .map(|rest| Frame::data(rest.into()))
+                    .map_err(BodyError::Compression),
+            )),
         }
     }
 }
@@ -110,20 +122,29 @@ impl Body for CompressedBody {
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = &mut *self;
         let mut taken = 0;
         loop {
-            let Some(encoder) = &mut this.encoder else { return this.end() };
+            let Some(encoder) = &mut this.encoder else {
+                return this.end();
+            };
             let frame = match Pin::new(&mut this.body).poll_frame(cx) {
                 Poll::Pending if !this.is_behind => return Poll::Pending,
                 Poll::Pending => {
                     this.is_behind = false;
-                    let flushed = encoder.flush().map(|()| Frame::data(std::mem::take(encoder.written()).into()));
+                    let flushed = encoder
+                        .flush()
+                        .map(|()| Frame::data(std::mem::take(encoder.written()).into()));
                     return Poll::Ready(Some(flushed.map_err(BodyError::Compression)));
                 }
                 Poll::Ready(None) => return this.end(),
-                Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(BodyError::Broken(error)))),
+                Poll::Ready(Some(Err(error))) => {
+                    return Poll::Ready(Some(Err(BodyError::Broken(error))));
+                }
                 Poll::Ready(Some(Ok(frame))) => frame,
             };
             match frame.into_data() {
@@ -140,7 +161,9 @@ impl Body for CompressedBody {
                 }
             }
             if encoder.written().len() >= PIECE_BYTES {
-                return Poll::Ready(Some(Ok(Frame::data(std::mem::take(encoder.written()).into()))));
+                return Poll::Ready(Some(Ok(Frame::data(
+                    std::mem::take(encoder.written()).into(),
+                ))));
             }
             if taken >= TURN_BYTES {
                 cx.waker().wake_by_ref();

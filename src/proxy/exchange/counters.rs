@@ -28,8 +28,20 @@ pub(crate) struct Labels<'a> {
 impl Labels<'_> {
     /// What tells them apart.
     fn identity(&self) -> Identity {
-        let Labels { kind, route, service, method, status } = *self;
-        Identity { kind, route: route.cloned(), service: service.cloned(), method, status }
+        let Labels {
+            kind,
+            route,
+            service,
+            method,
+            status,
+        } = *self;
+        Identity {
+            kind,
+            route: route.cloned(),
+            service: service.cloned(),
+            method,
+            status,
+        }
     }
 }
 
@@ -75,12 +87,26 @@ impl Counters {
 
     /// Where requests with these labels are counted.
     pub(crate) fn handle(&self, labels: Labels<'_>) -> RequestMetrics {
-        if let Some(handle) = self.named.borrow().get(&labels.identity()).filter(|handle| !handle.is_freed()) {
+        if let Some(handle) = self
+            .named
+            .borrow()
+            .get(&labels.identity())
+            .filter(|handle| !handle.is_freed())
+        {
             return handle.clone();
         }
-        let route = labels.route.map_or("", |name| self.counted_routes.label(name.as_str()));
+        let route = labels
+            .route
+            .map_or("", |name| self.counted_routes.label(name.as_str()));
         match route == OTHER_ROUTES {
-            true => self.handle_in(&mut self.others.borrow_mut(), Labels { route: None, ..labels }, route),
+            true => self.handle_in(
+                &mut self.others.borrow_mut(),
+                Labels {
+                    route: None,
+                    ..labels
+                },
+                route,
+            ),
             false => self.handle_in(&mut self.named.borrow_mut(), labels, route),
         }
     }
@@ -91,9 +117,17 @@ impl Counters {
         if let Some(handle) = handles.get(&identity).filter(|handle| !handle.is_freed()) {
             return handle.clone();
         }
-        let Labels { kind, service, method, status, .. } = labels;
+        let Labels {
+            kind,
+            service,
+            method,
+            status,
+            ..
+        } = labels;
         let service = service.map_or("", Name::as_str);
-        let counter = self.series.handle([kind, route, service, method, status.as_str()]);
+        let counter = self
+            .series
+            .handle([kind, route, service, method, status.as_str()]);
         if handles.len() == handles.capacity() {
             handles.retain(|_, handle| !handle.is_freed());
         }
@@ -124,7 +158,15 @@ mod tests {
         let metrics = Metrics::new();
         let counters = Counters::new(&metrics);
         let count = |route: Option<&Name>, status| {
-            counters.handle(Labels { kind: "Route", route, service: None, method: "GET", status }).record(0.0);
+            counters
+                .handle(Labels {
+                    kind: "Route",
+                    route,
+                    service: None,
+                    method: "GET",
+                    status,
+                })
+                .record(0.0);
         };
         let (one, same) = (name(1), name(1));
         for name in [&one, &same, &one] {
@@ -136,14 +178,34 @@ mod tests {
         // One name after the other in one place, short and long: none is taken for the one before it.
         for number in 0..200 {
             let long = Name::new(&format!("{}-{}", "long".repeat(10), number % 100)).unwrap();
-            let place = if number % 2 == 0 { name(number % 100 + 2) } else { long };
+            let place = if number % 2 == 0 {
+                name(number % 100 + 2)
+            } else {
+                long
+            };
             count(Some(&place), StatusCode::OK);
         }
-        let value = |route: &str, status| metrics.requests.with_label_values(&["Route", route, "", "GET", status]).get();
-        assert_eq!([value("r-1", "200"), value("r-1", "404"), value("", "404")], [3, 1, 1]);
+        let value = |route: &str, status| {
+            metrics
+                .requests
+                .with_label_values(&["Route", route, "", "GET", status])
+                .get()
+        };
+        assert_eq!(
+            [value("r-1", "200"), value("r-1", "404"), value("", "404")],
+            [3, 1, 1]
+        );
         let long = |number| format!("{}-{number}", "long".repeat(10));
-        assert!((0..100).step_by(2).all(|number| value(&format!("r-{}", number + 2), "200") == 2));
-        assert!((1..100).step_by(2).all(|number| value(&long(number), "200") == 2));
+        assert!(
+            (0..100)
+                .step_by(2)
+                .all(|number| value(&format!("r-{}", number + 2), "200") == 2)
+        );
+        assert!(
+            (1..100)
+                .step_by(2)
+                .all(|number| value(&long(number), "200") == 2)
+        );
     }
 
     #[test]
@@ -153,14 +215,40 @@ mod tests {
         for number in 0..COUNTED_ROUTES_MAX + 50 {
             let (kind, status) = ("Route", StatusCode::OK);
             let route = name(number);
-            workers[number % 2].handle(Labels { kind, route: Some(&route), service: None, method: "GET", status }).record(0.0);
+            workers[number % 2]
+                .handle(Labels {
+                    kind,
+                    route: Some(&route),
+                    service: None,
+                    method: "GET",
+                    status,
+                })
+                .record(0.0);
         }
         let again = name(7);
-        let labels = Labels { kind: "Route", route: Some(&again), service: None, method: "GET", status: StatusCode::OK };
-        workers.iter().for_each(|worker| worker.handle(labels).record(0.0));
+        let labels = Labels {
+            kind: "Route",
+            route: Some(&again),
+            service: None,
+            method: "GET",
+            status: StatusCode::OK,
+        };
+        workers
+            .iter()
+            .for_each(|worker| worker.handle(labels).record(0.0));
         let text = metrics.render();
-        assert_eq!(text.lines().filter(|line| line.starts_with("raftgate_requests_total{")).count(), COUNTED_ROUTES_MAX + 1);
-        let value = |route: &str| metrics.requests.with_label_values(&["Route", route, "", "GET", "200"]).get();
+        assert_eq!(
+            text.lines()
+                .filter(|line| line.starts_with("raftgate_requests_total{"))
+                .count(),
+            COUNTED_ROUTES_MAX + 1
+        );
+        let value = |route: &str| {
+            metrics
+                .requests
+                .with_label_values(&["Route", route, "", "GET", "200"])
+                .get()
+        };
         assert_eq!([value("*"), value("r-7"), value("r-8")], [50, 3, 1]);
     }
 }

@@ -23,10 +23,20 @@ pub(super) fn hide(hidden: &[Hidden], headers: &mut HeaderMap, uri: &mut Uri) {
 
 fn remove_cookie(headers: &mut HeaderMap, name: &str) {
     let is_meant = |cookie: &[u8]| cookie_value(cookie, name).is_some();
-    let cookies = headers.get_all(COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    let rest = cookies.map(<[u8]>::trim_ascii).filter(|cookie| !is_meant(cookie)).collect::<Vec<_>>().join(&b"; "[..]);
+    let cookies = headers
+        .get_all(COOKIE)
+        .iter()
+        .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let rest = cookies
+        .map(<[u8]>::trim_ascii)
+        .filter(|cookie| !is_meant(cookie))
+        .collect::<Vec<_>>()
+        .join(&b"; "[..]);
     headers.remove(COOKIE);
-    if let Some(value) = HeaderValue::try_from(rest).ok().filter(|value| !value.is_empty()) {
+    if let Some(value) = HeaderValue::try_from(rest)
+        .ok()
+        .filter(|value| !value.is_empty())
+    {
         headers.insert(COOKIE, value);
     }
 }
@@ -38,7 +48,10 @@ fn without_parameter(uri: &Uri, name: &str) -> Option<Uri> {
     if !query.split('&').any(is_meant) {
         return None;
     }
-    let rest: Vec<&str> = query.split('&').filter(|parameter| !is_meant(parameter)).collect();
+    let rest: Vec<&str> = query
+        .split('&')
+        .filter(|parameter| !is_meant(parameter))
+        .collect();
     let target = match rest.is_empty() {
         true => uri.path().to_owned(),
         false => format!("{}?{}", uri.path(), rest.join("&")),
@@ -62,19 +75,30 @@ mod tests {
             ("/a?keys=1", None),
             ("/a", None),
         ] {
-            let found = without_parameter(&target.parse().unwrap(), "key").map(|uri| uri.to_string());
+            let found =
+                without_parameter(&target.parse().unwrap(), "key").map(|uri| uri.to_string());
             assert_eq!(found.as_deref(), rest, "{target}");
         }
     }
 
     #[test]
     fn a_cookie_is_taken_out_of_its_line() {
-        for (sent, rest) in
-            [("a=1; session=x; b=2", Some("a=1; b=2")), ("session=x; session =y", None), ("sessions=x", Some("sessions=x"))]
-        {
+        for (sent, rest) in [
+            ("a=1; session=x; b=2", Some("a=1; b=2")),
+            ("session=x; session =y", None),
+            ("sessions=x", Some("sessions=x")),
+        ] {
             let mut headers = HeaderMap::from_iter([(COOKIE, HeaderValue::from_static(sent))]);
-            hide(&[Hidden::Cookie("session".into())], &mut headers, &mut Uri::from_static("/"));
-            assert_eq!(headers.get(COOKIE).map(|value| value.to_str().unwrap()), rest, "{sent}");
+            hide(
+                &[Hidden::Cookie("session".into())],
+                &mut headers,
+                &mut Uri::from_static("/"),
+            );
+            assert_eq!(
+                headers.get(COOKIE).map(|value| value.to_str().unwrap()),
+                rest,
+                "{sent}"
+            );
         }
     }
 }

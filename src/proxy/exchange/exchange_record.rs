@@ -81,15 +81,29 @@ impl ExchangeRecord {
         connection.begin_exchange();
         connection.worker().metrics.requests_active.inc();
         let worker = connection.worker();
-        let (logs, traces) = (worker.sinks.access_log.is_some(), worker.sinks.traces.as_ref());
-        let parent = if logs || traces.is_some() { TraceParent::of(request.headers()) } else { None };
+        let (logs, traces) = (
+            worker.sinks.access_log.is_some(),
+            worker.sinks.traces.as_ref(),
+        );
+        let parent = if logs || traces.is_some() {
+            TraceParent::of(request.headers())
+        } else {
+            None
+        };
         let trace = traces.map(|traces| trace::begin(traces, parent, worker));
         let log = (logs || trace.is_some_and(|trace| trace.is_sampled)).then(|| {
-            let trace_id = trace.map(|trace| trace.trace_id).or(parent.map(|parent| parent.trace_id));
+            let trace_id = trace
+                .map(|trace| trace.trace_id)
+                .or(parent.map(|parent| parent.trace_id));
             let trusted_proxies = &connection.listener().options.trusted_proxies;
             Box::new(LogFields {
-                trace_state: trace.map(|trace| trace::state(trace, request.headers())).unwrap_or_default(),
-                client: connection.is_trusted().then(|| client_address(request.headers(), trusted_proxies)).flatten(),
+                trace_state: trace
+                    .map(|trace| trace::state(trace, request.headers()))
+                    .unwrap_or_default(),
+                client: connection
+                    .is_trusted()
+                    .then(|| client_address(request.headers(), trusted_proxies))
+                    .flatten(),
                 method: request.method().clone(),
                 trace_id: trace_id.map(|id| id.to_string()),
                 path: request.uri().path().to_owned(),
@@ -108,7 +122,9 @@ impl ExchangeRecord {
             attempts: 0,
             upstream_seconds: None,
             error: None,
-            request_id: RequestId::of(request.headers(), present, || connection.worker().random_id()),
+            request_id: RequestId::of(request.headers(), present, || {
+                connection.worker().random_id()
+            }),
             trace,
             log,
             admission: None,
@@ -160,7 +176,10 @@ impl ExchangeRecord {
     /// Who asks.
     pub(crate) fn note_caller(&mut self, caller: &Caller) {
         if let Some(log) = &mut self.log {
-            log.consumer = caller.consumer.as_ref().map(|consumer| consumer.name.to_string());
+            log.consumer = caller
+                .consumer
+                .as_ref()
+                .map(|consumer| consumer.name.to_string());
             log.credential = Some(caller.credential.to_string());
         }
     }
@@ -168,11 +187,21 @@ impl ExchangeRecord {
     /// A policy does not let the request pass.
     pub(crate) fn note_refusal(&mut self, refusal: &Refusal) {
         let section = refusal.section.map_or("missing", Section::as_str);
-        let consumer =
-            refusal.caller.as_ref().and_then(|caller| caller.consumer.as_ref()).map_or("", |consumer| consumer.name.as_str());
+        let consumer = refusal
+            .caller
+            .as_ref()
+            .and_then(|caller| caller.consumer.as_ref())
+            .map_or("", |consumer| consumer.name.as_str());
         let metrics = &self.connection.worker().metrics;
-        let consumer = if consumer.is_empty() { consumer } else { metrics.counted_consumers.label(consumer) };
-        metrics.policy_refusals.with_label_values(&[refusal.policy.as_str(), section, consumer]).inc();
+        let consumer = if consumer.is_empty() {
+            consumer
+        } else {
+            metrics.counted_consumers.label(consumer)
+        };
+        metrics
+            .policy_refusals
+            .with_label_values(&[refusal.policy.as_str(), section, consumer])
+            .inc();
         if let Some(caller) = &refusal.caller {
             self.note_caller(caller);
         }
@@ -193,12 +222,23 @@ impl ExchangeRecord {
     }
 
     fn end_call(&mut self, is_unavailable: bool) {
-        let (Outcome::Pending(endpoint), Some(service)) = (&self.outcome, &self.service) else { return };
-        note_call(&self.connection.worker().upstreams, service, endpoint, is_unavailable);
+        let (Outcome::Pending(endpoint), Some(service)) = (&self.outcome, &self.service) else {
+            return;
+        };
+        note_call(
+            &self.connection.worker().upstreams,
+            service,
+            endpoint,
+            is_unavailable,
+        );
         if let Some(admission) = &mut self.admission {
             note_outcome(admission, service, is_unavailable);
         }
-        self.outcome = if is_unavailable { Outcome::Failure } else { Outcome::Success };
+        self.outcome = if is_unavailable {
+            Outcome::Failure
+        } else {
+            Outcome::Success
+        };
     }
 
     /// A try at an endpoint.
@@ -212,7 +252,11 @@ impl ExchangeRecord {
     /// The head of a backend's answer came, this long after it was asked for.
     pub(crate) fn note_upstream(&mut self, asked: Instant) {
         let seconds = asked.elapsed().as_secs_f64();
-        self.connection.worker().metrics.upstream_duration.observe(seconds);
+        self.connection
+            .worker()
+            .metrics
+            .upstream_duration
+            .observe(seconds);
         self.upstream_seconds = Some(seconds);
     }
 
@@ -224,7 +268,12 @@ impl ExchangeRecord {
     /// The gateway's own error, by its RFC 9209 type.
     pub(crate) fn note_error(&mut self, error: &'static str) {
         self.error = Some(error);
-        self.connection.worker().metrics.proxy_errors.with_label_values(&[error]).inc();
+        self.connection
+            .worker()
+            .metrics
+            .proxy_errors
+            .with_label_values(&[error])
+            .inc();
     }
 
     /// The cause of that error, for people.
@@ -238,7 +287,9 @@ impl ExchangeRecord {
     #[cold]
     pub(crate) fn log_bad_response(&self, cause: &str) {
         static LOGGED: LazyLock<LogThrottle<Name>> = LazyLock::new(LogThrottle::default);
-        let Some(service) = self.service.as_ref().map(|service| &service.id.name) else { return };
+        let Some(service) = self.service.as_ref().map(|service| &service.id.name) else {
+            return;
+        };
         if let Some(times) = LOGGED.note(service.clone(), Instant::now()) {
             tracing::warn!(%service, cause, times, "a backend's response was refused");
         }
@@ -246,7 +297,9 @@ impl ExchangeRecord {
 
     /// The table that was asked or, where the answer came before that, the live one.
     pub(crate) fn revision(&mut self) -> Revision {
-        *self.revision.get_or_insert_with(|| self.connection.worker().live.load().revision)
+        *self
+            .revision
+            .get_or_insert_with(|| self.connection.worker().live.load().revision)
     }
 
     pub(crate) fn add_bytes(&mut self, bytes: usize) {
@@ -267,17 +320,34 @@ impl ExchangeRecord {
     /// One request to the access log and, where it is sampled, to its trace.
     fn tell(&mut self, mut fields: LogFields, duration: f64) {
         let (pattern, version) = (fields.pattern.take(), fields.version);
-        let (method, state) = (std::mem::take(&mut fields.method), std::mem::take(&mut fields.trace_state));
+        let (method, state) = (
+            std::mem::take(&mut fields.method),
+            std::mem::take(&mut fields.trace_state),
+        );
         let entry = self.entry(fields, duration);
         let sinks = &self.connection.worker().sinks;
-        if let (Some(traces), Some(trace)) = (&sinks.traces, self.trace.filter(|trace| trace.is_sampled)) {
-            let (scheme, ended) = (client_info::scheme(self.connection.secured().is_some()), SystemTime::now());
+        if let (Some(traces), Some(trace)) =
+            (&sinks.traces, self.trace.filter(|trace| trace.is_sampled))
+        {
+            let (scheme, ended) = (
+                client_info::scheme(self.connection.secured().is_some()),
+                SystemTime::now(),
+            );
             let version = match version {
                 Version::HTTP_2 => "2",
                 Version::HTTP_10 => "1.0",
                 _ => "1.1",
             };
-            traces.record(Span { trace, state, method, ended, scheme, version, pattern, entry: entry.clone() });
+            traces.record(Span {
+                trace,
+                state,
+                method,
+                ended,
+                scheme,
+                version,
+                pattern,
+                entry: entry.clone(),
+            });
         }
         if let Some(log) = &sinks.access_log {
             log.record(entry);
@@ -285,7 +355,11 @@ impl ExchangeRecord {
     }
 
     fn count(&self, counters: &Counters, duration: f64) {
-        let usual = self.rule.as_ref().filter(|rule| self.is_usual(rule)).map(|rule| &rule.usual_counter);
+        let usual = self
+            .rule
+            .as_ref()
+            .filter(|rule| self.is_usual(rule))
+            .map(|rule| &rule.usual_counter);
         if let Some(counter) = usual.and_then(UsualCounter::get) {
             return counter.record(duration);
         }
@@ -304,7 +378,10 @@ impl ExchangeRecord {
 
     /// Whether its labels are those of most requests that `rule` answers: a GET that its only service answered with 200.
     fn is_usual(&self, rule: &CompiledRule) -> bool {
-        self.status == StatusCode::OK && self.method == "GET" && self.service.is_some() && rule.rule.backend_refs.len() == 1
+        self.status == StatusCode::OK
+            && self.method == "GET"
+            && self.service.is_some()
+            && rule.rule.backend_refs.len() == 1
     }
 
     fn entry(&mut self, log: LogFields, duration: f64) -> AccessEntry {
@@ -319,9 +396,16 @@ impl ExchangeRecord {
             host: log.host,
             path: log.path,
             kind: self.kind(),
-            route: self.rule.as_ref().map(|rule| rule.route.as_str().to_owned()).unwrap_or_default(),
+            route: self
+                .rule
+                .as_ref()
+                .map(|rule| rule.route.as_str().to_owned())
+                .unwrap_or_default(),
             rule: self.rule.as_ref().map(|rule| {
-                rule.rule.name.as_deref().map_or_else(|| rule.rule_index.to_string(), |name| name.as_str().to_owned())
+                rule.rule.name.as_deref().map_or_else(
+                    || rule.rule_index.to_string(),
+                    |name| name.as_str().to_owned(),
+                )
             }),
             captures: log.captures,
             revision: self.revision().0,
@@ -344,14 +428,22 @@ impl ExchangeRecord {
 
 /// What the parameters of a route's template took. The templates of a `GRPCRoute` are not the operator's words.
 fn logged_captures(matched: &Matched) -> BTreeMap<String, String> {
-    let captures = matched.captures().iter().filter(|_| matched.rule.kind() == Kind::Route);
-    captures.map(|(name, value)| (name.to_owned(), cut(value))).collect()
+    let captures = matched
+        .captures()
+        .iter()
+        .filter(|_| matched.rule.kind() == Kind::Route);
+    captures
+        .map(|(name, value)| (name.to_owned(), cut(value)))
+        .collect()
 }
 
 fn cut(value: &str) -> String {
     match value.len() <= CAPTURE_BYTES_MAX {
         true => value.to_owned(),
-        false => format!("{}…", &value[..value.floor_char_boundary(CAPTURE_BYTES_MAX)]),
+        false => format!(
+            "{}…",
+            &value[..value.floor_char_boundary(CAPTURE_BYTES_MAX)]
+        ),
     }
 }
 

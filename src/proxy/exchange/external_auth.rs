@@ -7,9 +7,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use http::header::{ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HOST, RANGE, SET_COOKIE, TRAILER};
+use http::header::{
+    ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HOST, RANGE, SET_COOKIE, TRAILER,
+};
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, request};
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, request,
+};
 use http_body_util::BodyExt as _;
 use tokio::time::{Instant, timeout_at};
 
@@ -48,27 +52,47 @@ pub(super) struct AuthServices<'a> {
 
 impl AuthService for AuthServices<'_> {
     async fn ask(&self, settings: &ExternalAuth, hidden: &[Hidden]) -> AuthAnswer {
-        self.within_limits(settings, hidden).await.unwrap_or_else(AuthAnswer::Unavailable)
+        self.within_limits(settings, hidden)
+            .await
+            .unwrap_or_else(AuthAnswer::Unavailable)
     }
 }
 
 impl AuthServices<'_> {
     /// The limits and the breaker of the service hold for these requests too.
-    async fn within_limits(&self, settings: &ExternalAuth, hidden: &[Hidden]) -> Result<AuthAnswer, &'static str> {
+    async fn within_limits(
+        &self,
+        settings: &ExternalAuth,
+        hidden: &[Hidden],
+    ) -> Result<AuthAnswer, &'static str> {
         let deadline = Instant::now() + settings.timeout;
-        let service = self.matched.snapshot.service(&settings.service).ok_or("the authorization service does not exist")?;
+        let service = self
+            .matched
+            .snapshot
+            .service(&settings.service)
+            .ok_or("the authorization service does not exist")?;
         let service = &match service.awaits_registry {
-            true => await_first_report(self.connection.worker(), service, Some(settings.timeout)).await,
+            true => {
+                await_first_report(self.connection.worker(), service, Some(settings.timeout)).await
+            }
             false => Arc::clone(service),
         };
         let mut admission = None;
         if let Some(policy) = &service.spec.overload {
-            let admitted = timeout_at(deadline, overload::admit(self.connection.worker(), service, policy)).await;
-            admission =
-                admitted.ok().and_then(Result::ok).ok_or("the authorization service is at its limits, or its breaker is open")?;
+            let admitted = timeout_at(
+                deadline,
+                overload::admit(self.connection.worker(), service, policy),
+            )
+            .await;
+            admission = admitted
+                .ok()
+                .and_then(Result::ok)
+                .ok_or("the authorization service is at its limits, or its breaker is open")?;
         }
         let mut is_excused = false;
-        let outcome = self.exchange(service, settings, hidden, deadline, &mut is_excused).await;
+        let outcome = self
+            .exchange(service, settings, hidden, deadline, &mut is_excused)
+            .await;
         if let Some(admission) = admission.as_mut().filter(|_| !is_excused) {
             overload::note_outcome(admission, service, outcome.is_err());
         }
@@ -86,31 +110,47 @@ impl AuthServices<'_> {
         is_excused: &mut bool,
     ) -> Result<AuthAnswer, &'static str> {
         let certificate = self.matched.snapshot.client_certificate(service);
-        let certificate = certificate.map_err(|_| "the client certificate of the authorization service is missing")?;
-        let (upstreams, connect_timeout) = (&self.connection.worker().upstreams, service.spec.connect_timeout);
+        let certificate = certificate
+            .map_err(|_| "the client certificate of the authorization service is missing")?;
+        let (upstreams, connect_timeout) = (
+            &self.connection.worker().upstreams,
+            service.spec.connect_timeout,
+        );
         let (mut tried, mut reuse) = (Vec::new(), Reuse::Any);
         loop {
             let endpoint = upstreams.endpoint(service, certificate, &tried);
-            let endpoint = endpoint.map_err(|_| "the authorization service has no endpoint that works")?;
+            let endpoint =
+                endpoint.map_err(|_| "the authorization service has no endpoint that works")?;
             tried.push(Rc::clone(&endpoint));
-            let may_retry = |is_stale: bool| tried.len() < TRIES_MAX && (is_stale || upstreams.has_untried(service, &tried));
-            let connection = match timeout_at(deadline, endpoint.connection(connect_timeout, reuse)).await {
-                Ok(Ok(connection)) => connection,
-                Ok(Err(_)) if may_retry(false) => continue,
-                Ok(Err(_)) => return Err("no connection to the authorization service"),
-                Err(_) => {
-                    endpoint.give_up(connect_timeout);
-                    return Err(TIMED_OUT);
-                }
+            let may_retry = |is_stale: bool| {
+                tried.len() < TRIES_MAX && (is_stale || upstreams.has_untried(service, &tried))
             };
+            let connection =
+                match timeout_at(deadline, endpoint.connection(connect_timeout, reuse)).await {
+                    Ok(Ok(connection)) => connection,
+                    Ok(Err(_)) if may_retry(false) => continue,
+                    Ok(Err(_)) => return Err("no connection to the authorization service"),
+                    Err(_) => {
+                        endpoint.give_up(connect_timeout);
+                        return Err(TIMED_OUT);
+                    }
+                };
             let request = self.request(settings, hidden);
             *is_excused = request.is_none();
-            let request = request.ok_or("the question for the authorization service is not valid")?;
-            let error = match timeout_at(deadline, connection.send(&endpoint, Box::new(request), |_| {})).await {
+            let request =
+                request.ok_or("the question for the authorization service is not valid")?;
+            let error = match timeout_at(
+                deadline,
+                connection.send(&endpoint, Box::new(request), |_| {}),
+            )
+            .await
+            {
                 Ok(Ok(response)) => {
                     note_status(upstreams, service, &endpoint, response.status());
                     *is_excused = is_provoked(response.status());
-                    return timeout_at(deadline, answer(settings, response)).await.unwrap_or(Err(TIMED_OUT));
+                    return timeout_at(deadline, answer(settings, response))
+                        .await
+                        .unwrap_or(Err(TIMED_OUT));
                 }
                 Ok(Err(error)) => error,
                 Err(_) => {
@@ -133,11 +173,22 @@ impl AuthServices<'_> {
         let head = self.head;
         // In the form that rules match and the backend gets: a path that looks like another one would be judged as that one.
         let path = self.admitted.path.of(&head.uri);
-        let target = head.uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
-        let (mut sent, mut uri) = (head.headers.clone(), Uri::from(PathAndQuery::try_from(target).ok()?));
+        let target = head
+            .uri
+            .query()
+            .map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
+        let (mut sent, mut uri) = (
+            head.headers.clone(),
+            Uri::from(PathAndQuery::try_from(target).ok()?),
+        );
         for name in &settings.allowed_response_headers {
             if !sent.contains_key(name) {
-                sent.extend(self.removed.get_all(name).iter().map(|value| (name.clone(), value.clone())));
+                sent.extend(
+                    self.removed
+                        .get_all(name)
+                        .iter()
+                        .map(|value| (name.clone(), value.clone())),
+                );
             }
         }
         hide(hidden, &mut sent, &mut uri);
@@ -147,23 +198,38 @@ impl AuthServices<'_> {
             None => format!("{}{target}", settings.path),
         };
         let mut request = Request::new(RequestBody::Empty);
-        *request.method_mut() = if settings.path_override.is_some() { Method::GET } else { head.method.clone() };
+        *request.method_mut() = if settings.path_override.is_some() {
+            Method::GET
+        } else {
+            head.method.clone()
+        };
         *request.uri_mut() = Uri::from(PathAndQuery::try_from(asked).ok()?);
         headers::remove_hop_by_hop(&mut sent, HeaderSet::of(&head.headers));
         // What is about content that is not sent.
-        for name in [CONTENT_LENGTH, CONTENT_TYPE, EXPECT, RANGE, TRAILER, ACCEPT_ENCODING] {
+        for name in [
+            CONTENT_LENGTH,
+            CONTENT_TYPE,
+            EXPECT,
+            RANGE,
+            TRAILER,
+            ACCEPT_ENCODING,
+        ] {
             sent.remove(name);
         }
         if let Some(allowed) = &settings.allowed_headers {
             let is_core = |name: &HeaderName| {
-                matches!(name.as_str(), "host" | "authorization" | "cookie") || is_told_of_senders(name.as_str())
+                matches!(name.as_str(), "host" | "authorization" | "cookie")
+                    || is_told_of_senders(name.as_str())
             };
             remove_where(&mut sent, |name| !is_core(name) && !allowed.contains(name));
         }
         // Even a trusted proxy may pass these on from its client.
         remove_where(&mut sent, describes_target);
         sent.insert(X_FORWARDED_HOST, self.admitted.authority.field.clone());
-        sent.insert(X_FORWARDED_METHOD, HeaderValue::from_str(head.method.as_str()).ok()?);
+        sent.insert(
+            X_FORWARDED_METHOD,
+            HeaderValue::from_str(head.method.as_str()).ok()?,
+        );
         sent.insert(X_FORWARDED_URI, HeaderValue::from_str(target).ok()?);
         sent.insert(HOST, self.admitted.authority.field.clone());
         *request.headers_mut() = sent;
@@ -172,7 +238,10 @@ impl AuthServices<'_> {
 }
 
 /// What a response means: 2xx passes, 5xx is no answer, and all else is for the client.
-async fn answer(settings: &ExternalAuth, response: Response<UpstreamBody>) -> Result<AuthAnswer, &'static str> {
+async fn answer(
+    settings: &ExternalAuth,
+    response: Response<UpstreamBody>,
+) -> Result<AuthAnswer, &'static str> {
     let status = response.status();
     if status.is_server_error() || status.is_informational() {
         return Err("the authorization service responded with an error");
@@ -189,18 +258,27 @@ async fn answer(settings: &ExternalAuth, response: Response<UpstreamBody>) -> Re
         }
     }
     if status.is_success() {
-        let told = settings
-            .allowed_response_headers
-            .iter()
-            .flat_map(|name| head.headers.get_all(name).iter().map(|value| (name.clone(), value.clone())));
+        let told = settings.allowed_response_headers.iter().flat_map(|name| {
+            head.headers
+                .get_all(name)
+                .iter()
+                .map(|value| (name.clone(), value.clone()))
+        });
         let cookies = head.headers.get_all(SET_COOKIE).iter().cloned().collect();
-        return Ok(AuthAnswer::Passes { headers: told.collect(), cookies });
+        return Ok(AuthAnswer::Passes {
+            headers: told.collect(),
+            cookies,
+        });
     }
     let present = HeaderSet::of(&head.headers);
     let no_filters: [&[Filter]; 2] = [&[], &[]];
     headers::prepare_answer(&mut head.headers, present, head.version, no_filters);
     head.headers.remove(CONTENT_LENGTH);
-    Ok(AuthAnswer::Responds(Box::new(passed_on(status, head.headers, content.freeze()))))
+    Ok(AuthAnswer::Responds(Box::new(passed_on(
+        status,
+        head.headers,
+        content.freeze(),
+    ))))
 }
 
 fn passed_on(status: StatusCode, headers: HeaderMap, content: Bytes) -> Response<Bytes> {

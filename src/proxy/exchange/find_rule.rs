@@ -44,7 +44,10 @@ pub(super) fn find_rule(
     };
     record.note_rule(matched.snapshot.revision, Some(&matched));
     if let Some(reason) = matched.rule.unservable() {
-        return Err(ProxyError::configuration(format!("route {}: {reason}", matched.rule.route)));
+        return Err(ProxyError::configuration(format!(
+            "route {}: {reason}",
+            matched.rule.route
+        )));
     }
     if matched.is_on_guarded_host(request.host) {
         if matched.bypass(&request).is_some() {
@@ -67,12 +70,17 @@ pub(super) fn redirected(
     let path = admitted.path.of(&head.uri);
     let path = match &redirect.path {
         None => Cow::Borrowed(path),
-        Some(modifier) => rewrite::modified_path(modifier, path, &matched.route_match().path.value, matched.captures()),
+        Some(modifier) => rewrite::modified_path(
+            modifier,
+            path,
+            &matched.route_match().path.value,
+            matched.captures(),
+        ),
     };
     let client = ClientOrigin::of(&head.headers, connection.secured().is_some());
     let location = redirect::location(redirect, &client, &path, head.uri.query());
-    let location =
-        HeaderValue::try_from(location).map_err(|_| ProxyError::configuration("the redirect's location is not valid"))?;
+    let location = HeaderValue::try_from(location)
+        .map_err(|_| ProxyError::configuration("the redirect's location is not valid"))?;
     let mut reply = Reply::without_body(redirect.status_code);
     reply.head.headers_mut().insert(LOCATION, location);
     for filters in [&*matched.rule.rule.filters, of_backend] {
@@ -90,7 +98,8 @@ pub(super) fn respond_directly(
     response_headers: &mut ResponseHeaders,
 ) -> Result<Option<Reply>, ProxyError> {
     let limit = body_bytes_max(matched, admitted);
-    if limit.is_some_and(|limit| content_length(&head.headers).is_some_and(|length| length > limit)) {
+    if limit.is_some_and(|limit| content_length(&head.headers).is_some_and(|length| length > limit))
+    {
         return Err(ProxyError::body_too_large());
     }
     if let Some(cors) = filter::cors(&matched.rule.rule.filters) {
@@ -111,7 +120,11 @@ pub(super) fn respond_directly(
 
 /// The limit on the request's content: the rule's, or else the listener's.
 pub(super) fn body_bytes_max(matched: &Matched, admitted: &Admitted<'_>) -> Option<u64> {
-    matched.rule.rule.max_request_body().or(admitted.options.body_bytes_max)
+    matched
+        .rule
+        .rule
+        .max_request_body()
+        .or(admitted.options.body_bytes_max)
 }
 
 fn content_length(headers: &HeaderMap) -> Option<u64> {

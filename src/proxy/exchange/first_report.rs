@@ -16,12 +16,25 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Returns `service` with its first instances, or unchanged if they do not arrive in time.
 ///
 /// Only endpoints for the same spec count, so that the request is still served by one revision.
-pub(super) async fn await_first_report(worker: &Worker, service: &Arc<Service>, timeout: Option<Duration>) -> Arc<Service> {
+pub(super) async fn await_first_report(
+    worker: &Worker,
+    service: &Arc<Service>,
+    timeout: Option<Duration>,
+) -> Arc<Service> {
     let same_service = || {
         let table = worker.live.load();
-        table.service(&service.id.name).filter(|newer| newer.id == service.id && newer.spec == service.spec).cloned()
+        table
+            .service(&service.id.name)
+            .filter(|newer| newer.id == service.id && newer.spec == service.spec)
+            .cloned()
     };
     let is_settled = || same_service().is_none_or(|newer| !newer.awaits_registry);
-    worker.parking.wait_until(timeout.map_or(WAIT_MAX, |timeout| timeout.min(WAIT_MAX)), is_settled).await;
+    worker
+        .parking
+        .wait_until(
+            timeout.map_or(WAIT_MAX, |timeout| timeout.min(WAIT_MAX)),
+            is_settled,
+        )
+        .await;
     same_service().unwrap_or_else(|| Arc::clone(service))
 }

@@ -22,7 +22,10 @@ use crate::proxy::message::headers;
 use crate::proxy::message::upgrade::Upgrade;
 use crate::table::{Certificate, Matched, Service};
 use crate::upstream::balance::choose;
-use crate::upstream::{Admission, BodyProgress, BodyState, Delivery, Endpoint, RequestBody, Reuse, SendFailure, UpstreamBody};
+use crate::upstream::{
+    Admission, BodyProgress, BodyState, Delivery, Endpoint, RequestBody, Reuse, SendFailure,
+    UpstreamBody,
+};
 
 /// Where a request goes.
 pub(crate) struct Backend<'a> {
@@ -49,20 +52,40 @@ pub(crate) fn choose_backend<'a>(
     let references = &matched.rule.rule.backend_refs;
     let index = match &**references {
         [only] if only.weight > 0 => Some(0),
-        _ => choose(references.iter().map(|reference| reference.weight), connection.worker().point()),
+        _ => choose(
+            references.iter().map(|reference| reference.weight),
+            connection.worker().point(),
+        ),
     };
     let Some(BackendRef { name, filters, .. }) = index.map(|index| &references[index]) else {
-        let reason = if references.is_empty() { "the rule has no backends" } else { "no backend has a weight" };
-        return Err(ProxyError::configuration(format!("route {}: {reason}", matched.rule.route)));
+        let reason = if references.is_empty() {
+            "the rule has no backends"
+        } else {
+            "no backend has a weight"
+        };
+        return Err(ProxyError::configuration(format!(
+            "route {}: {reason}",
+            matched.rule.route
+        )));
     };
-    let service = matched.snapshot.service(name).cloned().ok_or_else(|| ProxyError::missing_service(name))?;
+    let service = matched
+        .snapshot
+        .service(name)
+        .cloned()
+        .ok_or_else(|| ProxyError::missing_service(name))?;
     tally.note_service(&service);
     if matched.rule.kind() == Kind::GrpcRoute && !service.spec.protocol.carries_grpc() {
         return Err(ProxyError::no_grpc(name));
     }
-    let certificate =
-        matched.snapshot.client_certificate(&service).map_err(|missing| ProxyError::missing_certificate(name, missing))?;
-    Ok(Backend { certificate: certificate.cloned(), service, filters })
+    let certificate = matched
+        .snapshot
+        .client_certificate(&service)
+        .map_err(|missing| ProxyError::missing_certificate(name, missing))?;
+    Ok(Backend {
+        certificate: certificate.cloned(),
+        service,
+        filters,
+    })
 }
 
 /// An answer, and until when its body may come.
@@ -78,11 +101,19 @@ pub(crate) async fn forward(
     admission: Option<&Admission>,
     tally: &mut ExchangeRecord,
 ) -> Result<Forwarded, ProxyError> {
-    let Backend { service, certificate, .. } = backend;
-    let total = earlier(rule.timeouts().request, options.timeout).map(|timeout| tally.started() + timeout);
-    let is_client_first = options.timeout.is_some_and(|own| rule.timeouts().request.is_none_or(|of_rule| own < of_rule));
+    let Backend {
+        service,
+        certificate,
+        ..
+    } = backend;
+    let total =
+        earlier(rule.timeouts().request, options.timeout).map(|timeout| tally.started() + timeout);
+    let is_client_first = options
+        .timeout
+        .is_some_and(|own| rule.timeouts().request.is_none_or(|of_rule| own < of_rule));
     let client_deadline = total.filter(|_| is_client_first);
-    let retries = Retries::new(rule.retry.as_deref(), total, backend.speaks_http2()).within(admission);
+    let retries =
+        Retries::new(rule.retry.as_deref(), total, backend.speaks_http2()).within(admission);
     let mut request = retries.keep(request);
     let mut tries = Attempts {
         connection,
@@ -105,7 +136,9 @@ pub(crate) async fn forward(
         tally.note_try(endpoint.address());
         let reuse = match may_reuse {
             // What could not be sent again goes over no connection that may end for being idle just as it comes.
-            true if request.method().is_idempotent() && request.body().may_outgrow() => Reuse::Shared,
+            true if request.method().is_idempotent() && request.body().may_outgrow() => {
+                Reuse::Shared
+            }
             true => Reuse::Any,
             // After a failure that may be that of a kept connection, none of them is trusted.
             false => Reuse::No,
@@ -119,7 +152,11 @@ pub(crate) async fn forward(
             Step::NotConnected(request, failure) => {
                 tried.push(endpoint);
                 match tries.may_go_elsewhere() && upstreams.has_untried(service, &tried) {
-                    true => Next { request, wait: Duration::ZERO, may_reuse: true },
+                    true => Next {
+                        request,
+                        wait: Duration::ZERO,
+                        may_reuse: true,
+                    },
                     false => tries.without_connection(request, &failure)?,
                 }
             }
@@ -184,9 +221,19 @@ impl Attempts<'_> {
     ) -> Result<Step, ProxyError> {
         let progress = request.body().progress();
         let asked = Instant::now();
-        let deadline = earlier(self.total, self.rule.timeouts().backend_request.map(|timeout| asked + timeout));
+        let deadline = earlier(
+            self.total,
+            self.rule
+                .timeouts()
+                .backend_request
+                .map(|timeout| asked + timeout),
+        );
         let first_started = *self.first_started.get_or_insert(asked);
-        let client = ClientInfluence { progress: progress.as_deref(), deadline: self.client_deadline, started: asked };
+        let client = ClientInfluence {
+            progress: progress.as_deref(),
+            deadline: self.client_deadline,
+            started: asked,
+        };
         let is_client_deadline = self.client_deadline.is_some() && deadline == self.client_deadline;
         let opening = endpoint.connection(self.backend.service.spec.connect_timeout, reuse);
         let opened = within(self.connection, deadline, pin!(opening)).await;
@@ -196,17 +243,24 @@ impl Attempts<'_> {
                 // The limit is the whole service's, and slow clients can exhaust it.
                 self.note_outcome(tally, Outcome::Excused);
                 let name = &self.backend.service.id.name;
-                self.connection.worker().metrics.limit_exceeded.with_label_values(&[name.as_str(), "connections"]).inc();
+                self.connection
+                    .worker()
+                    .metrics
+                    .limit_exceeded
+                    .with_label_values(&[name.as_str(), "connections"])
+                    .inc();
                 return Err(ProxyError::upstream(name, &failure));
             }
             Some(Err(failure)) => {
-                let is_excused = matches!(failure, SendFailure::TooMany { .. }) || body_fault(client.progress).is_some();
+                let is_excused = matches!(failure, SendFailure::TooMany { .. })
+                    || body_fault(client.progress).is_some();
                 self.note_failed(tally, is_excused);
                 self.note_failure(&failure, progress.as_deref())?;
                 return Ok(Step::NotConnected(request, failure));
             }
             None => {
-                let is_short = is_client_deadline || !had_enough_time(first_started, tally.started());
+                let is_short =
+                    is_client_deadline || !had_enough_time(first_started, tally.started());
                 self.note_failed(tally, is_short || endpoint.may_queue());
                 endpoint.give_up(self.backend.service.spec.connect_timeout);
                 return self.late(progress.as_deref(), FailedRequest::Unsent(request), true);
@@ -214,12 +268,26 @@ impl Attempts<'_> {
         };
         let remains = FailedRequest::Exposed(self.retries.copy(&request, upstream.gives_back()));
         let inform = |interim| self.send_interim(interim);
-        let sent = within(self.connection, deadline, pin!(upstream.send(endpoint, request, inform))).await;
+        let sent = within(
+            self.connection,
+            deadline,
+            pin!(upstream.send(endpoint, request, inform)),
+        )
+        .await;
         match sent {
             Some(Ok(response)) => {
                 tally.note_upstream(asked);
                 let upstreams = &self.connection.worker().upstreams;
-                self.note_outcome(tally, judge_response(upstreams, &self.backend.service, endpoint, &response, client));
+                self.note_outcome(
+                    tally,
+                    judge_response(
+                        upstreams,
+                        &self.backend.service,
+                        endpoint,
+                        &response,
+                        client,
+                    ),
+                );
                 self.answered(response, deadline, remains)
             }
             Some(Err(error)) => {
@@ -241,7 +309,10 @@ impl Attempts<'_> {
             None => {
                 let started = tally.started();
                 let is_to_blame = |sent| {
-                    !is_client_deadline && client.complete_since(sent).is_some_and(|since| had_enough_time(since, started))
+                    !is_client_deadline
+                        && client
+                            .complete_since(sent)
+                            .is_some_and(|since| had_enough_time(since, started))
                 };
                 // The service had the time of all attempts, the endpoint only that of this one.
                 self.note_failed(tally, !is_to_blame(first_started));
@@ -260,11 +331,21 @@ impl Attempts<'_> {
     }
 
     fn note_failed(&mut self, tally: &mut ExchangeRecord, is_excused: bool) {
-        self.note_outcome(tally, if is_excused { Outcome::Excused } else { Outcome::Failure });
+        self.note_outcome(
+            tally,
+            if is_excused {
+                Outcome::Excused
+            } else {
+                Outcome::Failure
+            },
+        );
     }
 
     fn note_error(&self, endpoint: &Rc<Endpoint>, reason: &dyn ToString) {
-        self.connection.worker().upstreams.note_error(&self.backend.service, endpoint, reason);
+        self.connection
+            .worker()
+            .upstreams
+            .note_error(&self.backend.service, endpoint, reason);
     }
 
     /// Whether there is no response because of the client.
@@ -280,12 +361,22 @@ impl Attempts<'_> {
             103 => "103",
             _ => "other",
         };
-        self.connection.worker().metrics.upstream_informational.with_label_values(&[status]).inc();
+        self.connection
+            .worker()
+            .metrics
+            .upstream_informational
+            .with_label_values(&[status])
+            .inc();
         self.connection.note_informed();
         if !self.options.is_http10 {
             let (version, headers) = (interim.version(), interim.headers_mut());
             let present = HeaderSet::of(headers);
-            headers::prepare_answer(headers, present, version, [&self.rule.filters, self.backend.filters]);
+            headers::prepare_answer(
+                headers,
+                present,
+                version,
+                [&self.rule.filters, self.backend.filters],
+            );
             // It has none, whatever it says (RFC 9110 8.6).
             headers.remove(CONTENT_LENGTH);
             self.connection.send_interim(interim);
@@ -300,16 +391,28 @@ impl Attempts<'_> {
     ) -> Result<Step, ProxyError> {
         let name = &self.backend.service.id.name;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let upgrade = self.options.upgrade.as_ref().ok_or_else(|| ProxyError::unexpected_upgrade(name))?;
+            let upgrade = self
+                .options
+                .upgrade
+                .as_ref()
+                .ok_or_else(|| ProxyError::unexpected_upgrade(name))?;
             if !upgrade.is_taken_up(&response) {
                 return Err(ProxyError::wrong_upgrade(name));
             }
         }
-        if self.options.upgrade.as_ref().is_some_and(|upgrade| upgrade.is_mistaken_for(response.status())) {
+        if self
+            .options
+            .upgrade
+            .as_ref()
+            .is_some_and(|upgrade| upgrade.is_mistaken_for(response.status()))
+        {
             return Err(ProxyError::not_upgraded(name, response.status()));
         }
         let random = || self.connection.worker().random();
-        match self.retries.after_answer(response.status(), remains, Instant::now, random) {
+        match self
+            .retries
+            .after_answer(response.status(), remains, Instant::now, random)
+        {
             Decision::Stands => Ok(Step::Answered((response, deadline))),
             // What is left of the response is not waited for: without it the connection is closed.
             Decision::Again(next) => {
@@ -322,17 +425,24 @@ impl Attempts<'_> {
 
     /// Whether another endpoint may be tried after one that could not be connected to, without a policy that says so.
     fn may_go_elsewhere(&self) -> bool {
-        self.connect_timeouts < CONNECT_TIMEOUTS_MAX && self.total.is_none_or(|total| Instant::now() < total)
+        self.connect_timeouts < CONNECT_TIMEOUTS_MAX
+            && self.total.is_none_or(|total| Instant::now() < total)
     }
 
     /// Notes why a try failed. Error: it is the client's own fault.
-    fn note_failure(&mut self, failure: &SendFailure, progress: Option<&BodyProgress>) -> Result<(), ProxyError> {
+    fn note_failure(
+        &mut self,
+        failure: &SendFailure,
+        progress: Option<&BodyProgress>,
+    ) -> Result<(), ProxyError> {
         if let Some(fault) = body_fault(progress) {
             return Err(fault);
         }
         tracing::debug!(service = %self.backend.service.id.name, error = failure as &dyn std::error::Error, "try failed");
-        self.connect_timeouts +=
-            u32::from(matches!(failure, SendFailure::ConnectTimeout { .. } | SendFailure::ResolveTimeout { .. }));
+        self.connect_timeouts += u32::from(matches!(
+            failure,
+            SendFailure::ConnectTimeout { .. } | SendFailure::ResolveTimeout { .. }
+        ));
         self.is_unreachable &= failure.is_of_connection();
         Ok(())
     }
@@ -345,16 +455,27 @@ impl Attempts<'_> {
     ) -> Result<Step, ProxyError> {
         self.note_failure(failure, progress)?;
         let random = || self.connection.worker().random();
-        let decision = self.retries.after_failure(failure.delivery(), remains, Instant::now(), random);
+        let decision =
+            self.retries
+                .after_failure(failure.delivery(), remains, Instant::now(), random);
         self.decided(decision, failure).map(Step::Again)
     }
 
     /// What follows if no endpoint that may be tried could be connected to.
-    fn without_connection(&mut self, request: Box<Request<RequestBody>>, failure: &SendFailure) -> Result<Next, ProxyError> {
+    fn without_connection(
+        &mut self,
+        request: Box<Request<RequestBody>>,
+        failure: &SendFailure,
+    ) -> Result<Next, ProxyError> {
         let random = || self.connection.worker().random();
-        let decision = self.retries.after_no_connection(failure.delivery(), request, Instant::now(), random);
+        let decision =
+            self.retries
+                .after_no_connection(failure.delivery(), request, Instant::now(), random);
         // It says nothing against connections that are kept.
-        self.decided(decision, failure).map(|next| Next { may_reuse: true, ..next })
+        self.decided(decision, failure).map(|next| Next {
+            may_reuse: true,
+            ..next
+        })
     }
 
     fn decided(&self, decision: Decision, failure: &SendFailure) -> Result<Next, ProxyError> {
@@ -362,21 +483,34 @@ impl Attempts<'_> {
         match decision {
             Decision::Again(next) => Ok(next),
             Decision::OutOfTime => Err(ProxyError::no_answer_in_time(name)),
-            Decision::Stands if self.rule.retry.is_some() && self.is_unreachable => Err(ProxyError::unreachable(name, failure)),
+            Decision::Stands if self.rule.retry.is_some() && self.is_unreachable => {
+                Err(ProxyError::unreachable(name, failure))
+            }
             Decision::Stands => Err(ProxyError::upstream(name, failure)),
         }
     }
 
     /// No answer in time. It is another endpoint's turn only where a stanza says so, and where this one is to blame.
-    fn late(&mut self, progress: Option<&BodyProgress>, remains: FailedRequest, is_unsent: bool) -> Result<Step, ProxyError> {
+    fn late(
+        &mut self,
+        progress: Option<&BodyProgress>,
+        remains: FailedRequest,
+        is_unsent: bool,
+    ) -> Result<Step, ProxyError> {
         self.is_unreachable = false;
         let fault = late_fault(progress, self.total, &self.backend.service.id.name);
         if self.rule.retry.is_none() || self.is_of_client(progress) {
             return Err(fault);
         }
         let random = || self.connection.worker().random();
-        match self.retries.after_failure(Delivery::Unknown, remains, Instant::now(), random) {
-            Decision::Again(next) => Ok(Step::Again(Next { may_reuse: next.may_reuse || is_unsent, ..next })),
+        match self
+            .retries
+            .after_failure(Delivery::Unknown, remains, Instant::now(), random)
+        {
+            Decision::Again(next) => Ok(Step::Again(Next {
+                may_reuse: next.may_reuse || is_unsent,
+                ..next
+            })),
             Decision::Stands | Decision::OutOfTime => Err(fault),
         }
     }
@@ -387,7 +521,11 @@ fn body_fault(progress: Option<&BodyProgress>) -> Option<ProxyError> {
     match progress?.state() {
         BodyState::TooLarge => Some(ProxyError::body_too_large()),
         BodyState::Broken => Some(ProxyError::body_broken()),
-        BodyState::Unstarted | BodyState::Started | BodyState::Awaited | BodyState::Complete | BodyState::Lagged => None,
+        BodyState::Unstarted
+        | BodyState::Started
+        | BodyState::Awaited
+        | BodyState::Complete
+        | BodyState::Lagged => None,
     }
 }
 
@@ -423,8 +561,14 @@ async fn within<F: Future>(
         if let Poll::Ready(output) = future.as_mut().poll(cx) {
             return Poll::Ready(Some(output));
         }
-        let is_late = timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready());
-        if is_late || connection.is_stalled() { Poll::Ready(None) } else { Poll::Pending }
+        let is_late = timer
+            .as_mut()
+            .is_some_and(|timer| timer.as_mut().poll(cx).is_ready());
+        if is_late || connection.is_stalled() {
+            Poll::Ready(None)
+        } else {
+            Poll::Pending
+        }
     })
     .await
 }

@@ -40,11 +40,26 @@ impl CallerHeaders {
     ) -> CallerHeaders {
         let mut reserved = Vec::new();
         for attached in chain {
-            let names = attached.policy.iter().flat_map(|policy| policy.identity_headers());
-            reserved.extend(names.filter(|name| attached.spec().is_some() || !is_credential(name)).cloned());
+            let names = attached
+                .policy
+                .iter()
+                .flat_map(|policy| policy.identity_headers());
+            reserved.extend(
+                names
+                    .filter(|name| attached.spec().is_some() || !is_credential(name))
+                    .cloned(),
+            );
         }
-        for policy in service.into_iter().flat_map(|service| matched.snapshot.identity_policies(service)) {
-            reserved.extend(policy.identity_headers().filter(|name| !is_credential(name)).cloned());
+        for policy in service
+            .into_iter()
+            .flat_map(|service| matched.snapshot.identity_policies(service))
+        {
+            reserved.extend(
+                policy
+                    .identity_headers()
+                    .filter(|name| !is_credential(name))
+                    .cloned(),
+            );
         }
         let mut identity = CallerHeaders {
             reserves_consumer: matched.snapshot.has_authentication(),
@@ -53,7 +68,9 @@ impl CallerHeaders {
             callers: Vec::new(),
             claims: Vec::new(),
         };
-        identity.removed = remove_where(headers, |name| identity.are_about(name) && !is_credential(name));
+        identity.removed = remove_where(headers, |name| {
+            identity.are_about(name) && !is_credential(name)
+        });
         identity
     }
 
@@ -63,7 +80,12 @@ impl CallerHeaders {
     }
 
     /// Stores the result of the policies, and removes the credentials that they replace.
-    pub(super) fn accept(&mut self, callers: Vec<Caller>, claims: Vec<(HeaderName, HeaderValue)>, headers: &mut HeaderMap) {
+    pub(super) fn accept(
+        &mut self,
+        callers: Vec<Caller>,
+        claims: Vec<(HeaderName, HeaderValue)>,
+        headers: &mut HeaderMap,
+    ) {
         for name in self.reserved.iter().filter(|name| is_credential(name)) {
             headers.remove(name);
         }
@@ -73,7 +95,8 @@ impl CallerHeaders {
 
     /// Returns true if only the gateway may set a header of this name.
     pub(super) fn are_about(&self, name: &HeaderName) -> bool {
-        (self.reserves_consumer && is_consumer_claim(name.as_str())) || self.reserved.iter().any(|own| is_spelled_like(name, own))
+        (self.reserves_consumer && is_consumer_claim(name.as_str()))
+            || self.reserved.iter().any(|own| is_spelled_like(name, own))
     }
 
     /// Writes the headers. Call it after removing those that the client's `Connection` lists.
@@ -84,10 +107,18 @@ impl CallerHeaders {
         for (name, value) in &self.claims {
             headers.append(name, value.clone());
         }
-        let Some(caller) = self.callers.iter().find(|caller| caller.consumer.is_some() || !caller.groups.is_empty()) else {
+        let Some(caller) = self
+            .callers
+            .iter()
+            .find(|caller| caller.consumer.is_some() || !caller.groups.is_empty())
+        else {
             return;
         };
-        if let Some(name) = caller.consumer.as_ref().and_then(|consumer| HeaderValue::from_str(consumer.name.as_str()).ok()) {
+        if let Some(name) = caller
+            .consumer
+            .as_ref()
+            .and_then(|consumer| HeaderValue::from_str(consumer.name.as_str()).ok())
+        {
             headers.insert(X_CONSUMER, name);
         }
         if let Ok(groups) = HeaderValue::try_from(caller.groups.join(","))

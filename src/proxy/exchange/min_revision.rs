@@ -29,26 +29,44 @@ pub(crate) struct RevisionWaiters {
 
 impl RevisionWaiters {
     pub(crate) fn new(live: &Arc<Live>) -> RevisionWaiters {
-        RevisionWaiters { published: live.published(), parked: Cell::new(0) }
+        RevisionWaiters {
+            published: live.published(),
+            parked: Cell::new(0),
+        }
     }
 
     /// Returns at once for most requests; else when the revision that `headers` name is live.
     pub(crate) async fn wait(&self, headers: &HeaderMap) -> Result<(), ProxyError> {
-        let Some(value) = headers.get(MIN_REVISION) else { return Ok(()) };
-        let least = value.to_str().ok().and_then(|text| text.parse().ok()).map(Revision);
-        let least = least.ok_or(ProxyError::bad_request("Raftgate-Min-Revision is not a number"))?;
+        let Some(value) = headers.get(MIN_REVISION) else {
+            return Ok(());
+        };
+        let least = value
+            .to_str()
+            .ok()
+            .and_then(|text| text.parse().ok())
+            .map(Revision);
+        let least = least.ok_or(ProxyError::bad_request(
+            "Raftgate-Min-Revision is not a number",
+        ))?;
         let wait = match headers.get(TIMEOUT) {
             None => WAIT_DEFAULT,
             Some(value) => value
                 .to_str()
                 .ok()
                 .and_then(|text| crate::model::spec::parse_duration(text).ok())
-                .ok_or(ProxyError::bad_request("Raftgate-Timeout is not a duration (\"5s\", \"250ms\")"))?,
+                .ok_or(ProxyError::bad_request(
+                    "Raftgate-Timeout is not a duration (\"5s\", \"250ms\")",
+                ))?,
         };
         if self.published.borrow().revision >= least {
             return Ok(());
         }
-        match self.wait_until(wait.min(WAIT_MAX), || self.published.borrow().revision >= least).await {
+        match self
+            .wait_until(wait.min(WAIT_MAX), || {
+                self.published.borrow().revision >= least
+            })
+            .await
+        {
             true => Ok(()),
             false => Err(ProxyError::revision_not_live(least)),
         }

@@ -52,7 +52,8 @@ impl UnderWay {
             return None;
         }
         if self.by_service.len() > MIRRORS_MAX {
-            self.by_service.retain(|_, places| Rc::strong_count(places) > 1);
+            self.by_service
+                .retain(|_, places| Rc::strong_count(places) > 1);
         }
         let places = self.by_service.entry(service.clone()).or_default();
         (Rc::strong_count(places) <= MIRRORS_OF_SERVICE_MAX).then(|| Rc::clone(places))
@@ -61,12 +62,17 @@ impl UnderWay {
 
 /// Whether a mirror stands before a filter that changes what is sent, and so sees less of it than the rule's backends do.
 pub(crate) fn is_before_others(filters: &[Filter]) -> bool {
-    let first = filters.iter().position(|filter| matches!(filter, Filter::RequestMirror(_)));
+    let first = filters
+        .iter()
+        .position(|filter| matches!(filter, Filter::RequestMirror(_)));
     first.is_some_and(|first| filters[first..].iter().any(changes_request))
 }
 
 fn changes_request(filter: &Filter) -> bool {
-    matches!(filter, Filter::RequestHeaderModifier(_) | Filter::UrlRewrite(_))
+    matches!(
+        filter,
+        Filter::RequestHeaderModifier(_) | Filter::UrlRewrite(_)
+    )
 }
 
 /// Begins a copy for each of the rule's mirrors that draws this request. Filters run in list order: `head` and `body` are as all of them
@@ -80,13 +86,29 @@ pub(crate) fn send_copies(
 ) {
     let filters = &matched.rule.rule.filters;
     for (place, filter) in filters.iter().enumerate() {
-        let Filter::RequestMirror(mirror) = filter else { continue };
+        let Filter::RequestMirror(mirror) = filter else {
+            continue;
+        };
         if !mirror.share.holds(worker.random()) {
             continue;
         }
-        let earlier = if filters[place..].iter().any(changes_request) { before(place) } else { None };
-        if let Err(result) = begin(worker, matched, mirror, earlier.as_ref().unwrap_or(head), body) {
-            worker.metrics.mirrors.with_label_values(&[mirror.service.as_str(), result]).inc();
+        let earlier = if filters[place..].iter().any(changes_request) {
+            before(place)
+        } else {
+            None
+        };
+        if let Err(result) = begin(
+            worker,
+            matched,
+            mirror,
+            earlier.as_ref().unwrap_or(head),
+            body,
+        ) {
+            worker
+                .metrics
+                .mirrors
+                .with_label_values(&[mirror.service.as_str(), result])
+                .inc();
         }
     }
 }
@@ -101,22 +123,36 @@ fn begin(
 ) -> Result<(), &'static str> {
     let mut under_way = worker.mirrors.0.borrow_mut();
     let place = under_way.place(&mirror.service).ok_or("busy")?;
-    let service = matched.snapshot.service(&mirror.service).ok_or("no_service")?;
+    let service = matched
+        .snapshot
+        .service(&mirror.service)
+        .ok_or("no_service")?;
     let is_call = matched.rule.kind() == Kind::GrpcRoute;
     if is_call && !service.spec.protocol.carries_grpc() {
         return Err("no_grpc");
     }
-    let certificate = matched.snapshot.client_certificate(service).map_err(|_| "no_certificate")?;
-    let endpoint = worker.upstreams.endpoint(service, certificate, &[]).map_err(|_| "no_endpoint")?;
+    let certificate = matched
+        .snapshot
+        .client_certificate(service)
+        .map_err(|_| "no_certificate")?;
+    let endpoint = worker
+        .upstreams
+        .endpoint(service, certificate, &[])
+        .map_err(|_| "no_endpoint")?;
     let (body, watch) = body.tap().ok_or("failed")?;
     let mut request = Request::new(body);
     *request.method_mut() = head.method.clone();
     *request.uri_mut() = head.uri.clone();
     *request.headers_mut() = head.headers.clone();
     if is_call {
-        request.headers_mut().insert(TE, HeaderValue::from_static("trailers"));
+        request
+            .headers_mut()
+            .insert(TE, HeaderValue::from_static("trailers"));
     }
-    let copy = MirroredRequest { service: Arc::clone(service), endpoint };
+    let copy = MirroredRequest {
+        service: Arc::clone(service),
+        endpoint,
+    };
     let limit = limit(matched.rule.rule.timeouts());
     let results = worker.metrics.mirrors.clone();
     under_way.tasks.spawn_local(async move {
@@ -134,7 +170,10 @@ fn begin(
 }
 
 fn limit(timeouts: Timeouts) -> Duration {
-    [timeouts.request, timeouts.backend_request].into_iter().flatten().fold(TIME_MAX, Duration::min)
+    [timeouts.request, timeouts.backend_request]
+        .into_iter()
+        .flatten()
+        .fold(TIME_MAX, Duration::min)
 }
 
 /// Where a copy goes.
@@ -146,8 +185,13 @@ struct MirroredRequest {
 impl MirroredRequest {
     /// Sends it and drops the answer; gives the result's label.
     async fn send(self, request: Box<Request<RequestBody>>) -> &'static str {
-        let opened = self.endpoint.connection(self.service.spec.connect_timeout, Reuse::Any).await;
-        let Ok(upstream) = opened else { return "failed" };
+        let opened = self
+            .endpoint
+            .connection(self.service.spec.connect_timeout, Reuse::Any)
+            .await;
+        let Ok(upstream) = opened else {
+            return "failed";
+        };
         match upstream.send(&self.endpoint, request, |_| {}).await {
             Ok(response) => {
                 let_go(response).await;

@@ -70,10 +70,21 @@ pub(super) async fn serve(
     let present = HeaderSet::of(request.headers());
     let mut record = ExchangeRecord::begin(&connection, &request, present);
     let is_grpc = is_grpc(request.method(), request.headers());
-    let (is_chunked, is_http10) = (present.has(HeaderSet::TRANSFER_ENCODING), request.version() == Version::HTTP_10);
+    let (is_chunked, is_http10) = (
+        present.has(HeaderSet::TRANSFER_ENCODING),
+        request.version() == Version::HTTP_10,
+    );
     let mut options = &connection.listener().options;
     let mut response_headers = ResponseHeaders::default();
-    let ran = run(&connection, request, present, &mut record, &mut options, &mut response_headers).await;
+    let ran = run(
+        &connection,
+        request,
+        present,
+        &mut record,
+        &mut options,
+        &mut response_headers,
+    )
+    .await;
     let (mut head, content) = match ran {
         Ok(Reply { head, content }) => (head, content),
         Err(error) => {
@@ -89,24 +100,37 @@ pub(super) async fn serve(
     connection.interim_responses_sent().await;
     let coding = match &content {
         // What ends with its head may have no length, and is empty.
-        Content::Backend { body, .. } if body.is_end_stream() => response_headers.compression(&mut head, Some(0)),
-        Content::Backend { body, .. } => response_headers.compression(&mut head, body.size_hint().exact()),
+        Content::Backend { body, .. } if body.is_end_stream() => {
+            response_headers.compression(&mut head, Some(0))
+        }
+        Content::Backend { body, .. } => {
+            response_headers.compression(&mut head, body.size_hint().exact())
+        }
         Content::Whole(_) | Content::Tunnel(_) => None,
     };
     response_headers.write(head.headers_mut());
     if options.debug_headers {
-        head.headers_mut().insert(headers::RAFTGATE_REVISION, HeaderValue::from(record.revision().0));
+        head.headers_mut().insert(
+            headers::RAFTGATE_REVISION,
+            HeaderValue::from(record.revision().0),
+        );
     }
     if matches!(content, Content::Whole(_)) {
         // A backend says itself what it answered to; nobody else says it of the gateway's own answers.
-        head.headers_mut().insert(headers::X_REQUEST_ID, record.request_id());
+        head.headers_mut()
+            .insert(headers::X_REQUEST_ID, record.request_id());
     }
     match connection.protocol() {
         // It has no headers for the connection (RFC 9113 8.2.2): GOAWAY announces a drain.
         Protocol::Http2 => drop(head.headers_mut().remove(CONNECTION)),
         Protocol::Http1 if content.is_last(&connection, head.status(), is_chunked, is_http10) => {
-            let told = if head.headers().contains_key(UPGRADE) { "close, upgrade" } else { "close" };
-            head.headers_mut().insert(CONNECTION, HeaderValue::from_static(told));
+            let told = if head.headers().contains_key(UPGRADE) {
+                "close, upgrade"
+            } else {
+                "close"
+            };
+            head.headers_mut()
+                .insert(CONNECTION, HeaderValue::from_static(told));
             if is_http10 {
                 // Else hyper says, to a client that asked, that it is kept.
                 *head.version_mut() = Version::HTTP_10;
@@ -117,12 +141,18 @@ pub(super) async fn serve(
     record.note_status(head.status());
     let body = match content {
         Content::Whole(bytes) => ResponseBody::whole(bytes, record),
-        Content::Backend { body, deadline } => {
-            ResponseBody::backend(body, trailers_after(connection.protocol(), &head), deadline.map(Into::into), record)
-                .compressed(coding)
-        }
+        Content::Backend { body, deadline } => ResponseBody::backend(
+            body,
+            trailers_after(connection.protocol(), &head),
+            deadline.map(Into::into),
+            record,
+        )
+        .compressed(coding),
         Content::Tunnel(upstream) => {
-            connection.set_tunnel(Tunnel { upstream, tally: record });
+            connection.set_tunnel(Tunnel {
+                upstream,
+                tally: record,
+            });
             ResponseBody::none()
         }
     };
@@ -166,16 +196,27 @@ async fn run<'c>(
     if matched.has_policies() {
         note_response_headers(&matched, &admitted, &head, response_headers);
     }
-    if let Some(reply) = respond_directly(connection, &head, &admitted, &matched, response_headers)? {
+    if let Some(reply) = respond_directly(connection, &head, &admitted, &matched, response_headers)?
+    {
         return Ok(reply);
     }
 
     let backend = choose_backend(connection, &matched, record);
     let service = backend.as_ref().ok().map(|backend| &*backend.service);
     let is_claimed = present.has(HeaderSet::CONSUMER) && matched.snapshot.has_authentication();
-    let is_protected = |service: &Service| !service.spec.policies.is_empty() || matched.snapshot.identifies_callers_to(service);
+    let is_protected = |service: &Service| {
+        !service.spec.policies.is_empty() || matched.snapshot.identifies_callers_to(service)
+    };
     let caller = if is_claimed || matched.has_policies() || service.is_some_and(is_protected) {
-        let enforced = enforce(connection, &mut head, &admitted, &matched, service, response_headers, record);
+        let enforced = enforce(
+            connection,
+            &mut head,
+            &admitted,
+            &matched,
+            service,
+            response_headers,
+            record,
+        );
         match Box::pin(enforced).await? {
             Enforced::Passes(caller) => Some(caller),
             Enforced::Responds(reply) => return Ok(reply),
@@ -186,21 +227,55 @@ async fn run<'c>(
     let mut backend = backend?;
     if let Some(redirect) = filter::redirect(backend.filters) {
         // In the place of this backend: nothing is sent, to mirrors either.
-        return redirected(connection, &head, &admitted, &matched, redirect, backend.filters);
+        return redirected(
+            connection,
+            &head,
+            &admitted,
+            &matched,
+            redirect,
+            backend.filters,
+        );
     }
     if backend.service.awaits_registry {
         let timeout = matched.rule.rule.timeouts().request;
-        backend.service = Box::pin(await_first_report(connection.worker(), &backend.service, timeout)).await;
+        backend.service = Box::pin(await_first_report(
+            connection.worker(),
+            &backend.service,
+            timeout,
+        ))
+        .await;
     }
-    let prepared = prepare(connection, (head, body), present, upgrade, &admitted, &matched, &backend, caller, record)?;
+    let prepared = prepare(
+        connection,
+        (head, body),
+        present,
+        upgrade,
+        &admitted,
+        &matched,
+        &backend,
+        caller,
+        record,
+    )?;
     let (options, takes_trailers) = (prepared.options, prepared.takes_trailers);
 
     let (rule, request) = (&matched.rule.rule, prepared.request);
     let (response, deadline) = match &backend.service.spec.overload {
         None => forward(connection, rule, &backend, request, &options, None, record).await?,
-        Some(policy) => Box::pin(forward_limited(connection, policy, rule, &backend, request, &options, record)).await?,
+        Some(policy) => {
+            Box::pin(forward_limited(
+                connection, policy, rule, &backend, request, &options, record,
+            ))
+            .await?
+        }
     };
 
     let filters = [&*matched.rule.rule.filters, backend.filters];
-    respond(connection, filters, response, deadline, takes_trailers, options.upgrade.as_ref())
+    respond(
+        connection,
+        filters,
+        response,
+        deadline,
+        takes_trailers,
+        options.upgrade.as_ref(),
+    )
 }

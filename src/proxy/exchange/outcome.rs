@@ -43,11 +43,13 @@ pub(super) struct ClientInfluence<'a> {
 
 impl ClientInfluence<'_> {
     fn upload(&self) -> BodyState {
-        self.progress.map_or(BodyState::Complete, BodyProgress::state)
+        self.progress
+            .map_or(BodyState::Complete, BodyProgress::state)
     }
 
     fn is_past_deadline(&self) -> bool {
-        self.deadline.is_some_and(|deadline| Instant::now() + TIMER_SLACK >= deadline)
+        self.deadline
+            .is_some_and(|deadline| Instant::now() + TIMER_SLACK >= deadline)
     }
 
     /// Returns true if an error response may be the backend's reaction to the client.
@@ -65,7 +67,9 @@ impl ClientInfluence<'_> {
     pub(super) fn explains_failure(&self, failure: &SendFailure) -> bool {
         let is_of_upload = match self.upload() {
             BodyState::Broken | BodyState::TooLarge => true,
-            BodyState::Started | BodyState::Awaited => matches!(failure, SendFailure::Terminated { .. }),
+            BodyState::Started | BodyState::Awaited => {
+                matches!(failure, SendFailure::Terminated { .. })
+            }
             BodyState::Unstarted | BodyState::Complete | BodyState::Lagged => false,
         };
         is_of_upload || failure.is_of_request() || self.is_past_deadline()
@@ -73,7 +77,9 @@ impl ClientInfluence<'_> {
 
     /// Returns the time since which the backend has had the whole request, if it has.
     pub(super) fn complete_since(&self, sent: Instant) -> Option<Instant> {
-        self.progress.map_or(Some(sent), |progress| Some(progress.completed_at()?.max(sent)))
+        self.progress.map_or(Some(sent), |progress| {
+            Some(progress.completed_at()?.max(sent))
+        })
     }
 }
 
@@ -85,7 +91,10 @@ pub(super) fn had_enough_time(since: Instant, started: Instant) -> bool {
 
 /// Returns true for server errors that any client can provoke with a method or a version.
 pub(super) fn is_provoked(status: StatusCode) -> bool {
-    matches!(status, StatusCode::NOT_IMPLEMENTED | StatusCode::HTTP_VERSION_NOT_SUPPORTED)
+    matches!(
+        status,
+        StatusCode::NOT_IMPLEMENTED | StatusCode::HTTP_VERSION_NOT_SUPPORTED
+    )
 }
 
 /// Judges the headers of a response, and updates the endpoint's health.
@@ -97,7 +106,9 @@ pub(super) fn judge_response(
     client: ClientInfluence<'_>,
 ) -> Outcome {
     let status = response.status();
-    if service.spec.protocol.carries_grpc() && matches!(Trailers::of(response.headers()), Trailers::OfGrpc) {
+    if service.spec.protocol.carries_grpc()
+        && matches!(Trailers::of(response.headers()), Trailers::OfGrpc)
+    {
         if is_unavailable(response.headers()) {
             if client.is_past_deadline() {
                 return Outcome::Excused;
@@ -121,7 +132,12 @@ pub(super) fn judge_response(
 }
 
 /// Updates the endpoint's health with the HTTP status of a response.
-pub(super) fn note_status(upstreams: &Upstreams, service: &Service, endpoint: &Rc<Endpoint>, status: StatusCode) {
+pub(super) fn note_status(
+    upstreams: &Upstreams,
+    service: &Service,
+    endpoint: &Rc<Endpoint>,
+    status: StatusCode,
+) {
     match &service.spec.health_check {
         Some(check) if check.passive.is_error(status.as_u16()) => {
             upstreams.note_error(service, endpoint, &format!("status {}", status.as_u16()));
@@ -131,7 +147,12 @@ pub(super) fn note_status(upstreams: &Upstreams, service: &Service, endpoint: &R
 }
 
 /// Updates the endpoint's health with the result of a gRPC call.
-pub(super) fn note_call(upstreams: &Upstreams, service: &Service, endpoint: &Rc<Endpoint>, is_unavailable: bool) {
+pub(super) fn note_call(
+    upstreams: &Upstreams,
+    service: &Service,
+    endpoint: &Rc<Endpoint>,
+    is_unavailable: bool,
+) {
     match is_unavailable {
         true => upstreams.note_error(service, endpoint, &"gRPC status UNAVAILABLE"),
         false => endpoint.note_answer(),
@@ -140,5 +161,7 @@ pub(super) fn note_call(upstreams: &Upstreams, service: &Service, endpoint: &Rc<
 
 /// Returns true for the gRPC status UNAVAILABLE. Clients can provoke all other codes.
 pub(super) fn is_unavailable(headers: &HeaderMap) -> bool {
-    headers.get(GRPC_STATUS).is_some_and(|status| status == "14")
+    headers
+        .get(GRPC_STATUS)
+        .is_some_and(|status| status == "14")
 }

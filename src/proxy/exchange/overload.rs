@@ -26,9 +26,22 @@ pub(super) async fn forward_limited(
     record: &mut ExchangeRecord,
 ) -> Result<Forwarded, ProxyError> {
     let (service, worker) = (&backend.service, connection.worker());
-    let admission = admit(worker, service, policy).await.map_err(|refused| ProxyError::over_limit(&service.id.name, refused))?;
-    let forwarded = forward(connection, rule, backend, request, options, admission.as_ref(), record).await;
-    let Some(mut admission) = admission else { return forwarded };
+    let admission = admit(worker, service, policy)
+        .await
+        .map_err(|refused| ProxyError::over_limit(&service.id.name, refused))?;
+    let forwarded = forward(
+        connection,
+        rule,
+        backend,
+        request,
+        options,
+        admission.as_ref(),
+        record,
+    )
+    .await;
+    let Some(mut admission) = admission else {
+        return forwarded;
+    };
     match record.outcome {
         Outcome::Success => note_outcome(&mut admission, service, false),
         Outcome::Failure => note_outcome(&mut admission, service, true),
@@ -46,14 +59,23 @@ pub(super) async fn admit(
     service: &Service,
     policy: &Arc<OverloadPolicy>,
 ) -> Result<Option<Admission>, Refused> {
-    let Some(load) = worker.upstreams.load(service) else { return Ok(None) };
-    load.admit(policy, service.spec.connect_timeout).await.map(Some).inspect_err(|refused| {
-        let limit = match refused {
-            Refused::Requests => "requests",
-            Refused::Breaker(_) => "breaker",
-        };
-        worker.metrics.limit_exceeded.with_label_values(&[service.id.name.as_str(), limit]).inc();
-    })
+    let Some(load) = worker.upstreams.load(service) else {
+        return Ok(None);
+    };
+    load.admit(policy, service.spec.connect_timeout)
+        .await
+        .map(Some)
+        .inspect_err(|refused| {
+            let limit = match refused {
+                Refused::Requests => "requests",
+                Refused::Breaker(_) => "breaker",
+            };
+            worker
+                .metrics
+                .limit_exceeded
+                .with_label_values(&[service.id.name.as_str(), limit])
+                .inc();
+        })
 }
 
 pub(super) fn note_outcome(admission: &mut Admission, service: &Service, is_failure: bool) {

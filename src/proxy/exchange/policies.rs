@@ -53,13 +53,20 @@ impl ResponseHeaders {
     }
 
     /// How a backend's response of `length` bytes is compressed, if it is. Its head says so afterwards.
-    pub(super) fn compression(&self, head: &mut Response<()>, length: Option<u64>) -> Option<ContentCoding> {
+    pub(super) fn compression(
+        &self,
+        head: &mut Response<()>,
+        length: Option<u64>,
+    ) -> Option<ContentCoding> {
         self.compression.as_ref()?.apply(head, length)
     }
 
     /// The response to a preflight, if the request is one that the gateway responds to.
     pub(super) fn preflight(&self) -> Option<Reply> {
-        let is_preflight = self.sharing.as_ref().is_some_and(|sharing| sharing.is_preflight());
+        let is_preflight = self
+            .sharing
+            .as_ref()
+            .is_some_and(|sharing| sharing.is_preflight());
         is_preflight.then(|| Reply::without_body(StatusCode::NO_CONTENT))
     }
 
@@ -79,7 +86,11 @@ impl ResponseHeaders {
         self.compression = settings.map(|settings| Box::new(CompressionOffer::of(settings, head)));
         let advice = specs.find_map(|spec| spec.security_headers);
         // What a trusted proxy says of its client's connection counts.
-        let is_secured = || head.headers.get(X_FORWARDED_PROTO).is_some_and(|scheme| scheme == "https");
+        let is_secured = || {
+            head.headers
+                .get(X_FORWARDED_PROTO)
+                .is_some_and(|scheme| scheme == "https")
+        };
         self.security = advice.map(|advice| Box::new(SecurityAdvice::of(&advice, is_secured())));
     }
 }
@@ -121,7 +132,11 @@ pub(super) async fn enforce(
         return Ok(Enforced::Responds(reply));
     }
     let mut caller_headers = CallerHeaders::new(&chain, matched, service, &mut head.headers);
-    if chain.iter().filter_map(AttachedPolicy::spec).any(judges_method) {
+    if chain
+        .iter()
+        .filter_map(AttachedPolicy::spec)
+        .any(judges_method)
+    {
         remove_where(&mut head.headers, overrides_method);
     }
     let client = match connection.is_trusted() {
@@ -135,19 +150,36 @@ pub(super) async fn enforce(
         host: admitted.authority.host(),
         matched,
         client,
-        certificate: connection.secured().and_then(|secured| secured.client.as_ref()).map(|client| &client.certificate),
+        certificate: connection
+            .secured()
+            .and_then(|secured| secured.client.as_ref())
+            .map(|client| &client.certificate),
         consumers: matched.snapshot.consumers(),
     };
-    let services = AuthServices { connection, head, admitted, matched, removed: caller_headers.removed() };
+    let services = AuthServices {
+        connection,
+        head,
+        admitted,
+        matched,
+        removed: caller_headers.removed(),
+    };
     let decided = decide(&chain, &question, &connection.worker().checks, &services).await;
-    let Passed { callers, hidden, claim_headers, cookies, limits } = match decided {
+    let Passed {
+        callers,
+        hidden,
+        claim_headers,
+        cookies,
+        limits,
+    } = match decided {
         Ok(passed) => passed,
         Err(mut refusal) => {
             record.note_refusal(&refusal);
             response_headers.limits = std::mem::take(&mut refusal.limits);
             return match refusal.reason {
                 // Calls of gRPC get a status.
-                reason if is_grpc(&head.method, &head.headers) => Err(ProxyError::refused_by_policy(&refusal.policy, &reason)),
+                reason if is_grpc(&head.method, &head.headers) => {
+                    Err(ProxyError::refused_by_policy(&refusal.policy, &reason))
+                }
                 Reason::Denied(response) => Ok(Enforced::Responds(denied(*response))),
                 Reason::Responds(response) => Ok(Enforced::Responds(fixed(&response, matched))),
                 reason => Err(ProxyError::refused_by_policy(&refusal.policy, &reason)),
@@ -165,12 +197,20 @@ pub(super) async fn enforce(
 
 /// Returns true if the policy may allow one method and refuse another.
 fn judges_method(spec: &PolicySpec) -> bool {
-    spec.external_auth.is_some() || spec.access.iter().flatten().any(|rule| !rule.methods.is_empty())
+    spec.external_auth.is_some()
+        || spec
+            .access
+            .iter()
+            .flatten()
+            .any(|rule| !rule.methods.is_empty())
 }
 
 fn denied(response: Response<Bytes>) -> Reply {
     let (head, content) = response.into_parts();
-    Reply { head: Response::from_parts(head, ()), content: Content::Whole(content) }
+    Reply {
+        head: Response::from_parts(head, ()),
+        content: Content::Whole(content),
+    }
 }
 
 fn fixed(response: &FixedResponse, matched: &Matched) -> Reply {

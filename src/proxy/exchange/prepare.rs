@@ -35,7 +35,10 @@ pub(super) struct Prepared {
 }
 
 /// Applies the filters of the rule and of the backend, and sends the mirrored requests.
-#[expect(clippy::too_many_arguments, reason = "what the phases before have found")]
+#[expect(
+    clippy::too_many_arguments,
+    reason = "what the phases before have found"
+)]
 pub(super) fn prepare(
     connection: &Rc<ClientConnection>,
     (mut head, body): (request::Parts, ClientBody),
@@ -47,7 +50,8 @@ pub(super) fn prepare(
     caller: Option<Box<CallerHeaders>>,
     record: &ExchangeRecord,
 ) -> Result<Prepared, ProxyError> {
-    head.headers.insert(headers::X_REQUEST_ID, record.request_id());
+    head.headers
+        .insert(headers::X_REQUEST_ID, record.request_id());
     record.pass_trace_on(&mut head.headers);
     let takes_trailers = headers::takes_trailers(&head, present);
     let is_http10 = head.version == Version::HTTP_10;
@@ -58,7 +62,8 @@ pub(super) fn prepare(
         caller.write(&mut head.headers);
     }
     // Only chunks are followed by trailers, or frames of HTTP/2.
-    let may_end_in_trailers = head.version == Version::HTTP_2 || present.has(HeaderSet::TRANSFER_ENCODING);
+    let may_end_in_trailers =
+        head.version == Version::HTTP_2 || present.has(HeaderSet::TRANSFER_ENCODING);
     if present.has(HeaderSet::TRAILER) && (body.is_end_stream() || !may_end_in_trailers) {
         head.headers.remove(TRAILER);
     }
@@ -69,9 +74,15 @@ pub(super) fn prepare(
         let is_ours = |name: &HeaderName| {
             caller.as_ref().is_some_and(|caller| caller.are_about(name))
                 || (matched.snapshot.has_authentication() && is_consumer_claim(name.as_str()))
-                || [filters, backend.filters].into_iter().any(|list| filter::names_request_field(list, name))
+                || [filters, backend.filters]
+                    .into_iter()
+                    .any(|list| filter::names_request_field(list, name))
         };
-        let mut body = RequestBody::new(body, || Trailers::of_request(&head.headers, is_ours), body_bytes_max(matched, admitted));
+        let mut body = RequestBody::new(
+            body,
+            || Trailers::of_request(&head.headers, is_ours),
+            body_bytes_max(matched, admitted),
+        );
         connection.follow(body.progress(), || is_grpc(&head.method, &head.headers));
         // An offer that nobody has to take up keeps no request from its copies, which are sent without.
         if !upgrade.as_ref().is_some_and(Upgrade::is_needed) {
@@ -82,18 +93,30 @@ pub(super) fn prepare(
     };
     apply_backend_filters(backend, &mut head, &admitted.path, matched, &target)?;
     // The client's, or a filter's.
-    let may_have_timeout =
-        present.has(HeaderSet::GRPC_TIMEOUT) || !matched.rule.rule.filters.is_empty() || !backend.filters.is_empty();
+    let may_have_timeout = present.has(HeaderSet::GRPC_TIMEOUT)
+        || !matched.rule.rule.filters.is_empty()
+        || !backend.filters.is_empty();
     // HTTP/2 has trailers in any case; of HTTP/1.1 they are asked for where the client asked.
     // A call of gRPC without is refused, whatever its client takes (gRPC over HTTP/2, "Requests").
     let asks_for_trailers = match backend.speaks_http2() {
         true => takes_trailers || is_grpc(&head.method, &head.headers),
         false => takes_trailers && present.has(HeaderSet::TE),
     };
-    let options = send_options(backend, &mut head.headers, may_have_timeout, upgrade, asks_for_trailers, is_http10);
+    let options = send_options(
+        backend,
+        &mut head.headers,
+        may_have_timeout,
+        upgrade,
+        asks_for_trailers,
+        is_http10,
+    );
 
     let request = wait_for_continue(head, body, expects_continue);
-    Ok(Prepared { request, options, takes_trailers })
+    Ok(Prepared {
+        request,
+        options,
+        takes_trailers,
+    })
 }
 
 /// The path of a request in the form that is matched and sent on.
@@ -118,7 +141,12 @@ fn remove_for_gateway(head: &mut request::Parts, present: HeaderSet) {
 }
 
 /// A head as the filters before `place` make it; `None` where that cannot be sent.
-fn filtered_up_to(place: usize, mut head: request::Parts, path: &NormalPath, matched: &Matched) -> Option<request::Parts> {
+fn filtered_up_to(
+    place: usize,
+    mut head: request::Parts,
+    path: &NormalPath,
+    matched: &Matched,
+) -> Option<request::Parts> {
     let filters = matched.rule.rule.filters.get(..place)?;
     apply_rule_filters(filters, &mut head, path, matched).ok()?;
     Some(head)
@@ -138,7 +166,10 @@ fn apply_rule_filters(
 }
 
 /// The offer of another protocol that is passed on. One that nobody has to take up (RFC 9110 7.8) is passed over where the backend speaks HTTP/2.
-fn forwarded_upgrade(backend: &Backend<'_>, upgrade: Option<Upgrade>) -> Result<Option<Upgrade>, ProxyError> {
+fn forwarded_upgrade(
+    backend: &Backend<'_>,
+    upgrade: Option<Upgrade>,
+) -> Result<Option<Upgrade>, ProxyError> {
     match upgrade {
         Some(upgrade) if backend.speaks_http2() => match upgrade.is_needed() {
             true => Err(ProxyError::no_upgrade(&backend.service.id.name)),
@@ -166,13 +197,26 @@ fn send_options(
             headers.insert(CONNECTION, HeaderValue::from_static("te"));
         }
     }
-    SendOptions { upgrade, timeout: if may_have_timeout { grpc::timeout(headers) } else { None }, is_http10 }
+    SendOptions {
+        upgrade,
+        timeout: if may_have_timeout {
+            grpc::timeout(headers)
+        } else {
+            None
+        },
+        is_http10,
+    }
 }
 
 /// Passes `100-continue` on (RFC 9110 10.1.1): the client is asked for its body once the backend asks, for that is when it is read.
-fn wait_for_continue(mut head: request::Parts, mut body: RequestBody, is_expected: bool) -> Box<Request<RequestBody>> {
+fn wait_for_continue(
+    mut head: request::Parts,
+    mut body: RequestBody,
+    is_expected: bool,
+) -> Box<Request<RequestBody>> {
     if is_expected && body.hold() {
-        head.headers.insert(EXPECT, HeaderValue::from_static("100-continue"));
+        head.headers
+            .insert(EXPECT, HeaderValue::from_static("100-continue"));
     }
     Box::new(Request::from_parts(head, body))
 }
@@ -185,7 +229,12 @@ fn apply_backend_filters(
     matched: &Matched,
     client_target: &Uri,
 ) -> Result<(), ProxyError> {
-    if let Some(new) = apply(backend.filters, &mut head.headers, path.of(client_target), matched)? {
+    if let Some(new) = apply(
+        backend.filters,
+        &mut head.headers,
+        path.of(client_target),
+        matched,
+    )? {
         head.uri = target(client_target, Some(new))?;
     }
     Ok(())
@@ -198,18 +247,31 @@ fn apply<'a>(
     path: &str,
     matched: &Matched,
 ) -> Result<Option<Cow<'a, str>>, ProxyError> {
-    filter::modify_request(filters, headers).map_err(|_| ProxyError::configuration("the rewritten host is not valid"))?;
+    filter::modify_request(filters, headers)
+        .map_err(|_| ProxyError::configuration("the rewritten host is not valid"))?;
     let modifier = filter::url_rewrite(filters).and_then(|rewrite| rewrite.path.as_ref());
-    Ok(modifier.map(|modifier| rewrite::modified_path(modifier, path, &matched.route_match().path.value, matched.captures())))
+    Ok(modifier.map(|modifier| {
+        rewrite::modified_path(
+            modifier,
+            path,
+            &matched.route_match().path.value,
+            matched.captures(),
+        )
+    }))
 }
 
 /// The origin form that is sent on. The query stays as it came.
 fn target(uri: &Uri, new_path: Option<Cow<'_, str>>) -> Result<Uri, ProxyError> {
     let invalid = |_| ProxyError::configuration("the rewritten path is not valid");
     let path_and_query = match (new_path, uri.query()) {
-        (None, _) => uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/")),
+        (None, _) => uri
+            .path_and_query()
+            .cloned()
+            .unwrap_or_else(|| PathAndQuery::from_static("/")),
         (Some(path), None) => PathAndQuery::try_from(path.into_owned()).map_err(invalid)?,
-        (Some(path), Some(query)) => PathAndQuery::try_from(format!("{path}?{query}")).map_err(invalid)?,
+        (Some(path), Some(query)) => {
+            PathAndQuery::try_from(format!("{path}?{query}")).map_err(invalid)?
+        }
     };
     Ok(Uri::from(path_and_query))
 }

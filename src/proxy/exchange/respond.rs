@@ -26,11 +26,13 @@ fn announce_grpc(head: &mut Response<()>) {
 /// Which trailers may follow an answer. Over HTTP/1.1 hyper goes by its head.
 pub(super) fn trailers_after(protocol: Protocol, head: &Response<()>) -> Trailers {
     match protocol {
-        Protocol::Http1 if head.headers().contains_key(TRAILER) => match Trailers::of(head.headers()) {
-            // Announced by the gateway itself, which may have to say how a call went.
-            Trailers::OfGrpc => Trailers::OfGrpc,
-            _ => Trailers::OfHead,
-        },
+        Protocol::Http1 if head.headers().contains_key(TRAILER) => {
+            match Trailers::of(head.headers()) {
+                // Announced by the gateway itself, which may have to say how a call went.
+                Trailers::OfGrpc => Trailers::OfGrpc,
+                _ => Trailers::OfHead,
+            }
+        }
         Protocol::Http1 => Trailers::OfHead,
         Protocol::Http2 => Trailers::of(head.headers()),
     }
@@ -58,21 +60,34 @@ impl Reply {
     pub(super) fn without_body(status: StatusCode) -> Reply {
         let mut head = Response::new(());
         *head.status_mut() = status;
-        Reply { head, content: Content::Whole(Bytes::new()) }
+        Reply {
+            head,
+            content: Content::Whole(Bytes::new()),
+        }
     }
 }
 
 pub(super) enum Content {
     Whole(Bytes),
-    Backend { body: UpstreamBody, deadline: Option<Instant> },
+    Backend {
+        body: UpstreamBody,
+        deadline: Option<Instant>,
+    },
     Tunnel(Switched),
 }
 
 impl Content {
     /// Whether the connection, of HTTP/1.1, ends with this answer of `status` to a request that `is_chunked`, or of HTTP/1.0.
-    pub(super) fn is_last(&self, connection: &ClientConnection, status: StatusCode, is_chunked: bool, is_http10: bool) -> bool {
+    pub(super) fn is_last(
+        &self,
+        connection: &ClientConnection,
+        status: StatusCode,
+        is_chunked: bool,
+        is_http10: bool,
+    ) -> bool {
         // The rest of a request is not waited for beyond its answer (RFC 9112 9.3), and of chunks that nobody reads hyper takes one.
-        let leaves_rest = connection.is_request_unfinished() || is_chunked && !connection.is_body_read();
+        let leaves_rest =
+            connection.is_request_unfinished() || is_chunked && !connection.is_body_read();
         match self {
             Content::Tunnel(_) => false,
             _ if connection.is_ending() => true,
@@ -103,30 +118,46 @@ pub(super) fn respond(
         head.headers.remove(CONTENT_LENGTH);
     }
     // Only chunks are followed by trailers, or frames of HTTP/2, and only where the client takes them.
-    let may_end_in_trailers = present.has(HeaderSet::TRANSFER_ENCODING) || head.version == Version::HTTP_2;
-    if present.has(HeaderSet::TRAILER) && (!takes_trailers || body.is_end_stream() || !may_end_in_trailers) {
+    let may_end_in_trailers =
+        present.has(HeaderSet::TRANSFER_ENCODING) || head.version == Version::HTTP_2;
+    if present.has(HeaderSet::TRAILER)
+        && (!takes_trailers || body.is_end_stream() || !may_end_in_trailers)
+    {
         head.headers.remove(TRAILER);
     }
     let demanded = headers::demanded_upgrade(head.status, &head.headers);
     headers::prepare_answer(&mut head.headers, present, head.version, filters);
     if let Some(protocol) = demanded {
         head.headers.insert(UPGRADE, protocol);
-        head.headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+        head.headers
+            .insert(CONNECTION, HeaderValue::from_static("upgrade"));
     }
     head.version = Version::HTTP_11;
-    let switched = if head.status == StatusCode::SWITCHING_PROTOCOLS { body.into_switched() } else { Err(body) };
+    let switched = if head.status == StatusCode::SWITCHING_PROTOCOLS {
+        body.into_switched()
+    } else {
+        Err(body)
+    };
     let content = match switched {
         Ok(upstream) => Content::Tunnel(upstream),
         Err(body) => Content::Backend { body, deadline },
     };
-    let mut reply = Reply { head: Response::from_parts(head, ()), content };
+    let mut reply = Reply {
+        head: Response::from_parts(head, ()),
+        content,
+    };
     if let (Some(upgrade), Content::Tunnel(_)) = (upgrade, &reply.content) {
         if connection.has_early_bytes() {
-            return Err(ProxyError::bad_request("bytes of another protocol came before it was agreed on"));
+            return Err(ProxyError::bad_request(
+                "bytes of another protocol came before it was agreed on",
+            ));
         }
         upgrade.write_response_headers(&mut reply.head);
     }
-    if takes_trailers && connection.protocol() == Protocol::Http1 && matches!(reply.content, Content::Backend { .. }) {
+    if takes_trailers
+        && connection.protocol() == Protocol::Http1
+        && matches!(reply.content, Content::Backend { .. })
+    {
         announce_grpc(&mut reply.head);
     }
     Ok(reply)

@@ -89,7 +89,9 @@ impl RequestCopy {
         Some(RequestCopy {
             method: request.method().clone(),
             uri: request.uri().clone(),
-            fields: fields.map(|(name, value)| (name.clone(), value.clone())).collect(),
+            fields: fields
+                .map(|(name, value)| (name.clone(), value.clone()))
+                .collect(),
             body,
         })
     }
@@ -143,8 +145,19 @@ pub(crate) struct Retries<'a> {
 
 impl<'a> Retries<'a> {
     /// None made yet. `policy` is the rule's stanza, `deadline` the request's.
-    pub(crate) fn new(policy: Option<&'a Retry>, deadline: Option<Instant>, is_http2: bool) -> Retries<'a> {
-        Retries { policy, made: 0, deadline, may_be_told: is_http2, admission: None, is_excused: false }
+    pub(crate) fn new(
+        policy: Option<&'a Retry>,
+        deadline: Option<Instant>,
+        is_http2: bool,
+    ) -> Retries<'a> {
+        Retries {
+            policy,
+            made: 0,
+            deadline,
+            may_be_told: is_http2,
+            admission: None,
+            is_excused: false,
+        }
     }
 
     /// The same within the budget of the service.
@@ -166,13 +179,23 @@ impl<'a> Retries<'a> {
     }
 
     /// A copy of what is about to be sent, where there may be a use for it: none, without a stanza, if a request that failed comes back.
-    pub(crate) fn copy(&self, request: &Request<RequestBody>, comes_back: bool) -> Option<RequestCopy> {
+    pub(crate) fn copy(
+        &self,
+        request: &Request<RequestBody>,
+        comes_back: bool,
+    ) -> Option<RequestCopy> {
         let may_fail_safely = self.may_be_told || request.method().is_idempotent();
         let is_useful = match self.policy {
-            Some(policy) => self.made < policy.attempts && (may_fail_safely || !policy.codes.is_empty()),
+            Some(policy) => {
+                self.made < policy.attempts && (may_fail_safely || !policy.codes.is_empty())
+            }
             None => self.made < RETRIES_LEFT_OUT && may_fail_safely && !comes_back,
         };
-        if is_useful { RequestCopy::of(request) } else { None }
+        if is_useful {
+            RequestCopy::of(request)
+        } else {
+            None
+        }
     }
 
     /// What follows a response of this status.
@@ -183,10 +206,15 @@ impl<'a> Retries<'a> {
         now: impl FnOnce() -> Instant,
         random: impl FnOnce() -> u64,
     ) -> Decision {
-        if !self.policy.is_some_and(|policy| policy.codes.contains(&status)) {
+        if !self
+            .policy
+            .is_some_and(|policy| policy.codes.contains(&status))
+        {
             return Decision::Stands;
         }
-        remains.into_request().map_or(Decision::Stands, |request| self.next(request, None, true, now(), random))
+        remains.into_request().map_or(Decision::Stands, |request| {
+            self.next(request, None, true, now(), random)
+        })
     }
 
     /// What follows if no connection was opened to any endpoint that could be tried.
@@ -222,8 +250,11 @@ impl<'a> Retries<'a> {
             true => Decision::Stands,
             false => {
                 // What no backend worked on costs none of them anything.
-                let costs = remains.is_exposed() && !matches!(fate, Delivery::NotProcessed | Delivery::Rejected);
-                remains.into_request().map_or(Decision::Stands, |request| self.next(request, Some(fate), costs, now, random))
+                let costs = remains.is_exposed()
+                    && !matches!(fate, Delivery::NotProcessed | Delivery::Rejected);
+                remains.into_request().map_or(Decision::Stands, |request| {
+                    self.next(request, Some(fate), costs, now, random)
+                })
             }
         }
     }
@@ -246,22 +277,35 @@ impl<'a> Retries<'a> {
         if self.made >= allowed || !request.body().is_whole() {
             return Decision::Stands;
         }
-        let wait = self.policy.map_or(Duration::ZERO, |policy| wait(policy.backoff, self.made, random()));
+        let wait = self.policy.map_or(Duration::ZERO, |policy| {
+            wait(policy.backoff, self.made, random())
+        });
         if self.deadline.is_some_and(|deadline| now + wait >= deadline) {
             return Decision::OutOfTime;
         }
-        if costs && !self.is_excused && self.admission.is_some_and(|admission| !admission.may_retry()) {
+        if costs
+            && !self.is_excused
+            && self
+                .admission
+                .is_some_and(|admission| !admission.may_retry())
+        {
             return Decision::Stands;
         }
         self.made += 1;
-        Decision::Again(Next { request, wait, may_reuse })
+        Decision::Again(Next {
+            request,
+            wait,
+            may_reuse,
+        })
     }
 }
 
 /// The wait before a re-try, of which `made` were made before: from `least` up to a bound that doubles each time, taken evenly by
 /// `random`, so that clients that failed together do not come back together.
 fn wait(least: Duration, made: u32, random: u64) -> Duration {
-    let factor = 2_u32.checked_pow(made.saturating_add(1)).map_or(GROWTH_MAX, |factor| factor.min(GROWTH_MAX));
+    let factor = 2_u32
+        .checked_pow(made.saturating_add(1))
+        .map_or(GROWTH_MAX, |factor| factor.min(GROWTH_MAX));
     let most = least.saturating_mul(factor).min(WAIT_MAX).max(least);
     least + (most - least).mul_f64(random as f64 / u64::MAX as f64)
 }
@@ -271,8 +315,15 @@ mod tests {
     use super::*;
 
     fn policy(codes: &[u16], attempts: u32) -> Retry {
-        let codes = codes.iter().map(|code| StatusCode::from_u16(*code).unwrap()).collect();
-        Retry { codes, attempts, backoff: Duration::from_millis(10) }
+        let codes = codes
+            .iter()
+            .map(|code| StatusCode::from_u16(*code).unwrap())
+            .collect();
+        Retry {
+            codes,
+            attempts,
+            backoff: Duration::from_millis(10),
+        }
     }
 
     fn request(method: Method) -> Box<Request<RequestBody>> {
@@ -283,7 +334,11 @@ mod tests {
 
     impl Decision {
         fn again(self) -> Option<Next> {
-            if let Decision::Again(next) = self { Some(next) } else { None }
+            if let Decision::Again(next) = self {
+                Some(next)
+            } else {
+                None
+            }
         }
     }
 
@@ -305,11 +360,25 @@ mod tests {
             (ms(50), 2, ms(50), ms(400)),
             (ms(50), 3, ms(50), ms(500)),
             (ms(50), u32::MAX, ms(50), ms(500)),
-            (Duration::from_secs(20), 5, Duration::from_secs(20), Duration::from_secs(60)),
-            (Duration::from_secs(60), 5, Duration::from_secs(60), Duration::from_secs(60)),
+            (
+                Duration::from_secs(20),
+                5,
+                Duration::from_secs(20),
+                Duration::from_secs(60),
+            ),
+            (
+                Duration::from_secs(60),
+                5,
+                Duration::from_secs(60),
+                Duration::from_secs(60),
+            ),
             (Duration::ZERO, 7, Duration::ZERO, Duration::ZERO),
         ] {
-            assert_eq!((wait(least, made, 0), wait(least, made, u64::MAX)), (shortest, longest), "{least:?} {made}");
+            assert_eq!(
+                (wait(least, made, 0), wait(least, made, u64::MAX)),
+                (shortest, longest),
+                "{least:?} {made}"
+            );
             let middle = wait(least, made, u64::MAX / 2);
             assert!((shortest..=longest).contains(&middle), "{middle:?}");
         }
@@ -333,21 +402,45 @@ mod tests {
             assert_eq!(next.is_some(), expected, "{method} {fate:?}");
             let again = |retries: &mut Retries<'_>| {
                 let remains = exposed(retries, method.clone());
-                retries.after_failure(fate, remains, now, || 0).again().is_some()
+                retries
+                    .after_failure(fate, remains, now, || 0)
+                    .again()
+                    .is_some()
             };
             let more = match fate {
                 Delivery::NotProcessed => 15,
                 Delivery::Rejected => 2,
                 Delivery::Closed | Delivery::Unknown => 0,
             };
-            assert_eq!((0..99).take_while(|_| again(&mut retries)).count(), more, "{method} {fate:?}");
+            assert_eq!(
+                (0..99).take_while(|_| again(&mut retries)).count(),
+                more,
+                "{method} {fate:?}"
+            );
         }
         let mut retries = Retries::new(None, None, false);
-        let next = retries.after_failure(Delivery::Unknown, unsent(Method::POST), now, || 0).again().unwrap();
-        assert_eq!((next.request.method(), next.wait), (&Method::POST, Duration::ZERO));
-        assert!(retries.after_failure(Delivery::Unknown, unsent(Method::POST), now, || 0).again().is_none(), "a second re-try");
+        let next = retries
+            .after_failure(Delivery::Unknown, unsent(Method::POST), now, || 0)
+            .again()
+            .unwrap();
+        assert_eq!(
+            (next.request.method(), next.wait),
+            (&Method::POST, Duration::ZERO)
+        );
+        assert!(
+            retries
+                .after_failure(Delivery::Unknown, unsent(Method::POST), now, || 0)
+                .again()
+                .is_none(),
+            "a second re-try"
+        );
         let mut retries = Retries::new(None, None, false);
-        assert!(retries.after_answer(StatusCode::BAD_GATEWAY, unsent(Method::GET), || now, || 0).again().is_none());
+        assert!(
+            retries
+                .after_answer(StatusCode::BAD_GATEWAY, unsent(Method::GET), || now, || 0)
+                .again()
+                .is_none()
+        );
     }
 
     #[test]
@@ -355,26 +448,59 @@ mod tests {
         let mut original = request(Method::GET);
         *original.uri_mut() = Uri::from_static("/a?b");
         for (name, value) in [("a", "1"), ("b", "2"), ("a", "3")] {
-            original.headers_mut().append(name, HeaderValue::from_static(value));
+            original
+                .headers_mut()
+                .append(name, HeaderValue::from_static(value));
         }
         let copy = RequestCopy::of(&original).unwrap().into_request();
-        assert_eq!((copy.method(), copy.uri(), copy.headers()), (original.method(), original.uri(), original.headers()));
+        assert_eq!(
+            (copy.method(), copy.uri(), copy.headers()),
+            (original.method(), original.uri(), original.headers())
+        );
     }
 
     #[test]
     fn codes_count_for_every_method_and_failures_for_idempotent_ones() {
         let (policy, now) = (policy(&[503], 2), Instant::now());
-        for (method, status, expected) in [(Method::GET, 503, true), (Method::POST, 503, true), (Method::GET, 502, false)] {
+        for (method, status, expected) in [
+            (Method::GET, 503, true),
+            (Method::POST, 503, true),
+            (Method::GET, 502, false),
+        ] {
             let mut retries = Retries::new(Some(&policy), None, false);
             let remains = exposed(&retries, method.clone());
-            let next = retries.after_answer(StatusCode::from_u16(status).unwrap(), remains, || now, || 0).again();
-            assert_eq!(next.map(|next| next.wait), expected.then_some(policy.backoff), "{method} {status}");
+            let next = retries
+                .after_answer(StatusCode::from_u16(status).unwrap(), remains, || now, || 0)
+                .again();
+            assert_eq!(
+                next.map(|next| next.wait),
+                expected.then_some(policy.backoff),
+                "{method} {status}"
+            );
         }
-        for (method, expected) in [(Method::GET, true), (Method::DELETE, true), (Method::POST, false), (Method::PATCH, false)] {
+        for (method, expected) in [
+            (Method::GET, true),
+            (Method::DELETE, true),
+            (Method::POST, false),
+            (Method::PATCH, false),
+        ] {
             let mut retries = Retries::new(Some(&policy), None, false);
             let remains = exposed(&retries, method.clone());
-            assert_eq!(retries.after_failure(Delivery::Unknown, remains, now, || 0).again().is_some(), expected, "{method}");
-            assert!(retries.after_failure(Delivery::Unknown, unsent(method), now, || 0).again().is_some(), "no byte went out");
+            assert_eq!(
+                retries
+                    .after_failure(Delivery::Unknown, remains, now, || 0)
+                    .again()
+                    .is_some(),
+                expected,
+                "{method}"
+            );
+            assert!(
+                retries
+                    .after_failure(Delivery::Unknown, unsent(method), now, || 0)
+                    .again()
+                    .is_some(),
+                "no byte went out"
+            );
         }
     }
 
@@ -384,12 +510,25 @@ mod tests {
         let mut retries = Retries::new(Some(&policy), None, false);
         for expected in [true, true, false] {
             let remains = exposed(&retries, Method::GET);
-            assert_eq!(retries.after_answer(StatusCode::SERVICE_UNAVAILABLE, remains, || now, || 0).again().is_some(), expected);
+            assert_eq!(
+                retries
+                    .after_answer(StatusCode::SERVICE_UNAVAILABLE, remains, || now, || 0)
+                    .again()
+                    .is_some(),
+                expected
+            );
         }
         for (left, expected) in [(9, false), (10, false), (11, true)] {
-            let mut retries = Retries::new(Some(&policy), Some(now + Duration::from_millis(left)), false);
+            let mut retries = Retries::new(
+                Some(&policy),
+                Some(now + Duration::from_millis(left)),
+                false,
+            );
             assert_eq!(
-                retries.after_failure(Delivery::Closed, unsent(Method::GET), now, || 0).again().is_some(),
+                retries
+                    .after_failure(Delivery::Closed, unsent(Method::GET), now, || 0)
+                    .again()
+                    .is_some(),
                 expected,
                 "{left} ms left"
             );

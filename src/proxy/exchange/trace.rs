@@ -28,15 +28,25 @@ impl TraceParent {
         let mut values = headers.get_all(TRACEPARENT).iter();
         let value = values.next()?.to_str().ok()?;
         let mut parts = value.split('-');
-        let [version, trace, parent, flags] = [parts.next()?, parts.next()?, parts.next()?, parts.next()?];
-        let is_hex = |part: &str, length| part.len() == length && part.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-        let is_valid = is_hex(version, 2) && version != "ff" && is_hex(trace, 32) && is_hex(parent, 16) && is_hex(flags, 2);
+        let [version, trace, parent, flags] =
+            [parts.next()?, parts.next()?, parts.next()?, parts.next()?];
+        let is_hex = |part: &str, length| {
+            part.len() == length && part.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
+        };
+        let is_valid = is_hex(version, 2)
+            && version != "ff"
+            && is_hex(trace, 32)
+            && is_hex(parent, 16)
+            && is_hex(flags, 2);
         // Later versions may append parts; the first may not.
         let ends = version != "00" || parts.next().is_none();
         if !is_valid || !ends || values.next().is_some() {
             return None;
         }
-        let (trace_id, parent) = (TraceId::from_hex(trace).ok()?, SpanId::from_hex(parent).ok()?);
+        let (trace_id, parent) = (
+            TraceId::from_hex(trace).ok()?,
+            SpanId::from_hex(parent).ok()?,
+        );
         let flags = u8::from_str_radix(flags, 16).ok()?;
         let (is_sampled, is_random) = (flags & 1 != 0, flags & 2 != 0);
         (trace_id != TraceId::INVALID && parent != SpanId::INVALID).then_some(TraceParent {
@@ -52,18 +62,43 @@ impl TraceParent {
 pub(crate) fn begin(traces: &Traces, parent: Option<TraceParent>, worker: &Worker) -> Trace {
     // Zero is no id.
     let span_id = SpanId::from(worker.random().max(1));
-    if let Some(TraceParent { trace_id, parent, is_sampled, is_random }) = parent {
-        return Trace { trace_id, span_id, parent: Some(parent), is_sampled, is_random };
+    if let Some(TraceParent {
+        trace_id,
+        parent,
+        is_sampled,
+        is_random,
+    }) = parent
+    {
+        return Trace {
+            trace_id,
+            span_id,
+            parent: Some(parent),
+            is_sampled,
+            is_random,
+        };
     }
     let trace_id = TraceId::from(worker.random_id().max(1));
-    Trace { trace_id, span_id, parent: None, is_sampled: traces.samples(trace_id), is_random: false }
+    Trace {
+        trace_id,
+        span_id,
+        parent: None,
+        is_sampled: traces.samples(trace_id),
+        is_random: false,
+    }
 }
 
 /// The caller's `tracestate`, for the span: all its lines as one list. It means nothing without a valid `traceparent`.
 pub(crate) fn state(trace: Trace, headers: &HeaderMap) -> String {
-    let lines = headers.get_all(TRACESTATE).iter().filter(|_| trace.parent.is_some()).filter_map(|line| line.to_str().ok());
+    let lines = headers
+        .get_all(TRACESTATE)
+        .iter()
+        .filter(|_| trace.parent.is_some())
+        .filter_map(|line| line.to_str().ok());
     let members = lines.flat_map(|line| line.split(',')).map(str::trim);
-    members.filter(|member| member.contains('=') && member.len() <= STATE_MEMBER_BYTES_MAX).take(STATE_MEMBERS_MAX).join(",")
+    members
+        .filter(|member| member.contains('=') && member.len() <= STATE_MEMBER_BYTES_MAX)
+        .take(STATE_MEMBERS_MAX)
+        .join(",")
 }
 
 /// Tells the backend its place in the trace. One of the caller's that gets no span here passes as it came.
@@ -75,8 +110,16 @@ pub(crate) fn pass_on(trace: Trace, headers: &mut HeaderMap) {
         // It belongs to a traceparent that was none (Trace Context 3.3).
         headers.remove(TRACESTATE);
     }
-    let value = format!("00-{}-{}-{:02x}", trace.trace_id, trace.span_id, trace.flags());
-    headers.insert(TRACEPARENT, HeaderValue::try_from(value).expect("hexadecimal digits and dashes are a valid value"));
+    let value = format!(
+        "00-{}-{}-{:02x}",
+        trace.trace_id,
+        trace.span_id,
+        trace.flags()
+    );
+    headers.insert(
+        TRACEPARENT,
+        HeaderValue::try_from(value).expect("hexadecimal digits and dashes are a valid value"),
+    );
 }
 
 #[cfg(test)]
@@ -84,23 +127,51 @@ mod tests {
     use super::*;
 
     fn map(lines: &[&str]) -> HeaderMap {
-        lines.iter().map(|value| (TRACEPARENT, HeaderValue::from_str(value).unwrap())).collect()
+        lines
+            .iter()
+            .map(|value| (TRACEPARENT, HeaderValue::from_str(value).unwrap()))
+            .collect()
     }
 
     #[test]
     fn the_flags_of_level_2_go_on_and_unknown_ones_do_not() {
         for (flags, passed) in [("03", "-03"), ("01", "-01"), ("ff", "-03"), ("02", "-02")] {
-            let mut headers = map(&[&format!("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-{flags}")]);
-            let TraceParent { trace_id, parent, is_sampled, is_random } = TraceParent::of(&headers).unwrap();
-            pass_on(Trace { trace_id, span_id: 7.into(), parent: Some(parent), is_sampled, is_random }, &mut headers);
-            assert!(headers[TRACEPARENT].to_str().unwrap().ends_with(passed), "{headers:?}");
+            let mut headers = map(&[&format!(
+                "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-{flags}"
+            )]);
+            let TraceParent {
+                trace_id,
+                parent,
+                is_sampled,
+                is_random,
+            } = TraceParent::of(&headers).unwrap();
+            pass_on(
+                Trace {
+                    trace_id,
+                    span_id: 7.into(),
+                    parent: Some(parent),
+                    is_sampled,
+                    is_random,
+                },
+                &mut headers,
+            );
+            assert!(
+                headers[TRACEPARENT].to_str().unwrap().ends_with(passed),
+                "{headers:?}"
+            );
         }
     }
 
     #[test]
     fn only_a_valid_traceparent_names_a_trace() {
         let (trace, parent) = ("4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7");
-        let known = |is_sampled| Some((TraceId::from_hex(trace).unwrap(), SpanId::from_hex(parent).unwrap(), is_sampled));
+        let known = |is_sampled| {
+            Some((
+                TraceId::from_hex(trace).unwrap(),
+                SpanId::from_hex(parent).unwrap(),
+                is_sampled,
+            ))
+        };
         let table = [
             (format!("00-{trace}-{parent}-01"), known(true)),
             (format!("00-{trace}-{parent}-00"), known(false)),
@@ -116,7 +187,8 @@ mod tests {
             ("00-ab-cd-01".to_owned(), None),
         ];
         for (value, expected) in table {
-            let found = TraceParent::of(&map(&[&value])).map(|found| (found.trace_id, found.parent, found.is_sampled));
+            let found = TraceParent::of(&map(&[&value]))
+                .map(|found| (found.trace_id, found.parent, found.is_sampled));
             assert_eq!(found, expected, "{value}");
         }
         let value = format!("00-{trace}-{parent}-01");

@@ -22,7 +22,11 @@ impl Chunks {
         let mut at = 0;
         while at < bytes.len() && !self.is_done() {
             at += match self.0.pass_data(bytes.len() - at) {
-                0 => self.0.pass(bytes[at]).map(|()| 1).map_err(|found| (at, told(found)))?,
+                0 => self
+                    .0
+                    .pass(bytes[at])
+                    .map(|()| 1)
+                    .map_err(|found| (at, told(found)))?,
                 count => count,
             };
         }

@@ -14,15 +14,25 @@ const FIELD_OVERHEAD: usize = 32;
 /// Refuses a head that HTTP/1.1 would not bring here: one whose target is too long, one of more than `bytes_max` bytes, as HTTP/2 counts them
 /// without the pseudo fields, or of too many fields, one whose values begin or end with white space,
 /// which is malformed (RFC 9113 8.2.1), and one that was found to have a flaw as it came.
-pub(in super::super) fn check_head(head: &request::Parts, bytes_max: usize) -> Result<(), FramingError> {
+pub(in super::super) fn check_head(
+    head: &request::Parts,
+    bytes_max: usize,
+) -> Result<(), FramingError> {
     if let Some(flaw) = head.extensions.get::<FramingError>() {
         return Err(*flaw);
     }
     let headers = &head.headers;
-    if head.uri.path_and_query().is_some_and(|target| target.as_str().len() > TARGET_BYTES_MAX) {
+    if head
+        .uri
+        .path_and_query()
+        .is_some_and(|target| target.as_str().len() > TARGET_BYTES_MAX)
+    {
         return Err(framing_error::TARGET_LONG);
     }
-    let size = headers.iter().map(|(name, value)| name.as_str().len() + value.len() + FIELD_OVERHEAD).sum::<usize>();
+    let size = headers
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len() + FIELD_OVERHEAD)
+        .sum::<usize>();
     if size > bytes_max {
         return Err(framing_error::HEAD_LONG);
     }
@@ -32,7 +42,8 @@ pub(in super::super) fn check_head(head: &request::Parts, bytes_max: usize) -> R
         length.read(value.as_bytes()).and_then(|()| length.end())?;
     }
     // A cookie that comes in pieces is one field (RFC 9113 8.2.3), and a browser may have a hundred.
-    let is_over = headers.len() > FIELDS_MAX && headers.len() - headers.get_all(COOKIE).iter().skip(1).count() > FIELDS_MAX;
+    let is_over = headers.len() > FIELDS_MAX
+        && headers.len() - headers.get_all(COOKIE).iter().skip(1).count() > FIELDS_MAX;
     match (is_over, is_malformed(headers)) {
         (true, _) => Err(framing_error::HEAD_FIELDS),
         (false, true) => Err(framing_error::FIELD_ENDS),

@@ -73,7 +73,10 @@ pub(super) enum Content {
 
 /// Places in the bytes that are followed, in order.
 #[derive(Debug, Default)]
-#[expect(clippy::box_collection, reason = "every connection at rest has room for it, and few clients send what it is for")]
+#[expect(
+    clippy::box_collection,
+    reason = "every connection at rest has room for it, and few clients send what it is for"
+)]
 pub(super) struct Unescaped(Option<Box<Vec<usize>>>);
 
 impl Unescaped {
@@ -188,12 +191,17 @@ impl Head {
                 ParserState::LineEnd if byte == b'\r' => self.go(ParserState::LineLf),
                 ParserState::LineEnd => return Err(misplaced(byte, framing_error::PROTOCOL)),
                 ParserState::StartLf if byte == b'\n' => self.go(ParserState::Start),
-                ParserState::LineLf | ParserState::ValueLf if byte == b'\n' => self.go(ParserState::Field),
+                ParserState::LineLf | ParserState::ValueLf if byte == b'\n' => {
+                    self.go(ParserState::Field)
+                }
                 ParserState::EndLf if byte == b'\n' => {
                     self.place = ParserState::Done;
                     return Ok(at + 1);
                 }
-                ParserState::StartLf | ParserState::LineLf | ParserState::ValueLf | ParserState::EndLf => {
+                ParserState::StartLf
+                | ParserState::LineLf
+                | ParserState::ValueLf
+                | ParserState::EndLf => {
                     return Err(framing_error::BARE_CR);
                 }
                 ParserState::Done => return Ok(at),
@@ -235,7 +243,13 @@ impl Head {
     /// and the bytes are judged one by one.
     fn whole_request_line(&mut self, bytes: &[u8]) -> usize {
         let method = octets::token(bytes);
-        let Some(rest) = bytes.get(method..).and_then(|rest| rest.strip_prefix(b" /")).filter(|_| method > 0) else { return 0 };
+        let Some(rest) = bytes
+            .get(method..)
+            .and_then(|rest| rest.strip_prefix(b" /"))
+            .filter(|_| method > 0)
+        else {
+            return 0;
+        };
         let mut target = octets::path(rest);
         if rest.get(target) == Some(&b'?') {
             target += 1 + octets::query(&rest[target + 1..]);
@@ -299,17 +313,25 @@ impl Head {
             _ => 0,
         };
         self.target_bytes += count;
-        let Some(&byte) = rest.get(count) else { return self.check_target().map(|()| count) };
+        let Some(&byte) = rest.get(count) else {
+            return self.check_target().map(|()| count);
+        };
         if byte == b' ' {
             self.check_target()?;
             return match target {
                 Target::First => Err(framing_error::TARGET_END),
-                Target::Colon(_) | Target::Slash | Target::HostFirst | Target::Address(_) => Err(framing_error::TARGET_FORM),
+                Target::Colon(_) | Target::Slash | Target::HostFirst | Target::Address(_) => {
+                    Err(framing_error::TARGET_FORM)
+                }
                 _ => Ok(count + self.go(ParserState::Version(0))),
             };
         }
         let is_unescaped = target.is_unescaped(byte);
-        self.target_bytes += if is_unescaped { path::escape(byte).len() } else { 1 };
+        self.target_bytes += if is_unescaped {
+            path::escape(byte).len()
+        } else {
+            1
+        };
         self.check_target()?;
         if is_unescaped {
             self.unescaped.push(at + count);
@@ -320,7 +342,11 @@ impl Head {
     }
 
     fn check_target(&self) -> Result<(), FramingError> {
-        if self.target_bytes > TARGET_BYTES_MAX { Err(framing_error::TARGET_LONG) } else { Ok(()) }
+        if self.target_bytes > TARGET_BYTES_MAX {
+            Err(framing_error::TARGET_LONG)
+        } else {
+            Ok(())
+        }
     }
 
     fn version(&mut self, count: u8, rest: &[u8]) -> Result<usize, FramingError> {
@@ -329,7 +355,9 @@ impl Head {
             return Ok(VERSION.len());
         }
         match (VERSION.get(usize::from(count)), rest[0]) {
-            (Some(expected), byte) if byte == *expected => Ok(self.go(ParserState::Version(count + 1))),
+            (Some(expected), byte) if byte == *expected => {
+                Ok(self.go(ParserState::Version(count + 1)))
+            }
             (None, b'1') => Ok(self.go(ParserState::LineEnd)),
             (None, b'0') => {
                 self.is_1_0 = true;
@@ -345,7 +373,9 @@ impl Head {
         match byte {
             b'\r' => return Ok(self.go(ParserState::EndLf)),
             b' ' | b'\t' => return Err(framing_error::FIELD_SPACE),
-            _ if self.fields == FIELDS_MAX && self.is_trailers => return Err(framing_error::TRAILERS_FIELDS),
+            _ if self.fields == FIELDS_MAX && self.is_trailers => {
+                return Err(framing_error::TRAILERS_FIELDS);
+            }
             _ if self.fields == FIELDS_MAX => return Err(framing_error::HEAD_FIELDS),
             _ => {}
         }
@@ -448,27 +478,37 @@ impl Target {
     /// What comes after `byte`, which is no space and not one of those that the present part is made of.
     fn after(self, byte: u8) -> Result<Target, FramingError> {
         let is_word = octets::registered_name(&[byte]) == 1;
-        let matches = |count: u8| SCHEME.get(usize::from(count)).is_some_and(|letter| byte.eq_ignore_ascii_case(letter));
+        let matches = |count: u8| {
+            SCHEME
+                .get(usize::from(count))
+                .is_some_and(|letter| byte.eq_ignore_ascii_case(letter))
+        };
         match (self, byte) {
             (Target::First, b'/') => Ok(Target::Path),
             (Target::First, b'*') => Ok(Target::Asterisk),
             (Target::First, _) if is_word => Ok(Target::Word(matches(0).then_some(1))),
-            (Target::Word(matched), _) if is_word => {
-                Ok(Target::Word(matched.filter(|count| matches(*count)).map(|count| count + 1)))
-            }
+            (Target::Word(matched), _) if is_word => Ok(Target::Word(
+                matched
+                    .filter(|count| matches(*count))
+                    .map(|count| count + 1),
+            )),
             (Target::Word(matched), b':') => Ok(Target::Colon(matched)),
             (Target::Colon(Some(4 | 5)), b'/') => Ok(Target::Slash),
             (Target::Slash, b'/') => Ok(Target::HostFirst),
             (Target::HostFirst, b'[') => Ok(Target::Address(0)),
             (Target::HostFirst, _) if is_word => Ok(Target::Host),
             (Target::Address(colons), b':') if colons < 7 => Ok(Target::Address(colons + 1)),
-            (Target::Address(colons), b'0'..=b'9' | b'a'..=b'f' | b'A'..=b'F' | b'.') => Ok(Target::Address(colons)),
+            (Target::Address(colons), b'0'..=b'9' | b'a'..=b'f' | b'A'..=b'F' | b'.') => {
+                Ok(Target::Address(colons))
+            }
             (Target::Address(_), b']') => Ok(Target::AddressEnd),
             (Target::Host | Target::AddressEnd, b':') => Ok(Target::Port(true)),
             (Target::Colon(_), b'0'..=b'9') => Ok(Target::Port(false)),
             (Target::Port(is_absolute), b'0'..=b'9') => Ok(Target::Port(is_absolute)),
             (Target::Host | Target::AddressEnd | Target::Port(true), b'/') => Ok(Target::Path),
-            (Target::Host | Target::AddressEnd | Target::Port(true) | Target::Path, b'?') => Ok(Target::Query),
+            (Target::Host | Target::AddressEnd | Target::Port(true) | Target::Path, b'?') => {
+                Ok(Target::Query)
+            }
             (_, b'\r') => Err(framing_error::TARGET_END),
             (Target::Path | Target::Query, _) => Err(misplaced(byte, framing_error::TARGET)),
             _ => Err(misplaced(byte, framing_error::TARGET_FORM)),
@@ -478,5 +518,9 @@ impl Target {
 
 /// The flaw of a byte that cannot stand where it does: a line's end is told of by its own name.
 fn misplaced(byte: u8, otherwise: FramingError) -> FramingError {
-    if byte == b'\n' { framing_error::BARE_LF } else { otherwise }
+    if byte == b'\n' {
+        framing_error::BARE_LF
+    } else {
+        otherwise
+    }
 }

@@ -24,7 +24,9 @@ mod octets;
 mod values;
 
 pub use super::message::framing_error::FramingError;
-pub(super) use super::message::framing_error::{HEAD_LATE, HEAD_LONG, PSEUDO_FIELDS, TRAILERS_FIELDS, TRAILERS_LONG};
+pub(super) use super::message::framing_error::{
+    HEAD_LATE, HEAD_LONG, PSEUDO_FIELDS, TRAILERS_FIELDS, TRAILERS_LONG,
+};
 pub(super) use fields::check_head;
 
 use chunks::Chunks;
@@ -76,7 +78,13 @@ enum Part {
 impl FramingChecker {
     /// At the beginning of a connection. `head_bytes_max` bounds each head (over it, 431) and each set of trailers (400).
     pub fn new(head_bytes_max: usize) -> FramingChecker {
-        FramingChecker { part: Part::Head, head: Head::new(), head_bytes_max, room: head_bytes_max, heads: 0 }
+        FramingChecker {
+            part: Part::Head,
+            head: Head::new(),
+            head_bytes_max,
+            room: head_bytes_max,
+            heads: 0,
+        }
     }
 
     /// Follows the next bytes. They may be split anywhere.
@@ -144,7 +152,9 @@ impl FramingChecker {
         match &mut self.part {
             Part::Head | Part::Trailers => self.fields(bytes).map_err(|flaw| (0, flaw)),
             Part::Body(left) => {
-                let count = bytes.len().min(usize::try_from(*left).unwrap_or(usize::MAX));
+                let count = bytes
+                    .len()
+                    .min(usize::try_from(*left).unwrap_or(usize::MAX));
                 *left -= count as u64;
                 if *left == 0 {
                     self.begin_message();
@@ -169,7 +179,10 @@ impl FramingChecker {
         let count = self.head.follow(&bytes[..bytes.len().min(self.room)])?;
         // The library counts what it is given.
         let length = count + ESCAPE_GROWTH * (self.head.unescaped.places().len() - unescaped);
-        self.room = self.room.checked_sub(length).ok_or(super::message::framing_error::HEAD_LONG)?;
+        self.room = self
+            .room
+            .checked_sub(length)
+            .ok_or(super::message::framing_error::HEAD_LONG)?;
         if self.head.is_done() {
             match is_head {
                 true => self.end_head()?,
@@ -216,10 +229,22 @@ impl FramingChecker {
             self.heads -= 1;
         }
         match began {
-            Some(began) => Refusal { passed: began, is_within_body: false, flaw },
+            Some(began) => Refusal {
+                passed: began,
+                is_within_body: false,
+                flaw,
+            },
             // Of a head that began earlier the library has a part; the rest is of no use to it.
-            None if is_head => Refusal { passed: 0, is_within_body: false, flaw },
-            None => Refusal { passed: sound, is_within_body: true, flaw },
+            None if is_head => Refusal {
+                passed: 0,
+                is_within_body: false,
+                flaw,
+            },
+            None => Refusal {
+                passed: sound,
+                is_within_body: true,
+                flaw,
+            },
         }
     }
 }

@@ -18,7 +18,20 @@ const fn classes() -> [u8; 256] {
         if byte.is_ascii_alphanumeric()
             || matches!(
                 byte,
-                b'!' | b'#' | b'$' | b'%' | b'&' | b'\'' | b'*' | b'+' | b'-' | b'.' | b'^' | b'_' | b'`' | b'|' | b'~'
+                b'!' | b'#'
+                    | b'$'
+                    | b'%'
+                    | b'&'
+                    | b'\''
+                    | b'*'
+                    | b'+'
+                    | b'-'
+                    | b'.'
+                    | b'^'
+                    | b'_'
+                    | b'`'
+                    | b'|'
+                    | b'~'
             )
         {
             class |= TOKEN;
@@ -48,7 +61,10 @@ fn is(byte: u8, class: u8) -> bool {
 }
 
 fn span(bytes: &[u8], class: u8) -> usize {
-    bytes.iter().position(|byte| !is(*byte, class)).unwrap_or(bytes.len())
+    bytes
+        .iter()
+        .position(|byte| !is(*byte, class))
+        .unwrap_or(bytes.len())
 }
 
 /// How many bytes of a token (RFC 9110 5.6.2) `bytes` begins with.
@@ -100,7 +116,10 @@ fn plain(bytes: &[u8]) -> usize {
         }
         at += 8;
     }
-    at + bytes[at..].iter().position(u8::is_ascii_control).unwrap_or(bytes.len() - at)
+    at + bytes[at..]
+        .iter()
+        .position(u8::is_ascii_control)
+        .unwrap_or(bytes.len() - at)
 }
 
 #[cfg(test)]
@@ -114,7 +133,11 @@ mod tests {
                 let mut bytes = [0xe9; 40];
                 bytes[place] = byte;
                 let ends = byte != b'\t' && (byte < 0x20 || byte == 0x7f);
-                assert_eq!(value(&bytes), if ends { place } else { 40 }, "{byte:#04x} at {place}");
+                assert_eq!(
+                    value(&bytes),
+                    if ends { place } else { 40 },
+                    "{byte:#04x} at {place}"
+                );
                 bytes[39] = b'\r';
                 bytes[0] = b'\t';
                 let end = if ends && place > 0 { place } else { 39 };
@@ -126,11 +149,18 @@ mod tests {
     #[test]
     fn what_a_target_may_hold_is_known_to_the_library() {
         for byte in 0..=255_u8 {
-            for (text, class) in [([b'/', byte].as_slice(), PATH), ([b'/', b'?', byte].as_slice(), QUERY)] {
+            for (text, class) in [
+                ([b'/', byte].as_slice(), PATH),
+                ([b'/', b'?', byte].as_slice(), QUERY),
+            ] {
                 let parsed = http::Uri::try_from(text);
                 assert!(!is(byte, class) || parsed.is_ok(), "{byte:#04x}");
-                let is_refused_here = byte == b'#' || (class == PATH && byte == b'?') || !byte.is_ascii();
-                assert!(is(byte, class) || is_refused_here || parsed.is_err(), "{byte:#04x} {class}");
+                let is_refused_here =
+                    byte == b'#' || (class == PATH && byte == b'?') || !byte.is_ascii();
+                assert!(
+                    is(byte, class) || is_refused_here || parsed.is_err(),
+                    "{byte:#04x} {class}"
+                );
             }
         }
     }

@@ -35,8 +35,12 @@ impl Length {
             *self = match (*self, byte) {
                 (Length::Named, b' ' | b'\t') => Length::Named,
                 (Length::Named, b'0'..=b'9') => Length::Digits(u64::from(byte - b'0')),
-                (Length::Digits(number), b'0'..=b'9') => Length::Digits(Length::append(number, byte)?),
-                (Length::Digits(number) | Length::Ended(number), b' ' | b'\t') => Length::Ended(number),
+                (Length::Digits(number), b'0'..=b'9') => {
+                    Length::Digits(Length::append(number, byte)?)
+                }
+                (Length::Digits(number) | Length::Ended(number), b' ' | b'\t') => {
+                    Length::Ended(number)
+                }
                 _ => return Err(framing_error::LENGTH),
             };
         }
@@ -44,13 +48,21 @@ impl Length {
     }
 
     fn append(number: u64, digit: u8) -> Result<u64, FramingError> {
-        let longer = number.checked_mul(10).and_then(|number| number.checked_add(u64::from(digit - b'0')));
-        longer.filter(|number| *number <= LENGTH_MAX).ok_or(framing_error::LENGTH)
+        let longer = number
+            .checked_mul(10)
+            .and_then(|number| number.checked_add(u64::from(digit - b'0')));
+        longer
+            .filter(|number| *number <= LENGTH_MAX)
+            .ok_or(framing_error::LENGTH)
     }
 
     /// The line is over.
     pub(super) fn end(&self) -> Result<(), FramingError> {
-        if *self == Length::Named { Err(framing_error::LENGTH) } else { Ok(()) }
+        if *self == Length::Named {
+            Err(framing_error::LENGTH)
+        } else {
+            Ok(())
+        }
     }
 
     /// `None` where there is no such field.
@@ -94,14 +106,20 @@ impl Codings {
 
     pub(super) fn read(&mut self, bytes: &[u8]) {
         for &byte in bytes {
-            let matches = |count: u8| CHUNKED.get(usize::from(count)).is_some_and(|expected| byte.eq_ignore_ascii_case(expected));
+            let matches = |count: u8| {
+                CHUNKED
+                    .get(usize::from(count))
+                    .is_some_and(|expected| byte.eq_ignore_ascii_case(expected))
+            };
             self.element = match self.element {
                 _ if byte == b',' => {
                     self.end();
                     continue;
                 }
                 Element::Before if is_space(byte) => Element::Before,
-                Element::Matches(count) | Element::After(count) if is_space(byte) => Element::After(count),
+                Element::Matches(count) | Element::After(count) if is_space(byte) => {
+                    Element::After(count)
+                }
                 Element::Before if matches(0) => Element::Matches(1),
                 Element::Matches(count) if matches(count) => Element::Matches(count + 1),
                 _ => Element::Differs,
@@ -132,7 +150,11 @@ impl Codings {
         if !self.ends_chunked || self.has_empty {
             return Err(framing_error::CODING);
         }
-        if self.elements > 1 { Err(framing_error::CODING_OTHER) } else { Ok(()) }
+        if self.elements > 1 {
+            Err(framing_error::CODING_OTHER)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -144,7 +166,9 @@ mod tests {
         let mut codings = Codings::default();
         for line in lines {
             codings.name();
-            line.as_bytes().chunks(step).for_each(|bytes| codings.read(bytes));
+            line.as_bytes()
+                .chunks(step)
+                .for_each(|bytes| codings.read(bytes));
             codings.end();
         }
         codings.check()
@@ -182,7 +206,9 @@ mod tests {
         let length = |text: &str, step| {
             let mut length = Length::Absent;
             length.name()?;
-            text.as_bytes().chunks(step).try_for_each(|bytes| length.read(bytes))?;
+            text.as_bytes()
+                .chunks(step)
+                .try_for_each(|bytes| length.read(bytes))?;
             length.end()?;
             Ok(length.bytes())
         };

@@ -51,16 +51,28 @@ impl BoundListener {
     ///
     /// The kernel refuses.
     pub fn listen(&self) -> Result<(), BindError> {
-        let listening = self.sockets.iter().map(SockRef::from).try_for_each(|socket| {
-            // Connections inherit it. Without it, those that are closed would block the port for the next process for a minute.
-            socket.set_reuse_address(true)?;
-            socket.listen(BACKLOG)
-        });
-        listening.map_err(|source| BindError { name: self.options.name.clone(), address: self.address, source })
+        let listening = self
+            .sockets
+            .iter()
+            .map(SockRef::from)
+            .try_for_each(|socket| {
+                // Connections inherit it. Without it, those that are closed would block the port for the next process for a minute.
+                socket.set_reuse_address(true)?;
+                socket.listen(BACKLOG)
+            });
+        listening.map_err(|source| BindError {
+            name: self.options.name.clone(),
+            address: self.address,
+            source,
+        })
     }
 
     /// What a worker gets of it: each once.
-    pub(in crate::proxy) fn part(&mut self, worker: usize, live: &Arc<Live>) -> Option<(Listener, std::net::TcpListener)> {
+    pub(in crate::proxy) fn part(
+        &mut self,
+        worker: usize,
+        live: &Arc<Live>,
+    ) -> Option<(Listener, std::net::TcpListener)> {
         let socket = self.sockets.pop()?;
         Some((Listener::new(self, worker, live), socket))
     }
@@ -84,7 +96,11 @@ pub struct BindError {
 /// # Errors
 ///
 /// Another process has the address, even if it only reserved it, or this user may not use it.
-pub fn bind(options: ListenerOptions, address: SocketAddr, workers: usize) -> Result<BoundListener, BindError> {
+pub fn bind(
+    options: ListenerOptions,
+    address: SocketAddr,
+    workers: usize,
+) -> Result<BoundListener, BindError> {
     bind_with(options, address, workers, socket)
 }
 
@@ -93,7 +109,11 @@ pub fn bind(options: ListenerOptions, address: SocketAddr, workers: usize) -> Re
 /// # Errors
 ///
 /// As of [`bind`].
-pub fn bind_ipv6_only(options: ListenerOptions, address: SocketAddr, workers: usize) -> Result<BoundListener, BindError> {
+pub fn bind_ipv6_only(
+    options: ListenerOptions,
+    address: SocketAddr,
+    workers: usize,
+) -> Result<BoundListener, BindError> {
     bind_with(options, address, workers, |address| {
         let socket = socket(address)?;
         socket.set_only_v6(true)?;
@@ -112,9 +132,20 @@ fn bind_with(
     match reserve(address, workers.max(1), socket) {
         Ok((address, sockets)) => {
             let (addresses, loads) = (PerAddressLimit::default(), ConnectionCounts::new(workers));
-            Ok(BoundListener { options, sharing: Vec::new(), address, addresses, loads, sockets })
+            Ok(BoundListener {
+                options,
+                sharing: Vec::new(),
+                address,
+                addresses,
+                loads,
+                sockets,
+            })
         }
-        Err(source) => Err(BindError { name: options.name, address, source }),
+        Err(source) => Err(BindError {
+            name: options.name,
+            address,
+            source,
+        }),
     }
 }
 
@@ -125,7 +156,11 @@ fn bind_with(
 /// Therefore the first socket binds with `SO_REUSEADDR`, listens for a moment, and clears the option meanwhile: from then on the kernel
 /// refuses the address to every socket without `SO_REUSEPORT`, with which this function never begins. `shutdown` ends the listening and
 /// keeps the port.
-fn reserve(address: SocketAddr, workers: usize, socket: NewSocket) -> io::Result<(SocketAddr, Vec<std::net::TcpListener>)> {
+fn reserve(
+    address: SocketAddr,
+    workers: usize,
+    socket: NewSocket,
+) -> io::Result<(SocketAddr, Vec<std::net::TcpListener>)> {
     let (address, chosen) = match address.port() {
         0 => choose_port(address).map(|(address, socket)| (address, Some(socket)))?,
         _ => (address, None),
@@ -146,7 +181,10 @@ fn reserve(address: SocketAddr, workers: usize, socket: NewSocket) -> io::Result
         Ok(socket)
     };
     let rest = (1..workers).map(shared).collect::<io::Result<Vec<_>>>()?;
-    Ok((address, std::iter::once(first).chain(rest).map(Into::into).collect()))
+    Ok((
+        address,
+        std::iter::once(first).chain(rest).map(Into::into).collect(),
+    ))
 }
 
 /// A free port, and a socket that keeps it until another one has bound it: `shutdown` would release a port that the kernel chose.
@@ -159,7 +197,11 @@ fn choose_port(address: SocketAddr) -> io::Result<(SocketAddr, std::net::TcpList
 }
 
 fn socket(address: SocketAddr) -> io::Result<Socket> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    let socket = Socket::new(
+        Domain::for_address(address),
+        Type::STREAM,
+        Some(Protocol::TCP),
+    )?;
     socket.set_nonblocking(true)?;
     Ok(socket)
 }
@@ -171,27 +213,56 @@ mod tests {
     use super::*;
 
     fn take(address: SocketAddr, workers: usize) -> Result<BoundListener, BindError> {
-        bind(ListenerOptions { name: "public".into(), ..ListenerOptions::default() }, address, workers)
+        bind(
+            ListenerOptions {
+                name: "public".into(),
+                ..ListenerOptions::default()
+            },
+            address,
+            workers,
+        )
     }
 
     #[test]
     fn a_port_is_reserved_without_listening_and_nobody_else_gets_it() {
-        for address in ["127.0.0.1:0", "[::1]:0", "0.0.0.0:0"].map(|address| address.parse::<SocketAddr>().unwrap()) {
+        for address in ["127.0.0.1:0", "[::1]:0", "0.0.0.0:0"]
+            .map(|address| address.parse::<SocketAddr>().unwrap())
+        {
             for workers in 1..=3 {
                 let first = take(address, workers).unwrap();
                 assert_eq!(first.sockets.len(), workers);
                 let port = first.address().port();
-                let loopback = if address.is_ipv6() { "[::1]" } else { "127.0.0.1" };
+                let loopback = if address.is_ipv6() {
+                    "[::1]"
+                } else {
+                    "127.0.0.1"
+                };
                 let reached: SocketAddr = format!("{loopback}:{port}").parse().unwrap();
                 let refuses_others = |when: &str| {
                     let second = take(first.address(), workers).unwrap_err();
-                    assert_eq!(second.source.kind(), io::ErrorKind::AddrInUse, "{when}, {address}, {workers} workers");
-                    assert!(second.to_string().starts_with("listener \"public\": cannot listen on "), "{second}");
-                    assert!(std::net::TcpListener::bind(reached).is_err(), "{when}, {address}, {workers} workers");
+                    assert_eq!(
+                        second.source.kind(),
+                        io::ErrorKind::AddrInUse,
+                        "{when}, {address}, {workers} workers"
+                    );
+                    assert!(
+                        second
+                            .to_string()
+                            .starts_with("listener \"public\": cannot listen on "),
+                        "{second}"
+                    );
+                    assert!(
+                        std::net::TcpListener::bind(reached).is_err(),
+                        "{when}, {address}, {workers} workers"
+                    );
                 };
                 refuses_others("reserved");
                 let refused = TcpStream::connect(reached).unwrap_err();
-                assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused, "{address}");
+                assert_eq!(
+                    refused.kind(),
+                    io::ErrorKind::ConnectionRefused,
+                    "{address}"
+                );
                 first.listen().unwrap();
                 refuses_others("listening");
                 drop(TcpStream::connect(reached).unwrap());
@@ -207,7 +278,11 @@ mod tests {
             address = bound.address();
             bound.listen().unwrap();
             let _client = TcpStream::connect(address).unwrap();
-            let accepted = bound.sockets.iter().find_map(|socket| socket.accept().ok()).unwrap();
+            let accepted = bound
+                .sockets
+                .iter()
+                .find_map(|socket| socket.accept().ok())
+                .unwrap();
             // The side that closes first is the one that remembers the connection.
             drop(accepted);
         }

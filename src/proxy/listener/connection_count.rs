@@ -32,11 +32,18 @@ pub(crate) struct CountedConnection {
 impl ConnectionCounts {
     pub(crate) fn new(workers: usize) -> ConnectionCounts {
         let by_worker = (0..workers.max(1)).map(|_| AtomicUsize::new(0)).collect();
-        ConnectionCounts(Arc::new(Counts { all: AtomicUsize::new(0), by_worker, changed: Notify::new() }))
+        ConnectionCounts(Arc::new(Counts {
+            all: AtomicUsize::new(0),
+            by_worker,
+            changed: Notify::new(),
+        }))
     }
 
     pub(crate) fn of(&self, worker: usize) -> usize {
-        self.0.by_worker.get(worker).map_or(0, |load| load.load(Ordering::Relaxed))
+        self.0
+            .by_worker
+            .get(worker)
+            .map_or(0, |load| load.load(Ordering::Relaxed))
     }
 
     /// Counts a connection.
@@ -47,7 +54,12 @@ impl ConnectionCounts {
 
     /// Counts a connection, unless there are `most` of them.
     pub(crate) fn add_below(&self, worker: usize, most: usize) -> Option<CountedConnection> {
-        let added = self.0.all.try_update(Ordering::Relaxed, Ordering::Relaxed, |all| (all < most).then_some(all + 1));
+        let added = self
+            .0
+            .all
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |all| {
+                (all < most).then_some(all + 1)
+            });
         added.ok().map(|_| self.counted(worker))
     }
 
@@ -60,7 +72,10 @@ impl ConnectionCounts {
         if let Some(load) = self.0.by_worker.get(worker) {
             load.fetch_add(1, Ordering::Relaxed);
         }
-        CountedConnection { loads: self.clone(), worker }
+        CountedConnection {
+            loads: self.clone(),
+            worker,
+        }
     }
 
     /// Done when it is time to ask again whether a connection may be added.
@@ -76,7 +91,9 @@ impl ConnectionCounts {
     /// The worker that a new connection is better off with.
     pub(crate) fn less_loaded_than(&self, worker: usize) -> Option<usize> {
         let own = self.of(worker);
-        let (other, least) = (0..self.0.by_worker.len()).map(|other| (other, self.of(other))).min_by_key(|(_, load)| *load)?;
+        let (other, least) = (0..self.0.by_worker.len())
+            .map(|other| (other, self.of(other)))
+            .min_by_key(|(_, load)| *load)?;
         (own > least + least / UNEVENNESS).then_some(other)
     }
 }
@@ -111,17 +128,25 @@ mod tests {
             let other = loads.less_loaded_than(0).unwrap_or(0);
             held.push(loads.add(other));
             let (most, least) = (loads.of(0), loads.of(1));
-            assert!(most <= least + least / UNEVENNESS + 1, "{most} and {least} of {count}");
+            assert!(
+                most <= least + least / UNEVENNESS + 1,
+                "{most} and {least} of {count}"
+            );
         }
         assert_eq!(loads.of(0) + loads.of(1), 40);
         held.clear();
-        assert_eq!((loads.of(0), loads.of(1), loads.less_loaded_than(0)), (0, 0, None));
+        assert_eq!(
+            (loads.of(0), loads.of(1), loads.less_loaded_than(0)),
+            (0, 0, None)
+        );
     }
 
     #[test]
     fn the_bound_is_that_of_all_workers_together() {
         let loads = ConnectionCounts::new(2);
-        let mut held: Vec<_> = (0..5).map(|count| loads.add_below(usize::from(count > 3), 5).unwrap()).collect();
+        let mut held: Vec<_> = (0..5)
+            .map(|count| loads.add_below(usize::from(count > 3), 5).unwrap())
+            .collect();
         assert_eq!([loads.of(0), loads.of(1)], [4, 1]);
         assert!((0..2).all(|worker| loads.add_below(worker, 5).is_none()) && loads.are_at(5));
         held.pop();

@@ -55,18 +55,47 @@ pub(super) struct Listener {
 impl Listener {
     fn new(bound: &BoundListener, worker: usize, live: &Arc<Live>) -> Listener {
         let options = bound.options.with_certificates_of(live);
-        let sharing = bound.sharing.iter().map(|options| options.with_certificates_of(live)).collect();
-        let (address, addresses, loads) = (bound.address, bound.addresses.clone(), bound.loads.clone());
+        let sharing = bound
+            .sharing
+            .iter()
+            .map(|options| options.with_certificates_of(live))
+            .collect();
+        let (address, addresses, loads) =
+            (bound.address, bound.addresses.clone(), bound.loads.clone());
         let (is_replaced, drained) = Default::default();
-        Listener { options, sharing, address, addresses, loads, worker, is_replaced, drained }
+        Listener {
+            options,
+            sharing,
+            address,
+            addresses,
+            loads,
+            worker,
+            is_replaced,
+            drained,
+        }
     }
 
     /// The same place with other options; what is counted goes on.
-    pub(super) fn replaced_by(&self, options: ListenerOptions, sharing: Vec<ListenerOptions>) -> Listener {
+    pub(super) fn replaced_by(
+        &self,
+        options: ListenerOptions,
+        sharing: Vec<ListenerOptions>,
+    ) -> Listener {
         self.is_replaced.set(true);
-        let (address, addresses, loads) = (self.address, self.addresses.clone(), self.loads.clone());
-        let (worker, is_replaced, drained) = (self.worker, Cell::new(false), Arc::clone(&self.drained));
-        Listener { options, sharing, address, addresses, loads, worker, is_replaced, drained }
+        let (address, addresses, loads) =
+            (self.address, self.addresses.clone(), self.loads.clone());
+        let (worker, is_replaced, drained) =
+            (self.worker, Cell::new(false), Arc::clone(&self.drained));
+        Listener {
+            options,
+            sharing,
+            address,
+            addresses,
+            loads,
+            worker,
+            is_replaced,
+            drained,
+        }
     }
 
     /// When the drain of its connections began, if it did.
@@ -82,7 +111,11 @@ impl Listener {
     /// The listener that takes requests for `host`: the one with the most specific hostname. `None`: none takes it. No host at all (a client
     /// without SNI) is taken by the one without a hostname.
     pub(super) fn of_host(&self, host: &str) -> Option<&ListenerOptions> {
-        hostname::taking(std::iter::once(&self.options).chain(&self.sharing), |options| options.hostname.as_deref(), host)
+        hostname::taking(
+            std::iter::once(&self.options).chain(&self.sharing),
+            |options| options.hostname.as_deref(),
+            host,
+        )
     }
 
     /// Whether it has as many connections as it may.
@@ -93,7 +126,10 @@ impl Listener {
     /// Counts another connection for the worker that is to serve it: this one, or one that has fewer, for the kernel spreads few connections
     /// unevenly, and each of HTTP/2 may carry the work of many. `None`: there are as many as there may be.
     pub(super) fn add(&self) -> Option<CountedConnection> {
-        let worker = self.loads.less_loaded_than(self.worker).unwrap_or(self.worker);
+        let worker = self
+            .loads
+            .less_loaded_than(self.worker)
+            .unwrap_or(self.worker);
         self.loads.add_below(worker, self.options.connections_max)
     }
 }
@@ -116,7 +152,9 @@ pub(super) async fn accept_all(
 ) {
     let socket = match TcpListener::from_std(socket) {
         Ok(socket) => socket,
-        Err(error) => return tracing::error!(listener = place.listener().options.name, %error, "listener not served"),
+        Err(error) => {
+            return tracing::error!(listener = place.listener().options.name, %error, "listener not served");
+        }
     };
     let held_back = &worker.metrics.connections_held_back;
     let mut accepted = None;
@@ -155,7 +193,11 @@ pub(super) async fn accept_all(
     let socket = socket.into_std();
     let waiting = std::iter::from_fn(|| {
         let (stream, peer) = socket.as_ref().ok()?.accept().ok()?;
-        stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream)).ok().zip(Some(peer))
+        stream
+            .set_nonblocking(true)
+            .and_then(|()| TcpStream::from_std(stream))
+            .ok()
+            .zip(Some(peer))
     });
     for (stream, peer) in accepted.into_iter().chain(waiting) {
         let load = listener.loads.add(listener.worker);
@@ -177,9 +219,28 @@ fn begin_where_counted(
     if other == listener.worker {
         return begin(worker, listener, stream, peer, load);
     }
-    let Ok(stream) = stream.into_std() else { return };
-    if let Err(Handed { stream, load, .. }) = worker.hand_over(other, Handed { place: listener.address, stream, peer, load }) {
-        take_over(worker, listener, Handed { place: listener.address, stream, peer, load });
+    let Ok(stream) = stream.into_std() else {
+        return;
+    };
+    if let Err(Handed { stream, load, .. }) = worker.hand_over(
+        other,
+        Handed {
+            place: listener.address,
+            stream,
+            peer,
+            load,
+        },
+    ) {
+        take_over(
+            worker,
+            listener,
+            Handed {
+                place: listener.address,
+                stream,
+                peer,
+                load,
+            },
+        );
     }
 }
 
@@ -187,19 +248,39 @@ fn begin_where_counted(
 pub(super) fn take_over(worker: &Rc<Worker>, listener: &Rc<Listener>, handed: Handed) {
     match TcpStream::from_std(handed.stream) {
         Ok(stream) => begin(worker, listener, stream, handed.peer, handed.load),
-        Err(error) => tracing::warn!(listener = listener.options.name, %error, "connection not served"),
+        Err(error) => {
+            tracing::warn!(listener = listener.options.name, %error, "connection not served")
+        }
     }
 }
 
-fn begin(worker: &Rc<Worker>, listener: &Rc<Listener>, stream: TcpStream, peer: SocketAddr, load: CountedConnection) {
+fn begin(
+    worker: &Rc<Worker>,
+    listener: &Rc<Listener>,
+    stream: TcpStream,
+    peer: SocketAddr,
+    load: CountedConnection,
+) {
     // One that stands idle to a backend makes room for it.
     if descriptors::is_kept_from_clients(&stream) && !worker.upstreams.close_idle() {
-        return worker.metrics.connections_refused.with_label_values(&["open_files"]).inc();
+        return worker
+            .metrics
+            .connections_refused
+            .with_label_values(&["open_files"])
+            .inc();
     }
-    if let Err(error) = stream.set_nodelay(true).and_then(|()| SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)) {
+    if let Err(error) = stream
+        .set_nodelay(true)
+        .and_then(|()| SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX))
+    {
         return tracing::debug!(%error, "connection already gone");
     }
-    let serving = serve(Rc::clone(worker), Rc::clone(listener), stream, peer.ip().to_canonical());
+    let serving = serve(
+        Rc::clone(worker),
+        Rc::clone(listener),
+        stream,
+        peer.ip().to_canonical(),
+    );
     tokio::task::spawn_local(async move {
         serving.await;
         drop(load);
@@ -207,22 +288,43 @@ fn begin(worker: &Rc<Worker>, listener: &Rc<Listener>, stream: TcpStream, peer: 
 }
 
 /// Serves one connection, once it is known whose it is.
-async fn serve(worker: Rc<Worker>, listener: Rc<Listener>, mut stream: TcpStream, mut address: IpAddr) {
+async fn serve(
+    worker: Rc<Worker>,
+    listener: Rc<Listener>,
+    mut stream: TcpStream,
+    mut address: IpAddr,
+) {
     if listener.options.proxy_protocol {
         let reading = proxy_protocol::read_client(&mut stream, address);
         address = match tokio::time::timeout(listener.options.header_read_timeout, reading).await {
             Ok(Ok(client)) => client,
             Ok(Err(error)) => {
-                worker.metrics.connections_refused.with_label_values(&["proxy_protocol"]).inc();
+                worker
+                    .metrics
+                    .connections_refused
+                    .with_label_values(&["proxy_protocol"])
+                    .inc();
                 return tracing::debug!(listener = listener.options.name, peer = %address, error = &error as &dyn std::error::Error, "connection closed");
             }
-            Err(_) => return worker.metrics.connections_refused.with_label_values(&["proxy_protocol"]).inc(),
+            Err(_) => {
+                return worker
+                    .metrics
+                    .connections_refused
+                    .with_label_values(&["proxy_protocol"])
+                    .inc();
+            }
         };
     }
     let admission = match listener.options.connections_per_address_max {
         None => None,
         Some(most) => match listener.addresses.admit(address, most) {
-            None => return worker.metrics.connections_refused.with_label_values(&["per_address"]).inc(),
+            None => {
+                return worker
+                    .metrics
+                    .connections_refused
+                    .with_label_values(&["per_address"])
+                    .inc();
+            }
             admitted => admitted,
         },
     };

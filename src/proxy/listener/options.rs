@@ -82,7 +82,10 @@ impl ListenerOptions {
     /// The same, with the certificates of the live table to show.
     pub(in crate::proxy) fn with_certificates_of(&self, live: &Arc<Live>) -> ListenerOptions {
         let tls = self.tls.clone().map(|tls| tls.with_certificates_of(live));
-        ListenerOptions { tls, ..self.clone() }
+        ListenerOptions {
+            tls,
+            ..self.clone()
+        }
     }
 
     /// Whether `peer` is one of the trusted proxies.

@@ -30,13 +30,20 @@ impl PerAddressLimit {
             return None;
         }
         counts.insert(site, count + 1);
-        Some(Permit { addresses: self.clone(), site })
+        Some(Permit {
+            addresses: self.clone(),
+            site,
+        })
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut counts = self.addresses.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self
+            .addresses
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         if let Entry::Occupied(mut entry) = counts.entry(self.site) {
             *entry.get_mut() -= 1;
             if *entry.get() == 0 {
@@ -49,7 +56,9 @@ impl Drop for Permit {
 fn site_of(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> IPV6_SITE_BITS << IPV6_SITE_BITS).into(),
+        IpAddr::V6(address) => {
+            Ipv6Addr::from_bits(address.to_bits() >> IPV6_SITE_BITS << IPV6_SITE_BITS).into()
+        }
     }
 }
 

@@ -37,7 +37,10 @@ pub(crate) enum HeaderError {
 }
 
 /// Reads the header, to its last byte and not further, and gives the client's address: `peer` where the header does not say.
-pub(crate) async fn read_client<I: AsyncRead + Unpin>(io: &mut I, peer: IpAddr) -> Result<IpAddr, HeaderError> {
+pub(crate) async fn read_client<I: AsyncRead + Unpin>(
+    io: &mut I,
+    peer: IpAddr,
+) -> Result<IpAddr, HeaderError> {
     let mut header = vec![0; V2_SIGNATURE.len()];
     io.read_exact(&mut header).await?;
     match header.as_slice() == V2_SIGNATURE {
@@ -46,7 +49,11 @@ pub(crate) async fn read_client<I: AsyncRead + Unpin>(io: &mut I, peer: IpAddr) 
     }
 }
 
-async fn read_v1<I: AsyncRead + Unpin>(io: &mut I, mut header: Vec<u8>, peer: IpAddr) -> Result<IpAddr, HeaderError> {
+async fn read_v1<I: AsyncRead + Unpin>(
+    io: &mut I,
+    mut header: Vec<u8>,
+    peer: IpAddr,
+) -> Result<IpAddr, HeaderError> {
     if !header.starts_with(b"PROXY ") {
         return Err(HeaderError::Invalid);
     }
@@ -67,10 +74,17 @@ async fn read_v1<I: AsyncRead + Unpin>(io: &mut I, mut header: Vec<u8>, peer: Ip
     })
 }
 
-async fn read_v2<I: AsyncRead + Unpin>(io: &mut I, mut header: Vec<u8>, peer: IpAddr) -> Result<IpAddr, HeaderError> {
+async fn read_v2<I: AsyncRead + Unpin>(
+    io: &mut I,
+    mut header: Vec<u8>,
+    peer: IpAddr,
+) -> Result<IpAddr, HeaderError> {
     header.resize(V2_BYTES_MIN, 0);
     io.read_exact(&mut header[V2_SIGNATURE.len()..]).await?;
-    let rest = usize::from(u16::from_be_bytes([header[V2_BYTES_MIN - 2], header[V2_BYTES_MIN - 1]]));
+    let rest = usize::from(u16::from_be_bytes([
+        header[V2_BYTES_MIN - 2],
+        header[V2_BYTES_MIN - 1],
+    ]));
     if rest > V2_REST_BYTES_MAX {
         return Err(HeaderError::TooLong);
     }
@@ -82,7 +96,9 @@ async fn read_v2<I: AsyncRead + Unpin>(io: &mut I, mut header: Vec<u8>, peer: Ip
         return Ok(peer);
     }
     Ok(match header.addresses {
-        v2::Addresses::IPv4(_) | v2::Addresses::IPv6(_) if !are_extensions_sound(bytes, &header) => {
+        v2::Addresses::IPv4(_) | v2::Addresses::IPv6(_)
+            if !are_extensions_sound(bytes, &header) =>
+        {
             return Err(HeaderError::Invalid);
         }
         v2::Addresses::IPv4(addresses) => addresses.source_address.into(),
@@ -95,7 +111,9 @@ async fn read_v2<I: AsyncRead + Unpin>(io: &mut I, mut header: Vec<u8>, peer: Ip
 fn are_extensions_sound(bytes: &[u8], header: &v2::Header<'_>) -> bool {
     let mut at = V2_BYTES_MIN + header.address_bytes().len();
     header.tlvs().all(|extension| {
-        let Ok(extension) = extension else { return false };
+        let Ok(extension) = extension else {
+            return false;
+        };
         let value = at + EXTENSION_BYTES_MIN;
         at = value + extension.value.len();
         extension.kind != u8::from(v2::Type::CRC32C) || is_checksum(bytes, value..at)
@@ -104,8 +122,12 @@ fn are_extensions_sound(bytes: &[u8], header: &v2::Header<'_>) -> bool {
 
 /// Whether these bytes are the checksum of all, with themselves taken for zero.
 fn is_checksum(bytes: &[u8], place: Range<usize>) -> bool {
-    let (Some(before), Some(after)) = (bytes.get(..place.start), bytes.get(place.end..)) else { return false };
-    let sum = [&[0; 4][..], after].into_iter().fold(crc32c::crc32c(before), crc32c::crc32c_append);
+    let (Some(before), Some(after)) = (bytes.get(..place.start), bytes.get(place.end..)) else {
+        return false;
+    };
+    let sum = [&[0; 4][..], after]
+        .into_iter()
+        .fold(crc32c::crc32c(before), crc32c::crc32c_append);
     bytes.get(place) == Some(&sum.to_be_bytes())
 }
 
@@ -115,13 +137,21 @@ mod tests {
 
     fn v2(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
         let length = u16::try_from(rest.len()).unwrap().to_be_bytes();
-        [V2_SIGNATURE.as_slice(), &[0x20 | command, family], &length, rest].concat()
+        [
+            V2_SIGNATURE.as_slice(),
+            &[0x20 | command, family],
+            &length,
+            rest,
+        ]
+        .concat()
     }
 
     /// The client and how many bytes were left, or nothing where the header is refused.
     async fn read(bytes: &[u8]) -> Option<(String, usize)> {
         let mut rest = bytes;
-        let client = read_client(&mut rest, "192.0.2.9".parse().unwrap()).await.ok()?;
+        let client = read_client(&mut rest, "192.0.2.9".parse().unwrap())
+            .await
+            .ok()?;
         Some((client.to_string(), rest.len()))
     }
 
@@ -129,23 +159,47 @@ mod tests {
     async fn headers_say_who_connected() {
         let ipv4 = [10, 0, 0, 1, 10, 0, 0, 2, 0, 80, 1, 187];
         let ipv6 = [[0x20, 1, 0xd, 0xb8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]; 2].concat();
-        let summed = |sum: [u8; 4]| v2(1, 0x11, &[&ipv4[..], &[4, 0, 1, 7, 3, 0, 4], &sum, &[5, 0, 1, 8]].concat());
+        let summed = |sum: [u8; 4]| {
+            v2(
+                1,
+                0x11,
+                &[&ipv4[..], &[4, 0, 1, 7, 3, 0, 4], &sum, &[5, 0, 1, 8]].concat(),
+            )
+        };
         let sum = crc32c::crc32c(&summed([0; 4])).to_be_bytes();
         let table: &[(Vec<u8>, Option<&str>)] = &[
             (summed(sum), Some("10.0.0.1")),
             (summed([0; 4]), None),
             (summed([sum[0], sum[1], sum[2], !sum[3]]), None),
-            (v2(1, 0x11, &[&ipv4[..], &[3, 0, 3, 1, 2, 3]].concat()), None),
-            (b"PROXY TCP4 10.0.0.1 10.0.0.2 80 443\r\n".to_vec(), Some("10.0.0.1")),
-            (b"PROXY TCP6 2001:db8::1 2001:db8::2 80 443\r\n".to_vec(), Some("2001:db8::1")),
+            (
+                v2(1, 0x11, &[&ipv4[..], &[3, 0, 3, 1, 2, 3]].concat()),
+                None,
+            ),
+            (
+                b"PROXY TCP4 10.0.0.1 10.0.0.2 80 443\r\n".to_vec(),
+                Some("10.0.0.1"),
+            ),
+            (
+                b"PROXY TCP6 2001:db8::1 2001:db8::2 80 443\r\n".to_vec(),
+                Some("2001:db8::1"),
+            ),
             (b"PROXY UNKNOWN\r\n".to_vec(), Some("192.0.2.9")),
             (b"PROXY UNKNOWN a + b\r\n".to_vec(), Some("192.0.2.9")),
             (v2(1, 0x11, &ipv4), Some("10.0.0.1")),
-            (v2(1, 0x11, &[&ipv4[..], &[4, 0, 1, 7]].concat()), Some("10.0.0.1")),
-            (v2(1, 0x11, &[&ipv4[..], &[4, 0, 0, 0x20, 0, 1, 7]].concat()), Some("10.0.0.1")),
+            (
+                v2(1, 0x11, &[&ipv4[..], &[4, 0, 1, 7]].concat()),
+                Some("10.0.0.1"),
+            ),
+            (
+                v2(1, 0x11, &[&ipv4[..], &[4, 0, 0, 0x20, 0, 1, 7]].concat()),
+                Some("10.0.0.1"),
+            ),
             (v2(1, 0x11, &[&ipv4[..], &[4, 0, 2, 7]].concat()), None),
             (v2(1, 0x11, &[&ipv4[..], &[4, 0]].concat()), None),
-            (v2(1, 0x21, &[&ipv6[..], &[0, 80, 1, 187]].concat()), Some("2001:db8::1")),
+            (
+                v2(1, 0x21, &[&ipv6[..], &[0, 80, 1, 187]].concat()),
+                Some("2001:db8::1"),
+            ),
             (v2(0, 0x00, &[]), Some("192.0.2.9")),
             (v2(0, 0x11, &ipv4), Some("192.0.2.9")),
             (b"GET / HTTP/1.1\r\nHost: a\r\n\r\n".to_vec(), None),
@@ -153,7 +207,10 @@ mod tests {
             (b"PROXY TCP4 10.0.0.1 10.0.0.2 80 99999\r\n".to_vec(), None),
             (b"PROXY TCP4 10.0.0.1 10.0.0.2 +80 443\r\n".to_vec(), None),
             (b"PROXY TCP4 x 10.0.0.2 80 443\r\n".to_vec(), None),
-            ([b"PROXY UNKNOWN ".as_slice(), &[b'x'; 200], b"\r\n"].concat(), None),
+            (
+                [b"PROXY UNKNOWN ".as_slice(), &[b'x'; 200], b"\r\n"].concat(),
+                None,
+            ),
             (v2(1, 0x11, &ipv4[..8]), None),
             (v2(7, 0x11, &ipv4), None),
             (v2(1, 0x11, &[0; V2_REST_BYTES_MAX + 1]), None),
@@ -163,8 +220,17 @@ mod tests {
         for (header, expected) in table {
             let shown = header.escape_ascii();
             let followed = [header.as_slice(), b"GET /"].concat();
-            let found = read(if expected.is_some() { &followed } else { header }).await;
-            assert_eq!(found, expected.map(|client| (client.to_owned(), 5)), "{shown}");
+            let found = read(if expected.is_some() {
+                &followed
+            } else {
+                header
+            })
+            .await;
+            assert_eq!(
+                found,
+                expected.map(|client| (client.to_owned(), 5)),
+                "{shown}"
+            );
         }
     }
 }

@@ -23,7 +23,12 @@ pub(crate) struct ListenerSlot {
 impl ListenerSlot {
     pub(crate) fn new(listener: Listener) -> Rc<ListenerSlot> {
         let listener = RefCell::new(Rc::new(listener));
-        Rc::new(ListenerSlot { listener, close: Notify::new(), closing: RefCell::new(None), is_closed: Cell::new(false) })
+        Rc::new(ListenerSlot {
+            listener,
+            close: Notify::new(),
+            closing: RefCell::new(None),
+            is_closed: Cell::new(false),
+        })
     }
 
     /// What new connections are served by.

@@ -23,15 +23,28 @@ impl Authority {
     /// `host` is the host that `field` begins with.
     fn new(field: HeaderValue, host: &str, is_host: bool) -> Authority {
         let host = without_dot(host);
-        let lower = host.bytes().any(|byte| byte.is_ascii_uppercase()).then(|| host.to_ascii_lowercase().into());
-        Authority { host_bytes: host.len(), lower, is_host, field }
+        let lower = host
+            .bytes()
+            .any(|byte| byte.is_ascii_uppercase())
+            .then(|| host.to_ascii_lowercase().into());
+        Authority {
+            host_bytes: host.len(),
+            lower,
+            is_host,
+            field,
+        }
     }
 
     /// The host in lower case, without port and without the dot of a fully qualified name.
     pub(crate) fn host(&self) -> &str {
         match &self.lower {
             Some(lower) => lower,
-            None => self.field.to_str().unwrap_or_default().get(..self.host_bytes).unwrap_or_default(),
+            None => self
+                .field
+                .to_str()
+                .unwrap_or_default()
+                .get(..self.host_bytes)
+                .unwrap_or_default(),
         }
     }
 }
@@ -50,15 +63,33 @@ pub(crate) fn authority(head: &request::Parts) -> Result<Authority, ProxyError> 
         return Err(ProxyError::bad_request("Host is not a host and port"));
     }
     match (head.uri.authority(), host) {
-        (None, None) => Err(ProxyError::bad_request(if is_http2 { ":authority is missing" } else { "Host is missing" })),
+        (None, None) => Err(ProxyError::bad_request(if is_http2 {
+            ":authority is missing"
+        } else {
+            "Host is missing"
+        })),
         (Some(_), None) if !is_http2 => Err(ProxyError::bad_request("Host is missing")),
-        (None, Some(host)) => Ok(Authority::new(host.clone(), host_text.flatten().unwrap_or_default(), true)),
-        (Some(authority), Some(host)) if is_http2 && !host.as_bytes().eq_ignore_ascii_case(authority.as_str().as_bytes()) => {
+        (None, Some(host)) => Ok(Authority::new(
+            host.clone(),
+            host_text.flatten().unwrap_or_default(),
+            true,
+        )),
+        (Some(authority), Some(host))
+            if is_http2
+                && !host
+                    .as_bytes()
+                    .eq_ignore_ascii_case(authority.as_str().as_bytes()) =>
+        {
             Err(ProxyError::bad_request("Host is not what :authority says"))
         }
-        (Some(authority), _) => match (HeaderValue::from_str(authority.as_str()), host_of(authority.as_str())) {
+        (Some(authority), _) => match (
+            HeaderValue::from_str(authority.as_str()),
+            host_of(authority.as_str()),
+        ) {
             (Ok(field), Some(host)) => Ok(Authority::new(field, host, false)),
-            _ => Err(ProxyError::bad_request("the target's authority is not a host and port")),
+            _ => Err(ProxyError::bad_request(
+                "the target's authority is not a host and port",
+            )),
         },
     }
 }
@@ -73,7 +104,10 @@ mod tests {
             request = request.header(HOST, HeaderValue::from_bytes(host.as_bytes()).unwrap());
         }
         let authority = authority(&request.body(()).unwrap().into_parts().0).ok()?;
-        Some((authority.field.to_str().unwrap().to_owned(), authority.host().to_owned()))
+        Some((
+            authority.field.to_str().unwrap().to_owned(),
+            authority.host().to_owned(),
+        ))
     }
 
     #[test]
@@ -99,14 +133,26 @@ mod tests {
             ("/", &["[::1"], None),
             ("/", &["::1"], None),
             ("/", &["a b"], None),
-            ("http://x.example/p", &["y.example"], Some(("x.example", "x.example"))),
-            ("http://x.example:81/p", &["y.example"], Some(("x.example:81", "x.example"))),
+            (
+                "http://x.example/p",
+                &["y.example"],
+                Some(("x.example", "x.example")),
+            ),
+            (
+                "http://x.example:81/p",
+                &["y.example"],
+                Some(("x.example:81", "x.example")),
+            ),
             ("http://u@x.example/p", &["x.example"], None),
             ("http://x.example/p", &[], None),
         ];
         for (target, hosts, expected) in table {
             let expected = expected.map(|(field, host)| (field.to_owned(), host.to_owned()));
-            assert_eq!(found(Version::HTTP_11, target, hosts), expected, "{target} {hosts:?}");
+            assert_eq!(
+                found(Version::HTTP_11, target, hosts),
+                expected,
+                "{target} {hosts:?}"
+            );
         }
     }
 
@@ -114,7 +160,11 @@ mod tests {
     fn over_http2_the_authority_is_said_once_or_twice_the_same() {
         let table: &[(&str, &[&str], Option<&str>)] = &[
             ("http://a.example/p", &[], Some("a.example")),
-            ("http://a.example:81/p", &["A.example:81"], Some("a.example:81")),
+            (
+                "http://a.example:81/p",
+                &["A.example:81"],
+                Some("a.example:81"),
+            ),
             ("/p", &["a.example"], Some("a.example")),
             ("http://a.example/p", &["b.example"], None),
             ("http://a.example/p", &["a.example", "a.example"], None),

@@ -3,16 +3,19 @@
 use std::sync::Arc;
 
 use http::header::{
-    ACCEPT_ENCODING, ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH,
-    VARY,
+    ACCEPT_ENCODING, ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE,
+    ETAG, IF_MATCH, IF_NONE_MATCH, VARY,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Version, request};
 
 use crate::model::spec::{Compression, ContentCoding};
 
 /// Digests of the bytes that the backend sent, and not of what they become.
-const DIGESTS: [HeaderName; 3] =
-    [HeaderName::from_static("content-digest"), HeaderName::from_static("digest"), HeaderName::from_static("content-md5")];
+const DIGESTS: [HeaderName; 3] = [
+    HeaderName::from_static("content-digest"),
+    HeaderName::from_static("digest"),
+    HeaderName::from_static("content-md5"),
+];
 
 /// What a client takes, and what a policy says of it.
 #[derive(Debug)]
@@ -32,9 +35,18 @@ impl CompressionOffer {
         let is_possible = head.version != Version::HTTP_10;
         CompressionOffer {
             settings: Arc::clone(settings),
-            coding: if is_possible { best(&settings.encodings, &head.headers) } else { None },
+            coding: if is_possible {
+                best(&settings.encodings, &head.headers)
+            } else {
+                None
+            },
             is_head: head.method == Method::HEAD,
-            cached_tags: head.headers.get_all(IF_NONE_MATCH).iter().cloned().collect(),
+            cached_tags: head
+                .headers
+                .get_all(IF_NONE_MATCH)
+                .iter()
+                .cloned()
+                .collect(),
         }
     }
 
@@ -42,7 +54,11 @@ impl CompressionOffer {
     ///
     /// `length` is the length of the body, if known. A response to HEAD and a 304 get the headers
     /// of the 200 that they stand for, because caches update the stored response with them.
-    pub(crate) fn apply(&self, head: &mut Response<()>, length: Option<u64>) -> Option<ContentCoding> {
+    pub(crate) fn apply(
+        &self,
+        head: &mut Response<()>,
+        length: Option<u64>,
+    ) -> Option<ContentCoding> {
         let status = head.status();
         let headers = head.headers_mut();
         if !self.may_compress(status, headers, length) {
@@ -51,15 +67,21 @@ impl CompressionOffer {
         if !has_word(headers, &VARY, "accept-encoding") && !has_word(headers, &VARY, "*") {
             headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
         }
-        let coding = self.coding.filter(|_| status != StatusCode::PARTIAL_CONTENT)?;
+        let coding = self
+            .coding
+            .filter(|_| status != StatusCode::PARTIAL_CONTENT)?;
         headers.remove(CONTENT_LENGTH);
         headers.remove(ACCEPT_RANGES);
         for name in DIGESTS {
             headers.remove(name);
         }
         // The bytes differ but mean the same (RFC 9110 8.8.1).
-        let strong = headers.get(ETAG).filter(|tag| tag.as_bytes().starts_with(b"\""));
-        if let Some(weak) = strong.and_then(|tag| HeaderValue::from_bytes(&[b"W/", tag.as_bytes()].concat()).ok()) {
+        let strong = headers
+            .get(ETAG)
+            .filter(|tag| tag.as_bytes().starts_with(b"\""));
+        if let Some(weak) =
+            strong.and_then(|tag| HeaderValue::from_bytes(&[b"W/", tag.as_bytes()].concat()).ok())
+        {
             headers.insert(ETAG, weak);
         }
         if status == StatusCode::NOT_MODIFIED {
@@ -78,7 +100,9 @@ impl CompressionOffer {
         {
             return false;
         }
-        let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        let content_type = headers
+            .get(CONTENT_TYPE)
+            .and_then(|value| value.to_str().ok());
         if status == StatusCode::NOT_MODIFIED {
             // A 304 rarely has a type or a length, so the client's copy shows how the 200 was sent.
             let was_skipped = self.coding.is_some() && self.has_uncompressed_copy(headers);
@@ -86,7 +110,9 @@ impl CompressionOffer {
         }
         let length = match status {
             StatusCode::PARTIAL_CONTENT => None,
-            _ if self.is_head => headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok()),
+            _ if self.is_head => headers
+                .get(CONTENT_LENGTH)
+                .and_then(|value| value.to_str().ok()?.parse().ok()),
             _ => length,
         };
         self.settings.includes(content_type.unwrap_or_default())
@@ -95,45 +121,97 @@ impl CompressionOffer {
 
     /// Returns true if the client sent the response's strong entity tag, and not its weak form.
     fn has_uncompressed_copy(&self, headers: &HeaderMap) -> bool {
-        let Some(tag) = headers.get(ETAG).and_then(|tag| tag.to_str().ok()) else { return false };
-        let lines = self.cached_tags.iter().filter_map(|line| line.to_str().ok());
-        let cached: Vec<&str> = lines.flat_map(|line| line.split(',')).map(str::trim).collect();
-        tag.starts_with('"') && cached.contains(&tag) && !cached.iter().any(|own| own.strip_prefix("W/") == Some(tag))
+        let Some(tag) = headers.get(ETAG).and_then(|tag| tag.to_str().ok()) else {
+            return false;
+        };
+        let lines = self
+            .cached_tags
+            .iter()
+            .filter_map(|line| line.to_str().ok());
+        let cached: Vec<&str> = lines
+            .flat_map(|line| line.split(','))
+            .map(str::trim)
+            .collect();
+        tag.starts_with('"')
+            && cached.contains(&tag)
+            && !cached.iter().any(|own| own.strip_prefix("W/") == Some(tag))
     }
 }
 
 /// Lets a backend recognise its own entity tags, which were made weak: many compare them byte by byte, and a change is never made on condition of a weak
 /// one (RFC 9110 13.1.1).
 pub(crate) fn offer_strong_tags(headers: &mut HeaderMap) {
-    if let Some(tags) = headers.get(IF_MATCH).and_then(|value| value.to_str().ok()).filter(|tags| tags.contains("W/\"")) {
+    if let Some(tags) = headers
+        .get(IF_MATCH)
+        .and_then(|value| value.to_str().ok())
+        .filter(|tags| tags.contains("W/\""))
+    {
         let strong = HeaderValue::try_from(tags.replace("W/\"", "\""));
-        strong.into_iter().for_each(|value| drop(headers.insert(IF_MATCH, value)));
+        strong
+            .into_iter()
+            .for_each(|value| drop(headers.insert(IF_MATCH, value)));
     }
-    let tags = headers.get_all(IF_NONE_MATCH).iter().filter_map(|value| value.to_str().ok());
-    let tags: Vec<&str> = tags.flat_map(|value| value.split(',')).map(str::trim).collect();
-    let strong: Vec<&str> = tags.iter().filter_map(|tag| tag.strip_prefix("W/")).filter(|tag| !tags.contains(tag)).collect();
+    let tags = headers
+        .get_all(IF_NONE_MATCH)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
+    let tags: Vec<&str> = tags
+        .flat_map(|value| value.split(','))
+        .map(str::trim)
+        .collect();
+    let strong: Vec<&str> = tags
+        .iter()
+        .filter_map(|tag| tag.strip_prefix("W/"))
+        .filter(|tag| !tags.contains(tag))
+        .collect();
     if !strong.is_empty()
         && let Ok(value) = HeaderValue::try_from(strong.join(", "))
     {
-        let all = [tags.join(", ").into_bytes(), b", ".to_vec(), value.as_bytes().to_vec()].concat();
-        HeaderValue::from_bytes(&all).into_iter().for_each(|value| drop(headers.insert(IF_NONE_MATCH, value)));
+        let all = [
+            tags.join(", ").into_bytes(),
+            b", ".to_vec(),
+            value.as_bytes().to_vec(),
+        ]
+        .concat();
+        HeaderValue::from_bytes(&all)
+            .into_iter()
+            .for_each(|value| drop(headers.insert(IF_NONE_MATCH, value)));
     }
 }
 
 fn has_word(headers: &HeaderMap, name: &HeaderName, word: &str) -> bool {
-    let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).any(|found| found.trim().eq_ignore_ascii_case(word))
+    let values = headers
+        .get_all(name)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
+    values
+        .flat_map(|value| value.split(','))
+        .any(|found| found.trim().eq_ignore_ascii_case(word))
 }
 
 /// The coding with the greatest weight; of equal ones the first that is offered.
 fn best(offered: &[ContentCoding], headers: &HeaderMap) -> Option<ContentCoding> {
-    let values = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
-    let accepted: Vec<(&str, u16)> = values.flat_map(|value| value.split(',')).map(weighted).collect();
+    let values = headers
+        .get_all(ACCEPT_ENCODING)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
+    let accepted: Vec<(&str, u16)> = values
+        .flat_map(|value| value.split(','))
+        .map(weighted)
+        .collect();
     let weight = |name: &str| {
-        let of = |name: &str| accepted.iter().find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, weight)| *weight);
+        let of = |name: &str| {
+            accepted
+                .iter()
+                .find(|(found, _)| found.eq_ignore_ascii_case(name))
+                .map(|(_, weight)| *weight)
+        };
         of(name).or_else(|| of("*")).unwrap_or(0)
     };
-    let plain = accepted.iter().find(|(name, _)| name.eq_ignore_ascii_case("identity")).map_or(0, |(_, weight)| *weight);
+    let plain = accepted
+        .iter()
+        .find(|(name, _)| name.eq_ignore_ascii_case("identity"))
+        .map_or(0, |(_, weight)| *weight);
     let mut found: Option<(ContentCoding, u16)> = None;
     for coding in offered {
         let weight = weight(coding.as_str());
@@ -149,7 +227,9 @@ fn weighted(member: &str) -> (&str, u16) {
     let mut parts = member.split(';').map(str::trim);
     let name = parts.next().unwrap_or_default();
     let weight = parts.find_map(|part| part.strip_prefix("q=").or_else(|| part.strip_prefix("Q=")));
-    let weight = weight.map_or(Some(1.0), |weight| weight.trim().parse::<f32>().ok()).unwrap_or(0.0);
+    let weight = weight
+        .map_or(Some(1.0), |weight| weight.trim().parse::<f32>().ok())
+        .unwrap_or(0.0);
     (name, (weight.clamp(0.0, 1.0) * 1000.0) as u16)
 }
 
@@ -180,9 +260,15 @@ mod tests {
     #[test]
     fn tags_go_on_in_both_forms() {
         for (sent, expected) in [
-            ("If-None-Match: W/\"a\", \"b\"", "if-none-match: W/\"a\", \"b\", \"a\""),
+            (
+                "If-None-Match: W/\"a\", \"b\"",
+                "if-none-match: W/\"a\", \"b\", \"a\"",
+            ),
             ("If-None-Match: \"b\"", "if-none-match: \"b\""),
-            ("If-None-Match: W/\"a\", \"a\"", "if-none-match: W/\"a\", \"a\""),
+            (
+                "If-None-Match: W/\"a\", \"a\"",
+                "if-none-match: W/\"a\", \"a\"",
+            ),
             ("If-None-Match: *", "if-none-match: *"),
             ("If-Match: W/\"a\", \"b\"", "if-match: \"a\", \"b\""),
             ("A: b", "a: b"),

@@ -6,9 +6,9 @@
 //! then the fields repeat what the request asks for.
 
 use http::header::{
-    ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
-    ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, ORIGIN,
-    SET_COOKIE, VARY,
+    ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
+    ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE,
+    ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, ORIGIN, SET_COOKIE, VARY,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, request};
 
@@ -51,8 +51,16 @@ impl Sharing {
             (&Method::OPTIONS, Some(_), Some(asked_method)) => {
                 let asked_headers = head.headers.get(ACCESS_CONTROL_REQUEST_HEADERS);
                 Some(Preflight {
-                    allow_methods: allow_list(&cors.allow_methods, cors.allow_credentials, Some(asked_method)),
-                    allow_headers: allow_list(&cors.allow_headers, cors.allow_credentials, asked_headers),
+                    allow_methods: allow_list(
+                        &cors.allow_methods,
+                        cors.allow_credentials,
+                        Some(asked_method),
+                    ),
+                    allow_headers: allow_list(
+                        &cors.allow_headers,
+                        cors.allow_credentials,
+                        asked_headers,
+                    ),
                     max_age: cors.max_age,
                 })
             }
@@ -74,14 +82,20 @@ impl Sharing {
 
     /// Puts it into the head of the answer, in place of what a backend says.
     pub(crate) fn write(self, headers: &mut HeaderMap) {
-        let said: Vec<HeaderName> = headers.keys().filter(|name| is_sharing(name)).cloned().collect();
+        let said: Vec<HeaderName> = headers
+            .keys()
+            .filter(|name| is_sharing(name))
+            .cloned()
+            .collect();
         for name in said {
             headers.remove(name);
         }
         if self.varies && !varies_by_origin(headers) {
             headers.append(VARY, VARY_ORIGIN);
         }
-        let Some(origin) = self.allow_origin else { return };
+        let Some(origin) = self.allow_origin else {
+            return;
+        };
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         if self.allow_credentials {
             headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, TRUE);
@@ -93,7 +107,12 @@ impl Sharing {
             (_, expose_headers) => expose_list(expose_headers, self.allow_credentials, headers),
         };
         names.map(|names| headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, names));
-        if let Some(Preflight { allow_methods, allow_headers, max_age }) = self.preflight {
+        if let Some(Preflight {
+            allow_methods,
+            allow_headers,
+            max_age,
+        }) = self.preflight
+        {
             headers.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from(max_age));
             allow_methods.map(|names| headers.insert(ACCESS_CONTROL_ALLOW_METHODS, names));
             allow_headers.map(|names| headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, names));
@@ -106,7 +125,11 @@ fn is_sharing(name: &HeaderName) -> bool {
 }
 
 /// The value of an `Access-Control-Allow-` field. All of something means all that is asked for, where `*` cannot be said.
-fn allow_list(listed: &Listed, has_credentials: bool, asked: Option<&HeaderValue>) -> Option<HeaderValue> {
+fn allow_list(
+    listed: &Listed,
+    has_credentials: bool,
+    asked: Option<&HeaderValue>,
+) -> Option<HeaderValue> {
     match listed {
         Listed::Nothing => None,
         Listed::Names(names) => Some(names.clone()),
@@ -121,7 +144,9 @@ fn expose_list(listed: Listed, has_credentials: bool, headers: &HeaderMap) -> Op
         Listed::Nothing => None,
         Listed::Names(names) => Some(names),
         Listed::All if has_credentials => {
-            let names = headers.keys().filter(|name| !is_sharing(name) && **name != SET_COOKIE);
+            let names = headers
+                .keys()
+                .filter(|name| !is_sharing(name) && **name != SET_COOKIE);
             let names: Vec<&str> = names.map(HeaderName::as_str).collect();
             HeaderValue::try_from(names.join(", ")).ok()
         }
@@ -130,6 +155,11 @@ fn expose_list(listed: Listed, has_credentials: bool, headers: &HeaderMap) -> Op
 }
 
 fn varies_by_origin(headers: &HeaderMap) -> bool {
-    let values = headers.get_all(VARY).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).any(|name| matches!(name.trim(), "*") || name.trim().eq_ignore_ascii_case("origin"))
+    let values = headers
+        .get_all(VARY)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
+    values
+        .flat_map(|value| value.split(','))
+        .any(|name| matches!(name.trim(), "*") || name.trim().eq_ignore_ascii_case("origin"))
 }

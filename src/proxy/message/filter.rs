@@ -6,11 +6,17 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use crate::model::spec::{Cors, Filter, HeaderModifier, RequestRedirect, UrlRewrite};
 
 /// Applies every `RequestHeaderModifier`, and the host of a `URLRewrite`, in list order. Error: that host is not a value of a field.
-pub(crate) fn modify_request(filters: &[Filter], headers: &mut HeaderMap) -> Result<(), InvalidHeaderValue> {
+pub(crate) fn modify_request(
+    filters: &[Filter],
+    headers: &mut HeaderMap,
+) -> Result<(), InvalidHeaderValue> {
     for filter in filters {
         match filter {
             Filter::RequestHeaderModifier(modifier) => modify(modifier, headers),
-            Filter::UrlRewrite(UrlRewrite { hostname: Some(hostname), .. }) => {
+            Filter::UrlRewrite(UrlRewrite {
+                hostname: Some(hostname),
+                ..
+            }) => {
                 headers.insert(HOST, HeaderValue::from_str(hostname)?);
             }
             _ => {}
@@ -23,7 +29,12 @@ pub(crate) fn modify_request(filters: &[Filter], headers: &mut HeaderMap) -> Res
 pub(crate) fn names_request_field(filters: &[Filter], name: &HeaderName) -> bool {
     filters.iter().any(|filter| match filter {
         Filter::RequestHeaderModifier(modifier) => {
-            modifier.set.iter().chain(&modifier.add).any(|field| field.name == name) || modifier.remove.contains(name)
+            modifier
+                .set
+                .iter()
+                .chain(&modifier.add)
+                .any(|field| field.name == name)
+                || modifier.remove.contains(name)
         }
         _ => false,
     })
@@ -83,21 +94,40 @@ mod tests {
 
     #[test]
     fn sets_adds_and_removes() {
-        let field =
-            |name: &'static str, value| Field { name: HeaderName::from_static(name), value: HeaderValue::from_static(value) };
-        let modifier = HeaderModifier { set: vec![field("x-a", "new")], add: vec![field("x-b", "second")], remove: vec![ACCEPT] };
+        let field = |name: &'static str, value| Field {
+            name: HeaderName::from_static(name),
+            value: HeaderValue::from_static(value),
+        };
+        let modifier = HeaderModifier {
+            set: vec![field("x-a", "new")],
+            add: vec![field("x-b", "second")],
+            remove: vec![ACCEPT],
+        };
         let filters = [Filter::RequestHeaderModifier(modifier)];
         let mut headers = HeaderMap::new();
-        for (name, value) in [("x-a", "1"), ("x-a", "2"), ("x-b", "first"), ("accept", "x")] {
+        for (name, value) in [
+            ("x-a", "1"),
+            ("x-a", "2"),
+            ("x-b", "first"),
+            ("accept", "x"),
+        ] {
             headers.append(name, HeaderValue::from_static(value));
         }
         modify_response(&filters, &mut headers);
-        assert_eq!(headers.len(), 4, "a filter of requests leaves answers alone");
+        assert_eq!(
+            headers.len(),
+            4,
+            "a filter of requests leaves answers alone"
+        );
         modify_request(&filters, &mut headers).unwrap();
-        let named = ["x-a", "x-b", "accept", "x-c"].map(|name| names_request_field(&filters, &HeaderName::from_static(name)));
+        let named = ["x-a", "x-b", "accept", "x-c"]
+            .map(|name| names_request_field(&filters, &HeaderName::from_static(name)));
         assert_eq!(named, [true, true, true, false]);
         assert_eq!(headers.get_all("x-a").iter().collect::<Vec<_>>(), ["new"]);
-        assert_eq!(headers.get_all("x-b").iter().collect::<Vec<_>>(), ["first", "second"]);
+        assert_eq!(
+            headers.get_all("x-b").iter().collect::<Vec<_>>(),
+            ["first", "second"]
+        );
         assert!(!headers.contains_key(ACCEPT));
     }
 }

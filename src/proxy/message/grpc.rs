@@ -18,7 +18,8 @@ const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// How a call went.
-pub(crate) const TRAILERS: HeaderValue = HeaderValue::from_static("grpc-status, grpc-message, grpc-status-details-bin");
+pub(crate) const TRAILERS: HeaderValue =
+    HeaderValue::from_static("grpc-status, grpc-message, grpc-status-details-bin");
 
 /// What a message escapes: all but printable ASCII, and `%`.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
@@ -52,14 +53,21 @@ pub(crate) fn answer(fault: &ProxyError) -> (HeaderMap, Bytes) {
 /// whole.
 pub(crate) fn late() -> HeaderMap {
     let message = HeaderValue::from_static("the response did not end in time");
-    HeaderMap::from_iter([(GRPC_STATUS, HeaderValue::from(Code::DeadlineExceeded as u16)), (GRPC_MESSAGE, message)])
+    HeaderMap::from_iter([
+        (
+            GRPC_STATUS,
+            HeaderValue::from(Code::DeadlineExceeded as u16),
+        ),
+        (GRPC_MESSAGE, message),
+    ])
 }
 
 /// Until when the client waits (gRPC over HTTP/2, "Requests": `Timeout`). What is no timeout of gRPC's says nothing.
 pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(GRPC_TIMEOUT)?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let is_value = (1..=8).contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_digit());
+    let is_value =
+        (1..=8).contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_digit());
     let value: u64 = digits.parse().ok().filter(|_| is_value)?;
     match unit {
         "H" => Some(Duration::from_secs(value * 3600)),
@@ -77,10 +85,12 @@ fn code_of(status: StatusCode) -> Code {
         StatusCode::NOT_FOUND => Code::Unimplemented,
         StatusCode::UNAUTHORIZED => Code::Unauthenticated,
         StatusCode::FORBIDDEN => Code::PermissionDenied,
-        StatusCode::TOO_MANY_REQUESTS | StatusCode::PAYLOAD_TOO_LARGE | StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE => {
-            Code::ResourceExhausted
-        }
-        StatusCode::INTERNAL_SERVER_ERROR | StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE => Code::Unavailable,
+        StatusCode::TOO_MANY_REQUESTS
+        | StatusCode::PAYLOAD_TOO_LARGE
+        | StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE => Code::ResourceExhausted,
+        StatusCode::INTERNAL_SERVER_ERROR
+        | StatusCode::BAD_GATEWAY
+        | StatusCode::SERVICE_UNAVAILABLE => Code::Unavailable,
         StatusCode::GATEWAY_TIMEOUT | StatusCode::REQUEST_TIMEOUT => Code::DeadlineExceeded,
         _ => Code::Unknown,
     }
@@ -142,7 +152,15 @@ mod tests {
     fn a_message_is_escaped_and_has_no_body() {
         let (headers, body) = answer(&ProxyError::configuration("100% \u{e9}\r\nx"));
         assert_eq!(headers[GRPC_MESSAGE], "100%25 %C3%A9%0D%0Ax");
-        assert_eq!((headers[CONTENT_TYPE].to_str().unwrap(), body.len()), ("application/grpc", 0));
-        assert!(headers["proxy-status"].to_str().unwrap().contains("proxy_configuration_error"));
+        assert_eq!(
+            (headers[CONTENT_TYPE].to_str().unwrap(), body.len()),
+            ("application/grpc", 0)
+        );
+        assert!(
+            headers["proxy-status"]
+                .to_str()
+                .unwrap()
+                .contains("proxy_configuration_error")
+        );
     }
 }

@@ -2,7 +2,8 @@
 //! usually absent.
 
 use http::header::{
-    CONNECTION, COOKIE, EXPECT, FORWARDED, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE, VIA,
+    CONNECTION, COOKIE, EXPECT, FORWARDED, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER,
+    TRANSFER_ENCODING, UPGRADE, VIA,
 };
 use http::{HeaderMap, HeaderName};
 
@@ -33,7 +34,9 @@ impl HeaderSet {
 
     /// Those that stand in `headers`.
     pub(crate) fn of(headers: &HeaderMap) -> HeaderSet {
-        headers.keys().fold(HeaderSet(0), |seen, name| seen.and(HeaderSet::by(name)))
+        headers
+            .keys()
+            .fold(HeaderSet(0), |seen, name| seen.and(HeaderSet::by(name)))
     }
 
     /// Whether `field`, or one of what it stands for, is there.
@@ -123,10 +126,17 @@ mod tests {
         for (name, expected) in table {
             let mut headers = HeaderMap::new();
             headers.append("accept", HeaderValue::from_static("a"));
-            headers.append(HeaderName::try_from(name).unwrap(), HeaderValue::from_static("b"));
+            headers.append(
+                HeaderName::try_from(name).unwrap(),
+                HeaderValue::from_static("b"),
+            );
             let present = HeaderSet::of(&headers);
             for field in all.clone() {
-                assert_eq!(present.has(field), expected.contains(&field), "{name} {field:?}");
+                assert_eq!(
+                    present.has(field),
+                    expected.contains(&field),
+                    "{name} {field:?}"
+                );
             }
         }
     }

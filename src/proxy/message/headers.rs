@@ -1,6 +1,8 @@
 //! Which fields pass, and which the gateway sets.
 
-use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, MAX_FORWARDS, TE, TRANSFER_ENCODING, UPGRADE};
+use http::header::{
+    CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, MAX_FORWARDS, TE, TRANSFER_ENCODING, UPGRADE,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version, request};
 
 use super::error::ProxyError;
@@ -32,8 +34,11 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap, present: HeaderSet) {
         headers.remove(UPGRADE);
     }
     if present.has(HeaderSet::OTHER_HOP_BY_HOP) {
-        let names: Vec<HeaderName> =
-            headers.keys().filter(|name| HeaderSet::by(name).has(HeaderSet::OTHER_HOP_BY_HOP)).cloned().collect();
+        let names: Vec<HeaderName> = headers
+            .keys()
+            .filter(|name| HeaderSet::by(name).has(HeaderSet::OTHER_HOP_BY_HOP))
+            .cloned()
+            .collect();
         for name in names {
             headers.remove(name);
         }
@@ -45,25 +50,41 @@ pub(crate) fn demanded_upgrade(status: StatusCode, headers: &HeaderMap) -> Optio
     if status != StatusCode::UPGRADE_REQUIRED || !headers.contains_key(UPGRADE) {
         return None;
     }
-    let lines: Vec<&[u8]> = headers.get_all(UPGRADE).iter().map(HeaderValue::as_bytes).collect();
+    let lines: Vec<&[u8]> = headers
+        .get_all(UPGRADE)
+        .iter()
+        .map(HeaderValue::as_bytes)
+        .collect();
     HeaderValue::from_bytes(&lines.join(&b", "[..])).ok()
 }
 
 /// Makes of the fields of a backend's answer, which came in this `version` of HTTP, what the client is to see.
-pub(crate) fn prepare_answer(headers: &mut HeaderMap, present: HeaderSet, version: Version, filters: [&[Filter]; 2]) {
+pub(crate) fn prepare_answer(
+    headers: &mut HeaderMap,
+    present: HeaderSet,
+    version: Version,
+    filters: [&[Filter]; 2],
+) {
     remove_hop_by_hop(headers, present);
     if present.has(HeaderSet::VIA) {
         client_info::extend_via(headers, version);
     }
-    filters.into_iter().for_each(|filters| filter::modify_response(filters, headers));
+    filters
+        .into_iter()
+        .for_each(|filters| filter::modify_response(filters, headers));
 }
 
 /// Removes what `Connection` lists, but for what nobody may take away by listing it: a client could otherwise hide its address or
 /// its credentials from the backend, or break the framing.
 fn remove_listed(headers: &mut HeaderMap) {
-    let listed = headers.get_all(CONNECTION).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    let listed = headers
+        .get_all(CONNECTION)
+        .iter()
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     // What most say, and what is removed in any case.
-    let listed = listed.map(<[u8]>::trim_ascii).filter(|name| !name.eq_ignore_ascii_case(b"keep-alive"));
+    let listed = listed
+        .map(<[u8]>::trim_ascii)
+        .filter(|name| !name.eq_ignore_ascii_case(b"keep-alive"));
     let names = listed.filter_map(|name| HeaderName::from_bytes(name).ok());
     let listed: Vec<HeaderName> = names.filter(|name| !is_protected(name)).collect();
     for name in listed {
@@ -106,20 +127,29 @@ pub(crate) fn check_framing(headers: &HeaderMap, present: HeaderSet) -> Result<(
         return Ok(());
     }
     let mut codings = headers.get_all(TRANSFER_ENCODING).iter();
-    let Some(coding) = codings.next() else { return Ok(()) };
+    let Some(coding) = codings.next() else {
+        return Ok(());
+    };
     if codings.next().is_some() || headers.contains_key(CONTENT_LENGTH) {
-        return Err(ProxyError::bad_request("the framing of the body is ambiguous"));
+        return Err(ProxyError::bad_request(
+            "the framing of the body is ambiguous",
+        ));
     }
     match coding.as_bytes().eq_ignore_ascii_case(b"chunked") {
         true => Ok(()),
-        false => Err(ProxyError::not_implemented("Transfer-Encoding other than chunked")),
+        false => Err(ProxyError::not_implemented(
+            "Transfer-Encoding other than chunked",
+        )),
     }
 }
 
 /// Refuses expectations but `100-continue` (RFC 9110 10.1.1).
 pub(crate) fn check_expectation(headers: &HeaderMap, present: HeaderSet) -> Result<(), ProxyError> {
     match !present.has(HeaderSet::EXPECT)
-        || headers.get_all(EXPECT).iter().all(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
+        || headers
+            .get_all(EXPECT)
+            .iter()
+            .all(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
     {
         true => Ok(()),
         false => Err(ProxyError::expectation_failed()),
@@ -131,7 +161,9 @@ pub(crate) fn count_down(method: &Method, headers: &mut HeaderMap) -> bool {
     if !matches!(*method, Method::OPTIONS | Method::TRACE) {
         return true;
     }
-    let left = headers.get(MAX_FORWARDS).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
+    let left = headers
+        .get(MAX_FORWARDS)
+        .and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
     match left {
         None => true,
         Some(0) => false,
@@ -146,16 +178,23 @@ pub(crate) fn count_down(method: &Method, headers: &mut HeaderMap) -> bool {
 pub(crate) fn takes_trailers(head: &request::Parts, present: HeaderSet) -> bool {
     match head.version {
         Version::HTTP_2 => true,
-        Version::HTTP_11 => present.has(HeaderSet::TE) && head.headers.get(TE).is_some_and(|te| te == "trailers"),
+        Version::HTTP_11 => {
+            present.has(HeaderSet::TE) && head.headers.get(TE).is_some_and(|te| te == "trailers")
+        }
         _ => false,
     }
 }
 
 /// Writes a length without leading zeros: a backend that took them for another base would read another body.
 pub(crate) fn write_length_plainly(headers: &mut HeaderMap) {
-    let Some(length) = headers.get(CONTENT_LENGTH) else { return };
+    let Some(length) = headers.get(CONTENT_LENGTH) else {
+        return;
+    };
     if let [b'0', _, ..] = length.as_bytes()
-        && let Some(plain) = length.to_str().ok().and_then(|length| length.parse::<u64>().ok())
+        && let Some(plain) = length
+            .to_str()
+            .ok()
+            .and_then(|length| length.parse::<u64>().ok())
     {
         headers.insert(CONTENT_LENGTH, HeaderValue::from(plain));
     }
@@ -166,10 +205,14 @@ pub(crate) fn join_cookies(headers: &mut HeaderMap, present: HeaderSet) {
     if !present.has(HeaderSet::COOKIE) {
         return;
     }
-    let pieces: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
+    let pieces: Vec<&[u8]> = headers
+        .get_all(COOKIE)
+        .iter()
+        .map(HeaderValue::as_bytes)
+        .collect();
     if pieces.len() > 1 {
-        let whole =
-            HeaderValue::from_bytes(&pieces.join(&b"; "[..])).expect("valid values joined by a semicolon are a valid value");
+        let whole = HeaderValue::from_bytes(&pieces.join(&b"; "[..]))
+            .expect("valid values joined by a semicolon are a valid value");
         headers.insert(COOKIE, whole);
     }
 }
@@ -185,11 +228,17 @@ pub(crate) enum RequestId {
 
 impl RequestId {
     /// The client's, where it is usable, or one made of `random`.
-    pub(crate) fn of(headers: &HeaderMap, present: HeaderSet, random: impl FnOnce() -> u128) -> RequestId {
+    pub(crate) fn of(
+        headers: &HeaderMap,
+        present: HeaderSet,
+        random: impl FnOnce() -> u128,
+    ) -> RequestId {
         if !present.has(HeaderSet::REQUEST_ID) {
             return RequestId::Made(random());
         }
-        let is_usable = |value: &&HeaderValue| !value.is_empty() && value.len() <= REQUEST_ID_BYTES_MAX && value.to_str().is_ok();
+        let is_usable = |value: &&HeaderValue| {
+            !value.is_empty() && value.len() <= REQUEST_ID_BYTES_MAX && value.to_str().is_ok()
+        };
         match headers.get(X_REQUEST_ID).filter(is_usable) {
             Some(value) => RequestId::Sent(value.clone()),
             None => RequestId::Made(random()),
@@ -204,7 +253,12 @@ impl RequestId {
         };
         let digit = |number: u8| number + if number < 10 { b'0' } else { b'a' - 10 };
         let mut digits = [0_u8; 32];
-        for (pair, byte) in digits.as_chunks_mut::<2>().0.iter_mut().zip(number.to_be_bytes()) {
+        for (pair, byte) in digits
+            .as_chunks_mut::<2>()
+            .0
+            .iter_mut()
+            .zip(number.to_be_bytes())
+        {
             *pair = [digit(byte >> 4), digit(byte & 15)];
         }
         HeaderValue::from_bytes(&digits).expect("hexadecimal digits are a valid value")
@@ -220,7 +274,10 @@ mod tests {
     fn removes_what_concerns_one_connection() {
         let table = [
             ("Connection: close\nAccept: a", "accept: a"),
-            ("Connection: x-a, X-B\nConnection: keep-alive\nX-A: 1\nX-B: 2\nX-C: 3\nKeep-Alive: timeout=5", "x-c: 3"),
+            (
+                "Connection: x-a, X-B\nConnection: keep-alive\nX-A: 1\nX-B: 2\nX-C: 3\nKeep-Alive: timeout=5",
+                "x-c: 3",
+            ),
             (
                 "Connection: authorization, cookie, x-forwarded-for, host, content-length\nAuthorization: b\nCookie: c",
                 "authorization: b\ncookie: c",
@@ -229,7 +286,10 @@ mod tests {
                 "TE: trailers\nTransfer-Encoding: chunked\nUpgrade: h2c\nHTTP2-Settings: x\nProxy-Connection: y\nTrailer: t",
                 "trailer: t",
             ),
-            ("Proxy-Authorization: p\nRaftgate-Revision: 1\nRaftgate-Anything: 2\nX-Raftgate: 3", "x-raftgate: 3"),
+            (
+                "Proxy-Authorization: p\nRaftgate-Revision: 1\nRaftgate-Anything: 2\nX-Raftgate: 3",
+                "x-raftgate: 3",
+            ),
             ("Connection: ,, (bad) ,x-a\nX-A: 1", ""),
             ("Connection: x-a, \u{e9}, x-b\nX-A: 1\nX-B: 2", ""),
         ];
@@ -248,7 +308,10 @@ mod tests {
             ("Transfer-Encoding: Chunked", 0),
             ("Transfer-Encoding: gzip, chunked", 501),
             ("Transfer-Encoding: identity", 501),
-            ("Transfer-Encoding: chunked\nTransfer-Encoding: chunked", 400),
+            (
+                "Transfer-Encoding: chunked\nTransfer-Encoding: chunked",
+                400,
+            ),
             ("Transfer-Encoding: chunked\nContent-Length: 3", 400),
             ("Content-Length: 3", 0),
             ("Expect: 100-Continue", 0),
@@ -258,8 +321,13 @@ mod tests {
         for (fields, expected) in table {
             let headers = map(fields);
             let present = HeaderSet::of(&headers);
-            let checked = check_framing(&headers, present).and_then(|()| check_expectation(&headers, present));
-            assert_eq!(checked.err().map_or(0, |fault| fault.status().as_u16()), expected, "{fields}");
+            let checked = check_framing(&headers, present)
+                .and_then(|()| check_expectation(&headers, present));
+            assert_eq!(
+                checked.err().map_or(0, |fault| fault.status().as_u16()),
+                expected,
+                "{fields}"
+            );
         }
     }
 
@@ -267,9 +335,18 @@ mod tests {
     fn makes_a_request_id_where_there_is_no_usable_one() {
         let long = format!("X-Request-Id: {}", "x".repeat(REQUEST_ID_BYTES_MAX + 1));
         let made = "0000000000000000000000000000002a";
-        for (before, after) in [("X-Request-Id: mine", "mine"), ("A: b", made), (&long, made), ("X-Request-Id: \u{e9}", made)] {
+        for (before, after) in [
+            ("X-Request-Id: mine", "mine"),
+            ("A: b", made),
+            (&long, made),
+            ("X-Request-Id: \u{e9}", made),
+        ] {
             let headers = map(before);
-            assert_eq!(RequestId::of(&headers, HeaderSet::of(&headers), || 42).value(), after, "{before}");
+            assert_eq!(
+                RequestId::of(&headers, HeaderSet::of(&headers), || 42).value(),
+                after,
+                "{before}"
+            );
         }
     }
 }

@@ -7,14 +7,34 @@ use http::{HeaderMap, HeaderName};
 
 /// Headers that IIS, Symfony and Laminas accept in place of the request's path.
 const PATH_OVERRIDES: [&str; 2] = ["x-original-url", "x-rewrite-url"];
-const METHOD_OVERRIDES: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
+const METHOD_OVERRIDES: [&str; 3] = [
+    "x-http-method-override",
+    "x-http-method",
+    "x-method-override",
+];
 /// Other headers from which authorization services read the request to judge or return to.
-const TARGETS: [&str; 7] =
-    ["forwarded", "x-host", "x-request-uri", "x-request-url", "x-scheme", "x-url-scheme", "x-auth-request-redirect"];
+const TARGETS: [&str; 7] = [
+    "forwarded",
+    "x-host",
+    "x-request-uri",
+    "x-request-url",
+    "x-scheme",
+    "x-url-scheme",
+    "x-auth-request-redirect",
+];
 /// Prefixes of further such headers.
-const TARGET_PREFIXES: [&str; 4] = ["x-forwarded-", "x-original-", "x-envoy-original-", "x-rewrite-"];
+const TARGET_PREFIXES: [&str; 4] = [
+    "x-forwarded-",
+    "x-original-",
+    "x-envoy-original-",
+    "x-rewrite-",
+];
 /// Headers with such a prefix that describe the client's connection and not its request.
-const ABOUT_THE_CONNECTION: [&str; 3] = ["x-forwarded-for", "x-forwarded-proto", "x-forwarded-client-cert"];
+const ABOUT_THE_CONNECTION: [&str; 3] = [
+    "x-forwarded-for",
+    "x-forwarded-proto",
+    "x-forwarded-client-cert",
+];
 
 /// Returns true if a backend may use this header in place of the request's path.
 pub(crate) fn overrides_path(name: &HeaderName) -> bool {
@@ -28,27 +48,50 @@ pub(crate) fn overrides_method(name: &HeaderName) -> bool {
 
 /// Returns true if an authorization service may read the method, host or URL from this header.
 pub(crate) fn describes_target(name: &HeaderName) -> bool {
-    let has_prefix = TARGET_PREFIXES.iter().any(|prefix| starts_with(name, prefix));
-    (has_prefix && !ABOUT_THE_CONNECTION.contains(&name.as_str())) || is_among(name, &TARGETS) || overrides_method(name)
+    let has_prefix = TARGET_PREFIXES
+        .iter()
+        .any(|prefix| starts_with(name, prefix));
+    (has_prefix && !ABOUT_THE_CONNECTION.contains(&name.as_str()))
+        || is_among(name, &TARGETS)
+        || overrides_method(name)
 }
 
 /// Removes all headers whose name satisfies `is_unwanted`, and returns them.
-pub(crate) fn remove_where(headers: &mut HeaderMap, is_unwanted: impl Fn(&HeaderName) -> bool) -> HeaderMap {
-    let names: Vec<HeaderName> = headers.keys().filter(|name| is_unwanted(name)).cloned().collect();
+pub(crate) fn remove_where(
+    headers: &mut HeaderMap,
+    is_unwanted: impl Fn(&HeaderName) -> bool,
+) -> HeaderMap {
+    let names: Vec<HeaderName> = headers
+        .keys()
+        .filter(|name| is_unwanted(name))
+        .cloned()
+        .collect();
     let mut removed = HeaderMap::new();
     for name in names {
-        removed.extend(headers.get_all(&name).iter().map(|value| (name.clone(), value.clone())));
+        removed.extend(
+            headers
+                .get_all(&name)
+                .iter()
+                .map(|value| (name.clone(), value.clone())),
+        );
         headers.remove(name);
     }
     removed
 }
 
 fn is_among(name: &HeaderName, list: &[&str]) -> bool {
-    list.iter().any(|listed| listed.len() == name.as_str().len() && starts_with(name, listed))
+    list.iter()
+        .any(|listed| listed.len() == name.as_str().len() && starts_with(name, listed))
 }
 
 /// Compares like CGI, for which `X_Original_URL` equals `X-Original-URL` (RFC 3875 4.1.18).
 fn starts_with(name: &HeaderName, prefix: &str) -> bool {
-    let bytes = name.as_str().bytes().map(|byte| if byte.is_ascii_alphanumeric() { byte } else { b'-' });
+    let bytes = name.as_str().bytes().map(|byte| {
+        if byte.is_ascii_alphanumeric() {
+            byte
+        } else {
+            b'-'
+        }
+    });
     bytes.take(prefix.len()).eq(prefix.bytes())
 }

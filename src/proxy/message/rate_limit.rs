@@ -18,14 +18,27 @@ pub(crate) fn write(limits: &[LimitState], headers: &mut HeaderMap) {
         return;
     }
     let mut text = Vec::with_capacity(128);
-    write_list(&mut text, limits, |limit| [(b";q=", limit.quota.requests), (b";w=", limit.per.as_secs())]);
+    write_list(&mut text, limits, |limit| {
+        [
+            (b";q=", limit.quota.requests),
+            (b";w=", limit.per.as_secs()),
+        ]
+    });
     let policies_bytes = text.len();
     write_list(&mut text, limits, |limit| {
         let next = limit.next_within.as_secs() + u64::from(limit.next_within.subsec_nanos() > 0);
-        [(b";r=", limit.left), (b";t=", next), (b";a=", limit.left), (b";w=", next)]
+        [
+            (b";r=", limit.left),
+            (b";t=", next),
+            (b";a=", limit.left),
+            (b";w=", next),
+        ]
     });
     let mut text = Bytes::from(text);
-    for (name, value) in [(RATE_LIMIT_POLICY, text.split_to(policies_bytes)), (RATE_LIMIT, text)] {
+    for (name, value) in [
+        (RATE_LIMIT_POLICY, text.split_to(policies_bytes)),
+        (RATE_LIMIT, text),
+    ] {
         if let Ok(value) = HeaderValue::from_maybe_shared(value) {
             headers.append(name, value);
         }

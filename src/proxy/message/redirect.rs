@@ -33,15 +33,30 @@ impl ClientOrigin {
             .find_map(|name| {
                 let authority = first(headers, name)?;
                 let host = host_of(authority)?;
-                Some((without_dot(host).to_ascii_lowercase(), authority[host.len()..].strip_prefix(':').and_then(port)))
+                Some((
+                    without_dot(host).to_ascii_lowercase(),
+                    authority[host.len()..].strip_prefix(':').and_then(port),
+                ))
             })
             .unwrap_or_default();
-        ClientOrigin { is_https, host, port: first(headers, &X_FORWARDED_PORT).and_then(self::port).or(port) }
+        ClientOrigin {
+            is_https,
+            host,
+            port: first(headers, &X_FORWARDED_PORT)
+                .and_then(self::port)
+                .or(port),
+        }
     }
 }
 
 fn first<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
-    headers.get(name).map(HeaderValue::to_str)?.ok()?.split(',').next().map(str::trim)
+    headers
+        .get(name)
+        .map(HeaderValue::to_str)?
+        .ok()?
+        .split(',')
+        .next()
+        .map(str::trim)
 }
 
 fn port(text: &str) -> Option<u16> {
@@ -49,11 +64,29 @@ fn port(text: &str) -> Option<u16> {
 }
 
 /// The `Location` for a client that came by `client`. `path` and `query` are those that it is to ask for.
-pub(crate) fn location(redirect: &RequestRedirect, client: &ClientOrigin, path: &str, query: Option<&str>) -> String {
-    let is_https = redirect.scheme.map_or(client.is_https, |scheme| scheme == RedirectScheme::Https);
-    let (scheme, well_known) = if is_https { ("https", 443) } else { ("http", 80) };
+pub(crate) fn location(
+    redirect: &RequestRedirect,
+    client: &ClientOrigin,
+    path: &str,
+    query: Option<&str>,
+) -> String {
+    let is_https = redirect
+        .scheme
+        .map_or(client.is_https, |scheme| scheme == RedirectScheme::Https);
+    let (scheme, well_known) = if is_https {
+        ("https", 443)
+    } else {
+        ("http", 80)
+    };
     // An explicit port; else the well-known one of an explicit scheme; else the one that the client used.
-    let port = redirect.port.or(if redirect.scheme.is_some() { None } else { client.port }).unwrap_or(well_known);
+    let port = redirect
+        .port
+        .or(if redirect.scheme.is_some() {
+            None
+        } else {
+            client.port
+        })
+        .unwrap_or(well_known);
     let host = redirect.hostname.as_deref().unwrap_or(&client.host);
     let mut location = format!("{scheme}://{host}");
     if port != well_known {
@@ -75,31 +108,101 @@ mod tests {
     use super::*;
     use crate::model::client_info::tests::map;
 
-    fn redirect(scheme: Option<RedirectScheme>, hostname: Option<&str>, port: Option<u16>) -> RequestRedirect {
-        RequestRedirect { scheme, hostname: hostname.map(str::to_owned), path: None, port, status_code: StatusCode::FOUND }
+    fn redirect(
+        scheme: Option<RedirectScheme>,
+        hostname: Option<&str>,
+        port: Option<u16>,
+    ) -> RequestRedirect {
+        RequestRedirect {
+            scheme,
+            hostname: hostname.map(str::to_owned),
+            path: None,
+            port,
+            status_code: StatusCode::FOUND,
+        }
     }
 
     #[test]
     fn what_is_left_out_is_as_the_client_had_it() {
         use RedirectScheme::{Http, Https};
-        let client = |is_https, port| ClientOrigin { is_https, host: "a.example".to_owned(), port };
+        let client = |is_https, port| ClientOrigin {
+            is_https,
+            host: "a.example".to_owned(),
+            port,
+        };
         let table = [
-            (client(false, None), redirect(None, None, None), "http://a.example/p?q=1"),
-            (client(false, Some(8081)), redirect(None, None, None), "http://a.example:8081/p?q=1"),
-            (client(false, Some(80)), redirect(None, None, None), "http://a.example/p?q=1"),
-            (client(true, None), redirect(None, None, None), "https://a.example/p?q=1"),
-            (client(true, Some(80)), redirect(None, None, None), "https://a.example:80/p?q=1"),
-            (client(false, Some(8081)), redirect(None, Some("b.example"), None), "http://b.example:8081/p?q=1"),
-            (client(false, Some(8081)), redirect(Some(Http), None, None), "http://a.example/p?q=1"),
-            (client(false, Some(8081)), redirect(Some(Https), None, None), "https://a.example/p?q=1"),
-            (client(false, Some(8081)), redirect(Some(Https), None, Some(443)), "https://a.example/p?q=1"),
-            (client(false, Some(8081)), redirect(Some(Https), None, Some(8443)), "https://a.example:8443/p?q=1"),
-            (client(false, Some(8081)), redirect(Some(Http), None, Some(443)), "http://a.example:443/p?q=1"),
-            (client(false, Some(8081)), redirect(None, None, Some(80)), "http://a.example/p?q=1"),
-            (client(true, None), redirect(None, None, Some(80)), "https://a.example:80/p?q=1"),
+            (
+                client(false, None),
+                redirect(None, None, None),
+                "http://a.example/p?q=1",
+            ),
+            (
+                client(false, Some(8081)),
+                redirect(None, None, None),
+                "http://a.example:8081/p?q=1",
+            ),
+            (
+                client(false, Some(80)),
+                redirect(None, None, None),
+                "http://a.example/p?q=1",
+            ),
+            (
+                client(true, None),
+                redirect(None, None, None),
+                "https://a.example/p?q=1",
+            ),
+            (
+                client(true, Some(80)),
+                redirect(None, None, None),
+                "https://a.example:80/p?q=1",
+            ),
+            (
+                client(false, Some(8081)),
+                redirect(None, Some("b.example"), None),
+                "http://b.example:8081/p?q=1",
+            ),
+            (
+                client(false, Some(8081)),
+                redirect(Some(Http), None, None),
+                "http://a.example/p?q=1",
+            ),
+            (
+                client(false, Some(8081)),
+                redirect(Some(Https), None, None),
+                "https://a.example/p?q=1",
+            ),
+            (
+                client(false, Some(8081)),
+                redirect(Some(Https), None, Some(443)),
+                "https://a.example/p?q=1",
+            ),
+            (
+                client(false, Some(8081)),
+                redirect(Some(Https), None, Some(8443)),
+                "https://a.example:8443/p?q=1",
+            ),
+            (
+                client(false, Some(8081)),
+                redirect(Some(Http), None, Some(443)),
+                "http://a.example:443/p?q=1",
+            ),
+            (
+                client(false, Some(8081)),
+                redirect(None, None, Some(80)),
+                "http://a.example/p?q=1",
+            ),
+            (
+                client(true, None),
+                redirect(None, None, Some(80)),
+                "https://a.example:80/p?q=1",
+            ),
         ];
         for (client, redirect, expected) in table {
-            assert_eq!(location(&redirect, &client, "/p", Some("q=1")), expected, "{client:?} {redirect:?}");
+            assert_eq!(
+                location(&redirect, &client, "/p", Some("q=1")),
+                expected,
+                "{client:?} {redirect:?}"
+            );
         }
     }
 
@@ -107,23 +210,63 @@ mod tests {
     fn the_url_that_the_client_used_is_put_together() {
         let table = [
             ("Host: A.example", false, (false, "a.example", None)),
-            ("Host: a.example.:8080", true, (true, "a.example", Some(8080))),
+            (
+                "Host: a.example.:8080",
+                true,
+                (true, "a.example", Some(8080)),
+            ),
             ("Host: [::1]:8080", false, (false, "[::1]", Some(8080))),
             ("Host: [::1]", false, (false, "[::1]", None)),
             ("Host: a:", false, (false, "a", None)),
-            ("Host: a\nX-Forwarded-Proto: HTTPS", false, (true, "a", None)),
+            (
+                "Host: a\nX-Forwarded-Proto: HTTPS",
+                false,
+                (true, "a", None),
+            ),
             ("Host: a\nX-Forwarded-Proto: http", true, (false, "a", None)),
-            ("Host: a\nX-Forwarded-Proto: https, http", false, (true, "a", None)),
-            ("Host: a\nX-Forwarded-Proto: gopher", true, (true, "a", None)),
-            ("Host: a:1\nX-Forwarded-Host: b:2, c:3", false, (false, "b", Some(2))),
+            (
+                "Host: a\nX-Forwarded-Proto: https, http",
+                false,
+                (true, "a", None),
+            ),
+            (
+                "Host: a\nX-Forwarded-Proto: gopher",
+                true,
+                (true, "a", None),
+            ),
+            (
+                "Host: a:1\nX-Forwarded-Host: b:2, c:3",
+                false,
+                (false, "b", Some(2)),
+            ),
             ("Host: a:1\nX-Forwarded-Host: b", false, (false, "b", None)),
-            ("Host: a:1\nX-Forwarded-Host: b/c", false, (false, "a", Some(1))),
-            ("Host: a:1\nX-Forwarded-Port: 443", false, (false, "a", Some(443))),
-            ("Host: a:1\nX-Forwarded-Port: 0", false, (false, "a", Some(1))),
+            (
+                "Host: a:1\nX-Forwarded-Host: b/c",
+                false,
+                (false, "a", Some(1)),
+            ),
+            (
+                "Host: a:1\nX-Forwarded-Port: 443",
+                false,
+                (false, "a", Some(443)),
+            ),
+            (
+                "Host: a:1\nX-Forwarded-Port: 0",
+                false,
+                (false, "a", Some(1)),
+            ),
         ];
         for (fields, is_secured, (is_https, host, port)) in table {
-            let expected = ClientOrigin { is_https, host: host.to_owned(), port };
-            assert_eq!(ClientOrigin::of(&map(fields), is_secured), expected, "{fields}");
+            let expected = ClientOrigin {
+                is_https,
+                host: host.to_owned(),
+                port,
+            };
+            assert_eq!(
+                ClientOrigin::of(&map(fields), is_secured),
+                expected,
+                "{fields}"
+            );
         }
     }
 }

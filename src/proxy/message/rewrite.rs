@@ -6,12 +6,19 @@ use crate::model::spec::PathModifier;
 use crate::table::Captures;
 
 /// `path` as `modifier` makes it. `prefix` is the value of the `PathPrefix` match that held.
-pub(crate) fn modified_path<'a>(modifier: &'a PathModifier, path: &str, prefix: &str, captures: Captures<'_>) -> Cow<'a, str> {
+pub(crate) fn modified_path<'a>(
+    modifier: &'a PathModifier,
+    path: &str,
+    prefix: &str,
+    captures: Captures<'_>,
+) -> Cow<'a, str> {
     match modifier {
         PathModifier::ReplaceFullPath(replacement) => fill(replacement, captures),
         // The whole server has no path, and so no prefix of one.
         PathModifier::ReplacePrefixMatch(_) if path == "*" => Cow::Borrowed("*"),
-        PathModifier::ReplacePrefixMatch(replacement) => Cow::Owned(replace_prefix(path, prefix, replacement)),
+        PathModifier::ReplacePrefixMatch(replacement) => {
+            Cow::Owned(replace_prefix(path, prefix, replacement))
+        }
     }
 }
 
@@ -35,7 +42,10 @@ fn fill<'a>(replacement: &'a str, captures: Captures<'_>) -> Cow<'a, str> {
     let mut rest = replacement;
     while let Some((before, after)) = rest.split_once('{') {
         filled.push_str(before);
-        match after.split_once('}').and_then(|(name, after)| Some((captures.get(name.trim_start_matches('*'))?, after))) {
+        match after
+            .split_once('}')
+            .and_then(|(name, after)| Some((captures.get(name.trim_start_matches('*'))?, after)))
+        {
             Some((value, after)) => {
                 filled.push_str(value);
                 rest = after;
@@ -75,13 +85,20 @@ mod tests {
         ];
         for (path, prefix, replacement, expected) in table {
             let modifier = PathModifier::ReplacePrefixMatch(replacement.to_owned());
-            assert_eq!(modified_path(&modifier, path, prefix, Captures::default()), expected, "{path} {prefix} {replacement}");
+            assert_eq!(
+                modified_path(&modifier, path, prefix, Captures::default()),
+                expected,
+                "{path} {prefix} {replacement}"
+            );
         }
     }
 
     #[test]
     fn a_replacement_without_captures_is_literal() {
         let modifier = PathModifier::ReplaceFullPath("/v2/{id}".into());
-        assert_eq!(modified_path(&modifier, "/x", "/", Captures::default()), "/v2/{id}");
+        assert_eq!(
+            modified_path(&modifier, "/x", "/", Captures::default()),
+            "/v2/{id}"
+        );
     }
 }

@@ -1,6 +1,8 @@
 //! Header fields that browsers take advice from: the section `securityHeaders` of a policy.
 
-use http::header::{REFERRER_POLICY, STRICT_TRANSPORT_SECURITY, X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS};
+use http::header::{
+    REFERRER_POLICY, STRICT_TRANSPORT_SECURITY, X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
+};
 use http::{HeaderMap, HeaderValue};
 
 use crate::model::spec::SecurityHeaders;
@@ -15,9 +17,16 @@ impl SecurityAdvice {
     /// For a client that `is_secured`: over clear text nobody may ask for TLS this way (RFC 6797 7.2).
     pub(crate) fn of(advice: &SecurityHeaders, is_secured: bool) -> SecurityAdvice {
         let age = advice.strict_transport_security.as_secs();
-        let scope = if advice.include_subdomains { "; includeSubDomains" } else { "" };
-        let value = (is_secured && age > 0).then(|| HeaderValue::try_from(format!("max-age={age}{scope}")).ok());
-        SecurityAdvice { strict_transport_security: value.flatten() }
+        let scope = if advice.include_subdomains {
+            "; includeSubDomains"
+        } else {
+            ""
+        };
+        let value = (is_secured && age > 0)
+            .then(|| HeaderValue::try_from(format!("max-age={age}{scope}")).ok());
+        SecurityAdvice {
+            strict_transport_security: value.flatten(),
+        }
     }
 
     /// Adds what the response does not say itself.
@@ -25,9 +34,16 @@ impl SecurityAdvice {
         let fixed = [
             (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
             (X_FRAME_OPTIONS, HeaderValue::from_static("SAMEORIGIN")),
-            (REFERRER_POLICY, HeaderValue::from_static("strict-origin-when-cross-origin")),
+            (
+                REFERRER_POLICY,
+                HeaderValue::from_static("strict-origin-when-cross-origin"),
+            ),
         ];
-        let all = self.strict_transport_security.map(|value| (STRICT_TRANSPORT_SECURITY, value)).into_iter().chain(fixed);
+        let all = self
+            .strict_transport_security
+            .map(|value| (STRICT_TRANSPORT_SECURITY, value))
+            .into_iter()
+            .chain(fixed);
         for (name, value) in all {
             headers.entry(name).or_insert(value);
         }

@@ -8,7 +8,8 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use h2::ext::Protocol;
 use http::header::{
-    CONNECTION, CONTENT_LENGTH, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, TRANSFER_ENCODING, UPGRADE,
+    CONNECTION, CONTENT_LENGTH, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION,
+    TRANSFER_ENCODING, UPGRADE,
 };
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Version, request};
 use sha1::{Digest, Sha1};
@@ -41,42 +42,73 @@ impl Upgrade {
     ) -> Result<Option<Upgrade>, ProxyError> {
         match head.extensions.get::<Protocol>() {
             Some(protocol) if head.method == Method::CONNECT => {
-                let protocol =
-                    HeaderValue::from_str(protocol.as_str()).map_err(|_| ProxyError::bad_request(":protocol is not valid"))?;
+                let protocol = HeaderValue::from_str(protocol.as_str())
+                    .map_err(|_| ProxyError::bad_request(":protocol is not valid"))?;
                 Upgrade::by_connect(head, protocol, random()).map(Some)
             }
-            _ if head.version == Version::HTTP_11 && present.has(HeaderSet::UPGRADE) => Upgrade::by_field(head),
+            _ if head.version == Version::HTTP_11 && present.has(HeaderSet::UPGRADE) => {
+                Upgrade::by_field(head)
+            }
             _ => Ok(None),
         }
     }
 
-    fn by_connect(head: &mut request::Parts, protocol: HeaderValue, random: u128) -> Result<Upgrade, ProxyError> {
+    fn by_connect(
+        head: &mut request::Parts,
+        protocol: HeaderValue,
+        random: u128,
+    ) -> Result<Upgrade, ProxyError> {
         if !is_websocket(&protocol) {
-            return Err(ProxyError::not_implemented("extended CONNECT to a protocol other than websocket"));
+            return Err(ProxyError::not_implemented(
+                "extended CONNECT to a protocol other than websocket",
+            ));
         }
-        if head.headers.get(SEC_WEBSOCKET_VERSION).is_some_and(|version| version != VERSION_13) {
+        if head
+            .headers
+            .get(SEC_WEBSOCKET_VERSION)
+            .is_some_and(|version| version != VERSION_13)
+        {
             return Err(ProxyError::websocket_version());
         }
         if head.headers.contains_key(CONTENT_LENGTH) {
             // What follows belongs to the tunnel (RFC 9110 9.3.6).
-            return Err(ProxyError::bad_request("CONNECT must not have content or Content-Length"));
+            return Err(ProxyError::bad_request(
+                "CONNECT must not have content or Content-Length",
+            ));
         }
         head.method = Method::GET;
         let key = BASE64_STANDARD.encode(random.to_be_bytes());
         let accept = Some(accept_of(key.as_bytes()));
         head.headers.insert(SEC_WEBSOCKET_VERSION, VERSION_13);
-        head.headers.insert(SEC_WEBSOCKET_KEY, HeaderValue::try_from(key).expect("base64 is a valid value"));
-        Ok(Upgrade { protocol, accept, is_connect: true })
+        head.headers.insert(
+            SEC_WEBSOCKET_KEY,
+            HeaderValue::try_from(key).expect("base64 is a valid value"),
+        );
+        Ok(Upgrade {
+            protocol,
+            accept,
+            is_connect: true,
+        })
     }
 
     fn by_field(head: &request::Parts) -> Result<Option<Upgrade>, ProxyError> {
         let headers = &head.headers;
         let mut asked = headers.get_all(UPGRADE).iter();
-        let Some(protocol) = asked.next().filter(|_| lists_upgrade(headers)) else { return Ok(None) };
+        let Some(protocol) = asked.next().filter(|_| lists_upgrade(headers)) else {
+            return Ok(None);
+        };
         let is_websocket = is_websocket(protocol);
-        let has_content =
-            || headers.contains_key(TRANSFER_ENCODING) || headers.get(CONTENT_LENGTH).is_some_and(|length| length != "0");
-        if asked.next().is_some() || !is_one_protocol(protocol) || is_http2(protocol) || is_websocket && has_content() {
+        let has_content = || {
+            headers.contains_key(TRANSFER_ENCODING)
+                || headers
+                    .get(CONTENT_LENGTH)
+                    .is_some_and(|length| length != "0")
+        };
+        if asked.next().is_some()
+            || !is_one_protocol(protocol)
+            || is_http2(protocol)
+            || is_websocket && has_content()
+        {
             // Nobody has to take an offer up (RFC 9110 7.8). That of a WebSocket has no content.
             return Ok(None);
         }
@@ -84,7 +116,11 @@ impl Upgrade {
             true => Some(accept_of(websocket_key(head)?)),
             false => None,
         };
-        Ok(Some(Upgrade { protocol: protocol.clone(), accept, is_connect: false }))
+        Ok(Some(Upgrade {
+            protocol: protocol.clone(),
+            accept,
+            is_connect: false,
+        }))
     }
 
     /// Whether the client can do nothing with an answer that does not take it up.
@@ -101,10 +137,15 @@ impl Upgrade {
     /// Whether a backend's answer takes it up: 101, the same protocol, and over a WebSocket the right answer to the key.
     pub(crate) fn is_taken_up<B>(&self, answer: &Response<B>) -> bool {
         let headers = answer.headers();
-        let is_same = headers.get(UPGRADE).is_some_and(|told| told.as_bytes().eq_ignore_ascii_case(self.protocol.as_bytes()));
+        let is_same = headers.get(UPGRADE).is_some_and(|told| {
+            told.as_bytes()
+                .eq_ignore_ascii_case(self.protocol.as_bytes())
+        });
         let is_accepted = match &self.accept {
             None => true,
-            Some(accept) => headers.get(SEC_WEBSOCKET_ACCEPT).is_some_and(|told| told.as_bytes() == accept.as_bytes()),
+            Some(accept) => headers
+                .get(SEC_WEBSOCKET_ACCEPT)
+                .is_some_and(|told| told.as_bytes() == accept.as_bytes()),
         };
         answer.status() == StatusCode::SWITCHING_PROTOCOLS && is_same && is_accepted
     }
@@ -129,22 +170,34 @@ impl Upgrade {
 }
 
 fn lists_upgrade(headers: &HeaderMap) -> bool {
-    let values = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).any(|token| token.trim().eq_ignore_ascii_case("upgrade"))
+    let values = headers
+        .get_all(CONNECTION)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
+    values
+        .flat_map(|value| value.split(','))
+        .any(|token| token.trim().eq_ignore_ascii_case("upgrade"))
 }
 
 /// A list would leave the choice to the backend, and us to compare.
 fn is_one_protocol(value: &HeaderValue) -> bool {
-    value.to_str().is_ok_and(|text| !text.is_empty() && !text.contains([',', ' ', '\t']))
+    value
+        .to_str()
+        .is_ok_and(|text| !text.is_empty() && !text.contains([',', ' ', '\t']))
 }
 
 fn is_websocket(protocol: &HeaderValue) -> bool {
-    protocol.as_bytes().eq_ignore_ascii_case(WEBSOCKET.as_bytes())
+    protocol
+        .as_bytes()
+        .eq_ignore_ascii_case(WEBSOCKET.as_bytes())
 }
 
 /// HTTP/2 is agreed on with the gateway, never with a backend through it.
 fn is_http2(protocol: &HeaderValue) -> bool {
-    protocol.as_bytes().get(..2).is_some_and(|start| start.eq_ignore_ascii_case(b"h2"))
+    protocol
+        .as_bytes()
+        .get(..2)
+        .is_some_and(|start| start.eq_ignore_ascii_case(b"h2"))
         || protocol.as_bytes().starts_with(b"HTTP/")
 }
 
@@ -153,14 +206,24 @@ fn websocket_key(head: &request::Parts) -> Result<&[u8], ProxyError> {
     if head.method != Method::GET {
         return Err(ProxyError::bad_request("a WebSocket begins with GET"));
     }
-    if head.headers.get(SEC_WEBSOCKET_VERSION).is_none_or(|version| version != VERSION_13) {
+    if head
+        .headers
+        .get(SEC_WEBSOCKET_VERSION)
+        .is_none_or(|version| version != VERSION_13)
+    {
         return Err(ProxyError::websocket_version());
     }
     let mut keys = head.headers.get_all(SEC_WEBSOCKET_KEY).iter();
-    let key = keys.next().filter(|key| BASE64_STANDARD.decode(key).is_ok_and(|bytes| bytes.len() == 16));
+    let key = keys.next().filter(|key| {
+        BASE64_STANDARD
+            .decode(key)
+            .is_ok_and(|bytes| bytes.len() == 16)
+    });
     match (key, keys.next()) {
         (Some(key), None) => Ok(key.as_bytes()),
-        _ => Err(ProxyError::bad_request("Sec-WebSocket-Key is not one key of 16 bytes")),
+        _ => Err(ProxyError::bad_request(
+            "Sec-WebSocket-Key is not one key of 16 bytes",
+        )),
     }
 }
 
@@ -193,52 +256,120 @@ mod tests {
         let mut head = head(method, fields);
         let present = HeaderSet::of(&head.headers);
         let asked = Upgrade::of(&mut head, present, || 0).ok()?;
-        Some(asked.map_or(String::new(), |upgrade| upgrade.protocol.to_str().unwrap().to_owned()))
+        Some(asked.map_or(String::new(), |upgrade| {
+            upgrade.protocol.to_str().unwrap().to_owned()
+        }))
     }
 
     #[test]
     fn a_client_is_told_no_length_of_a_tunnel() {
-        for (is_connect, expected) in [(true, StatusCode::OK), (false, StatusCode::SWITCHING_PROTOCOLS)] {
-            let upgrade = Upgrade { protocol: HeaderValue::from_static(WEBSOCKET), accept: None, is_connect };
-            let mut head = Response::builder().status(101).header(CONTENT_LENGTH, 0).body(()).unwrap();
+        for (is_connect, expected) in [
+            (true, StatusCode::OK),
+            (false, StatusCode::SWITCHING_PROTOCOLS),
+        ] {
+            let upgrade = Upgrade {
+                protocol: HeaderValue::from_static(WEBSOCKET),
+                accept: None,
+                is_connect,
+            };
+            let mut head = Response::builder()
+                .status(101)
+                .header(CONTENT_LENGTH, 0)
+                .body(())
+                .unwrap();
             upgrade.write_response_headers(&mut head);
-            assert_eq!((head.status(), head.headers().get(CONTENT_LENGTH)), (expected, None));
+            assert_eq!(
+                (head.status(), head.headers().get(CONTENT_LENGTH)),
+                (expected, None)
+            );
         }
     }
 
     #[test]
     fn only_a_clear_offer_is_passed_on() {
-        let websocket = format!("Connection: Upgrade\nUpgrade: websocket\nSec-WebSocket-Version: 13\n{KEY}");
+        let websocket =
+            format!("Connection: Upgrade\nUpgrade: websocket\nSec-WebSocket-Version: 13\n{KEY}");
         let table = [
             ("GET", websocket.clone(), Some("websocket")),
-            ("GET", websocket.replace("Upgrade\n", "keep-alive, uPGRADE\n"), Some("websocket")),
+            (
+                "GET",
+                websocket.replace("Upgrade\n", "keep-alive, uPGRADE\n"),
+                Some("websocket"),
+            ),
             ("POST", websocket.clone(), None),
             ("GET", websocket.replace("13", "8"), None),
             ("GET", websocket.replace("==", ""), None),
             ("GET", format!("{websocket}\n{KEY}"), None),
-            ("GET", "Connection: upgrade\nUpgrade: websocket".into(), None),
-            ("GET", websocket.replace("Connection: Upgrade\n", ""), Some("")),
+            (
+                "GET",
+                "Connection: upgrade\nUpgrade: websocket".into(),
+                None,
+            ),
+            (
+                "GET",
+                websocket.replace("Connection: Upgrade\n", ""),
+                Some(""),
+            ),
             ("GET", format!("{websocket}\nContent-Length: 5"), Some("")),
-            ("GET", format!("{websocket}\nContent-Length: 0"), Some("websocket")),
-            ("GET", format!("{websocket}\nTransfer-Encoding: chunked"), Some("")),
+            (
+                "GET",
+                format!("{websocket}\nContent-Length: 0"),
+                Some("websocket"),
+            ),
+            (
+                "GET",
+                format!("{websocket}\nTransfer-Encoding: chunked"),
+                Some(""),
+            ),
             ("GET", "Connection: upgrade\nUpgrade: h2c".into(), Some("")),
-            ("GET", "Connection: upgrade\nUpgrade: HTTP/2.0".into(), Some("")),
-            ("GET", "Connection: upgrade\nUpgrade: websocket, h2c".into(), Some("")),
-            ("GET", "Connection: upgrade\nUpgrade: a\nUpgrade: b".into(), Some("")),
-            ("POST", "Connection: upgrade\nUpgrade: custom/1".into(), Some("custom/1")),
-            ("POST", "Connection: upgrade\nUpgrade: tcp\nContent-Length: 5".into(), Some("tcp")),
-            ("POST", "Connection: upgrade\nUpgrade: tcp\nTransfer-Encoding: chunked".into(), Some("tcp")),
+            (
+                "GET",
+                "Connection: upgrade\nUpgrade: HTTP/2.0".into(),
+                Some(""),
+            ),
+            (
+                "GET",
+                "Connection: upgrade\nUpgrade: websocket, h2c".into(),
+                Some(""),
+            ),
+            (
+                "GET",
+                "Connection: upgrade\nUpgrade: a\nUpgrade: b".into(),
+                Some(""),
+            ),
+            (
+                "POST",
+                "Connection: upgrade\nUpgrade: custom/1".into(),
+                Some("custom/1"),
+            ),
+            (
+                "POST",
+                "Connection: upgrade\nUpgrade: tcp\nContent-Length: 5".into(),
+                Some("tcp"),
+            ),
+            (
+                "POST",
+                "Connection: upgrade\nUpgrade: tcp\nTransfer-Encoding: chunked".into(),
+                Some("tcp"),
+            ),
             ("GET", "Accept: a".into(), Some("")),
         ];
         for (method, fields, expected) in table {
-            assert_eq!(asked(method, &fields).as_deref(), expected, "{method} {fields}");
+            assert_eq!(
+                asked(method, &fields).as_deref(),
+                expected,
+                "{method} {fields}"
+            );
         }
     }
 
     #[test]
     fn only_the_right_answer_opens_the_tunnel() {
-        let fields = format!("Connection: Upgrade\nUpgrade: websocket\nSec-WebSocket-Version: 13\n{KEY}");
-        let upgrade = Upgrade::of(&mut head("GET", &fields), HeaderSet::UPGRADE, || 0).unwrap().unwrap();
+        let fields =
+            format!("Connection: Upgrade\nUpgrade: websocket\nSec-WebSocket-Version: 13\n{KEY}");
+        let upgrade = Upgrade::of(&mut head("GET", &fields), HeaderSet::UPGRADE, || 0)
+            .unwrap()
+            .unwrap();
         let right = "Upgrade: WebSocket\nSec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=";
         let table = [
             (101, right.to_owned(), true),

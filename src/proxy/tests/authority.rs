@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
-    SanType,
+    BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType,
+    ExtendedKeyUsagePurpose, IsCa, KeyPair, SanType,
 };
 use rustls::pki_types::CertificateDer;
 use serde_json::{Value, json};
@@ -51,13 +51,24 @@ impl Authority {
 
     pub(super) fn issue_for(&self, key: KeyPair, params: &CertificateParams) -> Issued {
         let certificate = params.signed_by(&key, &self.0).unwrap();
-        Issued { certificate: certificate.der().clone(), pem: certificate.pem(), key }
+        Issued {
+            certificate: certificate.der().clone(),
+            pem: certificate.pem(),
+            key,
+        }
     }
 
     /// One for servers and clients under `name`.
-    pub(super) fn issue_as(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) -> Issued {
+    pub(super) fn issue_as(
+        &self,
+        name: &str,
+        change: impl FnOnce(&mut CertificateParams),
+    ) -> Issued {
         let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.extended_key_usages = vec![
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ];
         change(&mut params);
         self.issue(&params)
     }
@@ -67,7 +78,9 @@ impl Authority {
         let mut params = named(name);
         params.subject_alt_names = vec![SanType::URI(uri.try_into().unwrap())];
         let end = ASN1Time::now().timestamp() + seconds;
-        params.not_before = ASN1Time::from_timestamp(end - 86_400).unwrap().to_datetime();
+        params.not_before = ASN1Time::from_timestamp(end - 86_400)
+            .unwrap()
+            .to_datetime();
         params.not_after = ASN1Time::from_timestamp(end).unwrap().to_datetime();
         self.issue(&params)
     }
@@ -93,7 +106,11 @@ pub(super) fn document(name: &str, issued: &Issued, is_default: bool) -> Value {
 /// The same, with the key as it stands in `key`.
 pub(super) fn document_with(name: &str, issued: &Issued, key: &str, is_default: bool) -> Value {
     let name = Name::new(name).unwrap();
-    let place = SecretLocation { kind: Kind::Certificate, name: &name, field: "privateKey" };
+    let place = SecretLocation {
+        kind: Kind::Certificate,
+        name: &name,
+        field: "privateKey",
+    };
     let sealed = keyring().seal(place, key, None).unwrap();
     json!({"certificate": issued.pem, "privateKey": sealed.document(), "default": is_default})
 }

@@ -25,7 +25,10 @@ fn call(headers: &str) -> String {
 
 fn gateway(spec: Value, mut rule: Value) -> Gateway {
     rule["backendRefs"] = json!([{"name": "s"}]);
-    Gateway::start(ListenerOptions::default(), &[(Service, "s", spec), (Route, "r", json!({"rules": [rule]}))])
+    Gateway::start(
+        ListenerOptions::default(),
+        &[(Service, "s", spec), (Route, "r", json!({"rules": [rule]}))],
+    )
 }
 
 fn with_breaker(mut spec: Value) -> Value {
@@ -77,10 +80,19 @@ fn expect(request: &str, expected: u16) -> impl Fn(&Gateway) {
 #[test]
 fn a_timeout_counts_only_if_the_service_had_the_request_and_the_time() {
     let complete = format!("{STALLED}x");
-    assert_eq!(counts(reacting(0, None), "400ms", expect(&complete, 504)), [true; 2]);
-    assert_eq!(counts(reacting(0, None), "400ms", expect(STALLED, 504)), [false; 2]);
+    assert_eq!(
+        counts(reacting(0, None), "400ms", expect(&complete, 504)),
+        [true; 2]
+    );
+    assert_eq!(
+        counts(reacting(0, None), "400ms", expect(STALLED, 504)),
+        [false; 2]
+    );
     let held = "POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n";
-    assert_eq!(counts(reacting(0, None), "400ms", expect(held, 504)), [false; 2]);
+    assert_eq!(
+        counts(reacting(0, None), "400ms", expect(held, 504)),
+        [false; 2]
+    );
     let finish_late = |gateway: &Gateway| {
         let mut client = gateway.connect();
         client.send(STALLED);
@@ -92,8 +104,13 @@ fn a_timeout_counts_only_if_the_service_had_the_request_and_the_time() {
 
     for (timeout, expected) in [("0n", false), ("30m", false), ("1H", true)] {
         let request = call(&format!("grpc-timeout: {timeout}\r\n"));
-        let provoke = |gateway: &Gateway| assert_eq!(field(&gateway.ask(&request), "grpc-status"), Some("4"));
-        assert_eq!(counts(h2c(&[backend(|_| Vec::new())]), "400ms", provoke), [expected; 2], "{timeout}");
+        let provoke =
+            |gateway: &Gateway| assert_eq!(field(&gateway.ask(&request), "grpc-status"), Some("4"));
+        assert_eq!(
+            counts(h2c(&[backend(|_| Vec::new())]), "400ms", provoke),
+            [expected; 2],
+            "{timeout}"
+        );
     }
 }
 
@@ -109,21 +126,32 @@ fn a_backends_reaction_to_a_bad_request_does_not_count() {
         (TIMED_OUT, &complete, 504, true),
         (UNKNOWN, &complete, 501, false),
     ] {
-        assert_eq!(counts(reacting(200, Some(reaction)), "9s", expect(request, code)), [expected; 2], "{reaction} {request}");
+        assert_eq!(
+            counts(reacting(200, Some(reaction)), "9s", expect(request, code)),
+            [expected; 2],
+            "{reaction} {request}"
+        );
     }
     for (reason, expected) in [(1, false), (2, true)] {
         let resetting = backend(move |stream| match stream {
             1 => frame(RST_STREAM, 0, stream, &[0, 0, 0, reason]),
             _ => head(stream, true, &[(":status", "200")]),
         });
-        assert_eq!(counts(h2c(&[resetting]), "9s", expect(&complete, 502)), [expected; 2], "reset with {reason}");
+        assert_eq!(
+            counts(h2c(&[resetting]), "9s", expect(&complete, 502)),
+            [expected; 2],
+            "reset with {reason}"
+        );
     }
 }
 
 #[test]
 fn broken_uploads_and_disconnects_do_not_count() {
     let broken = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\nzz\r\n";
-    assert_eq!(counts(reacting(0, None), "9s", expect(broken, 400)), [false; 2]);
+    assert_eq!(
+        counts(reacting(0, None), "9s", expect(broken, 400)),
+        [false; 2]
+    );
     let disconnect = |gateway: &Gateway| {
         let mut client = gateway.connect();
         client.send(STALLED);
@@ -146,46 +174,81 @@ fn connections_that_slow_clients_hold_do_not_open_the_breaker() {
     wait_for("the connection", || backend.connections() == 1);
     assert!(gateway.ask(GET).contains("maxConnections"));
     slow.send("x");
-    assert_eq!([slow.answer(), gateway.ask(GET)].map(|response| status(&response)), [200; 2]);
+    assert_eq!(
+        [slow.answer(), gateway.ask(GET)].map(|response| status(&response)),
+        [200; 2]
+    );
 }
 
 #[test]
 fn retries_that_a_client_provokes_leave_the_budget_alone() {
     let backend = Backend::with(|_, seen, stream| {
-        let code = if seen.bytes.starts_with("GET") { 503 } else { 501 };
-        stream.write_all(format!("HTTP/1.1 {code} X\r\nContent-Length: 0\r\n\r\n").as_bytes()).is_ok()
+        let code = if seen.bytes.starts_with("GET") {
+            503
+        } else {
+            501
+        };
+        stream
+            .write_all(format!("HTTP/1.1 {code} X\r\nContent-Length: 0\r\n\r\n").as_bytes())
+            .is_ok()
     });
     let mut spec = service(&[backend.address]);
     spec["limits"] = json!({"retryBudgetPercent": 1});
-    let gateway = gateway(spec, json!({"retry": {"codes": [501, 503], "attempts": 1, "backoff": "0s"}}));
+    let gateway = gateway(
+        spec,
+        json!({"retry": {"codes": [501, 503], "attempts": 1, "backoff": "0s"}}),
+    );
     (0..110).for_each(|_| expect("FOO / HTTP/1.1\r\nHost: a\r\n\r\n", 501)(&gateway));
     gateway.ask(GET);
-    assert_eq!(backend.seen().iter().filter(|seen| seen.bytes.starts_with("GET")).count(), 2);
+    assert_eq!(
+        backend
+            .seen()
+            .iter()
+            .filter(|seen| seen.bytes.starts_with("GET"))
+            .count(),
+        2
+    );
 }
 
 fn grpc_backend(code: &'static str, in_trailers: bool) -> SocketAddr {
     backend(move |stream| match in_trailers {
-        true => {
-            [head(stream, false, &GRPC), frame(DATA, 0, stream, &[0; 5]), trailers(stream, &[("grpc-status", code)])].concat()
-        }
+        true => [
+            head(stream, false, &GRPC),
+            frame(DATA, 0, stream, &[0; 5]),
+            trailers(stream, &[("grpc-status", code)]),
+        ]
+        .concat(),
         false => head(stream, true, &[GRPC[0], GRPC[1], ("grpc-status", code)]),
     })
 }
 
 #[test]
 fn unavailable_counts_in_headers_and_trailers_and_other_codes_do_not() {
-    for (code, in_trailers) in [("14", false), ("14", true), ("13", false), ("4", true), ("8", true)] {
+    for (code, in_trailers) in [
+        ("14", false),
+        ("14", true),
+        ("13", false),
+        ("4", true),
+        ("8", true),
+    ] {
         let failing = grpc_backend(code, in_trailers);
         let failures = |gateway: Gateway| {
             let responses = (0..40).map(|_| gateway.ask(&call("")));
             responses
-                .filter(|response| response.contains(&format!("grpc-status: {code}")) && !response.contains("breaker"))
+                .filter(|response| {
+                    response.contains(&format!("grpc-status: {code}"))
+                        && !response.contains("breaker")
+                })
                 .count()
         };
         let by_default = failures(gateway(h2c(&[failing, grpc_backend("0", true)]), json!({})));
         let mut spec = h2c(&[failing]);
         spec["breaker"] = json!({"openFor": "1m"});
         let expected = if code == "14" { (5, 20) } else { (20, 40) };
-        assert_eq!((by_default, failures(gateway(spec, json!({})))), expected, "{code} {in_trailers}");
+        assert_eq!(
+            (by_default, failures(gateway(spec, json!({})))),
+            expected,
+            "{code} {in_trailers}"
+        );
     }
 }

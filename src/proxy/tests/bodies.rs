@@ -22,7 +22,9 @@ pub(super) fn a_chunk_passes_before_the_next_is_made() {
     let (go, wait) = channel::<()>();
     let wait = Mutex::new(wait);
     let backend = Backend::with(move |_, _, stream| {
-        stream.write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n").unwrap();
+        stream
+            .write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n")
+            .unwrap();
         wait.lock().unwrap().recv().unwrap();
         stream.write_all(b"6\r\nsecond\r\n0\r\n\r\n").is_ok()
     });
@@ -31,7 +33,11 @@ pub(super) fn a_chunk_passes_before_the_next_is_made() {
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
     assert!(client.until("first").ends_with("first"));
     go.send(()).unwrap();
-    assert!(client.until("0\r\n\r\n").ends_with("6\r\nsecond\r\n0\r\n\r\n"));
+    assert!(
+        client
+            .until("0\r\n\r\n")
+            .ends_with("6\r\nsecond\r\n0\r\n\r\n")
+    );
 }
 
 #[test]
@@ -49,20 +55,29 @@ pub(super) fn a_request_chunk_passes_before_the_next_is_sent() {
     let mut client = gateway.connect();
     client.send(CHUNKED);
     client.send("5\r\nfirst\r\n");
-    came.recv_timeout(std::time::Duration::from_secs(10)).unwrap();
+    came.recv_timeout(std::time::Duration::from_secs(10))
+        .unwrap();
     client.send("0\r\n\r\n");
     assert_eq!(status(&client.answer()), 200);
 }
 
 #[test]
 pub(super) fn a_broken_request_body_aborts_the_upstream_request() {
-    for rest in ["5\r\nfirst\r\n", "5\r\nfirst\r\nzz\r\n", "5\r\nfirst\r\n;\n\r\n", "5\r\nfirst\r\n-1\r\n"] {
+    for rest in [
+        "5\r\nfirst\r\n",
+        "5\r\nfirst\r\nzz\r\n",
+        "5\r\nfirst\r\n;\n\r\n",
+        "5\r\nfirst\r\n-1\r\n",
+    ] {
         let (end, ended) = channel();
         let end = Mutex::new(end);
         let backend = Backend::raw(move |mut stream| {
             let mut bytes = Vec::new();
             let _ = stream.read_to_end(&mut bytes);
-            end.lock().unwrap().send(String::from_utf8(bytes).unwrap()).unwrap();
+            end.lock()
+                .unwrap()
+                .send(String::from_utf8(bytes).unwrap())
+                .unwrap();
         });
         let gateway = Gateway::to(&backend);
         let mut client = gateway.connect();
@@ -71,9 +86,17 @@ pub(super) fn a_broken_request_body_aborts_the_upstream_request() {
         wait_for("the request upstream", || backend.connections() == 1);
         client.send(rest);
         client.stream.shutdown(std::net::Shutdown::Write).unwrap();
-        let bytes = ended.recv_timeout(std::time::Duration::from_secs(10)).unwrap();
-        assert!(!bytes.ends_with("0\r\n\r\n"), "the last chunk was written for {rest:?}: {bytes}");
-        assert!(bytes.starts_with("POST / HTTP/1.1\r\n") || bytes.is_empty(), "{bytes}");
+        let bytes = ended
+            .recv_timeout(std::time::Duration::from_secs(10))
+            .unwrap();
+        assert!(
+            !bytes.ends_with("0\r\n\r\n"),
+            "the last chunk was written for {rest:?}: {bytes}"
+        );
+        assert!(
+            bytes.starts_with("POST / HTTP/1.1\r\n") || bytes.is_empty(),
+            "{bytes}"
+        );
     }
 }
 
@@ -91,7 +114,9 @@ pub(super) fn a_client_that_leaves_closes_the_upstream_connection() {
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
     wait_for("the request upstream", || backend.connections() == 1);
     drop(client);
-    ended.recv_timeout(std::time::Duration::from_secs(10)).unwrap();
+    ended
+        .recv_timeout(std::time::Duration::from_secs(10))
+        .unwrap();
 }
 
 #[test]
@@ -106,9 +131,17 @@ pub(super) fn an_early_answer_leaves_no_dirty_connection() {
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1000\r\n\r\npart");
     let answer = client.answer();
-    assert_eq!((status(&answer), field(&answer, "connection")), (200, Some("close")), "{answer}");
+    assert_eq!(
+        (status(&answer), field(&answer, "connection")),
+        (200, Some("close")),
+        "{answer}"
+    );
     assert_eq!(status(&gateway.get("/")), 200);
-    assert_eq!(backend.connections(), 2, "the connection with half a body was used again");
+    assert_eq!(
+        backend.connections(),
+        2,
+        "the connection with half a body was used again"
+    );
 }
 
 #[test]
@@ -119,7 +152,11 @@ pub(super) fn an_answer_that_ends_with_the_connection_says_so_to_http_1_0() {
         let mut client = gateway.connect();
         client.send("GET / HTTP/1.0\r\nHost: a\r\nConnection: keep-alive\r\n\r\n");
         let answer = client.until("ok");
-        assert_eq!((status(&answer), field(&answer, "connection")), (200, Some(expected)), "{answer}");
+        assert_eq!(
+            (status(&answer), field(&answer, "connection")),
+            (200, Some(expected)),
+            "{answer}"
+        );
         if expected == "close" {
             assert!(client.is_closed());
         }
@@ -133,18 +170,37 @@ pub(super) fn an_answer_says_whether_the_connection_outlives_it() {
     gateway.put(&[(Route, "r", json!({"rules": [{"matches": [{"path": {"value": "/ok"}}], "backendRefs": [{"name": "s"}]}]}))]);
     let table = [
         ("/ok", "Content-Length: 4\r\n\r\nbody", 200, false),
-        ("/ok", "Transfer-Encoding: chunked\r\n\r\n4\r\nbody\r\n2\r\nof\r\n0\r\n\r\n", 200, false),
+        (
+            "/ok",
+            "Transfer-Encoding: chunked\r\n\r\n4\r\nbody\r\n2\r\nof\r\n0\r\n\r\n",
+            200,
+            false,
+        ),
         ("/none", "Content-Length: 4\r\n\r\nbody", 404, false),
         ("/none", "Content-Length: 5\r\n\r\nbody", 404, true),
-        ("/none", "Transfer-Encoding: chunked\r\n\r\n4\r\nbody\r\n2\r\nof\r\n0\r\n\r\n", 404, true),
-        ("/none", "Transfer-Encoding: chunked\r\n\r\n4\r\nbo", 404, true),
+        (
+            "/none",
+            "Transfer-Encoding: chunked\r\n\r\n4\r\nbody\r\n2\r\nof\r\n0\r\n\r\n",
+            404,
+            true,
+        ),
+        (
+            "/none",
+            "Transfer-Encoding: chunked\r\n\r\n4\r\nbo",
+            404,
+            true,
+        ),
     ];
     for (path, rest, expected, is_last) in table {
         let mut client = gateway.connect();
         client.send(&format!("POST {path} HTTP/1.1\r\nHost: a\r\n{rest}"));
         let answer = client.answer();
         let told = (status(&answer), field(&answer, "connection"));
-        assert_eq!(told, (expected, is_last.then_some("close")), "{rest:?}: {answer}");
+        assert_eq!(
+            told,
+            (expected, is_last.then_some("close")),
+            "{rest:?}: {answer}"
+        );
         if !is_last {
             client.send("GET /ok HTTP/1.1\r\nHost: a\r\n\r\n");
             assert_eq!(status(&client.answer()), 200, "{rest:?}");
@@ -157,12 +213,23 @@ pub(super) fn an_answer_says_whether_the_connection_outlives_it() {
 pub(super) fn an_early_answer_waits_for_a_client_that_only_sends() {
     const LENGTH: usize = 50_000_000;
     let backend = Backend::answering(OK);
-    let gateway = Gateway::with(ListenerOptions { body_bytes_max: Some(1000), ..ListenerOptions::default() }, &backend);
+    let gateway = Gateway::with(
+        ListenerOptions {
+            body_bytes_max: Some(1000),
+            ..ListenerOptions::default()
+        },
+        &backend,
+    );
     let mut client = gateway.connect();
-    client.send(&format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {LENGTH}\r\n\r\n"));
+    client.send(&format!(
+        "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {LENGTH}\r\n\r\n"
+    ));
     client.send(&"x".repeat(LENGTH));
     let answer = client.answer();
-    assert_eq!((status(&answer), field(&answer, "connection")), (413, Some("close")));
+    assert_eq!(
+        (status(&answer), field(&answer, "connection")),
+        (413, Some("close"))
+    );
 }
 
 #[test]
@@ -171,7 +238,9 @@ fn an_answer_that_is_reset_while_its_request_is_sent_is_not_whole() {
         read_until(&mut stream, &mut Vec::new(), "\r\n\r\n");
         stream.write_all(b"HTTP/1.1 200 OK\r\n\r\npart").unwrap();
         std::thread::sleep(Duration::from_millis(5));
-        SockRef::from(&stream).set_linger(Some(Duration::ZERO)).unwrap();
+        SockRef::from(&stream)
+            .set_linger(Some(Duration::ZERO))
+            .unwrap();
     });
     let gateway = Gateway::to(&backend);
     // Whether it is who writes that hears of the reset first, or who reads, is a matter of luck.
@@ -181,7 +250,10 @@ fn an_answer_that_is_reset_while_its_request_is_sent_is_not_whole() {
         let mut sending = client.stream.try_clone().unwrap();
         let sent = std::thread::spawn(move || while sending.write_all(&[b'x'; 100_000]).is_ok() {});
         let answer = client.until("never");
-        assert!(answer.contains("part") && !answer.contains("\r\n0\r\n"), "{answer}");
+        assert!(
+            answer.contains("part") && !answer.contains("\r\n0\r\n"),
+            "{answer}"
+        );
         let _ = client.stream.shutdown(Shutdown::Both);
         sent.join().unwrap();
     }
@@ -193,26 +265,41 @@ fn an_answer_that_refuses_the_rest_of_its_request_is_the_last() {
     for (code, expected) in [(413, Some("close")), (200, None)] {
         let gateway = Gateway::to(&Backend::raw(move |mut stream| {
             read_until(&mut stream, &mut Vec::new(), "\r\n\r\n");
-            write!(stream, "HTTP/1.1 {code} X\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nno\r\n0\r\n\r\n").unwrap();
+            write!(
+                stream,
+                "HTTP/1.1 {code} X\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nno\r\n0\r\n\r\n"
+            )
+            .unwrap();
             let _ = stream.read_to_end(&mut Vec::new());
         }));
         let mut client = gateway.connect();
         client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\npart");
         let answer = client.until("\r\n\r\n");
-        assert_eq!((status(&answer), field(&answer, "connection")), (code, expected), "{answer}");
+        assert_eq!(
+            (status(&answer), field(&answer, "connection")),
+            (code, expected),
+            "{answer}"
+        );
     }
 }
 
 #[test]
 fn a_backend_can_demand_an_upgrade() {
-    let demand =
-        "HTTP/1.1 426 Upgrade Required\r\nConnection: upgrade\r\nUpgrade: custom/1\r\nUpgrade: b\r\nContent-Length: 0\r\n\r\n";
+    let demand = "HTTP/1.1 426 Upgrade Required\r\nConnection: upgrade\r\nUpgrade: custom/1\r\nUpgrade: b\r\nContent-Length: 0\r\n\r\n";
     let gateway = Gateway::to(&Backend::answering(demand));
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
     let answer = client.answer();
-    let told = (status(&answer), field(&answer, "upgrade"), field(&answer, "connection"));
-    assert_eq!(told, (426, Some("custom/1, b"), Some("upgrade")), "{answer}");
+    let told = (
+        status(&answer),
+        field(&answer, "upgrade"),
+        field(&answer, "connection"),
+    );
+    assert_eq!(
+        told,
+        (426, Some("custom/1, b"), Some("upgrade")),
+        "{answer}"
+    );
     let mut wire = Wire::open(gateway.address);
     wire.send(&get_head(1, "/"));
     assert_eq!(next_head(&mut wire), (426, true));
@@ -224,7 +311,9 @@ pub(super) fn a_body_goes_on_after_the_answer_began() {
     let backend = Backend::raw(|mut stream| {
         let mut buffer = Vec::new();
         while read_until(&mut stream, &mut buffer, "\r\n\r\n").ends_with("\r\n\r\n") {
-            stream.write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n").unwrap();
+            stream
+                .write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n")
+                .unwrap();
             let mut chunk = [0; 64 * 1024];
             while buffer.len() < LENGTH {
                 let count = stream.read(&mut chunk).unwrap();
@@ -239,10 +328,16 @@ pub(super) fn a_body_goes_on_after_the_answer_began() {
     let gateway = Gateway::to(&backend);
     let mut client = gateway.connect();
     for _ in 0..2 {
-        client.send(&format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {LENGTH}\r\n\r\npart"));
+        client.send(&format!(
+            "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {LENGTH}\r\n\r\npart"
+        ));
         assert!(client.until("first").ends_with("first"));
         client.send(&"x".repeat(LENGTH - 4));
-        assert!(client.until("0\r\n\r\n").ends_with("4\r\nlast\r\n0\r\n\r\n"));
+        assert!(
+            client
+                .until("0\r\n\r\n")
+                .ends_with("4\r\nlast\r\n0\r\n\r\n")
+        );
     }
     assert_eq!(backend.connections(), 1, "both bodies were through");
 }
@@ -262,7 +357,10 @@ pub(super) fn an_answer_that_breaks_off_is_not_made_whole() {
         let mut client = gateway.connect();
         client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
         let text = client.until("\r\n0\r\n");
-        assert!(text.contains("first") && !text.contains("\r\n0\r\n"), "{text}");
+        assert!(
+            text.contains("first") && !text.contains("\r\n0\r\n"),
+            "{text}"
+        );
         assert!(client.is_closed());
     }
 }
@@ -290,7 +388,12 @@ pub(super) fn lengths_and_heads_without_bodies_pass_as_they_are() {
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc");
     assert_eq!(status(&client.answer()), 200);
     let seen = backend.seen();
-    assert!(seen[4].bytes.ends_with("\r\n\r\nabc") && field(&seen[4].bytes, "content-length") == Some("3"), "{:?}", seen[4]);
+    assert!(
+        seen[4].bytes.ends_with("\r\n\r\nabc")
+            && field(&seen[4].bytes, "content-length") == Some("3"),
+        "{:?}",
+        seen[4]
+    );
     assert_eq!(backend.connections(), 1);
 }
 
@@ -303,7 +406,10 @@ pub(super) fn trailers_pass_where_they_are_announced() {
     assert_eq!(status(&client.answer()), 200);
     let seen = &backend.seen()[0].bytes;
     assert_eq!(field(seen, "trailer"), Some("X-Sum"));
-    assert!(!seen.to_ascii_lowercase().contains("content-length"), "{seen}");
+    assert!(
+        !seen.to_ascii_lowercase().contains("content-length"),
+        "{seen}"
+    );
 }
 
 #[test]
@@ -334,7 +440,10 @@ pub(super) fn a_client_that_expects_100_gets_it_where_the_backend_does_not_know_
     assert!(client.until("\r\n\r\n").starts_with("HTTP/1.1 100"));
     client.send("abc");
     assert_eq!(status(&client.answer()), 200);
-    assert_eq!(field(&backend.seen()[0].bytes, "expect"), Some("100-continue"));
+    assert_eq!(
+        field(&backend.seen()[0].bytes, "expect"),
+        Some("100-continue")
+    );
 }
 
 #[test]
@@ -344,10 +453,16 @@ pub(super) fn trailers_of_requests_are_announced_only_where_they_can_follow() {
     let table = [
         ("GET", "\r\n", None),
         ("POST", "Content-Length: 2\r\n\r\nok", None),
-        ("POST", "Transfer-Encoding: chunked\r\n\r\n0\r\nX-Sum: 7\r\n\r\n", Some("X-Sum")),
+        (
+            "POST",
+            "Transfer-Encoding: chunked\r\n\r\n0\r\nX-Sum: 7\r\n\r\n",
+            Some("X-Sum"),
+        ),
     ];
     for (method, rest, expected) in table {
-        let answer = gateway.ask(&format!("{method} / HTTP/1.1\r\nHost: a\r\nTrailer: X-Sum\r\n{rest}"));
+        let answer = gateway.ask(&format!(
+            "{method} / HTTP/1.1\r\nHost: a\r\nTrailer: X-Sum\r\n{rest}"
+        ));
         assert_eq!(status(&answer), 200, "{answer}");
         let seen = backend.seen().pop().unwrap().bytes;
         assert_eq!(field(&seen, "trailer"), expected, "{seen}");
@@ -358,15 +473,23 @@ pub(super) fn trailers_of_requests_are_announced_only_where_they_can_follow() {
 pub(super) fn trailers_are_announced_only_where_they_can_follow() {
     let known = "HTTP/1.1 200 OK\r\nTrailer: X-Sum\r\nContent-Length: 2\r\n\r\nok";
     let chunked = "HTTP/1.1 200 OK\r\nTrailer: X-Sum\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nX-Sum: 7\r\n\r\n";
-    for (answer, te, expected) in
-        [(known, "TE: trailers\r\n", None), (chunked, "", None), (chunked, "TE: trailers\r\n", Some("X-Sum"))]
-    {
+    for (answer, te, expected) in [
+        (known, "TE: trailers\r\n", None),
+        (chunked, "", None),
+        (chunked, "TE: trailers\r\n", Some("X-Sum")),
+    ] {
         let gateway = Gateway::to(&Backend::answering(answer));
         let mut client = gateway.connect();
-        client.send(&format!("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{te}\r\n"));
+        client.send(&format!(
+            "GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{te}\r\n"
+        ));
         let answer = client.until("never");
         assert_eq!(field(&answer, "trailer"), expected, "{answer}");
-        assert_eq!(answer.to_ascii_lowercase().contains("x-sum: 7"), expected.is_some(), "{answer}");
+        assert_eq!(
+            answer.to_ascii_lowercase().contains("x-sum: 7"),
+            expected.is_some(),
+            "{answer}"
+        );
     }
 }
 
@@ -382,7 +505,10 @@ pub(super) fn interim_answers_pass_before_the_final_one() {
         client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
         assert_eq!(client.until("preload\r\n\r\n"), expected);
         let answer = client.answer();
-        assert!(answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("\r\n\r\nok"), "{answer}");
+        assert!(
+            answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("\r\n\r\nok"),
+            "{answer}"
+        );
         assert_eq!(field(&answer, "link"), None, "{answer}");
     }
     // They are behind each other where the requests are, and a client of HTTP/1.0 knows none.
@@ -394,7 +520,13 @@ pub(super) fn interim_answers_pass_before_the_final_one() {
     client.send("GET / HTTP/1.0\r\nHost: a\r\n\r\n");
     assert_eq!(status(&client.answer()), 200);
     assert_eq!(backend.connections(), 1);
-    let count = |status| gateway.metrics.upstream_informational.with_label_values(&[status]).get();
+    let count = |status| {
+        gateway
+            .metrics
+            .upstream_informational
+            .with_label_values(&[status])
+            .get()
+    };
     assert_eq!((count("102"), count("103"), count("other")), (6, 6, 0));
 }
 
@@ -404,28 +536,49 @@ fn interim_answers_are_signs_of_life() {
         read_until(&mut stream, &mut Vec::new(), "\r\n\r\n");
         for _ in 0..6 {
             std::thread::sleep(Duration::from_millis(250));
-            stream.write_all(b"HTTP/1.1 102 Processing\r\n\r\n").unwrap();
+            stream
+                .write_all(b"HTTP/1.1 102 Processing\r\n\r\n")
+                .unwrap();
         }
         stream.write_all(OK.as_bytes()).unwrap();
     });
-    let options = ListenerOptions { stream_idle_timeout: Duration::from_secs(1), ..ListenerOptions::default() };
+    let options = ListenerOptions {
+        stream_idle_timeout: Duration::from_secs(1),
+        ..ListenerOptions::default()
+    };
     let gateway = Gateway::with(options, &backend);
-    assert_eq!(status(&gateway.ask("GET / HTTP/1.0\r\nHost: a\r\n\r\n")), 200);
+    assert_eq!(
+        status(&gateway.ask("GET / HTTP/1.0\r\nHost: a\r\n\r\n")),
+        200
+    );
     let mut wire = Wire::open(gateway.address);
     wire.send(&get_head(1, "/"));
-    assert_eq!((0..7).map(|_| next_head(&mut wire)).last(), Some((200, false)));
+    assert_eq!(
+        (0..7).map(|_| next_head(&mut wire)).last(),
+        Some((200, false))
+    );
 }
 
 #[test]
 fn interim_answers_without_an_end_are_not_waited_for() {
     for (count, expected) in [(100_usize, 200), (101, 502)] {
-        let backend = Backend::answering(&format!("{}{OK}", "HTTP/1.1 110 Working\r\n\r\n".repeat(count)));
+        let backend = Backend::answering(&format!(
+            "{}{OK}",
+            "HTTP/1.1 110 Working\r\n\r\n".repeat(count)
+        ));
         let gateway = Gateway::to(&backend);
         let mut client = gateway.connect();
         client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
         let (interim, answer) = client.answers();
-        assert_eq!((interim, status(&answer)), ("HTTP/1.1 110 \r\n\r\n".repeat(count), expected));
-        let counted = gateway.metrics.upstream_informational.with_label_values(&["other"]).get();
+        assert_eq!(
+            (interim, status(&answer)),
+            ("HTTP/1.1 110 \r\n\r\n".repeat(count), expected)
+        );
+        let counted = gateway
+            .metrics
+            .upstream_informational
+            .with_label_values(&["other"])
+            .get();
         assert_eq!(counted, count as u64);
     }
 }
@@ -444,13 +597,22 @@ pub(super) fn the_backend_decides_whether_a_body_is_asked_for() {
     client.send("abc");
     assert!(client.answer().ends_with("ok"));
     let events: Vec<&str> = events.try_iter().collect();
-    assert_eq!(events, ["backend has the head", "client is asked", "backend has the body"]);
+    assert_eq!(
+        events,
+        [
+            "backend has the head",
+            "client is asked",
+            "backend has the body"
+        ]
+    );
 
     // It refuses: the client is never asked, and nothing is sent.
     let (bytes, rest) = std::sync::mpsc::channel();
     let refusing = Backend::raw(move |mut stream| {
         let head = read_until(&mut stream, &mut Vec::new(), "\r\n\r\n");
-        stream.write_all(b"HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n").unwrap();
+        stream
+            .write_all(b"HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n")
+            .unwrap();
         let mut more = Vec::new();
         stream.read_to_end(&mut more).ok();
         bytes.send((head.is_empty(), more)).unwrap();
@@ -459,5 +621,8 @@ pub(super) fn the_backend_decides_whether_a_body_is_asked_for() {
     let mut client = gateway.connect();
     client.send(request);
     assert_eq!(status(&client.answer()), 401);
-    assert_eq!(rest.recv_timeout(Duration::from_secs(10)).unwrap(), (false, vec![]));
+    assert_eq!(
+        rest.recv_timeout(Duration::from_secs(10)).unwrap(),
+        (false, vec![])
+    );
 }

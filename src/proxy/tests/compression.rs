@@ -13,7 +13,11 @@ fn gateway(backend: &Backend, settings: Value) -> Gateway {
     let documents = [
         (Service, "s", service(&[backend.address])),
         (Policy, "web", json!({"compression": settings})),
-        (Route, "r", json!({"policies": ["web"], "rules": [{"backendRefs": [{"name": "s"}]}]})),
+        (
+            Route,
+            "r",
+            json!({"policies": ["web"], "rules": [{"backendRefs": [{"name": "s"}]}]}),
+        ),
     ];
     Gateway::start(ListenerOptions::default(), &documents)
 }
@@ -21,19 +25,32 @@ fn gateway(backend: &Backend, settings: Value) -> Gateway {
 /// Asks for `/` with these headers, and reads until the connection ends: the head, and the body without its chunks.
 fn ask(gateway: &Gateway, headers: &str) -> (String, Vec<u8>) {
     let mut client = gateway.connect();
-    client.send(&format!("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{headers}\r\n"));
+    client.send(&format!(
+        "GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{headers}\r\n"
+    ));
     let mut bytes = Vec::new();
     client.stream.read_to_end(&mut bytes).unwrap();
-    let end = bytes.windows(4).position(|window| window == b"\r\n\r\n").unwrap() + 4;
+    let end = bytes
+        .windows(4)
+        .position(|window| window == b"\r\n\r\n")
+        .unwrap()
+        + 4;
     let head = String::from_utf8(bytes[..end].to_vec()).unwrap();
-    let body = if head.to_ascii_lowercase().contains("chunked") { without_chunks(&bytes[end..]) } else { bytes[end..].to_vec() };
+    let body = if head.to_ascii_lowercase().contains("chunked") {
+        without_chunks(&bytes[end..])
+    } else {
+        bytes[end..].to_vec()
+    };
     (head, body)
 }
 
 fn without_chunks(mut rest: &[u8]) -> Vec<u8> {
     let mut body = Vec::new();
     loop {
-        let line = rest.windows(2).position(|window| window == b"\r\n").unwrap();
+        let line = rest
+            .windows(2)
+            .position(|window| window == b"\r\n")
+            .unwrap();
         let size = usize::from_str_radix(str::from_utf8(&rest[..line]).unwrap(), 16).unwrap();
         if size == 0 {
             return body;
@@ -46,15 +63,22 @@ fn without_chunks(mut rest: &[u8]) -> Vec<u8> {
 fn decoded(coding: &str, bytes: &[u8]) -> String {
     let mut text = String::new();
     match coding {
-        "gzip" => flate2::read::GzDecoder::new(bytes).read_to_string(&mut text).unwrap(),
-        "zstd" => zstd::stream::read::Decoder::new(bytes).unwrap().read_to_string(&mut text).unwrap(),
+        "gzip" => flate2::read::GzDecoder::new(bytes)
+            .read_to_string(&mut text)
+            .unwrap(),
+        "zstd" => zstd::stream::read::Decoder::new(bytes)
+            .unwrap()
+            .read_to_string(&mut text)
+            .unwrap(),
         other => panic!("{other}"),
     };
     text
 }
 
 fn document() -> String {
-    (0..1000).map(|number| format!("{{\"id\":{number},\"name\":\"item\"}},")).collect()
+    (0..1000)
+        .map(|number| format!("{{\"id\":{number},\"name\":\"item\"}},"))
+        .collect()
 }
 
 #[test]
@@ -67,16 +91,45 @@ fn clients_get_the_same_bytes_in_the_coding_that_they_take() {
     let backend = Backend::answering(&response);
     let gateway = gateway(&backend, json!({}));
     for (accepted, coding) in [("gzip, br, zstd", "zstd"), ("gzip, deflate", "gzip")] {
-        let (head, body) = ask(&gateway, &format!("Accept-Encoding: {accepted}\r\nIf-None-Match: W/\"b\"\r\n"));
-        assert_eq!((status(&head), field(&head, "content-encoding")), (200, Some(coding)), "{head}");
-        assert!(body.len() < content.len() / 4 && decoded(coding, &body) == content, "{} bytes", body.len());
-        assert_eq!((field(&head, "vary"), field(&head, "etag")), (Some("Accept-Encoding"), Some("W/\"a\"")));
-        assert_eq!((field(&head, "content-length"), field(&head, "accept-ranges")), (None, None));
+        let (head, body) = ask(
+            &gateway,
+            &format!("Accept-Encoding: {accepted}\r\nIf-None-Match: W/\"b\"\r\n"),
+        );
+        assert_eq!(
+            (status(&head), field(&head, "content-encoding")),
+            (200, Some(coding)),
+            "{head}"
+        );
+        assert!(
+            body.len() < content.len() / 4 && decoded(coding, &body) == content,
+            "{} bytes",
+            body.len()
+        );
+        assert_eq!(
+            (field(&head, "vary"), field(&head, "etag")),
+            (Some("Accept-Encoding"), Some("W/\"a\""))
+        );
+        assert_eq!(
+            (
+                field(&head, "content-length"),
+                field(&head, "accept-ranges")
+            ),
+            (None, None)
+        );
     }
-    assert_eq!(field(&backend.seen()[0].bytes, "if-none-match"), Some("W/\"b\", \"b\""));
+    assert_eq!(
+        field(&backend.seen()[0].bytes, "if-none-match"),
+        Some("W/\"b\", \"b\"")
+    );
     let (head, body) = ask(&gateway, "");
-    assert_eq!((field(&head, "content-encoding"), field(&head, "vary")), (None, Some("Accept-Encoding")));
-    assert!(body == content.as_bytes() && field(&head, "etag") == Some("\"a\""), "{head}");
+    assert_eq!(
+        (field(&head, "content-encoding"), field(&head, "vary")),
+        (None, Some("Accept-Encoding"))
+    );
+    assert!(
+        body == content.as_bytes() && field(&head, "etag") == Some("\"a\""),
+        "{head}"
+    );
 }
 
 #[test]
@@ -86,30 +139,58 @@ fn what_is_small_finished_or_no_text_stays_as_it_is() {
         ("Content-Type: text/plain\r\n", "short"),
         ("Content-Type: image/png\r\n", &long),
         ("Content-Type: text/event-stream\r\n", &long),
-        ("Content-Type: text/plain\r\nContent-Encoding: br\r\n", &long),
-        ("Content-Type: text/plain\r\nCache-Control: private, no-transform\r\n", &long),
+        (
+            "Content-Type: text/plain\r\nContent-Encoding: br\r\n",
+            &long,
+        ),
+        (
+            "Content-Type: text/plain\r\nCache-Control: private, no-transform\r\n",
+            &long,
+        ),
         ("", &long),
     ] {
-        let backend =
-            Backend::answering(&format!("HTTP/1.1 200 OK\r\n{fields}Content-Length: {}\r\n\r\n{content}", content.len()));
+        let backend = Backend::answering(&format!(
+            "HTTP/1.1 200 OK\r\n{fields}Content-Length: {}\r\n\r\n{content}",
+            content.len()
+        ));
         let (head, body) = ask(&gateway(&backend, json!({})), "Accept-Encoding: gzip\r\n");
-        assert!(body == content.as_bytes() && field(&head, "content-encoding") != Some("gzip"), "{fields}: {head}");
+        assert!(
+            body == content.as_bytes() && field(&head, "content-encoding") != Some("gzip"),
+            "{fields}: {head}"
+        );
     }
-    let partial = format!("HTTP/1.1 206 Partial Content\r\nContent-Type: text/plain\r\nContent-Length: 4096\r\n\r\n{long}");
-    let (head, body) =
-        ask(&gateway(&Backend::answering(&partial), json!({})), "Accept-Encoding: gzip\r\nRange: bytes=0-4095\r\n");
-    assert!(body == long.as_bytes() && field(&head, "content-encoding").is_none(), "{head}");
+    let partial = format!(
+        "HTTP/1.1 206 Partial Content\r\nContent-Type: text/plain\r\nContent-Length: 4096\r\n\r\n{long}"
+    );
+    let (head, body) = ask(
+        &gateway(&Backend::answering(&partial), json!({})),
+        "Accept-Encoding: gzip\r\nRange: bytes=0-4095\r\n",
+    );
+    assert!(
+        body == long.as_bytes() && field(&head, "content-encoding").is_none(),
+        "{head}"
+    );
 }
 
 #[test]
 fn head_and_304_have_the_headers_of_the_200() {
     let backend = Backend::with(|_, seen, stream| {
-        let content_type = if seen.bytes.contains(" /image ") { "image/png" } else { "text/plain" };
-        let body = if seen.bytes.starts_with("HEAD") { String::new() } else { "x".repeat(4096) };
+        let content_type = if seen.bytes.contains(" /image ") {
+            "image/png"
+        } else {
+            "text/plain"
+        };
+        let body = if seen.bytes.starts_with("HEAD") {
+            String::new()
+        } else {
+            "x".repeat(4096)
+        };
         let response = match field(&seen.bytes, "if-none-match") {
             Some(_) => "HTTP/1.1 304 Not Modified\r\nETag: \"a\"\r\n\r\n".to_owned(),
             None => {
-                format!("HTTP/1.1 200 OK\r\nContent-Type: {content_type}\r\nETag: \"a\"\r\nContent-Length: 4096\r\n\r\n{body}")
+                format!(
+                    "HTTP/1.1 200 OK\r\nContent-Type: {content_type}\r\nETag: \"a\"\r\nContent-Length: 4096\r\n\r\n{body}"
+                )
             }
         };
         stream.write_all(response.as_bytes()).is_ok()
@@ -117,21 +198,34 @@ fn head_and_304_have_the_headers_of_the_200() {
     let gateway = gateway(&backend, json!({}));
     let send = |start: &str, headers: &str| {
         let mut client = gateway.connect();
-        client.send(&format!("{start} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{headers}\r\n"));
+        client.send(&format!(
+            "{start} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{headers}\r\n"
+        ));
         client.until("\r\n\r\n")
     };
     let gzip = "Accept-Encoding: gzip\r\n";
-    for (path, accepted, tag) in [("/text", gzip, "W/\"a\""), ("/text", "", "\"a\""), ("/image", gzip, "\"a\"")] {
+    for (path, accepted, tag) in [
+        ("/text", gzip, "W/\"a\""),
+        ("/text", "", "\"a\""),
+        ("/image", gzip, "\"a\""),
+    ] {
         let full = send(&format!("GET {path}"), accepted);
         assert_eq!(field(&full, "etag"), Some(tag));
         let head = send(&format!("HEAD {path}"), accepted);
         for name in ["etag", "vary", "content-encoding", "content-length"] {
             assert_eq!(field(&head, name), field(&full, name), "{name}: {head}");
         }
-        let unchanged = send(&format!("GET {path}"), &format!("{accepted}If-None-Match: {tag}\r\n"));
+        let unchanged = send(
+            &format!("GET {path}"),
+            &format!("{accepted}If-None-Match: {tag}\r\n"),
+        );
         assert_eq!(status(&unchanged), 304);
         for name in ["etag", "vary"] {
-            assert_eq!(field(&unchanged, name), field(&full, name), "{name}: {unchanged}");
+            assert_eq!(
+                field(&unchanged, name),
+                field(&full, name),
+                "{name}: {unchanged}"
+            );
         }
     }
 }
@@ -145,14 +239,18 @@ fn a_stream_that_pauses_is_not_held_back() {
         let backend = Backend::with(move |_, _, stream| {
             stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nTransfer-Encoding: chunked\r\n\r\n").unwrap();
             for part in 0..3 {
-                stream.write_all(format!("6\r\npart {part}\r\n").as_bytes()).unwrap();
+                stream
+                    .write_all(format!("6\r\npart {part}\r\n").as_bytes())
+                    .unwrap();
                 wait.lock().unwrap().recv().unwrap();
             }
             stream.write_all(b"0\r\n\r\n").is_ok()
         });
         let gateway = gateway(&backend, json!({"encodings": [coding]}));
         let mut client = gateway.connect();
-        client.send(&format!("GET / HTTP/1.1\r\nHost: a\r\nAccept-Encoding: {coding}\r\n\r\n"));
+        client.send(&format!(
+            "GET / HTTP/1.1\r\nHost: a\r\nAccept-Encoding: {coding}\r\n\r\n"
+        ));
         let head = client.until("\r\n\r\n");
         assert_eq!(field(&head, "content-encoding"), Some(coding), "{head}");
         let mut received = client.rest();
@@ -174,7 +272,9 @@ fn unchunked(mut rest: &[u8]) -> Vec<u8> {
     let mut body = Vec::new();
     while let Some(line) = rest.windows(2).position(|window| window == b"\r\n") {
         let size = usize::from_str_radix(str::from_utf8(&rest[..line]).unwrap(), 16).unwrap();
-        let Some(data) = rest.get(line + 2..line + 2 + size).filter(|_| size > 0) else { break };
+        let Some(data) = rest.get(line + 2..line + 2 + size).filter(|_| size > 0) else {
+            break;
+        };
         body.extend_from_slice(data);
         rest = rest.get(line + 4 + size..).unwrap_or_default();
     }

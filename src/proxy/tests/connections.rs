@@ -45,8 +45,14 @@ pub(super) fn a_stale_connection_is_repeated_where_that_is_safe() {
     for (request, expected) in [
         (GET, 200),
         ("DELETE / HTTP/1.1\r\nHost: a\r\n\r\n", 200),
-        ("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n", 502),
-        ("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\nx", 200),
+        (
+            "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n",
+            502,
+        ),
+        (
+            "PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\nx",
+            200,
+        ),
     ] {
         let backend = closes_on_second_request();
         let gateway = Gateway::to(&backend);
@@ -55,7 +61,11 @@ pub(super) fn a_stale_connection_is_repeated_where_that_is_safe() {
         assert_eq!(status(&client.answer()), 200);
         client.send(request);
         assert_eq!(status(&client.answer()), expected, "{request}");
-        assert_eq!(backend.seen().len(), if expected == 200 { 3 } else { 2 }, "{request}");
+        assert_eq!(
+            backend.seen().len(),
+            if expected == 200 { 3 } else { 2 },
+            "{request}"
+        );
     }
 }
 
@@ -82,26 +92,60 @@ pub(super) fn a_backend_that_closes_after_each_answer_loses_no_idempotent_reques
 pub(super) fn a_head_that_trickles_is_cut() {
     let backend = Backend::answering(OK);
     let header_read_timeout = Duration::from_millis(300);
-    let gateway = Gateway::with(ListenerOptions { header_read_timeout, ..ListenerOptions::default() }, &backend);
+    let gateway = Gateway::with(
+        ListenerOptions {
+            header_read_timeout,
+            ..ListenerOptions::default()
+        },
+        &backend,
+    );
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\n");
     let started = Instant::now();
     assert_eq!(status(&client.answer()), 408);
     assert!(client.is_closed());
     assert!(started.elapsed() < Duration::from_secs(5));
-    assert_eq!(gateway.metrics.connections_ended.with_label_values(&["header_read_timeout"]).get(), 1);
+    assert_eq!(
+        gateway
+            .metrics
+            .connections_ended
+            .with_label_values(&["header_read_timeout"])
+            .get(),
+        1
+    );
 }
 
 #[test]
 fn a_head_that_trickles_behind_a_request_is_cut_too() {
     let backend = Backend::answering(OK);
     let header_read_timeout = Duration::from_millis(300);
-    let gateway = Gateway::with(ListenerOptions { header_read_timeout, ..ListenerOptions::default() }, &backend);
-    let cut = || gateway.metrics.connections_ended.with_label_values(&["header_read_timeout"]).get();
-    for (number, body) in ["", "Content-Length: 2\r\n\r\nab", "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n"].iter().enumerate() {
+    let gateway = Gateway::with(
+        ListenerOptions {
+            header_read_timeout,
+            ..ListenerOptions::default()
+        },
+        &backend,
+    );
+    let cut = || {
+        gateway
+            .metrics
+            .connections_ended
+            .with_label_values(&["header_read_timeout"])
+            .get()
+    };
+    for (number, body) in [
+        "",
+        "Content-Length: 2\r\n\r\nab",
+        "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
+    ]
+    .iter()
+    .enumerate()
+    {
         let rest = if body.is_empty() { "\r\n" } else { body };
         let mut client = gateway.connect();
-        client.send(&format!("POST / HTTP/1.1\r\nHost: a\r\n{rest}GET / HTTP/1.1\r\nHos"));
+        client.send(&format!(
+            "POST / HTTP/1.1\r\nHost: a\r\n{rest}GET / HTTP/1.1\r\nHos"
+        ));
         assert_eq!(status(&client.answer()), 200);
         assert_eq!(status(&client.answer()), 408);
         assert!(client.is_closed());
@@ -123,7 +167,9 @@ pub(super) fn a_connection_that_was_at_rest_serves_on() {
     let (mut resting, mut waking) = (gateway.connect(), gateway.connect());
     // One has sent the beginning of its next request already.
     for (client, more) in [(&mut resting, ""), (&mut waking, "GE")] {
-        client.send(&format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc{more}"));
+        client.send(&format!(
+            "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc{more}"
+        ));
         assert_eq!(status(&client.answer()), 200);
     }
     wait_for("a rest", || gateway.metrics.connections_rested.get() == 1);
@@ -135,23 +181,32 @@ pub(super) fn a_connection_that_was_at_rest_serves_on() {
     assert_eq!(status(&waking.answer()), 200);
     assert_eq!(gateway.metrics.downstream_connections.get(), 2);
     // Both rest now, and end in peace.
-    wait_for("their rest", || gateway.metrics.connections_rested.get() >= 3);
+    wait_for("their rest", || {
+        gateway.metrics.connections_rested.get() >= 3
+    });
     resting.stream.shutdown(std::net::Shutdown::Write).unwrap();
     assert!(resting.is_closed());
     drop(waking);
-    wait_for("the end of both", || gateway.metrics.downstream_connections.get() == 0);
+    wait_for("the end of both", || {
+        gateway.metrics.downstream_connections.get() == 0
+    });
 }
 
 #[test]
 pub(super) fn a_client_that_does_not_read_keeps_its_answer_however_long_that_takes() {
     // More than the sockets take, so that the last of it waits in the gateway for longer than a connection is idle before it rests.
-    let large = format!("HTTP/1.1 200 OK\r\nContent-Length: 16000000\r\n\r\n{}", "x".repeat(16_000_000));
+    let large = format!(
+        "HTTP/1.1 200 OK\r\nContent-Length: 16000000\r\n\r\n{}",
+        "x".repeat(16_000_000)
+    );
     let gateway = Gateway::to(&Backend::answering(&large));
     let (mut slow, mut other) = (gateway.connect(), gateway.connect());
     slow.send(GET);
     other.send("GET /other HTTP/1.1\r\nHost: a\r\n\r\n");
     assert!(other.answer().ends_with("xxxx"));
-    wait_for("a rest of the other", || gateway.metrics.connections_rested.get() == 1);
+    wait_for("a rest of the other", || {
+        gateway.metrics.connections_rested.get() == 1
+    });
     assert!(slow.answer().ends_with("xxxx"));
     slow.send(GET);
     assert!(slow.answer().ends_with("xxxx"));
@@ -161,12 +216,20 @@ pub(super) fn a_client_that_does_not_read_keeps_its_answer_however_long_that_tak
 pub(super) fn an_idle_connection_is_closed() {
     let backend = Backend::answering(OK);
     let idle_timeout = Duration::from_millis(200);
-    let gateway = Gateway::with(ListenerOptions { idle_timeout, ..ListenerOptions::default() }, &backend);
+    let gateway = Gateway::with(
+        ListenerOptions {
+            idle_timeout,
+            ..ListenerOptions::default()
+        },
+        &backend,
+    );
     let mut client = gateway.connect();
     client.send(GET);
     assert_eq!(status(&client.answer()), 200);
     assert!(client.is_closed());
-    wait_for("the gauge to fall", || gateway.metrics.downstream_connections.get() == 0);
+    wait_for("the gauge to fall", || {
+        gateway.metrics.downstream_connections.get() == 0
+    });
 }
 
 #[test]
@@ -192,16 +255,28 @@ fn as_many_connections_to_an_endpoint_are_kept_as_were_needed_at_once() {
 #[test]
 fn connections_over_the_limit_wait_their_turn() {
     let backend = Backend::answering(OK);
-    let gateway = Gateway::with(ListenerOptions { connections_max: 1, ..ListenerOptions::default() }, &backend);
+    let gateway = Gateway::with(
+        ListenerOptions {
+            connections_max: 1,
+            ..ListenerOptions::default()
+        },
+        &backend,
+    );
     let mut first = gateway.connect();
     first.send(GET);
     assert_eq!(status(&first.answer()), 200);
     let mut second = gateway.connect();
     second.send(GET);
-    second.stream.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
+    second
+        .stream
+        .set_read_timeout(Some(Duration::from_millis(300)))
+        .unwrap();
     assert_eq!(second.answer(), "", "served beside the first");
     assert_eq!(gateway.metrics.connections_held_back.get(), 1);
-    second.stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    second
+        .stream
+        .set_read_timeout(Some(Duration::from_secs(10)))
+        .unwrap();
     drop(first);
     assert_eq!(status(&second.answer()), 200);
 }
@@ -213,7 +288,11 @@ fn a_drain_serves_everybody_who_is_connected() {
         let handle = gateway.handle.take().unwrap();
         let mut clients: Vec<_> = (0..50).map(|_| gateway.connect()).collect();
         let draining = std::thread::spawn(move || {
-            tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(handle.drain());
+            tokio::runtime::Builder::new_current_thread()
+                .enable_time()
+                .build()
+                .unwrap()
+                .block_on(handle.drain());
         });
         for client in &mut clients {
             client.send(GET);
@@ -241,18 +320,30 @@ fn a_drain_finishes_what_is_under_way() {
     wait_for("the slow request upstream", || backend.seen().len() == 2);
     let handle = gateway.handle.take().unwrap();
     let draining = std::thread::spawn(move || {
-        tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(handle.drain());
+        tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build()
+            .unwrap()
+            .block_on(handle.drain());
     });
-    wait_for("the listener to close", || std::net::TcpStream::connect(gateway.address).is_err());
+    wait_for("the listener to close", || {
+        std::net::TcpStream::connect(gateway.address).is_err()
+    });
     // A request that comes within the grace is still answered, and told that it is the last.
     idle.send(GET);
     let answer = idle.answer();
-    assert_eq!((status(&answer), field(&answer, "connection")), (200, Some("close")));
+    assert_eq!(
+        (status(&answer), field(&answer, "connection")),
+        (200, Some("close"))
+    );
     assert!(idle.is_closed());
     assert!(!draining.is_finished());
     go.send(()).unwrap();
     let answer = busy.answer();
-    assert_eq!((status(&answer), field(&answer, "connection")), (200, Some("close")));
+    assert_eq!(
+        (status(&answer), field(&answer, "connection")),
+        (200, Some("close"))
+    );
     draining.join().unwrap();
 }
 
@@ -262,25 +353,45 @@ pub(super) fn a_drain_gives_up_in_time() {
         std::thread::park_timeout(Duration::from_secs(8));
         false
     });
-    let options = ListenerOptions { drain_timeout: Duration::from_millis(300), ..ListenerOptions::default() };
+    let options = ListenerOptions {
+        drain_timeout: Duration::from_millis(300),
+        ..ListenerOptions::default()
+    };
     let mut gateway = Gateway::with(options, &backend);
     let mut client = gateway.connect();
     client.send(GET);
     wait_for("the request upstream", || backend.seen().len() == 1);
     let started = Instant::now();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()
+        .unwrap();
     runtime.block_on(gateway.handle.take().unwrap().drain());
-    assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
+    assert!(
+        started.elapsed() < Duration::from_secs(4),
+        "{:?}",
+        started.elapsed()
+    );
     assert!(client.is_closed());
 }
 
 #[test]
 fn a_listener_behind_a_load_balancer_knows_the_client() {
     let backend = Backend::answering(OK);
-    let gateway = Gateway::with(ListenerOptions { proxy_protocol: true, ..ListenerOptions::default() }, &backend);
-    let answer = gateway.ask("PROXY TCP4 203.0.113.7 10.0.0.2 80 443\r\nGET / HTTP/1.1\r\nHost: a\r\n\r\n");
+    let gateway = Gateway::with(
+        ListenerOptions {
+            proxy_protocol: true,
+            ..ListenerOptions::default()
+        },
+        &backend,
+    );
+    let answer =
+        gateway.ask("PROXY TCP4 203.0.113.7 10.0.0.2 80 443\r\nGET / HTTP/1.1\r\nHost: a\r\n\r\n");
     assert_eq!(status(&answer), 200, "{answer}");
-    assert_eq!(field(&backend.seen()[0].bytes, "x-forwarded-for"), Some("203.0.113.7"));
+    assert_eq!(
+        field(&backend.seen()[0].bytes, "x-forwarded-for"),
+        Some("203.0.113.7")
+    );
     // Who leaves it out is not answered at all.
     assert_eq!(gateway.get("/"), "");
     assert_eq!(backend.seen().len(), 1);
@@ -289,7 +400,10 @@ fn a_listener_behind_a_load_balancer_knows_the_client() {
 #[test]
 pub(super) fn one_address_has_no_more_connections_than_it_may() {
     let backend = Backend::answering(OK);
-    let options = ListenerOptions { connections_per_address_max: Some(2), ..ListenerOptions::default() };
+    let options = ListenerOptions {
+        connections_per_address_max: Some(2),
+        ..ListenerOptions::default()
+    };
     let gateway = Gateway::with(options, &backend);
     let request = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
     let mut held: Vec<_> = (0..2).map(|_| gateway.connect()).collect();
@@ -298,7 +412,14 @@ pub(super) fn one_address_has_no_more_connections_than_it_may() {
         assert_eq!(status(&client.answer()), 200);
     }
     assert_eq!(gateway.get("/"), "");
-    assert_eq!(gateway.metrics.connections_refused.with_label_values(&["per_address"]).get(), 1);
+    assert_eq!(
+        gateway
+            .metrics
+            .connections_refused
+            .with_label_values(&["per_address"])
+            .get(),
+        1
+    );
     held.pop();
     wait_for("room for another", || status(&gateway.get("/")) == 200);
 }

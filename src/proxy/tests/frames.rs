@@ -67,12 +67,23 @@ pub(super) fn string(bytes: &mut Vec<u8>, text: &str) {
 
 /// HEADERS with all of the block in one frame.
 pub(super) fn head(stream: u32, is_end: bool, fields: &[(&str, &str)]) -> Vec<u8> {
-    frame(HEADERS, END_HEADERS | u8::from(is_end), stream, &block(fields))
+    frame(
+        HEADERS,
+        END_HEADERS | u8::from(is_end),
+        stream,
+        &block(fields),
+    )
 }
 
 /// A GET that is as it should be.
 pub(super) fn get(stream: u32, path: &str) -> Vec<u8> {
-    let fields = [(":method", "GET"), (":scheme", "http"), (":path", path), (":authority", "a.example"), ("x-request-id", "r")];
+    let fields = [
+        (":method", "GET"),
+        (":scheme", "http"),
+        (":path", path),
+        (":authority", "a.example"),
+        ("x-request-id", "r"),
+    ];
     head(stream, true, &fields)
 }
 
@@ -88,13 +99,19 @@ pub(super) struct Frame {
 impl Frame {
     /// The number at `at`: an error's code, above all.
     pub(super) fn number(&self, at: usize) -> u32 {
-        self.payload.get(at..at + 4).map_or(u32::MAX, |bytes| u32::from_be_bytes(bytes.try_into().unwrap()))
+        self.payload.get(at..at + 4).map_or(u32::MAX, |bytes| {
+            u32::from_be_bytes(bytes.try_into().unwrap())
+        })
     }
 
     /// The status of an answer's head, which h2 writes first: by its index in the static table, or as a literal of that index.
     pub(super) fn status(&self) -> u16 {
         // A change of the table's size may stand before it.
-        let start = self.payload.iter().position(|byte| byte & 0xe0 != 0x20).unwrap_or(0);
+        let start = self
+            .payload
+            .iter()
+            .position(|byte| byte & 0xe0 != 0x20)
+            .unwrap_or(0);
         let block = &self.payload[start..];
         match block[0] {
             0x88 => 200,
@@ -105,7 +122,10 @@ impl Frame {
             0x8e => 500,
             0x48 | 0x08 | 0x18 if block[1] & 0x80 != 0 => {
                 // Digits in Huffman's code: 0-2 in five bits, 3-9 in six.
-                let bits: String = block[2..2 + usize::from(block[1] & 0x7f)].iter().map(|byte| format!("{byte:08b}")).collect();
+                let bits: String = block[2..2 + usize::from(block[1] & 0x7f)]
+                    .iter()
+                    .map(|byte| format!("{byte:08b}"))
+                    .collect();
                 huffman_digits(&bits)
             }
             0x48 | 0x08 | 0x18 => String::from_utf8_lossy(&block[2..5]).parse().unwrap_or(1),
@@ -122,7 +142,12 @@ fn huffman_digits(mut bits: &str) -> u16 {
             (number, bits) = (number * 10 + short, &bits[5..]);
             continue;
         }
-        let Some(long) = bits.get(..6).map(|bits| u16::from_str_radix(bits, 2).unwrap()) else { break };
+        let Some(long) = bits
+            .get(..6)
+            .map(|bits| u16::from_str_radix(bits, 2).unwrap())
+        else {
+            break;
+        };
         if !(0x19..=0x1f).contains(&long) {
             break;
         }
@@ -171,7 +196,12 @@ impl Wire {
         let mut payload = vec![0; usize::try_from(length).unwrap()];
         self.stream.read_exact(&mut payload).ok()?;
         let stream = u32::from_be_bytes(head[5..9].try_into().unwrap()) & 0x7fff_ffff;
-        Some(Frame { kind: head[3], flags: head[4], stream, payload })
+        Some(Frame {
+            kind: head[3],
+            flags: head[4],
+            stream,
+            payload,
+        })
     }
 
     /// What becomes of `stream`.
@@ -181,12 +211,17 @@ impl Wire {
             match frame.kind {
                 // GOAWAY without an error is for what comes later.
                 GOAWAY if frame.number(4) != 0 => return Outcome::GoAway(frame.number(4)),
-                RST_STREAM if frame.stream == stream && status == 0 => return Outcome::Reset(frame.number(0)),
+                RST_STREAM if frame.stream == stream && status == 0 => {
+                    return Outcome::Reset(frame.number(0));
+                }
                 RST_STREAM if frame.stream == stream => return Outcome::Status(status),
                 HEADERS if frame.stream == stream && status == 0 => status = frame.status(),
                 _ => {}
             }
-            if matches!(frame.kind, HEADERS | DATA) && frame.stream == stream && frame.flags & END != 0 {
+            if matches!(frame.kind, HEADERS | DATA)
+                && frame.stream == stream
+                && frame.flags & END != 0
+            {
                 return Outcome::Status(status);
             }
         }

@@ -39,31 +39,68 @@ pub(super) fn the_backend_gets_what_is_sound_and_nothing_else() {
     // Over TLS the scheme of a target is the other one.
     let mut script = SCRIPT.to_owned();
     if is_over_tls() {
-        for (from, to) in
-            [("GET https:", "GET other:"), ("GET http:", "GET https:"), ("GET other:", "GET http:"), ("GET HTTP:", "GET HTTPS:")]
-        {
+        for (from, to) in [
+            ("GET https:", "GET other:"),
+            ("GET http:", "GET https:"),
+            ("GET other:", "GET http:"),
+            ("GET HTTP:", "GET HTTPS:"),
+        ] {
             script = script.replace(from, to);
         }
     }
     let blocks: Vec<Block> = script.trim_end().split("\n\n").map(Block::of).collect();
     let mut run = Run::start();
     let is_small = |block: &&Block| block.input.len() <= PIECE_BYTES_MAX;
-    let mut results: Vec<(usize, Outcome)> =
-        blocks.iter().enumerate().filter(|(_, block)| is_small(block)).map(|(index, block)| (index, run.case(block))).collect();
-    assert_eq!(run.begun().len(), 0, "of what is there as a whole nothing may begin to pass");
-    let large = blocks.iter().enumerate().filter(|(_, block)| !is_small(block));
-    results.extend(large.map(|(index, block)| (index, run.case(block))).collect::<Vec<_>>());
+    let mut results: Vec<(usize, Outcome)> = blocks
+        .iter()
+        .enumerate()
+        .filter(|(_, block)| is_small(block))
+        .map(|(index, block)| (index, run.case(block)))
+        .collect();
+    assert_eq!(
+        run.begun().len(),
+        0,
+        "of what is there as a whole nothing may begin to pass"
+    );
+    let large = blocks
+        .iter()
+        .enumerate()
+        .filter(|(_, block)| !is_small(block));
+    results.extend(
+        large
+            .map(|(index, block)| (index, run.case(block)))
+            .collect::<Vec<_>>(),
+    );
     results.sort_by_key(|(index, _)| *index);
     if std::env::var_os(REWRITE_VARIABLE).is_some() && !is_over_tls() {
-        let found: Vec<String> = blocks.iter().zip(&results).map(|(block, (_, outcome))| block.with(outcome)).collect();
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/proxy/tests/framing.script");
+        let found: Vec<String> = blocks
+            .iter()
+            .zip(&results)
+            .map(|(block, (_, outcome))| block.with(outcome))
+            .collect();
+        let path = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/src/proxy/tests/framing.script"
+        );
         std::fs::write(path, found.join("\n\n") + "\n").unwrap();
     }
     blocks.iter().for_each(|block| run.single_bytes(block));
     assert!(run.begun().iter().all(|begun| begun.starts_with("POST / ")));
-    assert!(run.failures.is_empty(), "{} failures:\n{}", run.failures.len(), run.failures.join("\n"));
-    let refused = blocks.iter().filter(|block| block.expected.is_refusal()).count();
-    assert!(refused >= 120 && blocks.len() >= refused + 30, "the script lost cases: {refused} refusals of {}", blocks.len());
+    assert!(
+        run.failures.is_empty(),
+        "{} failures:\n{}",
+        run.failures.len(),
+        run.failures.join("\n")
+    );
+    let refused = blocks
+        .iter()
+        .filter(|block| block.expected.is_refusal())
+        .count();
+    assert!(
+        refused >= 120 && blocks.len() >= refused + 30,
+        "the script lost cases: {refused} refusals of {}",
+        blocks.len()
+    );
     // The library itself found nothing to refuse.
     assert_eq!(run.refusals("library"), 0);
 }
@@ -94,18 +131,35 @@ struct Block {
 
 impl Block {
     fn of(text: &str) -> Block {
-        let (text, expected) = text.split_once("\n---\n").unwrap_or_else(|| panic!("no --- in {text}"));
+        let (text, expected) = text
+            .split_once("\n---\n")
+            .unwrap_or_else(|| panic!("no --- in {text}"));
         let input: String = text.lines().filter(|line| !line.starts_with('#')).collect();
         let mut lines = expected.lines();
         let words: Vec<&str> = lines.next().unwrap_or_default().split(' ').collect();
         let statuses = words.iter().filter_map(|word| word.parse().ok()).collect();
-        let word = words.iter().find(|word| word.parse::<u16>().is_err()).map_or(String::new(), |word| (*word).to_owned());
-        let expected = Outcome { statuses, word, bytes: bytes(&lines.collect::<String>()) };
-        Block { text: text.to_owned(), input: bytes(&input), expected }
+        let word = words
+            .iter()
+            .find(|word| word.parse::<u16>().is_err())
+            .map_or(String::new(), |word| (*word).to_owned());
+        let expected = Outcome {
+            statuses,
+            word,
+            bytes: bytes(&lines.collect::<String>()),
+        };
+        Block {
+            text: text.to_owned(),
+            input: bytes(&input),
+            expected,
+        }
     }
 
     fn with(&self, found: &Outcome) -> String {
-        let words = found.statuses.iter().map(u16::to_string).chain(Some(found.word.clone()).filter(|word| !word.is_empty()));
+        let words = found
+            .statuses
+            .iter()
+            .map(u16::to_string)
+            .chain(Some(found.word.clone()).filter(|word| !word.is_empty()));
         let got = escaped(&found.bytes);
         let lines: Vec<&str> = got.split_inclusive("\\r\\n").collect();
         let runs = lines.chunk_by(|a, b| a == b).map(|run| match run.len() {
@@ -113,7 +167,11 @@ impl Block {
             _ => run.iter().map(|line| format!("\n{line}")).collect(),
         });
         let lines: String = runs.collect();
-        format!("{}\n---\n{}{lines}", self.text, words.collect::<Vec<_>>().join(" "))
+        format!(
+            "{}\n---\n{}{lines}",
+            self.text,
+            words.collect::<Vec<_>>().join(" ")
+        )
     }
 }
 
@@ -143,11 +201,21 @@ fn bytes(text: &str) -> Vec<u8> {
         let (end, part) = match first {
             '\\' => escape(rest),
             '{' => {
-                let (repeated, after) = rest[1..].split_once('}').unwrap_or_else(|| panic!("no }} in {rest}"));
-                let (part, count) = repeated.rsplit_once('*').unwrap_or_else(|| panic!("no * in {repeated}"));
-                (rest.len() - after.len(), self::bytes(part).repeat(count.parse().unwrap()))
+                let (repeated, after) = rest[1..]
+                    .split_once('}')
+                    .unwrap_or_else(|| panic!("no }} in {rest}"));
+                let (part, count) = repeated
+                    .rsplit_once('*')
+                    .unwrap_or_else(|| panic!("no * in {repeated}"));
+                (
+                    rest.len() - after.len(),
+                    self::bytes(part).repeat(count.parse().unwrap()),
+                )
             }
-            _ => (first.len_utf8(), rest.as_bytes()[..first.len_utf8()].to_vec()),
+            _ => (
+                first.len_utf8(),
+                rest.as_bytes()[..first.len_utf8()].to_vec(),
+            ),
         };
         bytes.extend(part);
         rest = &rest[end..];
@@ -179,7 +247,11 @@ impl Run {
         let got = Arc::new(Mutex::new(Got::default()));
         let sink = Arc::clone(&got);
         let backend = Backend::raw(move |stream| record(stream, &sink));
-        Run { gateway: Gateway::with(ListenerOptions::default(), &backend), got, failures: Vec::new() }
+        Run {
+            gateway: Gateway::with(ListenerOptions::default(), &backend),
+            got,
+            failures: Vec::new(),
+        }
     }
 
     /// Runs a case alone and between two; gives what came of it alone.
@@ -192,10 +264,28 @@ impl Run {
         let whole = [BEFORE, &block.input, AFTER].concat();
         let between = self.run(&[&whole], count + 1 + usize::from(goes_on));
         let before = b"GET /before HTTP/1.1\r\nhost: before\r\n\r\n".to_vec();
-        let after = if goes_on { b"GET /after HTTP/1.1\r\nhost: after\r\n\r\n".to_vec() } else { Vec::new() };
-        let statuses = [vec![200], expected.statuses.clone(), vec![200; usize::from(goes_on)]].concat();
+        let after = if goes_on {
+            b"GET /after HTTP/1.1\r\nhost: after\r\n\r\n".to_vec()
+        } else {
+            Vec::new()
+        };
+        let statuses = [
+            vec![200],
+            expected.statuses.clone(),
+            vec![200; usize::from(goes_on)],
+        ]
+        .concat();
         let bytes = [before, expected.bytes.clone(), after].concat();
-        self.check(block, "between two", &between, &Outcome { statuses, word: expected.word.clone(), bytes });
+        self.check(
+            block,
+            "between two",
+            &between,
+            &Outcome {
+                statuses,
+                word: expected.word.clone(),
+                bytes,
+            },
+        );
         alone
     }
 
@@ -206,7 +296,10 @@ impl Run {
             let mut single = self.run(&singles, block.expected.statuses.len());
             // What comes in pieces may pass in pieces.
             single.bytes = joined(&single.bytes);
-            let expected = Outcome { bytes: joined(&block.expected.bytes), ..block.expected.clone() };
+            let expected = Outcome {
+                bytes: joined(&block.expected.bytes),
+                ..block.expected.clone()
+            };
             self.check(block, "byte by byte", &single, &expected);
         }
     }
@@ -215,7 +308,12 @@ impl Run {
         if found != expected {
             let (found, wanted) = (block.with(found), block.with(expected));
             let end = |text: &str| text.rsplit("\n---\n").next().unwrap_or_default().to_owned();
-            self.failures.push(format!("\n{}\n{form}: expected\n{}\nfound\n{}", block.text, end(&wanted), end(&found)));
+            self.failures.push(format!(
+                "\n{}\n{form}: expected\n{}\nfound\n{}",
+                block.text,
+                end(&wanted),
+                end(&found)
+            ));
         }
     }
 
@@ -234,32 +332,63 @@ impl Run {
         let mut messages = std::mem::take(&mut self.got.lock().unwrap().messages);
         let last = messages.pop().unwrap_or_default();
         assert!(last.starts_with(b"GET /last "), "{}", last.escape_ascii());
-        Outcome { statuses: answers.iter().map(|answer| answer.0).collect(), word, bytes: messages.concat() }
+        Outcome {
+            statuses: answers.iter().map(|answer| answer.0).collect(),
+            word,
+            bytes: messages.concat(),
+        }
     }
 
     /// The beginnings of messages that broke off.
     fn begun(&self) -> Vec<String> {
-        self.got.lock().unwrap().begun.iter().map(|begun| begun.escape_ascii().to_string()).collect()
+        self.got
+            .lock()
+            .unwrap()
+            .begun
+            .iter()
+            .map(|begun| begun.escape_ascii().to_string())
+            .collect()
     }
 
     fn refusals(&self, reason: &str) -> u64 {
-        self.gateway.metrics.requests_refused.with_label_values(&[reason]).get()
+        self.gateway
+            .metrics
+            .requests_refused
+            .with_label_values(&[reason])
+            .get()
     }
 
     /// Why the connection ended, if the gateway ended it. Every refusal explains itself.
     fn word(&self, answers: &[(u16, String)], before: Reasons) -> String {
-        let Some((status, last)) = answers.last() else { return "silence".into() };
+        let Some((status, last)) = answers.last() else {
+            return "silence".into();
+        };
         let counted = Reasons::of(self).since(&before);
         if *status < 400 {
             assert_eq!(counted, Vec::<&str>::new());
-            let is_last = field(last, "connection") == Some("close") || last.starts_with("HTTP/1.0");
-            return if is_last { "close".into() } else { String::new() };
+            let is_last =
+                field(last, "connection") == Some("close") || last.starts_with("HTTP/1.0");
+            return if is_last {
+                "close".into()
+            } else {
+                String::new()
+            };
         }
         assert_eq!(field(last, "connection"), Some("close"), "{last}");
-        assert!(field(last, "x-request-id").is_some_and(|id| id.len() == 32), "{last}");
+        assert!(
+            field(last, "x-request-id").is_some_and(|id| id.len() == 32),
+            "{last}"
+        );
         assert!(field(last, "date").is_some(), "{last}");
-        assert!(field(last, "proxy-status").is_some_and(|text| text.contains("http_request_error")), "{last}");
-        assert_eq!(field(last, "content-type"), Some("application/problem+json"), "{last}");
+        assert!(
+            field(last, "proxy-status").is_some_and(|text| text.contains("http_request_error")),
+            "{last}"
+        );
+        assert_eq!(
+            field(last, "content-type"),
+            Some("application/problem+json"),
+            "{last}"
+        );
         match counted.as_slice() {
             [] => "exchange".into(),
             [reason] => (*reason).to_owned(),
@@ -294,7 +423,10 @@ impl Reasons {
 
     fn since(&self, before: &Reasons) -> Vec<&'static str> {
         let pairs = self.0.iter().zip(&before.0).zip(Reasons::NAMES);
-        pairs.filter(|((now, before), _)| now > before).map(|(_, name)| name).collect()
+        pairs
+            .filter(|((now, before), _)| now > before)
+            .map(|(_, name)| name)
+            .collect()
     }
 }
 
@@ -358,7 +490,10 @@ fn record(mut stream: TcpStream, got: &Mutex<Got>) {
         while let Some(end) = message_end(&buffer) {
             let message: Vec<u8> = buffer.drain(..end).collect();
             got.lock().unwrap().messages.push(without_added(&message));
-            if stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").is_err() {
+            if stream
+                .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+                .is_err()
+            {
                 return;
             }
         }
@@ -376,13 +511,15 @@ fn message_end(buffer: &[u8]) -> Option<usize> {
     let head = find(buffer, b"\r\n\r\n")? + 4;
     let text = String::from_utf8_lossy(&buffer[..head]).into_owned();
     if field(&text, "transfer-encoding").is_none() {
-        let length: usize = field(&text, "content-length").map_or(0, |length| length.parse().unwrap());
+        let length: usize =
+            field(&text, "content-length").map_or(0, |length| length.parse().unwrap());
         return Some(head + length).filter(|end| *end <= buffer.len());
     }
     let mut at = head;
     loop {
         let line = find(&buffer[at..], b"\r\n")?;
-        let size = usize::from_str_radix(std::str::from_utf8(&buffer[at..at + line]).unwrap(), 16).unwrap();
+        let size = usize::from_str_radix(std::str::from_utf8(&buffer[at..at + line]).unwrap(), 16)
+            .unwrap();
         at += line + 2;
         if size == 0 {
             return find(buffer.get(at - 2..)?, b"\r\n\r\n").map(|end| at - 2 + end + 4);
@@ -401,11 +538,18 @@ fn joined(bytes: &[u8]) -> Vec<u8> {
         left = rest;
         let mut at = find(message, b"\r\n\r\n").unwrap() + 4;
         all.extend_from_slice(&message[..at]);
-        if field(&String::from_utf8_lossy(&message[..at]), "transfer-encoding").is_some() {
+        if field(
+            &String::from_utf8_lossy(&message[..at]),
+            "transfer-encoding",
+        )
+        .is_some()
+        {
             let mut data = Vec::new();
             while !message[at..].starts_with(b"0\r\n") {
                 let line = at + find(&message[at..], b"\r\n").unwrap();
-                let size = usize::from_str_radix(std::str::from_utf8(&message[at..line]).unwrap(), 16).unwrap();
+                let size =
+                    usize::from_str_radix(std::str::from_utf8(&message[at..line]).unwrap(), 16)
+                        .unwrap();
                 data.extend_from_slice(&message[line + 2..line + 2 + size]);
                 at = line + 2 + size + 2;
             }
@@ -421,14 +565,18 @@ fn joined(bytes: &[u8]) -> Vec<u8> {
 /// A message without the lines that the gateway adds, each of which must be as it should.
 fn without_added(message: &[u8]) -> Vec<u8> {
     let head = find(message, b"\r\n\r\n").unwrap();
-    let host = field(&String::from_utf8_lossy(message), "host").map(str::to_owned).unwrap_or_default();
+    let host = field(&String::from_utf8_lossy(message), "host")
+        .map(str::to_owned)
+        .unwrap_or_default();
     let mut left = Vec::new();
     for line in message[..head + 2].split_inclusive(|byte| *byte == b'\n') {
         let text = String::from_utf8_lossy(line);
         match text.trim_end().split_once(": ") {
             Some(("x-request-id", id)) => assert_eq!(id.len(), 32, "{id}"),
             Some(("x-forwarded-for", address)) => assert_eq!(address, "127.0.0.1"),
-            Some(("x-forwarded-proto", protocol)) => assert!(["http", "https"].contains(&protocol), "{protocol}"),
+            Some(("x-forwarded-proto", protocol)) => {
+                assert!(["http", "https"].contains(&protocol), "{protocol}")
+            }
             Some(("x-forwarded-host", told)) => assert_eq!(told, host),
             Some(("via", via)) => assert!(["1.0 raftgate", "1.1 raftgate"].contains(&via), "{via}"),
             _ => left.extend_from_slice(line),

@@ -12,7 +12,9 @@ use serde_json::{Value, json};
 
 use super::secure::{self, Relay};
 use super::{authority, tls_front};
-use crate::model::{Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction};
+use crate::model::{
+    Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
+};
 use crate::observe::{AccessLog, Metrics, RequestSinks};
 use crate::proxy::{BoundListener, ListenerOptions, Proxy, ProxyHandle, ProxyOptions, bind};
 use crate::table::Live;
@@ -37,16 +39,26 @@ pub(super) fn put(state: &mut State, documents: &[(Kind, &str, Value)]) {
         key: ResourceKey::new(*kind, Name::new(name).unwrap()),
         spec: Bytes::from(spec.to_string()),
     });
-    let transaction = Transaction { operations: operations.collect(), ..Transaction::default() };
+    let transaction = Transaction {
+        operations: operations.collect(),
+        ..Transaction::default()
+    };
     let body = CommandBody::Transaction(transaction);
     let before = state.revision();
-    state.apply(&Command { proposed_at: Timestamp(1), actor: "test".into(), body });
+    state.apply(&Command {
+        proposed_at: Timestamp(1),
+        actor: "test".into(),
+        body,
+    });
     assert!(state.revision() > before, "the documents changed nothing");
 }
 
 /// A service with these endpoints.
 pub(super) fn service(addresses: &[SocketAddr]) -> Value {
-    let endpoints: Vec<Value> = addresses.iter().map(|address| json!({"address": address.to_string()})).collect();
+    let endpoints: Vec<Value> = addresses
+        .iter()
+        .map(|address| json!({"address": address.to_string()}))
+        .collect();
     json!({"endpoints": endpoints})
 }
 
@@ -71,22 +83,49 @@ impl Gateway {
     }
 
     /// Several listeners of one address.
-    pub(super) fn shared(first: ListenerOptions, others: Vec<ListenerOptions>, documents: &[(Kind, &str, Value)]) -> Gateway {
+    pub(super) fn shared(
+        first: ListenerOptions,
+        others: Vec<ListenerOptions>,
+        documents: &[(Kind, &str, Value)],
+    ) -> Gateway {
         let mut bound = bind(first, "127.0.0.1:0".parse().unwrap(), 1).unwrap();
         others.into_iter().for_each(|options| bound.share(options));
         Gateway::serving(bound, documents, RequestSinks::default())
     }
 
-    pub(super) fn logging(options: ListenerOptions, documents: &[(Kind, &str, Value)], access_log: Option<AccessLog>) -> Gateway {
-        Gateway::telling(options, documents, RequestSinks { access_log, traces: None })
+    pub(super) fn logging(
+        options: ListenerOptions,
+        documents: &[(Kind, &str, Value)],
+        access_log: Option<AccessLog>,
+    ) -> Gateway {
+        Gateway::telling(
+            options,
+            documents,
+            RequestSinks {
+                access_log,
+                traces: None,
+            },
+        )
     }
 
-    pub(super) fn telling(options: ListenerOptions, documents: &[(Kind, &str, Value)], sinks: RequestSinks) -> Gateway {
-        Gateway::serving(bind(options, "127.0.0.1:0".parse().unwrap(), 1).unwrap(), documents, sinks)
+    pub(super) fn telling(
+        options: ListenerOptions,
+        documents: &[(Kind, &str, Value)],
+        sinks: RequestSinks,
+    ) -> Gateway {
+        Gateway::serving(
+            bind(options, "127.0.0.1:0".parse().unwrap(), 1).unwrap(),
+            documents,
+            sinks,
+        )
     }
 
     /// By as many workers as it was bound for.
-    pub(super) fn serving(mut bound: BoundListener, documents: &[(Kind, &str, Value)], sinks: RequestSinks) -> Gateway {
+    pub(super) fn serving(
+        mut bound: BoundListener,
+        documents: &[(Kind, &str, Value)],
+        sinks: RequestSinks,
+    ) -> Gateway {
         let workers = bound.sockets.len();
         let mut documents = documents.to_vec();
         let relay = secure::is_over_tls().then(|| {
@@ -98,8 +137,13 @@ impl Gateway {
             ));
             Relay::to(bound.address())
         });
-        let address = relay.as_ref().map_or(bound.address(), |relay| relay.address);
-        let (live, metrics) = (Arc::new(Live::with_keyring(authority::keyring())), Metrics::new());
+        let address = relay
+            .as_ref()
+            .map_or(bound.address(), |relay| relay.address);
+        let (live, metrics) = (
+            Arc::new(Live::with_keyring(authority::keyring())),
+            Metrics::new(),
+        );
         let options = ProxyOptions {
             listeners: vec![bound],
             live: Arc::clone(&live),
@@ -111,7 +155,14 @@ impl Gateway {
             workers,
         };
         let handle = Some(Proxy::start(options).unwrap());
-        let mut gateway = Gateway { state: State::default(), live, metrics, address, handle, _relay: relay };
+        let mut gateway = Gateway {
+            state: State::default(),
+            live,
+            metrics,
+            address,
+            handle,
+            _relay: relay,
+        };
         if !documents.is_empty() {
             gateway.put(&documents);
         }
@@ -124,7 +175,10 @@ impl Gateway {
     }
 
     pub(super) fn with(options: ListenerOptions, backend: &Backend) -> Gateway {
-        let documents = [(Kind::Service, "s", service(&[backend.address])), (Kind::Route, "r", route_to("s"))];
+        let documents = [
+            (Kind::Service, "s", service(&[backend.address])),
+            (Kind::Route, "r", route_to("s")),
+        ];
         Gateway::start(options, &documents)
     }
 
@@ -157,7 +211,10 @@ pub(super) fn connect(address: SocketAddr) -> Client {
     let stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     stream.set_nodelay(true).unwrap();
-    Client { stream, buffer: Vec::new() }
+    Client {
+        stream,
+        buffer: Vec::new(),
+    }
 }
 
 /// A raw connection to the gateway.
@@ -200,7 +257,8 @@ impl Client {
 
     /// Whether the other side closes, with nothing more.
     pub(super) fn is_closed(&mut self) -> bool {
-        matches!(self.stream.read(&mut [0; 1]), Ok(0)) || self.stream.take_error().is_ok_and(|e| e.is_some())
+        matches!(self.stream.read(&mut [0; 1]), Ok(0))
+            || self.stream.take_error().is_ok_and(|e| e.is_some())
     }
 }
 
@@ -208,7 +266,9 @@ impl Client {
 pub(super) fn read_until(stream: &mut impl Read, buffer: &mut Vec<u8>, text: &str) -> String {
     let mut chunk = [0; 4096];
     loop {
-        let end = buffer.windows(text.len()).position(|window| window == text.as_bytes());
+        let end = buffer
+            .windows(text.len())
+            .position(|window| window == text.as_bytes());
         if let Some(end) = end {
             return String::from_utf8(buffer.drain(..end + text.len()).collect()).unwrap();
         }
@@ -234,7 +294,11 @@ pub(super) fn read_message(stream: &mut impl Read, buffer: &mut Vec<u8>) -> (Str
         let is_whole = body.starts_with("0\r\n") || body.contains("\r\n0\r\n");
         return (head + &body, is_whole);
     }
-    let length = lower.split("content-length: ").nth(1).and_then(|rest| rest.split("\r\n").next()?.parse().ok()).unwrap_or(0);
+    let length = lower
+        .split("content-length: ")
+        .nth(1)
+        .and_then(|rest| rest.split("\r\n").next()?.parse().ok())
+        .unwrap_or(0);
     let mut chunk = [0; 4096];
     while buffer.len() < length {
         match stream.read(&mut chunk) {
@@ -275,15 +339,22 @@ impl Backend {
     /// The same at a socket that listens already.
     pub(super) fn at(listener: TcpListener, answer: &str) -> Backend {
         let answer = answer.to_owned();
-        Backend::on(listener, move |_, _, stream| stream.write_all(answer.as_bytes()).is_ok())
+        Backend::on(listener, move |_, _, stream| {
+            stream.write_all(answer.as_bytes()).is_ok()
+        })
     }
 
     /// `respond` gets the connection's number, the request, and the socket; the connection closes where it gives false.
-    pub(super) fn with(respond: impl Fn(usize, &Seen, &mut TcpStream) -> bool + Send + Sync + 'static) -> Backend {
+    pub(super) fn with(
+        respond: impl Fn(usize, &Seen, &mut TcpStream) -> bool + Send + Sync + 'static,
+    ) -> Backend {
         Backend::on(TcpListener::bind("127.0.0.1:0").unwrap(), respond)
     }
 
-    fn on(listener: TcpListener, respond: impl Fn(usize, &Seen, &mut TcpStream) -> bool + Send + Sync + 'static) -> Backend {
+    fn on(
+        listener: TcpListener,
+        respond: impl Fn(usize, &Seen, &mut TcpStream) -> bool + Send + Sync + 'static,
+    ) -> Backend {
         let (seen, sink) = shared();
         let respond = Arc::new(respond);
         let (address, connections) = accept(listener, move |connection, mut stream| {
@@ -293,14 +364,22 @@ impl Backend {
                 if bytes.is_empty() {
                     return;
                 }
-                let request = Seen { connection, bytes, is_whole };
+                let request = Seen {
+                    connection,
+                    bytes,
+                    is_whole,
+                };
                 sink.lock().unwrap().push(request.clone());
                 if !is_whole || !respond(connection, &request, &mut stream) {
                     return;
                 }
             }
         });
-        Backend { address, seen, connections }
+        Backend {
+            address,
+            seen,
+            connections,
+        }
     }
 
     /// Reads a head, asks for the body of three bytes that follows it, and answers once it is there. A byte that comes unasked is a failure.
@@ -310,8 +389,13 @@ impl Backend {
             let head = read_until(&mut stream, &mut Vec::new(), "\r\n\r\n");
             assert_eq!(field(&head, "expect"), Some("100-continue"), "{head}");
             told.send("backend has the head").unwrap();
-            stream.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-            assert!(stream.read(&mut [0; 1]).is_err(), "a byte of the body came unasked");
+            stream
+                .set_read_timeout(Some(Duration::from_millis(100)))
+                .unwrap();
+            assert!(
+                stream.read(&mut [0; 1]).is_err(),
+                "a byte of the body came unasked"
+            );
             stream.set_read_timeout(None).unwrap();
             stream.write_all(b"HTTP/1.1 100 Continue\r\n\r\n").unwrap();
             let mut body = [0; 3];
@@ -326,7 +410,11 @@ impl Backend {
     pub(super) fn raw(serve: impl Fn(TcpStream) + Send + Sync + 'static) -> Backend {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let (address, connections) = accept(listener, move |_, stream| serve(stream));
-        Backend { address, seen: shared().0, connections }
+        Backend {
+            address,
+            seen: shared().0,
+            connections,
+        }
     }
 
     pub(super) fn seen(&self) -> Vec<Seen> {
@@ -345,12 +433,18 @@ fn shared() -> (Sink, Sink) {
     (Arc::clone(&sink), sink)
 }
 
-fn accept(listener: TcpListener, serve: impl Fn(usize, TcpStream) + Send + Sync + 'static) -> (SocketAddr, Arc<AtomicUsize>) {
+fn accept(
+    listener: TcpListener,
+    serve: impl Fn(usize, TcpStream) + Send + Sync + 'static,
+) -> (SocketAddr, Arc<AtomicUsize>) {
     spawn_acceptor(listener, Arc::new(serve))
 }
 
 /// Not generic, or the code that starts threads is compiled for each test.
-fn spawn_acceptor(listener: TcpListener, serve: Arc<dyn Fn(usize, TcpStream) + Send + Sync>) -> (SocketAddr, Arc<AtomicUsize>) {
+fn spawn_acceptor(
+    listener: TcpListener,
+    serve: Arc<dyn Fn(usize, TcpStream) + Send + Sync>,
+) -> (SocketAddr, Arc<AtomicUsize>) {
     let address = listener.local_addr().unwrap();
     let connections = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&connections);
@@ -367,11 +461,19 @@ fn spawn_acceptor(listener: TcpListener, serve: Arc<dyn Fn(usize, TcpStream) + S
 
 /// The status of a raw answer.
 pub(super) fn status(answer: &str) -> u16 {
-    answer.split(' ').nth(1).and_then(|code| code.parse().ok()).unwrap_or(0)
+    answer
+        .split(' ')
+        .nth(1)
+        .and_then(|code| code.parse().ok())
+        .unwrap_or(0)
 }
 
 /// The first value of a field of a raw message.
 pub(super) fn field<'a>(message: &'a str, name: &str) -> Option<&'a str> {
     let head = message.split("\r\n\r\n").next()?;
-    head.lines().find_map(|line| line.split_once(": ").filter(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, v)| v))
+    head.lines().find_map(|line| {
+        line.split_once(": ")
+            .filter(|(found, _)| found.eq_ignore_ascii_case(name))
+            .map(|(_, v)| v)
+    })
 }

@@ -38,7 +38,9 @@ type Codec = ProstCodec<Text, Text>;
 type Texts = Pin<Box<dyn Stream<Item = Result<Text, Status>> + Send>>;
 
 fn text(value: impl Into<Bytes>) -> Text {
-    Text { value: value.into() }
+    Text {
+        value: value.into(),
+    }
 }
 
 /// What the server counts.
@@ -64,7 +66,11 @@ async fn unary(request: Request<Text>, counts: Arc<Counts>) -> Result<Response<T
     let metadata = request.metadata().clone();
     let value = request.into_inner().value;
     match &value[..] {
-        b"fail" => Err(Status::with_details(Code::FailedPrecondition, "not \u{e9} 100%", Bytes::from_static(b"\0\x01details"))),
+        b"fail" => Err(Status::with_details(
+            Code::FailedPrecondition,
+            "not \u{e9} 100%",
+            Bytes::from_static(b"\0\x01details"),
+        )),
         b"late" => {
             let _guard = UntilDone(&counts);
             std::future::pending().await
@@ -75,14 +81,19 @@ async fn unary(request: Request<Text>, counts: Arc<Counts>) -> Result<Response<T
                 response.metadata_mut().insert("x-answered", asked.clone());
             }
             if let Some(asked) = metadata.get_bin("x-asked-bin") {
-                response.metadata_mut().insert_bin("x-answered-bin", asked.clone());
+                response
+                    .metadata_mut()
+                    .insert_bin("x-answered-bin", asked.clone());
             }
             Ok(response)
         }
     }
 }
 
-async fn server_streaming(request: Request<Text>, counts: Arc<Counts>) -> Result<Response<Texts>, Status> {
+async fn server_streaming(
+    request: Request<Text>,
+    counts: Arc<Counts>,
+) -> Result<Response<Texts>, Status> {
     if &request.get_ref().value[..] == b"endless" {
         let endless = tokio_stream::iter(0..).map(move |_| {
             counts.streamed.fetch_add(1, Ordering::SeqCst);
@@ -90,10 +101,14 @@ async fn server_streaming(request: Request<Text>, counts: Arc<Counts>) -> Result
         });
         return Ok(Response::new(Box::pin(endless)));
     }
-    Ok(Response::new(Box::pin(tokio_stream::iter((0..10_u8).map(|number| Ok(text(vec![number])))))))
+    Ok(Response::new(Box::pin(tokio_stream::iter(
+        (0..10_u8).map(|number| Ok(text(vec![number]))),
+    ))))
 }
 
-async fn client_streaming(request: Request<tonic::Streaming<Text>>) -> Result<Response<Text>, Status> {
+async fn client_streaming(
+    request: Request<tonic::Streaming<Text>>,
+) -> Result<Response<Text>, Status> {
     let mut sent = request.into_inner();
     let mut all = Vec::new();
     while let Some(message) = sent.message().await? {
@@ -108,14 +123,30 @@ async fn streaming(request: Request<tonic::Streaming<Text>>) -> Result<Response<
 
 type Answer = http::Response<tonic::body::Body>;
 
-async fn serve(request: http::Request<Incoming>, counts: Arc<Counts>) -> Result<Answer, std::convert::Infallible> {
+async fn serve(
+    request: http::Request<Incoming>,
+    counts: Arc<Counts>,
+) -> Result<Answer, std::convert::Infallible> {
     let mut grpc = tonic::server::Grpc::new(Codec::default()).max_decoding_message_size(2 * LARGE);
     Ok(match request.uri().path() {
-        "/t.Echo/Unary" => grpc.unary(tower::service_fn(|request| unary(request, Arc::clone(&counts))), request).await,
-        "/t.Echo/ServerStreaming" => {
-            grpc.server_streaming(tower::service_fn(|request| server_streaming(request, Arc::clone(&counts))), request).await
+        "/t.Echo/Unary" => {
+            grpc.unary(
+                tower::service_fn(|request| unary(request, Arc::clone(&counts))),
+                request,
+            )
+            .await
         }
-        "/t.Echo/ClientStreaming" => grpc.client_streaming(tower::service_fn(client_streaming), request).await,
+        "/t.Echo/ServerStreaming" => {
+            grpc.server_streaming(
+                tower::service_fn(|request| server_streaming(request, Arc::clone(&counts))),
+                request,
+            )
+            .await
+        }
+        "/t.Echo/ClientStreaming" => {
+            grpc.client_streaming(tower::service_fn(client_streaming), request)
+                .await
+        }
         "/t.Echo/Streaming" => grpc.streaming(tower::service_fn(streaming), request).await,
         _ => Status::unimplemented("no such method of the backend").into_http(),
     })
@@ -147,22 +178,41 @@ fn route(service: &str, backend: &str) -> Value {
 type Client = tonic::client::Grpc<Channel>;
 
 async fn client(gateway: &Gateway) -> Client {
-    let channel = Channel::from_shared(format!("http://{}", gateway.address)).unwrap().connect().await.unwrap();
-    let mut client =
-        tonic::client::Grpc::with_origin(channel, "http://a.example".parse().unwrap()).max_decoding_message_size(2 * LARGE);
+    let channel = Channel::from_shared(format!("http://{}", gateway.address))
+        .unwrap()
+        .connect()
+        .await
+        .unwrap();
+    let mut client = tonic::client::Grpc::with_origin(channel, "http://a.example".parse().unwrap())
+        .max_decoding_message_size(2 * LARGE);
     client.ready().await.unwrap();
     client
 }
 
-async fn call(client: &mut Client, path: &'static str, request: Request<Text>) -> Result<Response<Text>, Status> {
-    client.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
-    client.unary(request, PathAndQuery::from_static(path), Codec::default()).await
+async fn call(
+    client: &mut Client,
+    path: &'static str,
+    request: Request<Text>,
+) -> Result<Response<Text>, Status> {
+    client
+        .ready()
+        .await
+        .map_err(|error| Status::unknown(error.to_string()))?;
+    client
+        .unary(request, PathAndQuery::from_static(path), Codec::default())
+        .await
 }
 
 const UNARY: &str = "/t.Echo/Unary";
 
-fn through_gateway<F: Future<Output = ()>>(test: impl FnOnce(Rc<Gateway>, Client, Arc<Counts>) -> F) {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+fn through_gateway<F: Future<Output = ()>>(
+    test: impl FnOnce(Rc<Gateway>, Client, Arc<Counts>) -> F,
+) {
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(async {
         let (address, counts) = start().await;
         let gone = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
@@ -188,25 +238,43 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(5), waited).await.unwrap_or_else(|_| panic!("{what} did not happen"));
+    tokio::time::timeout(Duration::from_secs(5), waited)
+        .await
+        .unwrap_or_else(|_| panic!("{what} did not happen"));
 }
 
 #[test]
 pub(super) fn unary_calls_carry_metadata_both_ways() {
     through_gateway(|_gateway, mut client, _| async move {
         let mut request = Request::new(text("hello"));
-        request.metadata_mut().insert("x-asked", "7".parse().unwrap());
-        request.metadata_mut().insert_bin("x-asked-bin", MetadataValue::from_bytes(b"\0\xff"));
+        request
+            .metadata_mut()
+            .insert("x-asked", "7".parse().unwrap());
+        request
+            .metadata_mut()
+            .insert_bin("x-asked-bin", MetadataValue::from_bytes(b"\0\xff"));
         let answer = call(&mut client, UNARY, request).await.unwrap();
         assert_eq!(answer.metadata().get("x-answered").unwrap(), "7");
-        assert_eq!(answer.metadata().get_bin("x-answered-bin").unwrap().to_bytes().unwrap(), &b"\0\xff"[..]);
+        assert_eq!(
+            answer
+                .metadata()
+                .get_bin("x-answered-bin")
+                .unwrap()
+                .to_bytes()
+                .unwrap(),
+            &b"\0\xff"[..]
+        );
         assert_eq!(answer.into_inner(), text("hello"));
     });
 }
 
 #[test]
 pub(super) fn calls_are_mirrored_to_services_that_carry_them() {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap();
     runtime.block_on(async {
         let ((address, _), (shadow, shadowed)) = (start().await, start().await);
         let at = |address: SocketAddr| json!({"protocol": "h2c", "endpoints": [{"address": address.to_string()}]});
@@ -233,7 +301,9 @@ pub(super) fn calls_are_mirrored_to_services_that_carry_them() {
 pub(super) fn messages_may_be_large() {
     through_gateway(|_gateway, mut client, _| async move {
         let large: Vec<u8> = (0..LARGE).map(|at| (at % 251) as u8).collect();
-        let answer = call(&mut client, UNARY, Request::new(text(large.clone()))).await.unwrap();
+        let answer = call(&mut client, UNARY, Request::new(text(large.clone())))
+            .await
+            .unwrap();
         assert!(answer.into_inner().value == large, "the message changed");
     });
 }
@@ -245,7 +315,9 @@ pub(super) fn a_hundred_calls_share_a_connection() {
         for number in 0..100_u8 {
             let mut client = client.clone();
             calls.spawn(async move {
-                let answer = call(&mut client, UNARY, Request::new(text(vec![number; 1000]))).await.unwrap();
+                let answer = call(&mut client, UNARY, Request::new(text(vec![number; 1000])))
+                    .await
+                    .unwrap();
                 assert_eq!(answer.into_inner(), text(vec![number; 1000]));
             });
         }
@@ -258,14 +330,25 @@ pub(super) fn a_hundred_calls_share_a_connection() {
 pub(super) fn streams_flow_each_way_and_both_at_once() {
     through_gateway(|_gateway, mut client, _| async move {
         let path = PathAndQuery::from_static("/t.Echo/ServerStreaming");
-        let answer = client.server_streaming(Request::new(text("ten")), path, Codec::default()).await.unwrap();
+        let answer = client
+            .server_streaming(Request::new(text("ten")), path, Codec::default())
+            .await
+            .unwrap();
         let all: Vec<Text> = answer.into_inner().map(Result::unwrap).collect().await;
-        assert_eq!(all, (0..10_u8).map(|number| text(vec![number])).collect::<Vec<_>>());
+        assert_eq!(
+            all,
+            (0..10_u8)
+                .map(|number| text(vec![number]))
+                .collect::<Vec<_>>()
+        );
 
         client.ready().await.unwrap();
         let path = PathAndQuery::from_static("/t.Echo/ClientStreaming");
         let sent = tokio_stream::iter(["a", "b", "c"].map(text));
-        let answer = client.client_streaming(Request::new(sent), path, Codec::default()).await.unwrap();
+        let answer = client
+            .client_streaming(Request::new(sent), path, Codec::default())
+            .await
+            .unwrap();
         assert_eq!(answer.into_inner(), text("abc"));
 
         // Each is answered before the next is sent.
@@ -273,10 +356,20 @@ pub(super) fn streams_flow_each_way_and_both_at_once() {
         let (send, sent) = mpsc::channel(1);
         let path = PathAndQuery::from_static("/t.Echo/Streaming");
         send.send(text("0")).await.unwrap();
-        let answer = client.streaming(Request::new(ReceiverStream::new(sent)), path, Codec::default()).await.unwrap();
+        let answer = client
+            .streaming(
+                Request::new(ReceiverStream::new(sent)),
+                path,
+                Codec::default(),
+            )
+            .await
+            .unwrap();
         let mut answers = answer.into_inner();
         for number in 1..20 {
-            assert_eq!(answers.message().await.unwrap(), Some(text((number - 1).to_string())));
+            assert_eq!(
+                answers.message().await.unwrap(),
+                Some(text((number - 1).to_string()))
+            );
             send.send(text(number.to_string())).await.unwrap();
         }
         drop(send);
@@ -288,18 +381,40 @@ pub(super) fn streams_flow_each_way_and_both_at_once() {
 #[test]
 pub(super) fn errors_arrive_with_their_details() {
     through_gateway(|_gateway, mut client, _| async move {
-        let error = call(&mut client, UNARY, Request::new(text("fail"))).await.unwrap_err();
+        let error = call(&mut client, UNARY, Request::new(text("fail")))
+            .await
+            .unwrap_err();
         let told = (error.code(), error.message(), error.details());
-        assert_eq!(told, (Code::FailedPrecondition, "not \u{e9} 100%", &b"\0\x01details"[..]));
+        assert_eq!(
+            told,
+            (
+                Code::FailedPrecondition,
+                "not \u{e9} 100%",
+                &b"\0\x01details"[..]
+            )
+        );
         let table = [
-            ("/t.Echo/Missing", Code::Unimplemented, "no such method of the backend"),
-            ("/t.Nowhere/M", Code::Unimplemented, "no route matches the request"),
+            (
+                "/t.Echo/Missing",
+                Code::Unimplemented,
+                "no such method of the backend",
+            ),
+            (
+                "/t.Nowhere/M",
+                Code::Unimplemented,
+                "no route matches the request",
+            ),
             ("/t.Gone/M", Code::Unavailable, "service gone"),
             ("/t.Empty/M", Code::Unavailable, "service empty"),
         ];
         for (path, code, part) in table {
-            let error = call(&mut client, path, Request::new(text("x"))).await.unwrap_err();
-            assert!(error.code() == code && error.message().contains(part), "{path}: {error:?}");
+            let error = call(&mut client, path, Request::new(text("x")))
+                .await
+                .unwrap_err();
+            assert!(
+                error.code() == code && error.message().contains(part),
+                "{path}: {error:?}"
+            );
         }
     });
 }
@@ -308,9 +423,13 @@ pub(super) fn errors_arrive_with_their_details() {
 pub(super) fn a_deadline_ends_the_call_at_the_gateway() {
     through_gateway(|gateway, _client, counts| async move {
         // By hand, for tonic's client has a clock of its own for the field.
-        let stream = tokio::net::TcpStream::connect(gateway.address).await.unwrap();
+        let stream = tokio::net::TcpStream::connect(gateway.address)
+            .await
+            .unwrap();
         let (mut sender, connection) =
-            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
+                .await
+                .unwrap();
         tokio::spawn(connection);
         let message = [&[0, 0, 0, 0, 6, 0x0a, 4], &b"late"[..]].concat();
         let request = http::Request::post(format!("http://a.example{UNARY}"))
@@ -321,11 +440,29 @@ pub(super) fn a_deadline_ends_the_call_at_the_gateway() {
             .body(http_body_util::Full::new(bytes::Bytes::from(message)))
             .unwrap();
         let answer = sender.send_request(request).await.unwrap();
-        let told = |name: &str| answer.headers().get(name).map(|value| value.to_str().unwrap().to_owned());
-        assert_eq!((answer.status().as_u16(), told("grpc-status").as_deref()), (200, Some("4")), "{answer:?}");
-        assert!(told("proxy-status").is_some(), "not of the gateway: {answer:?}");
-        until("the end of the backend's call", || counts.cancelled.load(Ordering::SeqCst) == 1).await;
-        until("the end of the exchange", || gateway.metrics.requests_active.get() == 0).await;
+        let told = |name: &str| {
+            answer
+                .headers()
+                .get(name)
+                .map(|value| value.to_str().unwrap().to_owned())
+        };
+        assert_eq!(
+            (answer.status().as_u16(), told("grpc-status").as_deref()),
+            (200, Some("4")),
+            "{answer:?}"
+        );
+        assert!(
+            told("proxy-status").is_some(),
+            "not of the gateway: {answer:?}"
+        );
+        until("the end of the backend's call", || {
+            counts.cancelled.load(Ordering::SeqCst) == 1
+        })
+        .await;
+        until("the end of the exchange", || {
+            gateway.metrics.requests_active.get() == 0
+        })
+        .await;
     });
 }
 
@@ -333,10 +470,24 @@ pub(super) fn a_deadline_ends_the_call_at_the_gateway() {
 pub(super) fn the_backend_sees_that_the_client_cancels() {
     through_gateway(|gateway, mut client, counts| async move {
         let calling = call(&mut client, UNARY, Request::new(text("late")));
-        assert!(tokio::time::timeout(Duration::from_millis(300), calling).await.is_err());
-        until("the end of the backend's call", || counts.cancelled.load(Ordering::SeqCst) == 1).await;
-        until("the end of the exchange", || gateway.metrics.requests_active.get() == 0).await;
-        assert!(call(&mut client, UNARY, Request::new(text("x"))).await.is_ok());
+        assert!(
+            tokio::time::timeout(Duration::from_millis(300), calling)
+                .await
+                .is_err()
+        );
+        until("the end of the backend's call", || {
+            counts.cancelled.load(Ordering::SeqCst) == 1
+        })
+        .await;
+        until("the end of the exchange", || {
+            gateway.metrics.requests_active.get() == 0
+        })
+        .await;
+        assert!(
+            call(&mut client, UNARY, Request::new(text("x")))
+                .await
+                .is_ok()
+        );
     });
 }
 
@@ -344,7 +495,10 @@ pub(super) fn the_backend_sees_that_the_client_cancels() {
 pub(super) fn an_endless_stream_waits_for_its_reader() {
     through_gateway(|gateway, mut client, counts| async move {
         let path = PathAndQuery::from_static("/t.Echo/ServerStreaming");
-        let answer = client.server_streaming(Request::new(text("endless")), path, Codec::default()).await.unwrap();
+        let answer = client
+            .server_streaming(Request::new(text("endless")), path, Codec::default())
+            .await
+            .unwrap();
         let mut answers = answer.into_inner();
         answers.message().await.unwrap().unwrap();
         let streamed = || counts.streamed.load(Ordering::SeqCst);
@@ -356,6 +510,9 @@ pub(super) fn an_endless_stream_waits_for_its_reader() {
         // The windows and buffers of client, gateway and server: each is some hundred KiB at most, but for the server's own (hyper: 400 KiB).
         assert!(waiting * 16 * 1024 <= 8 << 20, "{waiting} messages wait");
         drop(answers);
-        until("the end of the exchange", || gateway.metrics.requests_active.get() == 0).await;
+        until("the end of the exchange", || {
+            gateway.metrics.requests_active.get() == 0
+        })
+        .await;
     });
 }

@@ -31,14 +31,20 @@ fn an_ambiguous_path_gets_400_and_other_paths_stay_as_written() {
     let gateway = Gateway::start(ListenerOptions::default(), &documents);
     for path in ["//admin/x", "/admin;v=1/x", "/ADMIN/x", "/%41dmin"] {
         let response = gateway.get(path);
-        assert!(status(&response) == 400 && !response.contains("login"), "{response}");
+        assert!(
+            status(&response) == 400 && !response.contains("login"),
+            "{response}"
+        );
     }
     assert_eq!(status(&gateway.get("/admin//X;y")), 401);
     assert!(backend.seen().is_empty());
     let request = "GET //Shop;v=1/ HTTP/1.1\r\nHost: a\r\nX-Original-URL: /admin\r\nX_Rewrite_URL: /admin\r\n\r\n";
     assert_eq!(status(&gateway.ask(request)), 200);
     let seen = last_request(&backend);
-    assert!(seen.starts_with("GET //Shop;v=1/ ") && !seen.contains("admin"), "{seen}");
+    assert!(
+        seen.starts_with("GET //Shop;v=1/ ") && !seen.contains("admin"),
+        "{seen}"
+    );
 }
 
 #[test]
@@ -48,29 +54,54 @@ fn an_authorization_service_gets_the_request_that_was_routed() {
     let documents = [
         (Service, "s", service(&[backend.address])),
         (Service, "auth", service(&[auth.address])),
-        (Policy, "sso", json!({"externalAuth": {"backendRef": {"name": "auth"}}})),
-        (Route, "r", json!({"rules": [rule("/", policy("sso", true))]})),
+        (
+            Policy,
+            "sso",
+            json!({"externalAuth": {"backendRef": {"name": "auth"}}}),
+        ),
+        (
+            Route,
+            "r",
+            json!({"rules": [rule("/", policy("sso", true))]}),
+        ),
     ];
-    let options = ListenerOptions { trusted_proxies: vec![("127.0.0.1".parse().unwrap(), 32)], ..ListenerOptions::default() };
+    let options = ListenerOptions {
+        trusted_proxies: vec![("127.0.0.1".parse().unwrap(), 32)],
+        ..ListenerOptions::default()
+    };
     let gateway = Gateway::start(options, &documents);
     let names = "X-Forwarded-Host X_Forwarded_Host X-Forwarded-Uri X-Forwarded-Method X-Forwarded-Prefix X-Forwarded-Server \
                  X_Forwarded_Proto X-Original-URL X-Original-Uri X-Original-Method X-Rewrite-URL X-Envoy-Original-Path \
                  X-HTTP-Method-Override X-Auth-Request-Redirect Forwarded";
-    let forged: String = names.split(' ').flat_map(|name| [name, ": public\r\n"]).collect();
-    let request = format!("POST /x?y HTTP/1.1\r\nHost: admin.test\r\nX-Forwarded-Proto: https\r\n{forged}\r\n");
+    let forged: String = names
+        .split(' ')
+        .flat_map(|name| [name, ": public\r\n"])
+        .collect();
+    let request = format!(
+        "POST /x?y HTTP/1.1\r\nHost: admin.test\r\nX-Forwarded-Proto: https\r\n{forged}\r\n"
+    );
     assert_eq!(status(&gateway.ask(&request)), 200);
     let asked = last_request(&auth);
     assert!(!asked.contains("public"), "{asked}");
-    let described = ["method", "proto", "host", "uri"].map(|part| field(&asked, &format!("x-forwarded-{part}")).unwrap());
+    let described = ["method", "proto", "host", "uri"]
+        .map(|part| field(&asked, &format!("x-forwarded-{part}")).unwrap());
     assert_eq!(described, ["POST", "https", "admin.test", "/x?y"]);
-    assert_eq!(field(&last_request(&backend), "x-http-method-override"), None);
+    assert_eq!(
+        field(&last_request(&backend), "x-http-method-override"),
+        None
+    );
 }
 
 #[test]
 fn identity_headers_are_removed_on_every_way_to_the_service() {
-    let auth = Backend::answering("HTTP/1.1 200 OK\r\nRemote-User: ada\r\nContent-Length: 0\r\n\r\n");
+    let auth =
+        Backend::answering("HTTP/1.1 200 OK\r\nRemote-User: ada\r\nContent-Length: 0\r\n\r\n");
     let backend = Backend::answering(OK);
-    let mut gateway = asking(&auth, &backend, json!({"http": {"allowedResponseHeaders": ["Remote-User", "Authorization"]}}));
+    let mut gateway = asking(
+        &auth,
+        &backend,
+        json!({"http": {"allowedResponseHeaders": ["Remote-User", "Authorization"]}}),
+    );
     let mut elsewhere = rule("/elsewhere", json!([]));
     elsewhere["backendRefs"] = json!([{"name": "other"}]);
     gateway.put(&[
@@ -85,23 +116,47 @@ fn identity_headers_are_removed_on_every_way_to_the_service() {
         ("/elsewhere", Some("root"), Some("Bearer own")),
     ] {
         let forged = "Remote-User: root\r\nRemote_User: root\r\nAuthorization: Bearer own\r\n";
-        assert_eq!(status(&gateway.ask(&format!("GET {path} HTTP/1.1\r\nHost: a\r\n{forged}\r\n"))), 200);
+        assert_eq!(
+            status(&gateway.ask(&format!("GET {path} HTTP/1.1\r\nHost: a\r\n{forged}\r\n"))),
+            200
+        );
         let seen = last_request(&backend);
-        assert_eq!((field(&seen, "remote-user"), field(&seen, "authorization")), (user, token), "{seen}");
+        assert_eq!(
+            (field(&seen, "remote-user"), field(&seen, "authorization")),
+            (user, token),
+            "{seen}"
+        );
         assert_eq!(seen.contains("root"), path == "/elsewhere", "{seen}");
     }
 }
 
 #[test]
 fn an_authorization_service_sees_the_headers_that_it_replaces() {
-    let auth = Backend::answering("HTTP/1.1 200 OK\r\nAuthorization: Bearer inner\r\nContent-Length: 0\r\n\r\n");
+    let auth = Backend::answering(
+        "HTTP/1.1 200 OK\r\nAuthorization: Bearer inner\r\nContent-Length: 0\r\n\r\n",
+    );
     let backend = Backend::answering(OK);
-    let gateway = asking(&auth, &backend, json!({"http": {"allowedResponseHeaders": ["Authorization", "X-Token"]}}));
-    assert_eq!(status(&gateway.ask("GET / HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer outer\r\nX-Token: outer\r\n\r\n")), 200);
+    let gateway = asking(
+        &auth,
+        &backend,
+        json!({"http": {"allowedResponseHeaders": ["Authorization", "X-Token"]}}),
+    );
+    assert_eq!(
+        status(&gateway.ask(
+            "GET / HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer outer\r\nX-Token: outer\r\n\r\n"
+        )),
+        200
+    );
     let asked = last_request(&auth);
-    assert_eq!((field(&asked, "authorization"), field(&asked, "x-token")), (Some("Bearer outer"), Some("outer")));
+    assert_eq!(
+        (field(&asked, "authorization"), field(&asked, "x-token")),
+        (Some("Bearer outer"), Some("outer"))
+    );
     let seen = last_request(&backend);
-    assert!(field(&seen, "authorization") == Some("Bearer inner") && !seen.contains("outer"), "{seen}");
+    assert!(
+        field(&seen, "authorization") == Some("Bearer inner") && !seen.contains("outer"),
+        "{seen}"
+    );
 }
 
 #[test]
@@ -115,7 +170,11 @@ fn a_preflight_finds_the_rule_of_the_request_that_it_announces() {
     let header = |name: &str| json!({"headers": [{"name": name, "value": "2"}]});
     let rules = [
         with("/post", json!({"method": "POST"}), policy("web", true)),
-        with("/header", header("X-Version"), json!([{"type": "CORS", "cors": cors}])),
+        with(
+            "/header",
+            header("X-Version"),
+            json!([{"type": "CORS", "cors": cors}]),
+        ),
         with("/cookie", header("Cookie"), policy("web", true)),
         with("/plain", json!({"method": "POST"}), json!([])),
         with("/own", json!({"method": "POST"}), policy("web", true)),
@@ -127,7 +186,11 @@ fn a_preflight_finds_the_rule_of_the_request_that_it_announces() {
     let documents = [
         (Service, "s", service(&[backend.address])),
         (Policy, "web", json!({"cors": cors})),
-        (Policy, "login", json!({"authentication": {"basic": {}, "exemptPreflights": true}})),
+        (
+            Policy,
+            "login",
+            json!({"authentication": {"basic": {}, "exemptPreflights": true}}),
+        ),
         (Route, "r", json!({"rules": rules})),
     ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);
@@ -143,9 +206,17 @@ fn a_preflight_finds_the_rule_of_the_request_that_it_announces() {
         ("/site/api", "PUT", "a", 204),
         ("/site/api", "POST", "a", 200),
     ] {
-        let announced = format!("Access-Control-Request-Method: {method}\r\nAccess-Control-Request-Headers: {headers}\r\n");
-        let response = gateway.ask(&format!("OPTIONS {path} HTTP/1.1\r\nHost: a\r\nOrigin: https://app.test\r\n{announced}\r\n"));
+        let announced = format!(
+            "Access-Control-Request-Method: {method}\r\nAccess-Control-Request-Headers: {headers}\r\n"
+        );
+        let response = gateway.ask(&format!(
+            "OPTIONS {path} HTTP/1.1\r\nHost: a\r\nOrigin: https://app.test\r\n{announced}\r\n"
+        ));
         assert_eq!(status(&response), expected, "{path} {method} {headers}");
-        assert_eq!(field(&response, "access-control-allow-origin").is_some(), expected == 204, "{response}");
+        assert_eq!(
+            field(&response, "access-control-allow-origin").is_some(),
+            expected == 204,
+            "{response}"
+        );
     }
 }

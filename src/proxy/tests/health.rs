@@ -14,22 +14,40 @@ use crate::proxy::ListenerOptions;
 const POST: &str = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\nx";
 
 fn gateway(backends: &[&Backend], health_check: Value) -> Gateway {
-    let mut spec = service(&backends.iter().map(|backend| backend.address).collect::<Vec<_>>());
+    let mut spec = service(
+        &backends
+            .iter()
+            .map(|backend| backend.address)
+            .collect::<Vec<_>>(),
+    );
     spec["healthCheck"] = health_check;
-    Gateway::start(ListenerOptions::default(), &[(Service, "s", spec), (Route, "r", route_to("s"))])
+    Gateway::start(
+        ListenerOptions::default(),
+        &[(Service, "s", spec), (Route, "r", route_to("s"))],
+    )
 }
 
 /// Requests of clients, without checks.
 fn requests(backend: &Backend) -> Vec<Seen> {
-    backend.seen().into_iter().filter(|seen| !seen.bytes.contains("/healthz")).collect()
+    backend
+        .seen()
+        .into_iter()
+        .filter(|seen| !seen.bytes.contains("/healthz"))
+        .collect()
 }
 
 /// A backend that answers checks with this status, and everything else with 200.
 fn checked(health: &Arc<AtomicU16>) -> Backend {
     let health = Arc::clone(health);
     Backend::with(move |_, seen, stream| {
-        let status = if seen.bytes.starts_with("GET /healthz ") { health.load(Ordering::SeqCst) } else { 200 };
-        stream.write_all(format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n").as_bytes()).is_ok()
+        let status = if seen.bytes.starts_with("GET /healthz ") {
+            health.load(Ordering::SeqCst)
+        } else {
+            200
+        };
+        stream
+            .write_all(format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n").as_bytes())
+            .is_ok()
     })
 }
 
@@ -37,15 +55,24 @@ fn checked(health: &Arc<AtomicU16>) -> Backend {
 fn an_endpoint_that_closes_connections_is_ejected_after_five_errors_and_comes_back() {
     let is_broken = Arc::new(AtomicBool::new(true));
     let broken = Arc::clone(&is_broken);
-    let flaky = Backend::with(move |_, _, stream| !broken.load(Ordering::SeqCst) && stream.write_all(OK.as_bytes()).is_ok());
+    let flaky = Backend::with(move |_, _, stream| {
+        !broken.load(Ordering::SeqCst) && stream.write_all(OK.as_bytes()).is_ok()
+    });
     let good = Backend::answering(OK);
     let lasting = gateway(&[&flaky, &good], json!({"passive": {"ejectFor": "5m"}}));
     let statuses: Vec<u16> = (0..40).map(|_| status(&lasting.ask(POST))).collect();
-    assert_eq!(statuses.iter().filter(|status| **status == 502).count(), 5, "{statuses:?}");
+    assert_eq!(
+        statuses.iter().filter(|status| **status == 502).count(),
+        5,
+        "{statuses:?}"
+    );
     assert_eq!((requests(&flaky).len(), requests(&good).len()), (5, 35));
 
     let brief = gateway(&[&flaky, &good], json!({"passive": {"ejectFor": "300ms"}}));
-    assert_eq!((0..10).filter(|_| status(&brief.ask(POST)) == 502).count(), 5);
+    assert_eq!(
+        (0..10).filter(|_| status(&brief.ask(POST)) == 502).count(),
+        5
+    );
     is_broken.store(false, Ordering::SeqCst);
     wait_for("the endpoint gets requests again", || {
         brief.ask(POST);
@@ -56,14 +83,22 @@ fn an_endpoint_that_closes_connections_is_ejected_after_five_errors_and_comes_ba
 #[test]
 fn statuses_eject_only_if_the_service_says_so_and_never_the_last_endpoint() {
     const BUSY: &str = "HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n";
-    for (policy, expected) in [(json!({}), 20), (json!({"passive": {"consecutiveErrors": 3}}), 3)] {
+    for (policy, expected) in [
+        (json!({}), 20),
+        (json!({"passive": {"consecutiveErrors": 3}}), 3),
+    ] {
         let (busy, good) = (Backend::answering(BUSY), Backend::answering(OK));
         let gateway = gateway(&[&busy, &good], policy);
-        let failed = (0..40).filter(|_| status(&gateway.ask(POST)) == 503).count();
+        let failed = (0..40)
+            .filter(|_| status(&gateway.ask(POST)) == 503)
+            .count();
         assert_eq!(failed, expected);
     }
     let busy = [Backend::answering(BUSY), Backend::answering(BUSY)];
-    let gateway = gateway(&[&busy[0], &busy[1]], json!({"passive": {"consecutiveErrors": 1, "maxEjectedPercent": 100}}));
+    let gateway = gateway(
+        &[&busy[0], &busy[1]],
+        json!({"passive": {"consecutiveErrors": 1, "maxEjectedPercent": 100}}),
+    );
     (0..10).for_each(|_| assert_eq!(status(&gateway.ask(POST)), 503));
     assert_eq!(requests(&busy[0]).len() + requests(&busy[1]).len(), 10);
 }
@@ -72,7 +107,8 @@ fn statuses_eject_only_if_the_service_says_so_and_never_the_last_endpoint() {
 fn endpoints_that_fail_their_checks_get_no_requests() {
     let health = [200, 500].map(|status| Arc::new(AtomicU16::new(status)));
     let backends = health.each_ref().map(checked);
-    let active = json!({"path": "/healthz", "interval": "100ms", "unhealthyAfter": 1, "healthyAfter": 1});
+    let active =
+        json!({"path": "/healthz", "interval": "100ms", "unhealthyAfter": 1, "healthyAfter": 1});
     let mut gateway = gateway(&[&backends[0], &backends[1]], json!({"active": active}));
     let answered_by = |gateway: &Gateway| {
         let before = backends.each_ref().map(|backend| requests(backend).len());
@@ -80,12 +116,24 @@ fn endpoints_that_fail_their_checks_get_no_requests() {
         let after = backends.each_ref().map(|backend| requests(backend).len());
         (statuses, [after[0] - before[0], after[1] - before[1]])
     };
-    wait_for("only the healthy one gets requests", || answered_by(&gateway) == (vec![200; 8], [8, 0]));
+    wait_for("only the healthy one gets requests", || {
+        answered_by(&gateway) == (vec![200; 8], [8, 0])
+    });
     health[1].store(200, Ordering::SeqCst);
-    wait_for("both get requests", || answered_by(&gateway) == (vec![200; 8], [4, 4]));
-    health.iter().for_each(|health| health.store(503, Ordering::SeqCst));
-    wait_for("none gets requests", || answered_by(&gateway) == (vec![503; 8], [0, 0]));
-    assert!(gateway.get("/").contains("service s has no healthy endpoint"));
+    wait_for("both get requests", || {
+        answered_by(&gateway) == (vec![200; 8], [4, 4])
+    });
+    health
+        .iter()
+        .for_each(|health| health.store(503, Ordering::SeqCst));
+    wait_for("none gets requests", || {
+        answered_by(&gateway) == (vec![503; 8], [0, 0])
+    });
+    assert!(
+        gateway
+            .get("/")
+            .contains("service s has no healthy endpoint")
+    );
 
     // Health stays when the service changes in other fields.
     let mut spec = service(&backends.each_ref().map(|backend| backend.address));
@@ -100,7 +148,9 @@ fn endpoints_that_fail_their_checks_get_no_requests() {
     // Without checks nobody is unhealthy.
     spec["healthCheck"] = json!({});
     gateway.put(&[(Service, "s", spec)]);
-    wait_for("both get requests", || answered_by(&gateway) == (vec![200; 8], [4, 4]));
+    wait_for("both get requests", || {
+        answered_by(&gateway) == (vec![200; 8], [4, 4])
+    });
 }
 
 #[test]
@@ -109,45 +159,79 @@ fn a_grpc_server_says_whether_it_serves() {
     let (reporter, health_service) = tonic_health::server::health_reporter();
     let set = |status| runtime.block_on(reporter.set_service_status("orders", status));
     set(ServingStatus::NotServing);
-    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+    let listener = runtime
+        .block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))
+        .unwrap();
     let address = listener.local_addr().unwrap();
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
     let require_token = |request: tonic::Request<()>| match request.metadata().get("x-token") {
         Some(token) if token == "t" => Ok(request),
         _ => Err(tonic::Status::unauthenticated("no token")),
     };
-    let health_service = tonic::service::interceptor::InterceptedService::new(health_service, require_token);
-    runtime.spawn(tonic::transport::Server::builder().add_service(health_service).serve_with_incoming(incoming));
+    let health_service =
+        tonic::service::interceptor::InterceptedService::new(health_service, require_token);
+    runtime.spawn(
+        tonic::transport::Server::builder()
+            .add_service(health_service)
+            .serve_with_incoming(incoming),
+    );
     let mut active = json!({"type": "GRPC", "service": "orders", "interval": "100ms", "unhealthyAfter": 1, "healthyAfter": 1});
     active["headers"] = json!([{"name": "x-token", "value": "t"}]);
     let mut spec = service(&[address]);
     (spec["protocol"], spec["healthCheck"]) = (json!("h2c"), json!({"active": active}));
-    let gateway = Gateway::start(ListenerOptions::default(), &[(Service, "s", spec), (Route, "r", route_to("s"))]);
-    wait_for("the server does not serve", || gateway.get("/").contains("no healthy endpoint"));
+    let gateway = Gateway::start(
+        ListenerOptions::default(),
+        &[(Service, "s", spec), (Route, "r", route_to("s"))],
+    );
+    wait_for("the server does not serve", || {
+        gateway.get("/").contains("no healthy endpoint")
+    });
     set(ServingStatus::Serving);
-    wait_for("the server serves", || !gateway.get("/").contains("no healthy endpoint"));
+    wait_for("the server serves", || {
+        !gateway.get("/").contains("no healthy endpoint")
+    });
 }
 
 #[test]
 fn the_statuses_that_eject_are_configurable() {
-    for (statuses, code, expected) in
-        [(json!([429, "500-502"]), 500, 5), (json!([429]), 429, 5), (json!([500]), 503, 20), (json!([]), 503, 20)]
-    {
-        let failing = Backend::answering(&format!("HTTP/1.1 {code} X\r\nContent-Length: 0\r\n\r\n"));
-        let gateway = gateway(&[&failing, &Backend::answering(OK)], json!({"passive": {"statuses": statuses}}));
-        assert_eq!((0..40).filter(|_| status(&gateway.ask(POST)) == code).count(), expected, "{statuses}");
+    for (statuses, code, expected) in [
+        (json!([429, "500-502"]), 500, 5),
+        (json!([429]), 429, 5),
+        (json!([500]), 503, 20),
+        (json!([]), 503, 20),
+    ] {
+        let failing =
+            Backend::answering(&format!("HTTP/1.1 {code} X\r\nContent-Length: 0\r\n\r\n"));
+        let gateway = gateway(
+            &[&failing, &Backend::answering(OK)],
+            json!({"passive": {"statuses": statuses}}),
+        );
+        assert_eq!(
+            (0..40)
+                .filter(|_| status(&gateway.ask(POST)) == code)
+                .count(),
+            expected,
+            "{statuses}"
+        );
     }
 }
 
 #[test]
 fn an_http_check_sends_its_headers() {
     let backend = Backend::answering(OK);
-    let headers = [("authorization", "Bearer t"), ("user-agent", "probe"), ("host", "orders.example")];
+    let headers = [
+        ("authorization", "Bearer t"),
+        ("user-agent", "probe"),
+        ("host", "orders.example"),
+    ];
     let list = headers.map(|(name, value)| json!({"name": name, "value": value}));
     let _gateway = gateway(&[&backend], json!({"active": {"headers": list}}));
     wait_for("a check", || !backend.seen().is_empty());
     let check = &backend.seen()[0].bytes;
     for (name, value) in headers {
-        assert!(check.contains(&format!("{name}: {value}\r\n")) && check.matches(name).count() == 1, "{check}");
+        assert!(
+            check.contains(&format!("{name}: {value}\r\n")) && check.matches(name).count() == 1,
+            "{check}"
+        );
     }
 }

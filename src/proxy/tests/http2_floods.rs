@@ -3,13 +3,18 @@
 use std::time::{Duration, Instant};
 
 use super::frames::{
-    ACK, CONTINUATION, DATA, END, END_HEADERS, GOAWAY, HEADERS, Outcome, PING, PREFACE, PRIORITY, RST_STREAM, SETTINGS,
-    WINDOW_UPDATE, Wire, block, frame, get, head,
+    ACK, CONTINUATION, DATA, END, END_HEADERS, GOAWAY, HEADERS, Outcome, PING, PREFACE, PRIORITY,
+    RST_STREAM, SETTINGS, WINDOW_UPDATE, Wire, block, frame, get, head,
 };
 use super::gateway::{Backend, Gateway, OK, status, wait_for};
 use crate::proxy::ListenerOptions;
 
-const POST: [(&str, &str); 4] = [(":method", "POST"), (":scheme", "http"), (":path", "/flood"), (":authority", "a.example")];
+const POST: [(&str, &str); 4] = [
+    (":method", "POST"),
+    (":scheme", "http"),
+    (":path", "/flood"),
+    (":authority", "a.example"),
+];
 
 /// Streams that a client opens, by number.
 fn stream(number: u32) -> u32 {
@@ -18,7 +23,12 @@ fn stream(number: u32) -> u32 {
 
 /// Sends until the gateway ends the connection, at most `count` times, with another client served every hundred times. Gives how often
 /// it was sent, and the code of GOAWAY where one came.
-fn flood(gateway: &Gateway, wire: &mut Wire, count: u32, bytes: impl Fn(u32) -> Vec<u8>) -> (u32, Option<u32>) {
+fn flood(
+    gateway: &Gateway,
+    wire: &mut Wire,
+    count: u32,
+    bytes: impl Fn(u32) -> Vec<u8>,
+) -> (u32, Option<u32>) {
     let mut sent = 0;
     while sent < count && wire.send(&bytes(sent)) {
         sent += 1;
@@ -38,20 +48,52 @@ fn flood(gateway: &Gateway, wire: &mut Wire, count: u32, bytes: impl Fn(u32) -> 
 }
 
 fn ends(gateway: &Gateway) {
-    wait_for("the end of the connections", || gateway.metrics.downstream_connections.get() == 0);
-    wait_for("the end of the exchanges", || gateway.metrics.requests_active.get() == 0);
+    wait_for("the end of the connections", || {
+        gateway.metrics.downstream_connections.get() == 0
+    });
+    wait_for("the end of the exchanges", || {
+        gateway.metrics.requests_active.get() == 0
+    });
 }
 
 #[test]
 pub(super) fn what_is_refused_by_a_limit_is_counted() {
     let backend = Backend::raw(|mut stream| drop(std::io::copy(&mut stream, &mut std::io::sink())));
-    let gateway = Gateway::with(ListenerOptions { header_bytes_max: 4096, ..ListenerOptions::default() }, &backend);
-    let refused = |reason| gateway.metrics.requests_refused.with_label_values(&[reason]).get();
-    let reset = |reason| gateway.metrics.streams_reset.with_label_values(&[reason]).get();
-    let answered = |code: &str| gateway.metrics.render().contains(&format!("raftgate_requests_total{{code=\"{code}\""));
+    let gateway = Gateway::with(
+        ListenerOptions {
+            header_bytes_max: 4096,
+            ..ListenerOptions::default()
+        },
+        &backend,
+    );
+    let refused = |reason| {
+        gateway
+            .metrics
+            .requests_refused
+            .with_label_values(&[reason])
+            .get()
+    };
+    let reset = |reason| {
+        gateway
+            .metrics
+            .streams_reset
+            .with_label_values(&[reason])
+            .get()
+    };
+    let answered = |code: &str| {
+        gateway
+            .metrics
+            .render()
+            .contains(&format!("raftgate_requests_total{{code=\"{code}\""))
+    };
     let mut wire = Wire::open(gateway.address);
     let get_with = |stream, name: &str, value: &str| {
-        let base = [(":method", "GET"), (":scheme", "http"), (":path", "/"), (":authority", "a.example")];
+        let base = [
+            (":method", "GET"),
+            (":scheme", "http"),
+            (":path", "/"),
+            (":authority", "a.example"),
+        ];
         head(stream, true, &[&base[..], &[(name, value)]].concat())
     };
     wire.send(&get_with(1, "x", &"y".repeat(5000)));
@@ -60,18 +102,32 @@ pub(super) fn what_is_refused_by_a_limit_is_counted() {
     // Far over the listener's bound the library answers.
     let mut other = Wire::open(gateway.address);
     other.send(&get_with(1, "x", &"y".repeat(9000)));
-    assert_eq!((other.outcome(1), refused("head_size")), (Outcome::Status(431), 2));
+    assert_eq!(
+        (other.outcome(1), refused("head_size")),
+        (Outcome::Status(431), 2)
+    );
     let wide = Gateway::to(&backend);
     let mut other = Wire::open(wide.address);
     other.send(&get(1, &format!("/{}", "y".repeat(9000))));
     assert_eq!(other.outcome(1), Outcome::Status(414));
-    assert_eq!(wide.metrics.requests_refused.with_label_values(&["target_size"]).get(), 1);
+    assert_eq!(
+        wide.metrics
+            .requests_refused
+            .with_label_values(&["target_size"])
+            .get(),
+        1
+    );
     wire.send(&get_with(5, "connection", "close"));
     assert_eq!(wire.outcome(5), Outcome::Reset(1));
     wait_for("the reset's count", || reset("protocol_error") == 1);
     assert_eq!(reset("refused_stream"), 0);
     let streams: Vec<u32> = (10..140).map(stream).collect();
-    wire.send(&streams.iter().flat_map(|stream| get(*stream, "/held")).collect::<Vec<u8>>());
+    wire.send(
+        &streams
+            .iter()
+            .flat_map(|stream| get(*stream, "/held"))
+            .collect::<Vec<u8>>(),
+    );
     assert_eq!(wire.outcome(stream(139)), Outcome::Reset(7));
     wait_for("the count of both resets", || reset("refused_stream") == 2);
 }
@@ -84,13 +140,35 @@ pub(super) fn rapid_resets_end_the_connection() {
     // In one write each ten, so that they are read before any is served.
     let (_, code) = flood(&gateway, &mut wire, 500, |turn| {
         let streams = (turn * 10..turn * 10 + 10).map(stream);
-        streams.flat_map(|stream| [get(stream, "/flood"), frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])].concat()).collect()
+        streams
+            .flat_map(|stream| {
+                [
+                    get(stream, "/flood"),
+                    frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]),
+                ]
+                .concat()
+            })
+            .collect()
     });
     drop(wire);
     ends(&gateway);
-    assert_eq!(gateway.metrics.connections_ended.with_label_values(&["enhance_your_calm"]).get(), 1);
-    let reached = backend.seen().iter().filter(|seen| seen.bytes.starts_with("GET /flood")).count();
-    assert!(reached <= 5000 && (code == Some(11) || code.is_none()), "{code:?}, {reached}");
+    assert_eq!(
+        gateway
+            .metrics
+            .connections_ended
+            .with_label_values(&["enhance_your_calm"])
+            .get(),
+        1
+    );
+    let reached = backend
+        .seen()
+        .iter()
+        .filter(|seen| seen.bytes.starts_with("GET /flood"))
+        .count();
+    assert!(
+        reached <= 5000 && (code == Some(11) || code.is_none()),
+        "{code:?}, {reached}"
+    );
     assert_eq!(status(&gateway.get("/after")), 200);
 }
 
@@ -100,12 +178,25 @@ fn resets_for_the_clients_own_errors_end_the_connection() {
     let gateway = Gateway::to(&backend);
     let mut wire = Wire::open(gateway.address);
     let (_, code) = flood(&gateway, &mut wire, 2000, |number| {
-        [get(stream(number), "/flood"), frame(WINDOW_UPDATE, 0, stream(number), &0x7fff_ffff_u32.to_be_bytes())].concat()
+        [
+            get(stream(number), "/flood"),
+            frame(
+                WINDOW_UPDATE,
+                0,
+                stream(number),
+                &0x7fff_ffff_u32.to_be_bytes(),
+            ),
+        ]
+        .concat()
     });
     assert!(matches!(code, Some(11) | None), "{code:?}");
     drop(wire);
     ends(&gateway);
-    let reached = backend.seen().iter().filter(|seen| seen.bytes.starts_with("GET /flood")).count();
+    let reached = backend
+        .seen()
+        .iter()
+        .filter(|seen| seen.bytes.starts_with("GET /flood"))
+        .count();
     assert!(reached < 2000, "{reached} requests reached the backend");
 }
 
@@ -120,13 +211,23 @@ fn requests_that_are_given_up_once_they_are_under_way_end_the_connection() {
         let mut wire = Wire::open(gateway.address);
         let asked = give_up(&mut wire, Duration::from_millis(pause));
         assert!(asked < 1000, "{asked} requests");
-        wait_for("its count", || gateway.metrics.connections_ended.with_label_values(&["enhance_your_calm"]).get() == 1);
+        wait_for("its count", || {
+            gateway
+                .metrics
+                .connections_ended
+                .with_label_values(&["enhance_your_calm"])
+                .get()
+                == 1
+        });
         let is_meant = asked >= 100 && gateway.metrics.requests_given_up.get() >= 100;
         drop(wire);
         ends(&gateway);
         is_meant
     });
-    assert!(judged, "the connection ended for requests that were never under way");
+    assert!(
+        judged,
+        "the connection ended for requests that were never under way"
+    );
 }
 
 /// Sends requests and takes each back after `pause`, until the connection ends; gives their number.
@@ -134,8 +235,14 @@ fn give_up(wire: &mut Wire, pause: Duration) -> u32 {
     let mut asked = 0;
     while asked < 4000 {
         let streams = (asked..asked + 4).map(stream);
-        let (begin, end): (Vec<_>, Vec<_>) =
-            streams.map(|stream| (get(stream, "/silent"), frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]))).unzip();
+        let (begin, end): (Vec<_>, Vec<_>) = streams
+            .map(|stream| {
+                (
+                    get(stream, "/silent"),
+                    frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]),
+                )
+            })
+            .unzip();
         if !wire.send(&begin.concat()) {
             break;
         }
@@ -156,7 +263,13 @@ fn streams_that_are_over_when_they_come_are_not_begun() {
     let mut wire = Wire::open(gateway.address);
     let overflow = 0x7fff_ffff_u32.to_be_bytes();
     let streams = (0..100).map(stream);
-    let bytes = streams.flat_map(|stream| [get(stream, "/flood"), frame(WINDOW_UPDATE, 0, stream, &overflow)].concat());
+    let bytes = streams.flat_map(|stream| {
+        [
+            get(stream, "/flood"),
+            frame(WINDOW_UPDATE, 0, stream, &overflow),
+        ]
+        .concat()
+    });
     wire.send(&bytes.collect::<Vec<u8>>());
     assert_eq!(wire.outcome(stream(99)), Outcome::Reset(3));
     // The connection itself is good.
@@ -173,11 +286,18 @@ fn a_block_without_end_ends_the_connection() {
     let mut wire = Wire::open(gateway.address);
     wire.send(&frame(HEADERS, END, 1, &block(&POST)));
     let piece = block(&[("x", &"y".repeat(8000))]);
-    let (sent, _) = flood(&gateway, &mut wire, 5000, |_| frame(CONTINUATION, 0, 1, &piece));
+    let (sent, _) = flood(&gateway, &mut wire, 5000, |_| {
+        frame(CONTINUATION, 0, 1, &piece)
+    });
     assert!(sent < 5000, "40 MB of fields were taken");
     drop(wire);
     ends(&gateway);
-    assert!(backend.seen().iter().all(|seen| seen.bytes.starts_with("GET /other")));
+    assert!(
+        backend
+            .seen()
+            .iter()
+            .all(|seen| seen.bytes.starts_with("GET /other"))
+    );
 }
 
 /// The kinds of frames that carry nothing.
@@ -220,7 +340,13 @@ pub(super) fn frames_that_carry_nothing_end_the_connection() {
             }
             // A reset of the socket may swallow it.
             assert!(matches!(code, Some(11) | None), "{name}: {code:?}");
-            let ended = || gateway.metrics.connections_ended.with_label_values(&["enhance_your_calm"]).get();
+            let ended = || {
+                gateway
+                    .metrics
+                    .connections_ended
+                    .with_label_values(&["enhance_your_calm"])
+                    .get()
+            };
             wait_for(name, || ended() == 1);
             // 10,000, ten for each request, and what was under way.
             assert!(!is_read || sent < 2000, "{name}: {sent} times 100");
@@ -243,7 +369,11 @@ fn frames_that_carry_nothing_pass_beside_others() {
         assert_eq!(wire.outcome(1), Outcome::Status(200));
         for number in 1..1500 {
             wire.send(&[bytes.repeat(20), get(stream(number), "/")].concat());
-            assert_eq!(wire.outcome(stream(number)), Outcome::Status(200), "{name} {number}");
+            assert_eq!(
+                wire.outcome(stream(number)),
+                Outcome::Status(200),
+                "{name} {number}"
+            );
         }
     }
 }
@@ -252,7 +382,13 @@ fn frames_that_carry_nothing_pass_beside_others() {
 fn a_connection_of_pings_alone_does_not_live_past_its_idle_time() {
     let backend = Backend::answering(OK);
     let idle_timeout = Duration::from_millis(500);
-    let gateway = Gateway::with(ListenerOptions { idle_timeout, ..ListenerOptions::default() }, &backend);
+    let gateway = Gateway::with(
+        ListenerOptions {
+            idle_timeout,
+            ..ListenerOptions::default()
+        },
+        &backend,
+    );
     let mut wire = Wire::open(gateway.address);
     let started = Instant::now();
     let mut is_told = false;
@@ -271,7 +407,10 @@ fn empty_data_costs_no_more_than_its_stream() {
     let backend = Backend::raw(|mut stream| {
         std::io::copy(&mut stream, &mut std::io::sink()).ok();
     });
-    let options = ListenerOptions { stream_idle_timeout: Duration::from_millis(500), ..ListenerOptions::default() };
+    let options = ListenerOptions {
+        stream_idle_timeout: Duration::from_millis(500),
+        ..ListenerOptions::default()
+    };
     let gateway = Gateway::with(options, &backend);
     let mut wire = Wire::open(gateway.address);
     wire.send(&head(1, false, &POST));
@@ -282,16 +421,26 @@ fn empty_data_costs_no_more_than_its_stream() {
         wire.send(&many);
         std::thread::sleep(Duration::from_millis(10));
     }
-    assert_eq!(gateway.metrics.requests_active.get(), 0, "frames without a byte keep the exchange alive");
+    assert_eq!(
+        gateway.metrics.requests_active.get(),
+        0,
+        "frames without a byte keep the exchange alive"
+    );
     drop(wire);
     ends(&gateway);
 }
 
 #[test]
 pub(super) fn streams_without_a_window_are_ended_and_their_backends_let_go() {
-    let large = format!("HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\n{}", "x".repeat(1_000_000));
+    let large = format!(
+        "HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\n{}",
+        "x".repeat(1_000_000)
+    );
     let backend = Backend::answering(&large);
-    let options = ListenerOptions { stream_idle_timeout: Duration::from_millis(500), ..ListenerOptions::default() };
+    let options = ListenerOptions {
+        stream_idle_timeout: Duration::from_millis(500),
+        ..ListenerOptions::default()
+    };
     let gateway = Gateway::with(options, &backend);
     let mut wire = Wire::bare(gateway.address);
     // No window for any stream.
@@ -300,9 +449,15 @@ pub(super) fn streams_without_a_window_are_ended_and_their_backends_let_go() {
         wire.send(&get(stream(number), "/stalled"));
     }
     wait_for("the requests", || backend.seen().len() == 128);
-    wait_for("the end of the exchanges", || gateway.metrics.requests_active.get() == 0);
+    wait_for("the end of the exchanges", || {
+        gateway.metrics.requests_active.get() == 0
+    });
     // The connection itself is as good as before.
-    wire.send(&head(1001, true, &[&[(":method", "HEAD")], &POST[1..]].concat()));
+    wire.send(&head(
+        1001,
+        true,
+        &[&[(":method", "HEAD")], &POST[1..]].concat(),
+    ));
     assert_eq!(wire.outcome(1001), Outcome::Status(200));
     drop(wire);
     ends(&gateway);
@@ -318,7 +473,12 @@ fn streams_past_the_limit_are_refused() {
     // The limit binds once the gateway's settings are acknowledged.
     wire.send(&frame(SETTINGS, END, 0, &[]));
     for number in 0..129 {
-        wire.send(&frame(HEADERS, END_HEADERS | END, stream(number), &block(&POST)));
+        wire.send(&frame(
+            HEADERS,
+            END_HEADERS | END,
+            stream(number),
+            &block(&POST),
+        ));
     }
     assert_eq!(wire.outcome(stream(128)), Outcome::Reset(7));
     assert!(backend.connections() <= 128);
@@ -331,19 +491,29 @@ pub(super) fn bodies_that_end_after_their_answers_cost_no_connection() {
     for wave in 0..4 {
         let streams: Vec<u32> = (wave * 100..(wave + 1) * 100).map(stream).collect();
         let with_length = [&POST[..], &[("content-length", "2")]].concat();
-        let begun = streams.iter().flat_map(|id| [head(*id, false, &with_length), frame(DATA, 0, *id, b"hi")].concat());
+        let begun = streams
+            .iter()
+            .flat_map(|id| [head(*id, false, &with_length), frame(DATA, 0, *id, b"hi")].concat());
         wire.send(&begun.collect::<Vec<u8>>());
         let mut answered = 0;
         while answered < streams.len() {
             let found = wire.frame().expect("the connection goes on");
-            assert_ne!(found.kind, GOAWAY, "after {answered} answers of wave {wave}");
+            assert_ne!(
+                found.kind, GOAWAY,
+                "after {answered} answers of wave {wave}"
+            );
             answered += usize::from(found.kind == HEADERS);
         }
         if wave < 2 {
             // As over a path that is slow.
             std::thread::sleep(Duration::from_millis(1200));
         }
-        wire.send(&streams.iter().flat_map(|id| frame(DATA, END, *id, b"")).collect::<Vec<u8>>());
+        wire.send(
+            &streams
+                .iter()
+                .flat_map(|id| frame(DATA, END, *id, b""))
+                .collect::<Vec<u8>>(),
+        );
     }
     wire.send(&get(stream(400), "/after"));
     assert_eq!(wire.outcome(stream(400)), Outcome::Status(200));

@@ -6,14 +6,21 @@ use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 
-use super::frames::{ACK, DATA, END, HEADERS, PREFACE, RST_STREAM, SETTINGS, WINDOW_UPDATE, Wire, frame, get, head};
+use super::frames::{
+    ACK, DATA, END, HEADERS, PREFACE, RST_STREAM, SETTINGS, WINDOW_UPDATE, Wire, frame, get, head,
+};
 use super::gateway::{Backend, Gateway, status};
 use super::http2::{EXPECTANT, h2c, next_head};
 use super::http2_backends::{begin, gateway_to};
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
-const POST: [(&str, &str); 4] = [(":method", "POST"), (":scheme", "http"), (":path", "/"), (":authority", "a.example")];
+const POST: [(&str, &str); 4] = [
+    (":method", "POST"),
+    (":scheme", "http"),
+    (":path", "/"),
+    (":authority", "a.example"),
+];
 
 /// A gateway before a backend that serves each connection like this.
 fn gateway(serve: impl Fn(Wire) + Send + Sync + 'static) -> Gateway {
@@ -41,8 +48,13 @@ fn asking(told: Sender<&'static str>) -> Gateway {
     gateway(move |mut wire| {
         let asked = next(&mut wire, &[HEADERS]).unwrap();
         told.send("backend has the head").unwrap();
-        wire.stream.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-        assert!(next(&mut wire, &[DATA]).is_none(), "a byte of the body came unasked");
+        wire.stream
+            .set_read_timeout(Some(Duration::from_millis(100)))
+            .unwrap();
+        assert!(
+            next(&mut wire, &[DATA]).is_none(),
+            "a byte of the body came unasked"
+        );
         wire.stream.set_read_timeout(Some(PATIENCE)).unwrap();
         told.send("backend asks").unwrap();
         wire.send(&head(asked.stream, false, &[(":status", "100")]));
@@ -63,7 +75,12 @@ fn asking(told: Sender<&'static str>) -> Gateway {
 const OWN_WAIT: Duration = Duration::from_secs(1);
 /// Tries, of which one at least is not held up by the machine.
 const TRIES: usize = 5;
-const IN_ORDER: [&str; 4] = ["backend has the head", "backend asks", "client is asked", "backend has the body"];
+const IN_ORDER: [&str; 4] = [
+    "backend has the head",
+    "backend asks",
+    "client is asked",
+    "backend has the body",
+];
 
 #[test]
 fn a_backend_asks_over_http2_for_the_body_of_a_client() {
@@ -72,7 +89,9 @@ fn a_backend_asks_over_http2_for_the_body_of_a_client() {
         let gateway = asking(told.clone());
         let mut client = gateway.connect();
         let begun = Instant::now();
-        client.send("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n");
+        client.send(
+            "POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n",
+        );
         assert!(client.until("\r\n\r\n").starts_with("HTTP/1.1 100"));
         let is_in_time = begun.elapsed() < OWN_WAIT;
         told.send("client is asked").unwrap();
@@ -133,7 +152,14 @@ fn a_backend_refuses_over_http2_before_the_body_and_goes_on() {
     }
     wire.send(&get(3, "/"));
     assert_eq!(next_head(&mut wire), (200, true));
-    assert_eq!(gateway.metrics.upstream_connects.with_label_values(&["s", "opened"]).get(), 1);
+    assert_eq!(
+        gateway
+            .metrics
+            .upstream_connects
+            .with_label_values(&["s", "opened"])
+            .get(),
+        1
+    );
 }
 
 #[test]
@@ -151,23 +177,40 @@ fn a_whole_answer_ends_what_is_still_sent() {
     wire.send(&[head(1, false, &POST), frame(DATA, 0, 1, b"part")].concat());
     assert_eq!(next_head(&mut wire), (200, true));
     assert_eq!(events.recv_timeout(PATIENCE).unwrap().0, HEADERS);
-    assert_eq!(events.recv_timeout(PATIENCE).unwrap(), (DATA, b"part".to_vec()));
-    assert_eq!(events.recv_timeout(PATIENCE).unwrap(), (RST_STREAM, vec![0, 0, 0, 8]));
+    assert_eq!(
+        events.recv_timeout(PATIENCE).unwrap(),
+        (DATA, b"part".to_vec())
+    );
+    assert_eq!(
+        events.recv_timeout(PATIENCE).unwrap(),
+        (RST_STREAM, vec![0, 0, 0, 8])
+    );
 }
 
 #[test]
 fn an_early_answer_with_content_waits_for_the_rest_of_its_request() {
     let gateway = gateway(|mut wire| {
         while let Some(asked) = next(&mut wire, &[HEADERS]) {
-            wire.send(&[head(asked.stream, false, &[(":status", "404")]), frame(DATA, END, asked.stream, b"no")].concat());
+            wire.send(
+                &[
+                    head(asked.stream, false, &[(":status", "404")]),
+                    frame(DATA, END, asked.stream, b"no"),
+                ]
+                .concat(),
+            );
         }
     });
     let mut wire = Wire::open(gateway.address);
     wire.send(&[head(1, false, &POST), frame(DATA, 0, 1, b"part")].concat());
     assert_eq!(next_head(&mut wire), (404, false));
     assert_eq!(next(&mut wire, &[DATA]).unwrap().flags & END, END);
-    wire.stream.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
-    assert!(next(&mut wire, &[RST_STREAM]).is_none(), "the client may not have read its answer yet");
+    wire.stream
+        .set_read_timeout(Some(Duration::from_millis(200)))
+        .unwrap();
+    assert!(
+        next(&mut wire, &[RST_STREAM]).is_none(),
+        "the client may not have read its answer yet"
+    );
     wire.send(&frame(DATA, END, 1, b"rest"));
     wire.send(&get(3, "/"));
     assert_eq!(next_head(&mut wire), (404, false));
@@ -177,8 +220,17 @@ fn an_early_answer_with_content_waits_for_the_rest_of_its_request() {
 fn what_a_backend_refuses_of_a_request_is_taken_from_a_client_that_reads_nothing_yet() {
     let gateway = gateway(move |mut wire| {
         while let Some(asked) = next(&mut wire, &[HEADERS]) {
-            let answer = [head(asked.stream, false, &[(":status", "413")]), frame(DATA, END, asked.stream, &[7; 9000])];
-            wire.send(&[&answer.concat()[..], &frame(RST_STREAM, 0, asked.stream, &[0; 4])].concat());
+            let answer = [
+                head(asked.stream, false, &[(":status", "413")]),
+                frame(DATA, END, asked.stream, &[7; 9000]),
+            ];
+            wire.send(
+                &[
+                    &answer.concat()[..],
+                    &frame(RST_STREAM, 0, asked.stream, &[0; 4]),
+                ]
+                .concat(),
+            );
         }
     });
     let mut wire = Wire::bare(gateway.address);
@@ -197,7 +249,13 @@ fn what_a_backend_refuses_of_a_request_is_taken_from_a_client_that_reads_nothing
         wire.send(&frame(DATA, 0, 1, &[b'x'; 16_000]));
         window -= 16_000;
     }
-    wire.send(&[frame(DATA, END, 1, b"last"), frame(WINDOW_UPDATE, 0, 1, &9000_u32.to_be_bytes())].concat());
+    wire.send(
+        &[
+            frame(DATA, END, 1, b"last"),
+            frame(WINDOW_UPDATE, 0, 1, &9000_u32.to_be_bytes()),
+        ]
+        .concat(),
+    );
     assert_eq!(next(&mut wire, &[DATA]).unwrap().payload, [7; 9000]);
 }
 
@@ -207,7 +265,13 @@ fn a_client_that_reads_nothing_yet_can_send_on() {
     let gateway = gateway(move |mut wire| {
         while let Some(came) = next(&mut wire, &[HEADERS, DATA]) {
             if came.kind == HEADERS {
-                wire.send(&[head(came.stream, false, &[(":status", "200")]), frame(DATA, 0, came.stream, &[7; 9000])].concat());
+                wire.send(
+                    &[
+                        head(came.stream, false, &[(":status", "200")]),
+                        frame(DATA, 0, came.stream, &[7; 9000]),
+                    ]
+                    .concat(),
+                );
                 continue;
             }
             let is_last = came.flags & END != 0;
@@ -227,7 +291,13 @@ fn a_client_that_reads_nothing_yet_can_send_on() {
         wire.send(&frame(DATA, 0, 1, part));
         assert_eq!(events.recv_timeout(PATIENCE).unwrap(), part);
     }
-    wire.send(&[frame(DATA, END, 1, b"end"), frame(WINDOW_UPDATE, 0, 1, &[0, 1, 0, 0])].concat());
+    wire.send(
+        &[
+            frame(DATA, END, 1, b"end"),
+            frame(WINDOW_UPDATE, 0, 1, &[0, 1, 0, 0]),
+        ]
+        .concat(),
+    );
     assert_eq!(events.recv_timeout(PATIENCE).unwrap(), b"end");
     let mut answer = 0;
     while let Some(data) = next(&mut wire, &[DATA]) {
@@ -249,9 +319,15 @@ fn a_client_that_gives_up_resets_the_backends_stream() {
     });
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\npart");
-    assert_eq!(events.recv_timeout(PATIENCE).unwrap(), (DATA, b"part".to_vec()));
+    assert_eq!(
+        events.recv_timeout(PATIENCE).unwrap(),
+        (DATA, b"part".to_vec())
+    );
     drop(client);
-    assert_eq!(events.recv_timeout(PATIENCE).unwrap(), (RST_STREAM, vec![0, 0, 0, 8]));
+    assert_eq!(
+        events.recv_timeout(PATIENCE).unwrap(),
+        (RST_STREAM, vec![0, 0, 0, 8])
+    );
 }
 
 #[test]
@@ -285,7 +361,13 @@ fn answers_that_nobody_reads_leave_room_for_others() {
         assert_eq!(next_head(&mut wire), (200, false), "{number}");
     }
     let last = 2 * STALLED + 1;
-    wire.send(&[get(last, "/"), frame(WINDOW_UPDATE, 0, last, &[0, 0, 3, 232])].concat());
+    wire.send(
+        &[
+            get(last, "/"),
+            frame(WINDOW_UPDATE, 0, last, &[0, 0, 3, 232]),
+        ]
+        .concat(),
+    );
     let mut count = 0;
     while count < 1000 {
         let data = next(&mut wire, &[DATA]).expect("no room is left for it");
@@ -314,7 +396,14 @@ fn what_comes_for_clients_that_left_ends_no_connection() {
         assert_eq!(next_head(&mut wire), (200, false), "{number}");
         wire.send(&frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]));
     }
-    assert_eq!(gateway.metrics.upstream_connects.with_label_values(&["s", "opened"]).get(), 1);
+    assert_eq!(
+        gateway
+            .metrics
+            .upstream_connects
+            .with_label_values(&["s", "opened"])
+            .get(),
+        1
+    );
 }
 
 #[test]
@@ -326,7 +415,11 @@ fn small_frames_that_wait_for_a_backend_end_no_connection() {
         wire.send(&frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]));
         let (mut count, mut answered) = (0, 0);
         while let Some(came) = next(&mut wire, &[HEADERS, DATA]) {
-            count += if came.kind == DATA { came.payload.len() } else { 0 };
+            count += if came.kind == DATA {
+                came.payload.len()
+            } else {
+                0
+            };
             if came.flags & END != 0 {
                 answered += 1;
                 wire.send(&head(came.stream, true, &[(":status", "200")]));
@@ -341,7 +434,13 @@ fn small_frames_that_wait_for_a_backend_end_no_connection() {
     assert_eq!(status(&gateway.get("/")), 200);
     assert_eq!(events.recv_timeout(PATIENCE).unwrap(), 0);
     let mut wire = Wire::open(gateway.address);
-    wire.send(&[head(1, false, &POST), frame(DATA, 0, 1, b"small").repeat(FRAMES)].concat());
+    wire.send(
+        &[
+            head(1, false, &POST),
+            frame(DATA, 0, 1, b"small").repeat(FRAMES),
+        ]
+        .concat(),
+    );
     wire.send(&get(3, "/"));
     assert_eq!(next_head(&mut wire), (200, true));
     assert_eq!(events.recv_timeout(PATIENCE).unwrap(), 0);
@@ -356,7 +455,11 @@ fn small_frames_that_wait_for_clients_end_no_connection() {
     let gateway = gateway(|mut wire| {
         while let Some(came) = next(&mut wire, &[HEADERS]) {
             wire.send(
-                &[head(came.stream, false, &[(":status", "200")]), frame(DATA, 0, came.stream, b"small").repeat(3_000)].concat(),
+                &[
+                    head(came.stream, false, &[(":status", "200")]),
+                    frame(DATA, 0, came.stream, b"small").repeat(3_000),
+                ]
+                .concat(),
             );
         }
     });

@@ -15,13 +15,25 @@ use crate::proxy::ListenerOptions;
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 
 fn gateway(backends: &[&Backend], fields: Value) -> Gateway {
-    let mut spec = service(&backends.iter().map(|backend| backend.address).collect::<Vec<_>>());
+    let mut spec = service(
+        &backends
+            .iter()
+            .map(|backend| backend.address)
+            .collect::<Vec<_>>(),
+    );
     for (name, value) in fields.as_object().unwrap() {
         spec[name] = value.clone();
     }
     let route = json!({"rules": [{"backendRefs": [{"name": "s"}], "retry": {"codes": [503], "attempts": 1, "backoff": "0s"}}]});
-    let route = if fields["limits"]["retryBudgetPercent"].is_null() { route_to("s") } else { route };
-    Gateway::start(ListenerOptions::default(), &[(Service, "s", spec), (Route, "r", route)])
+    let route = if fields["limits"]["retryBudgetPercent"].is_null() {
+        route_to("s")
+    } else {
+        route
+    };
+    Gateway::start(
+        ListenerOptions::default(),
+        &[(Service, "s", spec), (Route, "r", route)],
+    )
 }
 
 /// A backend that answers a request to `/slow` once it is told to.
@@ -30,7 +42,10 @@ fn slow() -> (Backend, Sender<()>) {
     let told = std::sync::Mutex::new(told);
     let backend = Backend::with(move |_, seen, stream| {
         if seen.bytes.starts_with("GET /slow") {
-            told.lock().unwrap().recv_timeout(Duration::from_secs(10)).unwrap();
+            told.lock()
+                .unwrap()
+                .recv_timeout(Duration::from_secs(10))
+                .unwrap();
         }
         stream.write_all(OK.as_bytes()).is_ok()
     });
@@ -41,17 +56,30 @@ fn slow() -> (Backend, Sender<()>) {
 fn requests_over_the_limit_wait_or_are_refused() {
     for (pending, expected) in [(0, 503), (1, 200)] {
         let (backend, go) = slow();
-        let gateway = gateway(&[&backend], json!({"limits": {"maxRequests": 1, "maxPending": pending}, "connectTimeout": "5s"}));
+        let gateway = gateway(
+            &[&backend],
+            json!({"limits": {"maxRequests": 1, "maxPending": pending}, "connectTimeout": "5s"}),
+        );
         let mut first = gateway.connect();
         first.send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n");
-        wait_for("the backend has the first request", || backend.seen().len() == 1);
+        wait_for("the backend has the first request", || {
+            backend.seen().len() == 1
+        });
         let mut second = gateway.connect();
         second.send(GET);
         if expected == 503 {
             let answer = second.answer();
-            assert!(status(&answer) == 503 && answer.contains("as many requests in progress"), "{answer}");
+            assert!(
+                status(&answer) == 503 && answer.contains("as many requests in progress"),
+                "{answer}"
+            );
             assert!(answer.to_lowercase().contains("retry-after"), "{answer}");
-            assert!(gateway.metrics.render().contains("raftgate_limit_exceeded_total{limit=\"requests\",service=\"s\"} 1"));
+            assert!(
+                gateway
+                    .metrics
+                    .render()
+                    .contains("raftgate_limit_exceeded_total{limit=\"requests\",service=\"s\"} 1")
+            );
         }
         go.send(()).unwrap();
         assert_eq!(status(&first.answer()), 200);
@@ -66,7 +94,10 @@ fn requests_over_the_limit_wait_or_are_refused() {
 fn idle_connections_make_room_for_others_and_busy_ones_do_not() {
     let (backend, go) = slow();
     let other = Backend::answering(OK);
-    let gateway = gateway(&[&backend, &other], json!({"limits": {"maxConnections": 1}, "connectTimeout": "500ms"}));
+    let gateway = gateway(
+        &[&backend, &other],
+        json!({"limits": {"maxConnections": 1}, "connectTimeout": "500ms"}),
+    );
     // They take turns, and each turn needs the place of the other's idle connection.
     for _ in 0..4 {
         assert_eq!(status(&gateway.ask(GET)), 200);
@@ -77,10 +108,16 @@ fn idle_connections_make_room_for_others_and_busy_ones_do_not() {
         busy = gateway.connect();
         busy.send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n");
         std::thread::sleep(Duration::from_millis(300));
-        backend.seen().iter().any(|seen| seen.bytes.starts_with("GET /slow"))
+        backend
+            .seen()
+            .iter()
+            .any(|seen| seen.bytes.starts_with("GET /slow"))
     });
     let answer = gateway.ask(GET);
-    assert!(status(&answer) == 503 && answer.contains("maxConnections"), "{answer}");
+    assert!(
+        status(&answer) == 503 && answer.contains("maxConnections"),
+        "{answer}"
+    );
     go.send(()).unwrap();
     assert_eq!(status(&busy.answer()), 200);
     assert_eq!(status(&gateway.ask(GET)), 200);
@@ -92,15 +129,29 @@ fn a_breaker_spares_a_service_that_fails_and_lets_it_come_back() {
     let current = Arc::clone(&code);
     let backend = Backend::with(move |_, _, stream| {
         let status = current.load(Ordering::SeqCst);
-        stream.write_all(format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n").as_bytes()).is_ok()
+        stream
+            .write_all(format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n").as_bytes())
+            .is_ok()
     });
-    let gateway = gateway(&[&backend], json!({"breaker": {"minRequests": 10, "openFor": "300ms", "probes": 2}}));
+    let gateway = gateway(
+        &[&backend],
+        json!({"breaker": {"minRequests": 10, "openFor": "300ms", "probes": 2}}),
+    );
     let statuses: Vec<u16> = (0..20).map(|_| status(&gateway.ask(GET))).collect();
-    assert_eq!((statuses[..10].to_vec(), statuses[10..].to_vec()), (vec![500; 10], vec![503; 10]));
-    assert!(gateway.ask(GET).contains("the breaker of service s is open"));
+    assert_eq!(
+        (statuses[..10].to_vec(), statuses[10..].to_vec()),
+        (vec![500; 10], vec![503; 10])
+    );
+    assert!(
+        gateway
+            .ask(GET)
+            .contains("the breaker of service s is open")
+    );
     assert_eq!(backend.seen().len(), 10);
     code.store(200, Ordering::SeqCst);
-    wait_for("the service gets requests again", || status(&gateway.ask(GET)) == 200);
+    wait_for("the service gets requests again", || {
+        status(&gateway.ask(GET)) == 200
+    });
     assert!((0..20).all(|_| status(&gateway.ask(GET)) == 200));
 }
 
@@ -113,5 +164,9 @@ fn retries_stay_within_their_budget() {
         client.send(GET);
         assert_eq!(status(&client.answer()), 503);
     }
-    assert_eq!(backend.seen().len(), 250, "ten retries a second are always allowed, over ten seconds");
+    assert_eq!(
+        backend.seen().len(),
+        250,
+        "ten retries a second are always allowed, over ten seconds"
+    );
 }

@@ -14,12 +14,19 @@ use crate::proxy::{ListenerOptions, bind};
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(future)
+    tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()
+        .unwrap()
+        .block_on(future)
 }
 
 /// `debug_headers` shows by which options a request is answered.
 fn telling() -> ListenerOptions {
-    ListenerOptions { debug_headers: true, ..ListenerOptions::default() }
+    ListenerOptions {
+        debug_headers: true,
+        ..ListenerOptions::default()
+    }
 }
 
 fn tells(answer: &str) -> bool {
@@ -29,9 +36,17 @@ fn tells(answer: &str) -> bool {
 #[test]
 pub(super) fn connections_are_spread_over_the_workers() {
     let backend = Backend::answering(OK);
-    let bound = bind(ListenerOptions::default(), "127.0.0.1:0".parse().unwrap(), 4).unwrap();
+    let bound = bind(
+        ListenerOptions::default(),
+        "127.0.0.1:0".parse().unwrap(),
+        4,
+    )
+    .unwrap();
     let loads = bound.loads.clone();
-    let documents = [(Service, "s", service(&[backend.address])), (Route, "r", route_to("s"))];
+    let documents = [
+        (Service, "s", service(&[backend.address])),
+        (Route, "r", route_to("s")),
+    ];
     let gateway = Gateway::serving(bound, &documents, RequestSinks::default());
     let mut open = Vec::new();
     for number in 1..=64 {
@@ -45,15 +60,23 @@ pub(super) fn connections_are_spread_over_the_workers() {
         assert!(most - least <= 1 + least / 8, "{counts:?}");
     }
     drop(open);
-    wait_for("the end of all", || (0..4).all(|worker| loads.of(worker) == 0));
+    wait_for("the end of all", || {
+        (0..4).all(|worker| loads.of(worker) == 0)
+    });
 }
 
 #[test]
 fn the_bound_of_connections_is_that_of_all_workers_together() {
     let backend = Backend::answering(OK);
-    let options = ListenerOptions { connections_max: 10, ..ListenerOptions::default() };
+    let options = ListenerOptions {
+        connections_max: 10,
+        ..ListenerOptions::default()
+    };
     let bound = bind(options, "127.0.0.1:0".parse().unwrap(), 4).unwrap();
-    let documents = [(Service, "s", service(&[backend.address])), (Route, "r", route_to("s"))];
+    let documents = [
+        (Service, "s", service(&[backend.address])),
+        (Route, "r", route_to("s")),
+    ];
     let gateway = Gateway::serving(bound, &documents, RequestSinks::default());
     let connect = || {
         let mut client = gateway.connect();
@@ -68,10 +91,14 @@ fn the_bound_of_connections_is_that_of_all_workers_together() {
     }
     // As many as there are workers, and more, wait, and each is served once there is room, whichever worker has it.
     let mut waiting: Vec<_> = (0..8).map(|_| connect()).collect();
-    wait_for("one that waits", || gateway.metrics.connections_held_back.get() > 0);
+    wait_for("one that waits", || {
+        gateway.metrics.connections_held_back.get() > 0
+    });
     assert_eq!(gateway.metrics.downstream_connections.get(), 10);
     drop(open);
-    waiting.iter_mut().for_each(|client| assert_eq!(status(&client.answer()), 200));
+    waiting
+        .iter_mut()
+        .for_each(|client| assert_eq!(status(&client.answer()), 200));
 }
 
 #[test]
@@ -91,14 +118,27 @@ fn new_options_are_for_new_connections_and_open_ones_end_in_peace() {
     wire.send(&get(1, "/slow"));
     wait_for("the slow request upstream", || backend.seen().len() == 2);
     let address = gateway.address;
-    gateway.handle.as_mut().unwrap().set(address, &ListenerOptions::default(), &[]);
+    gateway
+        .handle
+        .as_mut()
+        .unwrap()
+        .set(address, &ListenerOptions::default(), &[]);
     wait_for("the new options", || !tells(&gateway.get("/")));
     client.send(GET);
     let answer = client.answer();
-    assert_eq!((status(&answer), field(&answer, "connection"), tells(&answer)), (200, Some("close"), true));
+    assert_eq!(
+        (
+            status(&answer),
+            field(&answer, "connection"),
+            tells(&answer)
+        ),
+        (200, Some("close"), true)
+    );
     assert!(client.is_closed());
     // GOAWAY without an error, and the stream that is under way is answered.
-    let told = std::iter::from_fn(|| wire.frame()).find(|frame| frame.kind == GOAWAY).unwrap();
+    let told = std::iter::from_fn(|| wire.frame())
+        .find(|frame| frame.kind == GOAWAY)
+        .unwrap();
     assert_eq!(told.number(4), 0);
     go.send(()).unwrap();
     assert_eq!(wire.outcome(1), Outcome::Status(200));
@@ -109,7 +149,11 @@ fn a_tunnel_outlives_a_change_of_its_listener() {
     let backend = Backend::raw(|mut stream| {
         let mut buffer = Vec::new();
         super::gateway::read_until(&mut stream, &mut buffer, "\r\n\r\n");
-        write!(stream, "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: custom/1\r\n\r\n").unwrap();
+        write!(
+            stream,
+            "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: custom/1\r\n\r\n"
+        )
+        .unwrap();
         while !super::gateway::read_until(&mut stream, &mut buffer, "?").is_empty() {
             stream.write_all(b"!").unwrap();
         }
@@ -119,7 +163,11 @@ fn a_tunnel_outlives_a_change_of_its_listener() {
     client.send("GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: custom/1\r\n\r\n");
     assert_eq!(status(&client.until("\r\n\r\n")), 101);
     let (address, before) = (gateway.address, gateway.metrics.requests_active.get());
-    gateway.handle.as_mut().unwrap().set(address, &ListenerOptions::default(), &[]);
+    gateway
+        .handle
+        .as_mut()
+        .unwrap()
+        .set(address, &ListenerOptions::default(), &[]);
     // A connection after it shows that the change is there.
     wait_for("the new options", || {
         let mut other = gateway.connect();
@@ -141,7 +189,12 @@ fn a_listener_is_closed_beside_others_and_its_port_is_free_at_once() {
     handle.listen(second);
     let ask = || {
         let mut stream = TcpStream::connect(address).unwrap();
-        stream.write_all(GET.replace("\r\n\r\n", "\r\nConnection: close\r\n\r\n").as_bytes()).unwrap();
+        stream
+            .write_all(
+                GET.replace("\r\n\r\n", "\r\nConnection: close\r\n\r\n")
+                    .as_bytes(),
+            )
+            .unwrap();
         std::io::read_to_string(stream).unwrap()
     };
     assert!(tells(&ask()));

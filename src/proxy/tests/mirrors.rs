@@ -19,7 +19,9 @@ fn mirror_to(name: &str) -> Value {
 /// A gateway with services `s` and `copies`, and one rule with these fields.
 fn gateway(backend: &Backend, copies: &Backend, fields: Value) -> Gateway {
     let mut rule = json!({"matches": [{"path": {"value": "/"}}], "backendRefs": [{"name": "s"}]});
-    rule.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    rule.as_object_mut()
+        .unwrap()
+        .extend(fields.as_object().unwrap().clone());
     let documents = [
         (Service, "s", service(&[backend.address])),
         (Service, "copies", service(&[copies.address])),
@@ -29,7 +31,11 @@ fn gateway(backend: &Backend, copies: &Backend, fields: Value) -> Gateway {
 }
 
 fn count(gateway: &Gateway, service: &str, result: &str) -> u64 {
-    gateway.metrics.mirrors.with_label_values(&[service, result]).get()
+    gateway
+        .metrics
+        .mirrors
+        .with_label_values(&[service, result])
+        .get()
 }
 
 /// Accepts, and never reads or answers.
@@ -39,8 +45,10 @@ fn hanging() -> Backend {
 
 #[test]
 fn a_copy_is_what_the_rules_filters_made_and_its_answer_is_dropped() {
-    let (backend, copies) =
-        (Backend::answering(OK), Backend::answering("HTTP/1.1 500 No\r\nX-Copy: 1\r\nContent-Length: 3\r\n\r\nbad"));
+    let (backend, copies) = (
+        Backend::answering(OK),
+        Backend::answering("HTTP/1.1 500 No\r\nX-Copy: 1\r\nContent-Length: 3\r\n\r\nbad"),
+    );
     let rewrite = |prefix: &str| json!({"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": prefix}}});
     let set = |value: &str| json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "X-Env", "value": value}]}});
     let fields = json!({
@@ -50,15 +58,33 @@ fn a_copy_is_what_the_rules_filters_made_and_its_answer_is_dropped() {
     let gateway = gateway(&backend, &copies, fields);
     for round in 1..=3 {
         let answer = gateway.ask(POST);
-        assert!(status(&answer) == 200 && field(&answer, "x-copy").is_none() && answer.ends_with("ok"), "{answer}");
-        wait_for("the copy's answer", || count(&gateway, "copies", "sent") == round);
+        assert!(
+            status(&answer) == 200 && field(&answer, "x-copy").is_none() && answer.ends_with("ok"),
+            "{answer}"
+        );
+        wait_for("the copy's answer", || {
+            count(&gateway, "copies", "sent") == round
+        });
     }
     let (original, copy) = (&backend.seen()[0].bytes, &copies.seen()[0].bytes);
-    assert!(original.starts_with("POST /own/a/x ") && field(original, "x-env") == Some("own"), "{original}");
-    assert!(copy.starts_with("POST /rule/a/x ") && field(copy, "x-env") == Some("rule"), "{copy}");
-    assert!(copy.ends_with("\r\n\r\nhello") && original.ends_with("\r\n\r\nhello"), "{copy}");
+    assert!(
+        original.starts_with("POST /own/a/x ") && field(original, "x-env") == Some("own"),
+        "{original}"
+    );
+    assert!(
+        copy.starts_with("POST /rule/a/x ") && field(copy, "x-env") == Some("rule"),
+        "{copy}"
+    );
+    assert!(
+        copy.ends_with("\r\n\r\nhello") && original.ends_with("\r\n\r\nhello"),
+        "{copy}"
+    );
     assert_eq!(field(copy, "x-request-id"), field(original, "x-request-id"));
-    assert_eq!((copies.seen().len(), copies.connections()), (3, 1), "connections of copies are kept");
+    assert_eq!(
+        (copies.seen().len(), copies.connections()),
+        (3, 1),
+        "connections of copies are kept"
+    );
 }
 
 #[test]
@@ -72,15 +98,30 @@ fn a_mirror_sees_what_the_filters_before_it_made() {
     assert_eq!(status(&answer), 200);
     wait_for("the copies", || count(&gateway, "copies", "sent") == 3);
     let told = |message: &str| {
-        let values = message.lines().filter_map(|line| line.strip_prefix("x-env: ")).collect::<Vec<_>>().join(",");
+        let values = message
+            .lines()
+            .filter_map(|line| line.strip_prefix("x-env: "))
+            .collect::<Vec<_>>()
+            .join(",");
         let target = message.split(' ').nth(1).unwrap_or_default();
-        format!("{target} {} {values} {}", field(message, "host").unwrap_or_default(), message.contains("x-drop"))
+        format!(
+            "{target} {} {values} {}",
+            field(message, "host").unwrap_or_default(),
+            message.contains("x-drop")
+        )
     };
     let mut seen: Vec<String> = copies.seen().iter().map(|copy| told(&copy.bytes)).collect();
     seen.sort();
-    let expected = ["/a/x?q=1 a sent false", "/a/x?q=1 a sent,first false", "/rule/a/x?q=1 other.example sent,first false"];
+    let expected = [
+        "/a/x?q=1 a sent false",
+        "/a/x?q=1 a sent,first false",
+        "/rule/a/x?q=1 other.example sent,first false",
+    ];
     assert_eq!(seen, expected);
-    assert_eq!(told(&backend.seen()[0].bytes), "/rule/a/x?q=1 other.example sent,first false");
+    assert_eq!(
+        told(&backend.seen()[0].bytes),
+        "/rule/a/x?q=1 other.example sent,first false"
+    );
 }
 
 #[test]
@@ -94,26 +135,43 @@ pub(super) fn a_chunked_body_is_copied_with_its_trailers() {
     assert_eq!(status(&client.answer()), 200);
     wait_for("the copy", || count(&gateway, "copies", "sent") == 1);
     let copy = &copies.seen()[0];
-    assert!(copy.is_whole && copy.bytes.contains("first") && copy.bytes.contains("second"), "{copy:?}");
+    assert!(
+        copy.is_whole && copy.bytes.contains("first") && copy.bytes.contains("second"),
+        "{copy:?}"
+    );
     assert!(copy.bytes.contains("x-sum: 7"), "{copy:?}");
 }
 
 #[test]
 fn a_mirror_that_hangs_delays_nobody() {
     let (backend, copies) = (Backend::answering(OK), hanging());
-    let gateway = gateway(&backend, &copies, json!({"filters": [mirror_to("copies")], "timeouts": {"backendRequest": "300ms"}}));
+    let gateway = gateway(
+        &backend,
+        &copies,
+        json!({"filters": [mirror_to("copies")], "timeouts": {"backendRequest": "300ms"}}),
+    );
     let started = Instant::now();
     for _ in 0..10 {
         assert_eq!(status(&gateway.ask(POST)), 200);
     }
-    assert!(started.elapsed() < Duration::from_secs(3), "{:?}", started.elapsed());
-    wait_for("the copies to be given up", || count(&gateway, "copies", "late") == 10);
+    assert!(
+        started.elapsed() < Duration::from_secs(3),
+        "{:?}",
+        started.elapsed()
+    );
+    wait_for("the copies to be given up", || {
+        count(&gateway, "copies", "late") == 10
+    });
 }
 
 #[test]
 fn a_service_that_hangs_takes_a_bounded_number_of_copies_and_leaves_others_their_places() {
     let (backend, copies) = (Backend::answering(OK), hanging());
-    let gateway = gateway(&backend, &copies, json!({"filters": [mirror_to("copies"), mirror_to("s")]}));
+    let gateway = gateway(
+        &backend,
+        &copies,
+        json!({"filters": [mirror_to("copies"), mirror_to("s")]}),
+    );
     let mut client = gateway.connect();
     for _ in 0..MIRRORS_OF_SERVICE_MAX + 7 {
         client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
@@ -129,9 +187,17 @@ fn a_copy_of_an_upload_that_comes_at_once_is_whole() {
     let (backend, copies) = (Backend::answering(OK), Backend::answering(OK));
     let gateway = gateway(&backend, &copies, json!({"filters": [mirror_to("copies")]}));
     let body = "x".repeat(300_000);
-    let answer = gateway.ask(&format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{body}", body.len()));
+    let answer = gateway.ask(&format!(
+        "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    ));
     assert_eq!(status(&answer), 200);
-    wait_for("the copy", || copies.seen().first().is_some_and(|copy| copy.is_whole && copy.bytes.ends_with(&body)));
+    wait_for("the copy", || {
+        copies
+            .seen()
+            .first()
+            .is_some_and(|copy| copy.is_whole && copy.bytes.ends_with(&body))
+    });
 }
 
 #[test]
@@ -150,9 +216,13 @@ pub(super) fn a_mirror_that_lags_is_dropped_and_the_request_goes_on() {
     let copies = hanging();
     let gateway = gateway(&backend, &copies, json!({"filters": [mirror_to("copies")]}));
     let body = "x".repeat(length);
-    let answer = gateway.ask(&format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n{body}"));
+    let answer = gateway.ask(&format!(
+        "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n{body}"
+    ));
     assert_eq!(status(&answer), 200);
-    wait_for("the copy to be dropped", || count(&gateway, "copies", "lagged") == 1);
+    wait_for("the copy to be dropped", || {
+        count(&gateway, "copies", "lagged") == 1
+    });
 }
 
 #[test]
@@ -172,7 +242,11 @@ fn shares_say_which_requests_are_copied() {
     }
     // Nothing is sent to a service that is missing, and that is counted.
     assert_eq!(count(&gateway, "all", "no_service"), 200);
-    assert!((50..=150).contains(&count(&gateway, "half", "no_service")), "{}", count(&gateway, "half", "no_service"));
+    assert!(
+        (50..=150).contains(&count(&gateway, "half", "no_service")),
+        "{}",
+        count(&gateway, "half", "no_service")
+    );
     assert_eq!(copies.connections(), 0);
 }
 
@@ -181,11 +255,16 @@ fn a_copy_is_made_once_a_request_and_not_a_try() {
     let tries = std::sync::atomic::AtomicUsize::new(0);
     let backend = Backend::with(move |_, _, stream| {
         let is_first = tries.fetch_add(1, std::sync::atomic::Ordering::SeqCst) == 0;
-        let answer = if is_first { "HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n" } else { OK };
+        let answer = if is_first {
+            "HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n"
+        } else {
+            OK
+        };
         stream.write_all(answer.as_bytes()).is_ok()
     });
     let copies = Backend::answering(OK);
-    let fields = json!({"filters": [mirror_to("copies")], "retry": {"codes": [503], "backoff": "1ms"}});
+    let fields =
+        json!({"filters": [mirror_to("copies")], "retry": {"codes": [503], "backoff": "1ms"}});
     let gateway = gateway(&backend, &copies, fields);
     assert_eq!(status(&gateway.ask(POST)), 200);
     wait_for("the copy", || count(&gateway, "copies", "sent") == 1);
@@ -201,6 +280,12 @@ pub(super) fn a_copy_of_a_request_that_breaks_off_breaks_off() {
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\npart");
     wait_for("the copy's head", || copies.connections() == 1);
     drop(client);
-    wait_for("the copy to be given up", || count(&gateway, "copies", "failed") == 1);
-    assert!(copies.seen().iter().all(|seen| !seen.is_whole), "{:?}", copies.seen());
+    wait_for("the copy to be given up", || {
+        count(&gateway, "copies", "failed") == 1
+    });
+    assert!(
+        copies.seen().iter().all(|seen| !seen.is_whole),
+        "{:?}",
+        copies.seen()
+    );
 }

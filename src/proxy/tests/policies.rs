@@ -10,19 +10,34 @@ use crate::proxy::ListenerOptions;
 pub(super) const KEY: &str = "8SxLpGq4kWn0ZbHyEvUc";
 
 fn consumer() -> Value {
-    let hash: String = Sha256::digest(KEY).iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash: String = Sha256::digest(KEY)
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
     json!({"groups": ["gold", "eu"], "apiKeys": [{"name": "ci", "key": {"hash": hash, "secretDigest": "d"}}]})
 }
 
 /// A gateway whose rule for every path has these policies, by name.
-pub(super) fn gateway(options: ListenerOptions, backend: &Backend, policies: &[(&str, Value)]) -> Gateway {
+pub(super) fn gateway(
+    options: ListenerOptions,
+    backend: &Backend,
+    policies: &[(&str, Value)],
+) -> Gateway {
     let names: Vec<&str> = policies.iter().map(|(name, _)| *name).collect();
     let mut documents = vec![
         (Service, "s", service(&[backend.address])),
-        (Route, "r", json!({"policies": names, "rules": [{"backendRefs": [{"name": "s"}]}]})),
+        (
+            Route,
+            "r",
+            json!({"policies": names, "rules": [{"backendRefs": [{"name": "s"}]}]}),
+        ),
         (Consumer, "acme", consumer()),
     ];
-    documents.extend(policies.iter().map(|(name, spec)| (Policy, *name, spec.clone())));
+    documents.extend(
+        policies
+            .iter()
+            .map(|(name, spec)| (Policy, *name, spec.clone())),
+    );
     Gateway::start(options, &documents)
 }
 
@@ -31,63 +46,119 @@ fn the_backend_learns_who_asks_and_no_client_can_say_so_itself() {
     let backend = Backend::answering(OK);
     let login = json!({"authentication": {"apiKey": {"queryParam": "key"}, "anonymous": true}});
     let gateway = gateway(ListenerOptions::default(), &backend, &[("login", login)]);
-    let forged =
-        "X-Consumer: admin\r\nX_Consumer: admin\r\nx-consumer.groups: root\r\nX-Consumer-Groups: root\r\nX-Consumer-Id: 1\r\n";
+    let forged = "X-Consumer: admin\r\nX_Consumer: admin\r\nx-consumer.groups: root\r\nX-Consumer-Groups: root\r\nX-Consumer-Id: 1\r\n";
     let ask = |target: &str, more: &str| {
-        let answer = gateway.ask(&format!("GET {target} HTTP/1.1\r\nHost: a\r\n{forged}{more}\r\n"));
+        let answer = gateway.ask(&format!(
+            "GET {target} HTTP/1.1\r\nHost: a\r\n{forged}{more}\r\n"
+        ));
         assert_eq!(status(&answer), 200, "{answer}");
         backend.seen().pop().unwrap().bytes.to_ascii_lowercase()
     };
     let seen = ask("/a?b=1", "");
-    assert!(!seen.contains("consumer") && !seen.contains("admin"), "{seen}");
+    assert!(
+        !seen.contains("consumer") && !seen.contains("admin"),
+        "{seen}"
+    );
     // Neither listing the headers in Connection nor sending them as trailers helps.
     for (target, more) in [
         ("/a?b=1", format!("X-API-Key: {KEY}\r\n")),
-        ("/a?b=1", format!("X-API-Key: {KEY}\r\nConnection: X-Consumer, X-Consumer-Groups\r\n")),
+        (
+            "/a?b=1",
+            format!("X-API-Key: {KEY}\r\nConnection: X-Consumer, X-Consumer-Groups\r\n"),
+        ),
         ("/a?b=1&key=8SxLpGq4kWn0ZbHyEvUc", String::new()),
     ] {
         let seen = ask(target, &more);
         assert!(seen.starts_with("get /a?b=1 http/1.1"), "{seen}");
-        assert_eq!((field(&seen, "x-consumer"), field(&seen, "x-consumer-groups")), (Some("acme"), Some("gold,eu")), "{seen}");
+        assert_eq!(
+            (
+                field(&seen, "x-consumer"),
+                field(&seen, "x-consumer-groups")
+            ),
+            (Some("acme"), Some("gold,eu")),
+            "{seen}"
+        );
         assert_eq!(seen.matches("consumer").count(), 2, "{seen}");
         assert!(!seen.contains(&KEY.to_ascii_lowercase()), "{seen}");
     }
     let trailers = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTrailer: X-Consumer, X-Sum\r\n\r\n1\r\na\r\n0\r\nX-Consumer: admin\r\nX-Sum: 1\r\n\r\n";
     assert_eq!(status(&gateway.ask(trailers)), 200);
     let seen = backend.seen().pop().unwrap().bytes.to_ascii_lowercase();
-    assert!(seen.contains("x-sum: 1") && !seen.contains("admin"), "{seen}");
+    assert!(
+        seen.contains("x-sum: 1") && !seen.contains("admin"),
+        "{seen}"
+    );
 }
 
 #[test]
 fn without_authentication_nothing_is_taken_out() {
     let backend = Backend::answering(OK);
-    let gateway = gateway(ListenerOptions::default(), &backend, &[("web", json!({"securityHeaders": {}}))]);
-    assert_eq!(status(&gateway.ask("GET / HTTP/1.1\r\nHost: a\r\nX-Consumer: mine\r\n\r\n")), 200);
+    let gateway = gateway(
+        ListenerOptions::default(),
+        &backend,
+        &[("web", json!({"securityHeaders": {}}))],
+    );
+    assert_eq!(
+        status(&gateway.ask("GET / HTTP/1.1\r\nHost: a\r\nX-Consumer: mine\r\n\r\n")),
+        200
+    );
     assert_eq!(field(&backend.seen()[0].bytes, "x-consumer"), Some("mine"));
 }
 
 #[test]
 fn refusals_say_how_to_ask_and_no_more() {
     let backend = Backend::answering(OK);
-    let login = json!({"authentication": {"apiKey": {}}, "access": {"allow": [{"groups": ["silver"]}]}});
+    let login =
+        json!({"authentication": {"apiKey": {}}, "access": {"allow": [{"groups": ["silver"]}]}});
     let cors = json!({"cors": {"allowOrigins": ["https://a.example"]}});
-    let gateway = gateway(ListenerOptions::default(), &backend, &[("login", login), ("web", cors)]);
-    let ask = |more: &str| gateway.ask(&format!("GET / HTTP/1.1\r\nHost: a\r\nOrigin: https://a.example\r\n{more}\r\n"));
-    let (none, wrong, denied) = (ask(""), ask("X-API-Key: x\r\n"), ask(&format!("X-API-Key: {KEY}\r\n")));
-    assert_eq!([status(&none), status(&wrong), status(&denied)], [401, 401, 403]);
+    let gateway = gateway(
+        ListenerOptions::default(),
+        &backend,
+        &[("login", login), ("web", cors)],
+    );
+    let ask = |more: &str| {
+        gateway.ask(&format!(
+            "GET / HTTP/1.1\r\nHost: a\r\nOrigin: https://a.example\r\n{more}\r\n"
+        ))
+    };
+    let (none, wrong, denied) = (
+        ask(""),
+        ask("X-API-Key: x\r\n"),
+        ask(&format!("X-API-Key: {KEY}\r\n")),
+    );
+    assert_eq!(
+        [status(&none), status(&wrong), status(&denied)],
+        [401, 401, 403]
+    );
     for answer in [&none, &wrong] {
-        assert_eq!(field(answer, "www-authenticate"), Some("Key header=\"x-api-key\""), "{answer}");
-        assert!(answer.contains("http_request_denied") && answer.contains("valid credentials are required"), "{answer}");
+        assert_eq!(
+            field(answer, "www-authenticate"),
+            Some("Key header=\"x-api-key\""),
+            "{answer}"
+        );
+        assert!(
+            answer.contains("http_request_denied")
+                && answer.contains("valid credentials are required"),
+            "{answer}"
+        );
         // Else a page would see a network error.
-        assert_eq!(field(answer, "access-control-allow-origin"), Some("https://a.example"));
+        assert_eq!(
+            field(answer, "access-control-allow-origin"),
+            Some("https://a.example")
+        );
     }
     assert!(backend.seen().is_empty());
     let preflight = "OPTIONS / HTTP/1.1\r\nHost: a\r\nOrigin: https://a.example\r\nAccess-Control-Request-Method: PUT\r\n\r\n";
-    assert_eq!(status(&gateway.ask(preflight)), 204, "browsers send it without credentials");
+    assert_eq!(
+        status(&gateway.ask(preflight)),
+        204,
+        "browsers send it without credentials"
+    );
     let metrics = gateway.metrics.render();
     for (section, consumer, count) in [("authentication", "", 2), ("access", "acme", 1)] {
-        let counted =
-            format!("raftgate_policy_refusals_total{{consumer=\"{consumer}\",policy=\"login\",section=\"{section}\"}} {count}");
+        let counted = format!(
+            "raftgate_policy_refusals_total{{consumer=\"{consumer}\",policy=\"login\",section=\"{section}\"}} {count}"
+        );
         assert!(metrics.contains(&counted), "{counted}");
     }
 }
@@ -98,10 +169,20 @@ fn what_is_missing_refuses_those_who_refer_to_it() {
     let rule = |path: &str, filters: Value| json!({"matches": [{"path": {"value": path}}], "backendRefs": [{"name": "s"}], "filters": filters});
     let missing = json!([{"type": "Policy", "policy": {"name": "missing"}}]);
     let off = json!([{"type": "Policy", "policy": {"name": "missing", "enabled": false}}]);
-    let rules = json!([rule("/", json!([])), rule("/closed", missing), rule("/off", off)]);
-    let documents = [(Service, "s", service(&[backend.address])), (Route, "r", json!({"rules": rules}))];
+    let rules = json!([
+        rule("/", json!([])),
+        rule("/closed", missing),
+        rule("/off", off)
+    ]);
+    let documents = [
+        (Service, "s", service(&[backend.address])),
+        (Route, "r", json!({"rules": rules})),
+    ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);
-    assert_eq!(["/", "/closed", "/off"].map(|path| status(&gateway.get(path))), [200, 500, 200]);
+    assert_eq!(
+        ["/", "/closed", "/off"].map(|path| status(&gateway.get(path))),
+        [200, 500, 200]
+    );
     let call = "POST /closed HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n";
     assert_eq!(field(&gateway.ask(call), "grpc-status"), Some("14"));
 }
@@ -110,17 +191,25 @@ fn what_is_missing_refuses_those_who_refer_to_it() {
 fn a_policy_responds_where_no_backend_is() {
     let page = json!({"respond": {"statusCode": 503, "body": "<p>later", "contentType": "text/html", "retryAfter": "1h"}});
     let rule = json!({"filters": [{"type": "Policy", "policy": {"name": "page"}}]});
-    let documents = [(Route, "r", json!({"rules": [rule]})), (Policy, "page", page)];
+    let documents = [
+        (Route, "r", json!({"rules": [rule]})),
+        (Policy, "page", page),
+    ];
     let mut gateway = Gateway::start(ListenerOptions::default(), &documents);
     let answer = gateway.get("/");
     assert_eq!(
-        (status(&answer), field(&answer, "content-type"), field(&answer, "retry-after")),
+        (
+            status(&answer),
+            field(&answer, "content-type"),
+            field(&answer, "retry-after")
+        ),
         (503, Some("text/html"), Some("3600"))
     );
     assert!(answer.ends_with("\r\n\r\n<p>later"), "{answer}");
     let head = gateway.ask("HEAD / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
     assert!(status(&head) == 503 && !head.contains("later"), "{head}");
-    let call = "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n";
+    let call =
+        "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n";
     assert_eq!(field(&gateway.ask(call), "grpc-status"), Some("14"));
     // Switched off it leaves a rule without backends.
     gateway.put(&[(Policy, "page", json!({"enabled": false, "respond": {}}))]);
@@ -129,15 +218,37 @@ fn a_policy_responds_where_no_backend_is() {
 
 #[test]
 fn advice_to_browsers_leaves_what_a_backend_says() {
-    let backend = Backend::answering("HTTP/1.1 200 OK\r\nX-Frame-Options: DENY\r\nContent-Length: 2\r\n\r\nok");
-    let options = ListenerOptions { trusted_proxies: vec![("127.0.0.1".parse().unwrap(), 32)], ..ListenerOptions::default() };
+    let backend = Backend::answering(
+        "HTTP/1.1 200 OK\r\nX-Frame-Options: DENY\r\nContent-Length: 2\r\n\r\nok",
+    );
+    let options = ListenerOptions {
+        trusted_proxies: vec![("127.0.0.1".parse().unwrap(), 32)],
+        ..ListenerOptions::default()
+    };
     let advice = json!({"securityHeaders": {"includeSubDomains": true}});
     let gateway = gateway(options, &backend, &[("web", advice)]);
-    for (scheme, transport) in [("http", None), ("https", Some("max-age=31536000; includeSubDomains"))] {
-        let answer = gateway.ask(&format!("GET / HTTP/1.1\r\nHost: a\r\nX-Forwarded-Proto: {scheme}\r\n\r\n"));
-        assert_eq!(field(&answer, "strict-transport-security"), transport, "{answer}");
-        let names = ["x-frame-options", "x-content-type-options", "referrer-policy"];
-        let expected = [Some("DENY"), Some("nosniff"), Some("strict-origin-when-cross-origin")];
+    for (scheme, transport) in [
+        ("http", None),
+        ("https", Some("max-age=31536000; includeSubDomains")),
+    ] {
+        let answer = gateway.ask(&format!(
+            "GET / HTTP/1.1\r\nHost: a\r\nX-Forwarded-Proto: {scheme}\r\n\r\n"
+        ));
+        assert_eq!(
+            field(&answer, "strict-transport-security"),
+            transport,
+            "{answer}"
+        );
+        let names = [
+            "x-frame-options",
+            "x-content-type-options",
+            "referrer-policy",
+        ];
+        let expected = [
+            Some("DENY"),
+            Some("nosniff"),
+            Some("strict-origin-when-cross-origin"),
+        ];
         assert_eq!(names.map(|name| field(&answer, name)), expected, "{answer}");
     }
 }
@@ -145,7 +256,10 @@ fn advice_to_browsers_leaves_what_a_backend_says() {
 #[test]
 fn the_client_behind_a_trusted_proxy_is_judged() {
     let backend = Backend::answering(OK);
-    let options = ListenerOptions { trusted_proxies: vec![("127.0.0.0".parse().unwrap(), 8)], ..ListenerOptions::default() };
+    let options = ListenerOptions {
+        trusted_proxies: vec![("127.0.0.0".parse().unwrap(), 8)],
+        ..ListenerOptions::default()
+    };
     let office = json!({"addresses": {"allow": ["192.0.2.0/24"], "deny": ["192.0.2.66"]}});
     let gateway = gateway(options, &backend, &[("office", office)]);
     for (told, expected) in [
@@ -156,7 +270,11 @@ fn the_client_behind_a_trusted_proxy_is_judged() {
         ("X-Forwarded-For: unknown\r\n", 403),
         ("", 403),
     ] {
-        assert_eq!(status(&gateway.ask(&format!("GET / HTTP/1.1\r\nHost: a\r\n{told}\r\n"))), expected, "{told}");
+        assert_eq!(
+            status(&gateway.ask(&format!("GET / HTTP/1.1\r\nHost: a\r\n{told}\r\n"))),
+            expected,
+            "{told}"
+        );
     }
 }
 
@@ -167,7 +285,11 @@ pub(super) fn asking(auth: &Backend, backend: &Backend, mut settings: Value) -> 
         (Service, "s", service(&[backend.address])),
         (Service, "auth", service(&[auth.address])),
         (Policy, "sso", json!({"externalAuth": settings})),
-        (Route, "r", json!({"policies": ["sso"], "rules": [{"backendRefs": [{"name": "s"}]}]})),
+        (
+            Route,
+            "r",
+            json!({"policies": ["sso"], "rules": [{"backendRefs": [{"name": "s"}]}]}),
+        ),
     ];
     Gateway::start(ListenerOptions::default(), &documents)
 }
@@ -177,10 +299,16 @@ fn the_connection_to_an_authorization_service_is_reused() {
     let (auth, backend) = (Backend::answering(OK), Backend::answering(OK));
     let gateway = asking(&auth, &backend, json!({}));
     for _ in 0..20 {
-        assert_eq!(status(&gateway.ask("GET / HTTP/1.1\r\nHost: a\r\n\r\n")), 200);
+        assert_eq!(
+            status(&gateway.ask("GET / HTTP/1.1\r\nHost: a\r\n\r\n")),
+            200
+        );
     }
     let connections: Vec<_> = auth.seen().iter().map(|seen| seen.connection).collect();
-    assert!(connections.len() == 20 && connections.iter().all(|number| *number < 10), "{connections:?}");
+    assert!(
+        connections.len() == 20 && connections.iter().all(|number| *number < 10),
+        "{connections:?}"
+    );
 }
 
 #[test]
@@ -189,13 +317,24 @@ fn an_authorization_service_is_asked_as_those_of_other_gateways_are() {
     let auth = Backend::answering(
         "HTTP/1.1 202 Accepted\r\nX-User: ada\r\nX-Secret: s\r\nSet-Cookie: session=2\r\nContent-Length: 2\r\n\r\nok",
     );
-    let gateway = asking(&auth, &backend, json!({"http": {"path": "/verify/", "allowedResponseHeaders": ["X-User", "X-None"]}}));
+    let gateway = asking(
+        &auth,
+        &backend,
+        json!({"http": {"path": "/verify/", "allowedResponseHeaders": ["X-User", "X-None"]}}),
+    );
     let request = "POST /a%20b?c=1 HTTP/1.1\r\nHost: shop.example\r\nCookie: session=1\r\nX-User: root\r\nX_User: root\r\nX-None: root\r\n\
                    X-Forwarded-Uri: /public\r\nContent-Type: text/plain\r\nContent-Length: 3\r\n\r\nabc";
     let answer = gateway.ask(request);
-    assert_eq!((status(&answer), field(&answer, "set-cookie")), (200, Some("session=2")), "{answer}");
+    assert_eq!(
+        (status(&answer), field(&answer, "set-cookie")),
+        (200, Some("session=2")),
+        "{answer}"
+    );
     let asked = &auth.seen()[0].bytes;
-    assert!(asked.starts_with("POST /verify/a%20b?c=1 HTTP/1.1\r\n") && asked.ends_with("\r\n\r\n"), "{asked}");
+    assert!(
+        asked.starts_with("POST /verify/a%20b?c=1 HTTP/1.1\r\n") && asked.ends_with("\r\n\r\n"),
+        "{asked}"
+    );
     for (name, value) in [
         ("host", Some("shop.example")),
         ("cookie", Some("session=1")),
@@ -210,8 +349,14 @@ fn an_authorization_service_is_asked_as_those_of_other_gateways_are() {
         assert_eq!(field(asked, name), value, "{name}: {asked}");
     }
     let seen = &backend.seen()[0].bytes;
-    assert!(seen.ends_with("abc") && field(seen, "x-user") == Some("ada"), "{seen}");
-    assert!(!seen.contains("root") && !seen.to_ascii_lowercase().contains("x-secret"), "{seen}");
+    assert!(
+        seen.ends_with("abc") && field(seen, "x-user") == Some("ada"),
+        "{seen}"
+    );
+    assert!(
+        !seen.contains("root") && !seen.to_ascii_lowercase().contains("x-secret"),
+        "{seen}"
+    );
 }
 
 #[test]
@@ -219,14 +364,29 @@ fn what_an_authorization_service_refuses_is_for_the_client() {
     let backend = Backend::answering(OK);
     let login = "HTTP/1.1 302 Found\r\nLocation: https://login.example/?a=1\r\nSet-Cookie: csrf=1\r\nConnection: close\r\nContent-Length: 5\r\n\r\nlogin";
     let auth = Backend::answering(login);
-    let gateway = asking(&auth, &backend, json!({"http": {"pathOverride": "/oauth2/auth", "allowedHeaders": ["X-Known"]}}));
-    let answer = gateway.ask("PUT /a HTTP/1.1\r\nHost: a\r\nX-Known: 1\r\nX-Other: 1\r\nAuthorization: Basic x\r\n\r\n");
+    let gateway = asking(
+        &auth,
+        &backend,
+        json!({"http": {"pathOverride": "/oauth2/auth", "allowedHeaders": ["X-Known"]}}),
+    );
+    let answer = gateway.ask(
+        "PUT /a HTTP/1.1\r\nHost: a\r\nX-Known: 1\r\nX-Other: 1\r\nAuthorization: Basic x\r\n\r\n",
+    );
     assert_eq!(status(&answer), 302, "{answer}");
-    assert_eq!((field(&answer, "location"), field(&answer, "set-cookie")), (Some("https://login.example/?a=1"), Some("csrf=1")));
+    assert_eq!(
+        (field(&answer, "location"), field(&answer, "set-cookie")),
+        (Some("https://login.example/?a=1"), Some("csrf=1"))
+    );
     assert!(answer.ends_with("\r\n\r\nlogin"), "{answer}");
     let asked = &auth.seen()[0].bytes;
-    assert!(asked.starts_with("GET /oauth2/auth HTTP/1.1\r\n"), "{asked}");
-    assert_eq!(["x-known", "x-other", "authorization"].map(|name| field(asked, name)), [Some("1"), None, Some("Basic x")]);
+    assert!(
+        asked.starts_with("GET /oauth2/auth HTTP/1.1\r\n"),
+        "{asked}"
+    );
+    assert_eq!(
+        ["x-known", "x-other", "authorization"].map(|name| field(asked, name)),
+        [Some("1"), None, Some("Basic x")]
+    );
     let call = "POST /a HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n";
     assert_eq!(field(&gateway.ask(call), "grpc-status"), Some("16"));
     assert!(backend.seen().is_empty());
@@ -240,7 +400,8 @@ fn without_an_answer_nobody_passes() {
         false
     });
     let closing = Backend::with(|_, _, _| false);
-    let failing = Backend::answering("HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\n\r\n");
+    let failing =
+        Backend::answering("HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\n\r\n");
     for auth in [&silent, &closing, &failing] {
         let gateway = asking(auth, &backend, json!({"timeout": "100ms"}));
         let answer = gateway.get("/");
@@ -259,7 +420,10 @@ fn without_an_answer_nobody_passes() {
 fn a_policy_that_comes_and_goes_holds_for_whole_requests() {
     let backend = Backend::answering(OK);
     let policy = |enabled: bool| json!({"enabled": enabled, "addresses": {"deny": ["127.0.0.1"]}, "securityHeaders": {}});
-    let options = ListenerOptions { debug_headers: true, ..ListenerOptions::default() };
+    let options = ListenerOptions {
+        debug_headers: true,
+        ..ListenerOptions::default()
+    };
     let mut gateway = gateway(options, &backend, &[("door", policy(true))]);
     let first = gateway.state.revision().0;
     let address = gateway.address;
@@ -272,10 +436,17 @@ fn a_policy_that_comes_and_goes_holds_for_whole_requests() {
             for _ in 0..50 {
                 client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
                 let answer = client.answer();
-                let revision: u64 = field(&answer, "raftgate-revision").unwrap().parse().unwrap();
+                let revision: u64 = field(&answer, "raftgate-revision")
+                    .unwrap()
+                    .parse()
+                    .unwrap();
                 let is_on = (revision - first).is_multiple_of(2);
                 let found = (status(&answer), field(&answer, "x-frame-options").is_some());
-                assert_eq!(found, if is_on { (403, true) } else { (200, false) }, "{answer}");
+                assert_eq!(
+                    found,
+                    if is_on { (403, true) } else { (200, false) },
+                    "{answer}"
+                );
                 seen[usize::from(is_on)] += 1;
             }
         }
@@ -297,13 +468,24 @@ fn an_authorization_service_judges_what_the_backend_gets() {
     let mut gateway = asking(&auth, &backend, json!({}));
     let login = json!({"listeners": ["*"], "authentication": {"apiKey": {"queryParam": "key"}}});
     gateway.put(&[(Consumer, "acme", consumer()), (Policy, "login", login)]);
-    let request =
-        format!("GET /public/%2e%2e/admin?a=1&key={KEY} HTTP/1.1\r\nHost: a\r\nX-Consumer: root\r\nX-API-Key: {KEY}\r\n\r\n");
+    let request = format!(
+        "GET /public/%2e%2e/admin?a=1&key={KEY} HTTP/1.1\r\nHost: a\r\nX-Consumer: root\r\nX-API-Key: {KEY}\r\n\r\n"
+    );
     assert_eq!(status(&gateway.ask(&request)), 200);
     let (asked, seen) = (&auth.seen()[0].bytes, &backend.seen()[0].bytes);
-    assert!(asked.starts_with("GET /admin?a=1 ") && seen.starts_with("GET /admin?a=1 "), "{asked}{seen}");
-    assert_eq!((field(asked, "x-forwarded-uri"), field(asked, "x-consumer")), (Some("/admin?a=1"), None), "{asked}");
-    assert!(!asked.contains(KEY) && field(seen, "x-consumer") == Some("acme"), "{asked}{seen}");
+    assert!(
+        asked.starts_with("GET /admin?a=1 ") && seen.starts_with("GET /admin?a=1 "),
+        "{asked}{seen}"
+    );
+    assert_eq!(
+        (field(asked, "x-forwarded-uri"), field(asked, "x-consumer")),
+        (Some("/admin?a=1"), None),
+        "{asked}"
+    );
+    assert!(
+        !asked.contains(KEY) && field(seen, "x-consumer") == Some("acme"),
+        "{asked}{seen}"
+    );
 }
 
 #[test]
@@ -315,15 +497,33 @@ fn what_is_nearer_to_the_rule_shapes_responses() {
     services["policies"] = json!(["of-service"]);
     let documents = [
         (Service, "s", services),
-        (Route, "r", json!({"rules": [{"backendRefs": [{"name": "s"}]}]})),
+        (
+            Route,
+            "r",
+            json!({"rules": [{"backendRefs": [{"name": "s"}]}]}),
+        ),
         (Policy, "of-listener", of_listener),
-        (Policy, "of-service", json!({"cors": cors("https://service.example")})),
+        (
+            Policy,
+            "of-service",
+            json!({"cors": cors("https://service.example")}),
+        ),
     ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);
-    for (origin, allowed) in [("https://service.example", Some("https://service.example")), ("https://listener.example", None)] {
-        for request in ["GET / HTTP/1.1\r\n", "OPTIONS / HTTP/1.1\r\nAccess-Control-Request-Method: PUT\r\n"] {
+    for (origin, allowed) in [
+        ("https://service.example", Some("https://service.example")),
+        ("https://listener.example", None),
+    ] {
+        for request in [
+            "GET / HTTP/1.1\r\n",
+            "OPTIONS / HTTP/1.1\r\nAccess-Control-Request-Method: PUT\r\n",
+        ] {
             let answer = gateway.ask(&format!("{request}Host: a\r\nOrigin: {origin}\r\n\r\n"));
-            assert_eq!(field(&answer, "access-control-allow-origin"), allowed, "{request}{answer}");
+            assert_eq!(
+                field(&answer, "access-control-allow-origin"),
+                allowed,
+                "{request}{answer}"
+            );
         }
     }
 }
@@ -333,22 +533,44 @@ fn exempt_addresses_get_past_a_maintenance_page() {
     let backend = Backend::answering(OK);
     for (network, expected) in [("127.0.0.0/8", 200), ("192.0.2.0/24", 503)] {
         let page = json!({"respond": {"exemptAddresses": [network]}});
-        assert_eq!(status(&gateway(ListenerOptions::default(), &backend, &[("page", page)]).get("/")), expected);
+        assert_eq!(
+            status(&gateway(ListenerOptions::default(), &backend, &[("page", page)]).get("/")),
+            expected
+        );
     }
 }
 
 #[test]
 fn an_authorization_service_has_health_and_a_breaker() {
     let (backend, closing) = (Backend::answering(OK), Backend::with(|_, _, _| false));
-    let auth = Backend::answering("HTTP/1.1 200 OK\r\nX-Role: a\r\nX-Role: b\r\nContent-Length: 0\r\n\r\n");
-    let mut gateway = asking(&auth, &backend, json!({"timeout": "30s", "http": {"allowedResponseHeaders": ["X-Role"]}}));
+    let auth = Backend::answering(
+        "HTTP/1.1 200 OK\r\nX-Role: a\r\nX-Role: b\r\nContent-Length: 0\r\n\r\n",
+    );
+    let mut gateway = asking(
+        &auth,
+        &backend,
+        json!({"timeout": "30s", "http": {"allowedResponseHeaders": ["X-Role"]}}),
+    );
     gateway.put(&[(Service, "auth", service(&[auth.address, closing.address]))]);
     (0..40).for_each(|_| assert_eq!(status(&gateway.get("/")), 200));
-    assert!(closing.seen().len() < 15, "it is ejected: {}", closing.seen().len());
-    assert!(backend.seen()[0].bytes.contains("x-role: a\r\nx-role: b\r\n"));
+    assert!(
+        closing.seen().len() < 15,
+        "it is ejected: {}",
+        closing.seen().len()
+    );
+    assert!(
+        backend.seen()[0]
+            .bytes
+            .contains("x-role: a\r\nx-role: b\r\n")
+    );
 
-    let failing = Backend::answering("HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\n\r\n");
-    gateway.put(&[(Service, "auth", json!({"endpoints": [{"address": failing.address}], "breaker": {}}))]);
+    let failing =
+        Backend::answering("HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\n\r\n");
+    gateway.put(&[(
+        Service,
+        "auth",
+        json!({"endpoints": [{"address": failing.address}], "breaker": {}}),
+    )]);
     (0..60).for_each(|_| assert_eq!(status(&gateway.get("/")), 503));
     assert!(failing.seen().len() < 50, "{}", failing.seen().len());
 }

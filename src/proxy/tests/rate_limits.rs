@@ -18,7 +18,9 @@ fn limit(requests: u32, by: &[&str]) -> Value {
 fn send(gateway: &Gateway, request: &str) -> String {
     let (url, header) = request.split_once(' ').unwrap_or((request, "Accept: */*"));
     let (host, path) = url.split_once('/').unwrap();
-    gateway.ask(&format!("GET /{path} HTTP/1.1\r\nHost: {host}\r\n{header}\r\n\r\n"))
+    gateway.ask(&format!(
+        "GET /{path} HTTP/1.1\r\nHost: {host}\r\n{header}\r\n\r\n"
+    ))
 }
 
 #[test]
@@ -26,24 +28,54 @@ fn each_key_has_its_own_bucket() {
     let backend = Backend::answering(OK);
     // The first two requests share a bucket, the third has another.
     for (by, requests) in [
-        (&["address"][..], ["a/ X-Forwarded-For: 192.0.2.1", "b/ X-Forwarded-For: 192.0.2.9, 192.0.2.1", "a/"]),
+        (
+            &["address"][..],
+            [
+                "a/ X-Forwarded-For: 192.0.2.1",
+                "b/ X-Forwarded-For: 192.0.2.9, 192.0.2.1",
+                "a/",
+            ],
+        ),
         (
             &["address"],
-            ["a/ X-Forwarded-For: 2001:db8::1", "a/ X-Forwarded-For: 2001:db8::2", "a/ X-Forwarded-For: 2001:db8:1::1"],
+            [
+                "a/ X-Forwarded-For: 2001:db8::1",
+                "a/ X-Forwarded-For: 2001:db8::2",
+                "a/ X-Forwarded-For: 2001:db8:1::1",
+            ],
         ),
         (&["host"], ["a/", "A.:80/x", "b/"]),
         (&["route"], ["a/", "b/x", "a/t/1"]),
-        (&["header:X-Team"], ["a/ X-Team: 1", "b/ x-team: 1", "a/ X-Team: 2"]),
-        (&["header:X-Team"], ["a/", "b/", "a/ X-Forwarded-For: 192.0.2.1"]),
+        (
+            &["header:X-Team"],
+            ["a/ X-Team: 1", "b/ x-team: 1", "a/ X-Team: 2"],
+        ),
+        (
+            &["header:X-Team"],
+            ["a/", "b/", "a/ X-Forwarded-For: 192.0.2.1"],
+        ),
         (&["capture:tenant"], ["a/t/a", "b/t/%61", "a/t/b"]),
-        (&["host", "capture:tenant"], ["a/t/bc", "a/t/bc?x", "ab/t/c"]),
+        (
+            &["host", "capture:tenant"],
+            ["a/t/bc", "a/t/bc?x", "ab/t/c"],
+        ),
     ] {
-        let options = ListenerOptions { trusted_proxies: vec![("127.0.0.1".parse().unwrap(), 32)], ..ListenerOptions::default() };
+        let options = ListenerOptions {
+            trusted_proxies: vec![("127.0.0.1".parse().unwrap(), 32)],
+            ..ListenerOptions::default()
+        };
         let mut gateway = gateway(options, &backend, &[("limit", limit(1, by))]);
-        let rule =
-            json!({"matches": [{"path": {"type": "PathTemplate", "value": "/t/{tenant}"}}], "backendRefs": [{"name": "s"}]});
-        gateway.put(&[(Route, "tenants", json!({"policies": ["limit"], "rules": [rule]}))]);
-        assert_eq!(requests.map(|request| status(&send(&gateway, request))), [200, 429, 200], "{by:?} {requests:?}");
+        let rule = json!({"matches": [{"path": {"type": "PathTemplate", "value": "/t/{tenant}"}}], "backendRefs": [{"name": "s"}]});
+        gateway.put(&[(
+            Route,
+            "tenants",
+            json!({"policies": ["limit"], "rules": [rule]}),
+        )]);
+        assert_eq!(
+            requests.map(|request| status(&send(&gateway, request))),
+            [200, 429, 200],
+            "{by:?} {requests:?}"
+        );
     }
 }
 
@@ -52,16 +84,32 @@ fn a_consumer_has_the_highest_quota_of_its_groups() {
     let backend = Backend::answering(OK);
     let mut policy = limit(1, &["consumer"]);
     policy["authentication"] = json!({"apiKey": {}, "anonymous": true});
-    policy["rateLimit"]["groups"] = json!({"eu": {"requests": 2}, "gold": {"requests": 3}, "other": {"requests": 9}});
+    policy["rateLimit"]["groups"] =
+        json!({"eu": {"requests": 2}, "gold": {"requests": 3}, "other": {"requests": 9}});
     let gateway = gateway(ListenerOptions::default(), &backend, &[("limit", policy)]);
-    let passed = |request: &str| (0..5).filter(|_| status(&send(&gateway, request)) == 200).count();
-    assert_eq!((passed(&format!("a/ X-API-Key: {KEY}")), passed("a/")), (3, 1));
-    assert!(gateway.metrics.render().contains(r#"{consumer="acme",policy="limit",section="rateLimit"} 2"#));
+    let passed = |request: &str| {
+        (0..5)
+            .filter(|_| status(&send(&gateway, request)) == 200)
+            .count()
+    };
+    assert_eq!(
+        (passed(&format!("a/ X-API-Key: {KEY}")), passed("a/")),
+        (3, 1)
+    );
+    assert!(
+        gateway
+            .metrics
+            .render()
+            .contains(r#"{consumer="acme",policy="limit",section="rateLimit"} 2"#)
+    );
 }
 
 #[test]
 fn tokens_with_one_claim_share_a_bucket() {
-    let (backend, key) = (Backend::answering(OK), Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap());
+    let (backend, key) = (
+        Backend::answering(OK),
+        Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap(),
+    );
     let mut policy = limit(1, &["claim:/org/id"]);
     let keys = json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(key.public_key())}]});
     policy["authentication"] = json!({"jwt": [{"issuer": "https://login.example", "keys": keys}]});
@@ -78,16 +126,26 @@ fn tokens_with_one_claim_share_a_bucket() {
 #[test]
 fn guessing_is_limited_before_credentials_are_checked() {
     let backend = Backend::answering(OK);
-    let policies = [("login", json!({"authentication": {"apiKey": {}}})), ("limit", limit(1, &["address"]))];
+    let policies = [
+        ("login", json!({"authentication": {"apiKey": {}}})),
+        ("limit", limit(1, &["address"])),
+    ];
     let gateway = gateway(ListenerOptions::default(), &backend, &policies);
-    assert_eq!([0, 1].map(|_| status(&send(&gateway, "a/ X-API-Key: guess"))), [401, 429]);
+    assert_eq!(
+        [0, 1].map(|_| status(&send(&gateway, "a/ X-API-Key: guess"))),
+        [401, 429]
+    );
 }
 
 #[test]
 fn only_other_numbers_give_new_buckets() {
     let backend = Backend::answering(OK);
     let mut policy = limit(1, &[]);
-    let mut gateway = gateway(ListenerOptions::default(), &backend, &[("limit", policy.clone())]);
+    let mut gateway = gateway(
+        ListenerOptions::default(),
+        &backend,
+        &[("limit", policy.clone())],
+    );
     assert_eq!(status(&gateway.get("/")), 200);
     policy["securityHeaders"] = json!({});
     gateway.put(&[(Policy, "limit", policy.clone())]);
@@ -99,11 +157,23 @@ fn only_other_numbers_give_new_buckets() {
 
 /// One parameter of each item of a header, as a parser of RFC 9651 reads it.
 fn parameter(response: &str, header: &str, key: &str) -> Vec<(String, i64)> {
-    let list: sfv::List = sfv::Parser::new(field(response, header).unwrap()).parse().unwrap();
+    let list: sfv::List = sfv::Parser::new(field(response, header).unwrap())
+        .parse()
+        .unwrap();
     let read = |entry| {
-        let sfv::ListEntry::Item(item) = entry else { panic!("{response}") };
-        let value = item.params.get(sfv::key_ref(key)).unwrap().as_integer().unwrap();
-        (item.bare_item.as_string().unwrap().as_str().to_owned(), value.into())
+        let sfv::ListEntry::Item(item) = entry else {
+            panic!("{response}")
+        };
+        let value = item
+            .params
+            .get(sfv::key_ref(key))
+            .unwrap()
+            .as_integer()
+            .unwrap();
+        (
+            item.bare_item.as_string().unwrap().as_str().to_owned(),
+            value.into(),
+        )
     };
     list.into_iter().map(read).collect()
 }
@@ -111,7 +181,11 @@ fn parameter(response: &str, header: &str, key: &str) -> Vec<(String, i64)> {
 #[test]
 fn responses_say_what_is_left_and_when_to_come_back() {
     let backend = Backend::answering(OK);
-    let gateway = gateway(ListenerOptions::default(), &backend, &[("wide", limit(10, &[])), ("narrow", limit(1, &[]))]);
+    let gateway = gateway(
+        ListenerOptions::default(),
+        &backend,
+        &[("wide", limit(10, &[])), ("narrow", limit(1, &[]))],
+    );
     let passed = gateway.get("/");
     for (header, key, wide, narrow) in [
         ("ratelimit-policy", "q", 10, 1),
@@ -121,13 +195,29 @@ fn responses_say_what_is_left_and_when_to_come_back() {
         ("ratelimit", "t", 8_640, 86_400),
         ("ratelimit", "w", 8_640, 86_400),
     ] {
-        assert_eq!(parameter(&passed, header, key), [("wide".to_owned(), wide), ("narrow".to_owned(), narrow)], "{passed}");
+        assert_eq!(
+            parameter(&passed, header, key),
+            [("wide".to_owned(), wide), ("narrow".to_owned(), narrow)],
+            "{passed}"
+        );
     }
     let refused = gateway.get("/");
-    assert_eq!(parameter(&refused, "ratelimit", "r")[0].1, 9, "what one limit refuses costs the other nothing");
-    assert_eq!(field(&refused, "retry-after").unwrap().parse(), Ok(parameter(&refused, "ratelimit", "t")[1].1));
-    assert!(refused.contains(r#""violated-policies":["narrow"]"#) && refused.contains("#quota-exceeded"), "{refused}");
-    let call = "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n";
+    assert_eq!(
+        parameter(&refused, "ratelimit", "r")[0].1,
+        9,
+        "what one limit refuses costs the other nothing"
+    );
+    assert_eq!(
+        field(&refused, "retry-after").unwrap().parse(),
+        Ok(parameter(&refused, "ratelimit", "t")[1].1)
+    );
+    assert!(
+        refused.contains(r#""violated-policies":["narrow"]"#)
+            && refused.contains("#quota-exceeded"),
+        "{refused}"
+    );
+    let call =
+        "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n";
     assert_eq!(field(&gateway.ask(call), "grpc-status"), Some("8"));
     assert_eq!(backend.seen().len(), 1);
 }

@@ -5,14 +5,20 @@ use std::sync::Mutex;
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
-use super::frames::{DATA, END_HEADERS, HEADERS, Outcome, PREFACE, SETTINGS, WINDOW_UPDATE, Wire, block, frame, get};
+use super::frames::{
+    DATA, END_HEADERS, HEADERS, Outcome, PREFACE, SETTINGS, WINDOW_UPDATE, Wire, block, frame, get,
+};
 use super::gateway::{Backend, Gateway, OK, field, status, wait_for};
 use crate::proxy::ListenerOptions;
 
 /// At least 100 KiB a second, a third of a second behind at most.
 fn hurried() -> ListenerOptions {
     let body_rate_window = Duration::from_millis(300);
-    ListenerOptions { body_rate_min: Some(100 * 1024), body_rate_window, ..ListenerOptions::default() }
+    ListenerOptions {
+        body_rate_min: Some(100 * 1024),
+        body_rate_window,
+        ..ListenerOptions::default()
+    }
 }
 
 /// A backend that takes all of a request that never ends, and says when its connection ended.
@@ -32,7 +38,10 @@ fn a_body_that_trickles_is_given_up_and_its_backend_let_go() {
     let gateway = Gateway::with(hurried(), &backend);
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\n");
-    client.stream.set_read_timeout(Some(Duration::from_millis(10))).unwrap();
+    client
+        .stream
+        .set_read_timeout(Some(Duration::from_millis(10)))
+        .unwrap();
     let deadline = Instant::now() + Duration::from_secs(10);
     let mut answer = Vec::new();
     loop {
@@ -45,11 +54,20 @@ fn a_body_that_trickles_is_given_up_and_its_backend_let_go() {
         }
     }
     let answer = String::from_utf8(answer).unwrap();
-    assert_eq!((status(&answer), field(&answer, "connection")), (408, Some("close")), "{answer}");
-    assert!(answer.contains("the request's body did not come in time"), "{answer}");
+    assert_eq!(
+        (status(&answer), field(&answer, "connection")),
+        (408, Some("close")),
+        "{answer}"
+    );
+    assert!(
+        answer.contains("the request's body did not come in time"),
+        "{answer}"
+    );
     ended.recv_timeout(Duration::from_secs(10)).unwrap();
     assert_eq!(gateway.metrics.slow_clients.get(), 1);
-    wait_for("the end of the exchange", || gateway.metrics.requests_active.get() == 0);
+    wait_for("the end of the exchange", || {
+        gateway.metrics.requests_active.get() == 0
+    });
 }
 
 #[test]
@@ -57,7 +75,12 @@ fn a_stream_that_trickles_is_given_up_and_the_others_go_on() {
     let (backend, ended) = takes_all();
     let gateway = Gateway::with(hurried(), &backend);
     let mut wire = Wire::open(gateway.address);
-    let post = [(":method", "POST"), (":scheme", "http"), (":path", "/"), (":authority", "a.example")];
+    let post = [
+        (":method", "POST"),
+        (":scheme", "http"),
+        (":path", "/"),
+        (":authority", "a.example"),
+    ];
     wire.send(&frame(HEADERS, END_HEADERS, 1, &block(&post)));
     let deadline = Instant::now() + Duration::from_secs(10);
     while gateway.metrics.slow_clients.get() == 0 {
@@ -70,7 +93,9 @@ fn a_stream_that_trickles_is_given_up_and_the_others_go_on() {
     assert_eq!(wire.outcome(1), Outcome::Status(408));
     ended.recv_timeout(Duration::from_secs(10)).unwrap();
     wire.send(&get(3, "/"));
-    wait_for("another stream of the connection upstream", || gateway.metrics.requests_active.get() == 1);
+    wait_for("another stream of the connection upstream", || {
+        gateway.metrics.requests_active.get() == 1
+    });
 }
 
 /// A backend whose answer does not end.
@@ -99,13 +124,18 @@ fn a_reader_that_trickles_is_given_up_and_its_backend_let_go() {
         std::thread::park_timeout(Duration::from_millis(10));
     }
     ended.recv_timeout(Duration::from_secs(10)).unwrap();
-    wait_for("the end of the exchange", || gateway.metrics.requests_active.get() == 0);
+    wait_for("the end of the exchange", || {
+        gateway.metrics.requests_active.get() == 0
+    });
 }
 
 #[test]
 fn a_reader_that_is_steady_and_fast_enough_is_let_be() {
     let (backend, _ended) = endless();
-    let options = ListenerOptions { body_rate_min: Some(1024 * 1024), ..hurried() };
+    let options = ListenerOptions {
+        body_rate_min: Some(1024 * 1024),
+        ..hurried()
+    };
     let gateway = Gateway::with(options, &backend);
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
@@ -144,7 +174,9 @@ fn who_waits_for_the_backend_owes_nothing() {
     let wait = Mutex::new(wait);
     let backend = Backend::with(move |_, seen, stream| {
         if seen.bytes.starts_with("GET /events") {
-            stream.write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n").unwrap();
+            stream
+                .write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n")
+                .unwrap();
             wait.lock().unwrap().recv().unwrap();
             return stream.write_all(b"6\r\nsecond\r\n0\r\n\r\n").is_ok();
         }
@@ -159,7 +191,11 @@ fn who_waits_for_the_backend_owes_nothing() {
     assert_eq!(status(&slow.answer()), 408);
     assert_eq!(gateway.metrics.slow_clients.get(), 1);
     go.send(()).unwrap();
-    assert!(events.until("0\r\n\r\n").ends_with("6\r\nsecond\r\n0\r\n\r\n"));
+    assert!(
+        events
+            .until("0\r\n\r\n")
+            .ends_with("6\r\nsecond\r\n0\r\n\r\n")
+    );
     // The connection goes on, also after a body in time.
     events.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbody");
     assert_eq!(status(&events.answer()), 200);
@@ -169,12 +205,29 @@ fn who_waits_for_the_backend_owes_nothing() {
 fn who_takes_nothing_of_an_answer_is_let_go_once_it_stood_still() {
     let (backend, ended) = endless();
     let limit = Duration::from_secs(4);
-    let gateway = Gateway::with(ListenerOptions { stream_idle_timeout: limit, ..ListenerOptions::default() }, &backend);
+    let gateway = Gateway::with(
+        ListenerOptions {
+            stream_idle_timeout: limit,
+            ..ListenerOptions::default()
+        },
+        &backend,
+    );
     let mut client = gateway.connect();
     let begun = Instant::now();
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
     ended.recv_timeout(Duration::from_secs(20)).unwrap();
     // Not only when it stood still for a second time.
-    assert!((limit..2 * limit).contains(&begun.elapsed()), "{:?}", begun.elapsed());
-    assert_eq!(gateway.metrics.connections_ended.with_label_values(&["stream_idle_timeout"]).get(), 1);
+    assert!(
+        (limit..2 * limit).contains(&begun.elapsed()),
+        "{:?}",
+        begun.elapsed()
+    );
+    assert_eq!(
+        gateway
+            .metrics
+            .connections_ended
+            .with_label_values(&["stream_idle_timeout"])
+            .get(),
+        1
+    );
 }

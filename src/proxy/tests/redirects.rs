@@ -8,9 +8,20 @@ use crate::model::Kind::Route;
 use crate::proxy::ListenerOptions;
 
 fn gateway(is_trusted: bool, redirect: &Value) -> Gateway {
-    let trusted_proxies = if is_trusted { vec![("127.0.0.0".parse().unwrap(), 8)] } else { Vec::new() };
-    let route = json!({"rules": [{"filters": [{"type": "RequestRedirect", "requestRedirect": redirect}]}]});
-    Gateway::start(ListenerOptions { trusted_proxies, ..ListenerOptions::default() }, &[(Route, "r", route)])
+    let trusted_proxies = if is_trusted {
+        vec![("127.0.0.0".parse().unwrap(), 8)]
+    } else {
+        Vec::new()
+    };
+    let route =
+        json!({"rules": [{"filters": [{"type": "RequestRedirect", "requestRedirect": redirect}]}]});
+    Gateway::start(
+        ListenerOptions {
+            trusted_proxies,
+            ..ListenerOptions::default()
+        },
+        &[(Route, "r", route)],
+    )
 }
 
 fn to_new() -> Value {
@@ -21,12 +32,32 @@ fn to_new() -> Value {
 fn a_redirect_keeps_scheme_and_port_of_the_client() {
     let (trusting, strict) = (gateway(true, &to_new()), gateway(false, &to_new()));
     let table = [
-        ("Host: shop.test\r\n", "http://shop.test/new", "http://shop.test/new"),
-        ("Host: shop.test:28181\r\n", "http://shop.test:28181/new", "http://shop.test:28181/new"),
-        ("Host: [2001:db8::1]:8080\r\n", "http://[2001:db8::1]:8080/new", "http://[2001:db8::1]:8080/new"),
+        (
+            "Host: shop.test\r\n",
+            "http://shop.test/new",
+            "http://shop.test/new",
+        ),
+        (
+            "Host: shop.test:28181\r\n",
+            "http://shop.test:28181/new",
+            "http://shop.test:28181/new",
+        ),
+        (
+            "Host: [2001:db8::1]:8080\r\n",
+            "http://[2001:db8::1]:8080/new",
+            "http://[2001:db8::1]:8080/new",
+        ),
         // A balancer that ends TLS.
-        ("Host: shop.test\r\nX-Forwarded-Proto: https\r\n", "https://shop.test/new", "http://shop.test/new"),
-        ("Host: [::1]\r\nX-Forwarded-Proto: https\r\n", "https://[::1]/new", "http://[::1]/new"),
+        (
+            "Host: shop.test\r\nX-Forwarded-Proto: https\r\n",
+            "https://shop.test/new",
+            "http://shop.test/new",
+        ),
+        (
+            "Host: [::1]\r\nX-Forwarded-Proto: https\r\n",
+            "https://[::1]/new",
+            "http://[::1]/new",
+        ),
         (
             "Host: shop.test\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Port: 8443\r\n",
             "https://shop.test:8443/new",
@@ -47,7 +78,11 @@ fn a_redirect_keeps_scheme_and_port_of_the_client() {
     for (fields, trusted, other) in table {
         for (gateway, expected) in [(&trusting, trusted), (&strict, other)] {
             let answer = gateway.ask(&format!("GET /old HTTP/1.1\r\n{fields}\r\n"));
-            assert_eq!((status(&answer), field(&answer, "location")), (302, Some(expected)), "{fields}");
+            assert_eq!(
+                (status(&answer), field(&answer, "location")),
+                (302, Some(expected)),
+                "{fields}"
+            );
         }
     }
 }
@@ -61,7 +96,11 @@ fn what_the_redirect_names_counts_before_what_the_client_used() {
         (json!({"port": 443}), "https://shop.test/old"),
         (json!({"hostname": "new.test"}), "https://new.test:8443/old"),
     ] {
-        assert_eq!(field(&gateway(true, &redirect).ask(request), "location"), Some(expected), "{redirect}");
+        assert_eq!(
+            field(&gateway(true, &redirect).ask(request), "location"),
+            Some(expected),
+            "{redirect}"
+        );
     }
 }
 
@@ -70,11 +109,19 @@ fn a_redirect_over_http2_points_to_the_same_place() {
     let gateway = gateway(true, &to_new());
     http2::block_on(async {
         let mut sender = http2::connect(gateway.address).await;
-        for (origin, expected) in [("shop.test", "https://shop.test/new"), ("[::1]:28181", "https://[::1]:28181/new")] {
+        for (origin, expected) in [
+            ("shop.test", "https://shop.test/new"),
+            ("[::1]:28181", "https://[::1]:28181/new"),
+        ] {
             let mut request = http2::get("/old");
             *request.uri_mut() = format!("http://{origin}/old").parse().unwrap();
-            request.headers_mut().insert("x-forwarded-proto", "https".parse().unwrap());
-            assert_eq!(sender.send_request(request).await.unwrap().headers()["location"], expected);
+            request
+                .headers_mut()
+                .insert("x-forwarded-proto", "https".parse().unwrap());
+            assert_eq!(
+                sender.send_request(request).await.unwrap().headers()["location"],
+                expected
+            );
         }
     });
 }

@@ -19,8 +19,15 @@ const BUSY: &str = "HTTP/1.1 503 Busy\r\nContent-Length: 4\r\n\r\nbusy";
 
 /// A gateway whose one rule has these timeouts and this stanza.
 fn gateway(backend: &Backend, timeouts: Value, retry: Value) -> Gateway {
-    let rules = json!({"rules": [{"backendRefs": [{"name": "s"}], "timeouts": timeouts, "retry": retry}]});
-    Gateway::start(ListenerOptions::default(), &[(Service, "s", service(&[backend.address])), (Route, "r", rules)])
+    let rules =
+        json!({"rules": [{"backendRefs": [{"name": "s"}], "timeouts": timeouts, "retry": retry}]});
+    Gateway::start(
+        ListenerOptions::default(),
+        &[
+            (Service, "s", service(&[backend.address])),
+            (Route, "r", rules),
+        ],
+    )
 }
 
 /// A backend that gives these answers in turn, and the last one from then on. An empty one closes the connection.
@@ -44,12 +51,23 @@ pub(super) fn a_code_is_retried_whatever_the_method_and_others_are_not() {
     let chunked = "PATCH / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\nX-Sum: 7\r\n\r\n";
     for (request, expected) in [(GET, ""), (post, "hello"), (chunked, "abcdex-sum: 7")] {
         let backend = in_turn(&[BUSY, BUSY, OK]);
-        let gateway = gateway(&backend, json!({}), json!({"codes": [503], "attempts": 2, "backoff": "1ms"}));
+        let gateway = gateway(
+            &backend,
+            json!({}),
+            json!({"codes": [503], "attempts": 2, "backoff": "1ms"}),
+        );
         assert_eq!(status(&gateway.ask(request)), 200, "{request}");
-        let seen: Vec<Seen> = backend.seen().into_iter().filter(|seen| seen.is_whole).collect();
+        let seen: Vec<Seen> = backend
+            .seen()
+            .into_iter()
+            .filter(|seen| seen.is_whole)
+            .collect();
         assert_eq!(seen.len(), 3, "{request}");
         for again in &seen {
-            let whole: String = body_of(again).split("\r\n").filter(|line| !["3", "2", "5", "0"].contains(line)).collect();
+            let whole: String = body_of(again)
+                .split("\r\n")
+                .filter(|line| !["3", "2", "5", "0"].contains(line))
+                .collect();
             assert_eq!(whole.to_lowercase(), expected, "{again:?}");
         }
     }
@@ -61,9 +79,16 @@ pub(super) fn a_code_is_retried_whatever_the_method_and_others_are_not() {
 #[test]
 fn the_last_answer_stands_once_attempts_are_used_up() {
     let backend = in_turn(&[BUSY]);
-    let gateway = gateway(&backend, json!({}), json!({"codes": [503], "attempts": 3, "backoff": "0s"}));
+    let gateway = gateway(
+        &backend,
+        json!({}),
+        json!({"codes": [503], "attempts": 3, "backoff": "0s"}),
+    );
     let answer = gateway.ask(GET);
-    assert!(status(&answer) == 503 && answer.ends_with("busy"), "{answer}");
+    assert!(
+        status(&answer) == 503 && answer.ends_with("busy"),
+        "{answer}"
+    );
     assert_eq!(backend.seen().len(), 4, "one try and three re-tries");
 }
 
@@ -71,30 +96,65 @@ fn the_last_answer_stands_once_attempts_are_used_up() {
 pub(super) fn a_connection_that_breaks_is_retried_for_idempotent_methods_alone() {
     let cases = [
         (GET, 200, 2),
-        ("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc", 200, 2),
-        ("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc", 502, 1),
+        (
+            "PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc",
+            200,
+            2,
+        ),
+        (
+            "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc",
+            502,
+            1,
+        ),
     ];
     for (request, expected, tries) in cases {
         let backend = in_turn(&["", OK]);
-        let gateway = gateway(&backend, json!({}), json!({"codes": [503], "attempts": 1, "backoff": "1ms"}));
+        let gateway = gateway(
+            &backend,
+            json!({}),
+            json!({"codes": [503], "attempts": 1, "backoff": "1ms"}),
+        );
         // Nothing but connections that were closed: with retries that is unavailability.
         let expected = if expected == 502 { 503 } else { expected };
-        assert_eq!((status(&gateway.ask(request)), backend.seen().len()), (expected, tries), "{request}");
+        assert_eq!(
+            (status(&gateway.ask(request)), backend.seen().len()),
+            (expected, tries),
+            "{request}"
+        );
     }
     // Without a stanza as well, once.
     for (request, expected, tries) in cases {
         let backend = in_turn(&["", OK]);
-        assert_eq!((status(&Gateway::to(&backend).ask(request)), backend.seen().len()), (expected, tries), "{request}");
+        assert_eq!(
+            (
+                status(&Gateway::to(&backend).ask(request)),
+                backend.seen().len()
+            ),
+            (expected, tries),
+            "{request}"
+        );
     }
     let backend = in_turn(&["", "", OK]);
-    assert_eq!((status(&Gateway::to(&backend).ask(GET)), backend.seen().len()), (502, 2));
+    assert_eq!(
+        (
+            status(&Gateway::to(&backend).ask(GET)),
+            backend.seen().len()
+        ),
+        (502, 2)
+    );
 }
 
 #[test]
 fn an_endpoint_that_refuses_costs_the_others_no_connections() {
     let backend = Backend::answering(OK);
-    let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let documents = [(Service, "s", service(&[nobody, backend.address])), (Route, "r", route_to("s"))];
+    let nobody = std::net::TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap();
+    let documents = [
+        (Service, "s", service(&[nobody, backend.address])),
+        (Route, "r", route_to("s")),
+    ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);
     for _ in 0..20 {
         assert_eq!(status(&gateway.get("/")), 200);
@@ -104,7 +164,10 @@ fn an_endpoint_that_refuses_costs_the_others_no_connections() {
 
 /// An address where connections are refused.
 fn refusing() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
+    TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
 }
 
 /// An address where the system drops every attempt to connect, as that of a host without power does: the queue of connections that nobody
@@ -118,12 +181,18 @@ struct Silent {
 impl Silent {
     fn new() -> Silent {
         let listener = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        listener.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+        listener
+            .bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into())
+            .unwrap();
         listener.listen(0).unwrap();
         let address = listener.local_addr().unwrap().as_socket().unwrap();
         let connect = || TcpStream::connect_timeout(&address, Duration::from_millis(200)).ok();
         let queued = std::iter::from_fn(connect).collect();
-        Silent { address, queued, listener }
+        Silent {
+            address,
+            queued,
+            listener,
+        }
     }
 
     /// The host has power again.
@@ -141,9 +210,18 @@ fn what_was_not_sent_goes_to_every_other_endpoint() {
     for number in 0..8 {
         let spec = service(&[refusing(), refusing(), backend.address, refusing()]);
         // Each gateway begins with another endpoint, and knows nothing of the others.
-        let gateway = Gateway::start(ListenerOptions::default(), &[(Service, "s", spec), (Route, "r", route_to("s"))]);
+        let gateway = Gateway::start(
+            ListenerOptions::default(),
+            &[(Service, "s", spec), (Route, "r", route_to("s"))],
+        );
         assert_eq!(status(&gateway.ask(post)), 200, "{number}");
-        assert_eq!((0..12).filter(|_| status(&gateway.ask(post)) != 200).count(), 0, "{number}");
+        assert_eq!(
+            (0..12)
+                .filter(|_| status(&gateway.ask(post)) != 200)
+                .count(),
+            0,
+            "{number}"
+        );
     }
     assert!(backend.seen().iter().all(|seen| body_of(seen) == "hello"));
 }
@@ -156,16 +234,39 @@ fn a_silent_endpoint_is_left_out_by_all_workers_and_found_again() {
     let (backend, silent) = (Backend::answering(OK), Silent::new());
     let mut spec = service(&[silent.address, backend.address]);
     spec["connectTimeout"] = json!("300ms");
-    let bound = bind(ListenerOptions::default(), "127.0.0.1:0".parse().unwrap(), 2).unwrap();
-    let sinks = RequestSinks { access_log: Some(log), traces: None };
-    let gateway = Gateway::serving(bound, &[(Service, "s", spec), (Route, "r", route_to("s"))], sinks);
+    let bound = bind(
+        ListenerOptions::default(),
+        "127.0.0.1:0".parse().unwrap(),
+        2,
+    )
+    .unwrap();
+    let sinks = RequestSinks {
+        access_log: Some(log),
+        traces: None,
+    };
+    let gateway = Gateway::serving(
+        bound,
+        &[(Service, "s", spec), (Route, "r", route_to("s"))],
+        sinks,
+    );
     let attempts = |count: usize| -> Vec<u64> {
         (0..count).for_each(|_| assert_eq!(status(&gateway.ask(GET)), 200));
         let read = || std::fs::read_to_string(&path).unwrap();
         wait_for("the lines", || read().matches('\n').count() >= count);
-        let lines: Vec<Value> = read().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-        std::fs::File::options().write(true).open(&path).unwrap().set_len(0).unwrap();
-        lines.iter().map(|line| line["attempts"].as_u64().unwrap()).collect()
+        let lines: Vec<Value> = read()
+            .lines()
+            .map(|line| serde_json::from_str(line).unwrap())
+            .collect();
+        std::fs::File::options()
+            .write(true)
+            .open(&path)
+            .unwrap()
+            .set_len(0)
+            .unwrap();
+        lines
+            .iter()
+            .map(|line| line["attempts"].as_u64().unwrap())
+            .collect()
     };
     // Each worker begins at a random endpoint; the first request that meets the silent one goes to the other.
     while attempts(1) == [1] {}
@@ -192,7 +293,10 @@ fn what_cannot_be_reached_is_unavailable_if_the_rule_has_retries() {
         if !retry.is_null() {
             rules["rules"][0]["retry"] = retry.clone();
         }
-        let gateway = Gateway::start(ListenerOptions::default(), &[(Service, "s", service(&[address])), (Route, "r", rules)]);
+        let gateway = Gateway::start(
+            ListenerOptions::default(),
+            &[(Service, "s", service(&[address])), (Route, "r", rules)],
+        );
         assert_eq!(status(&gateway.ask(GET)), expected, "{retry}");
     }
 }
@@ -202,9 +306,15 @@ fn what_cannot_be_sent_again_is_not_trusted_to_an_idle_connection() {
     let backend = Backend::answering(OK);
     let gateway = Gateway::to(&backend);
     let (body, long) = ("x".repeat(70_000), "x".repeat(1_100_000));
-    let known =
-        |method: &str, body: &str| format!("{method} / HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    let chunked = "PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n".to_owned();
+    let known = |method: &str, body: &str| {
+        format!(
+            "{method} / HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        )
+    };
+    let chunked =
+        "PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n"
+            .to_owned();
     // Only idempotent requests are ever sent again.
     for (request, connections) in [
         (GET.to_owned(), 1),
@@ -215,28 +325,44 @@ fn what_cannot_be_sent_again_is_not_trusted_to_an_idle_connection() {
         (chunked, 3),
         (GET.to_owned(), 3),
     ] {
-        assert_eq!((status(&gateway.ask(&request)), backend.connections()), (200, connections));
+        assert_eq!(
+            (status(&gateway.ask(&request)), backend.connections()),
+            (200, connections)
+        );
     }
 }
 
 #[test]
 fn a_connection_that_ends_after_an_interim_answer_is_retried_too() {
     let backend = Backend::with(|connection, _, stream| {
-        let answer = if connection == 0 { "HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\n" } else { OK };
+        let answer = if connection == 0 {
+            "HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\n"
+        } else {
+            OK
+        };
         stream.write_all(answer.as_bytes()).is_ok() && connection > 0
     });
     let gateway = Gateway::to(&backend);
     let mut client = gateway.connect();
     client.send("PUT /a HTTP/1.1\r\nHost: a\r\nX: y\r\nContent-Length: 3\r\n\r\nabc");
     let (interim, answer) = client.answers();
-    assert_eq!((&*interim, status(&answer)), ("HTTP/1.1 103 Early Hints\r\nlink: a\r\n\r\n", 200));
+    assert_eq!(
+        (&*interim, status(&answer)),
+        ("HTTP/1.1 103 Early Hints\r\nlink: a\r\n\r\n", 200)
+    );
     let seen = backend.seen();
     assert_eq!((seen.len(), &seen[0].bytes), (2, &seen[1].bytes));
 }
 
 #[test]
 fn a_try_that_takes_too_long_is_retried_for_idempotent_methods_alone() {
-    for (request, expected) in [(GET, 200), ("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n", 504)] {
+    for (request, expected) in [
+        (GET, 200),
+        (
+            "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n",
+            504,
+        ),
+    ] {
         let count = Mutex::new(0);
         let backend = Backend::with(move |_, _, stream| {
             let is_first = std::mem::replace(&mut *count.lock().unwrap(), 1) == 0;
@@ -245,7 +371,11 @@ fn a_try_that_takes_too_long_is_retried_for_idempotent_methods_alone() {
             }
             !is_first && stream.write_all(OK.as_bytes()).is_ok()
         });
-        let gateway = gateway(&backend, json!({"backendRequest": "200ms"}), json!({"backoff": "1ms"}));
+        let gateway = gateway(
+            &backend,
+            json!({"backendRequest": "200ms"}),
+            json!({"backoff": "1ms"}),
+        );
         assert_eq!(status(&gateway.ask(request)), expected, "{request}");
     }
 }
@@ -256,13 +386,25 @@ fn waits_keep_to_the_backoff_and_to_the_requests_deadline() {
     let retry = json!({"codes": [503], "attempts": 2, "backoff": "100ms"});
     let started = Instant::now();
     assert_eq!(status(&gateway(&backend, json!({}), retry).ask(GET)), 200);
-    assert!(started.elapsed() >= Duration::from_millis(200), "{:?}", started.elapsed());
+    assert!(
+        started.elapsed() >= Duration::from_millis(200),
+        "{:?}",
+        started.elapsed()
+    );
     // A wait that would go on after the deadline is a timeout at once (Gateway API, `timeouts.request`).
     let backend = in_turn(&[BUSY]);
     let started = Instant::now();
-    let gateway = gateway(&backend, json!({"request": "5s"}), json!({"codes": [503], "attempts": 9, "backoff": "30s"}));
+    let gateway = gateway(
+        &backend,
+        json!({"request": "5s"}),
+        json!({"codes": [503], "attempts": 9, "backoff": "30s"}),
+    );
     assert_eq!((status(&gateway.ask(GET)), backend.seen().len()), (504, 1));
-    assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
+    assert!(
+        started.elapsed() < Duration::from_secs(5),
+        "{:?}",
+        started.elapsed()
+    );
 }
 
 #[test]
@@ -272,30 +414,68 @@ fn tries_end_with_the_requests_deadline() {
         false
     });
     let timeouts = json!({"request": "500ms", "backendRequest": "200ms"});
-    let gateway = gateway(&backend, timeouts, json!({"attempts": 100, "backoff": "1ms"}));
+    let gateway = gateway(
+        &backend,
+        timeouts,
+        json!({"attempts": 100, "backoff": "1ms"}),
+    );
     let started = Instant::now();
     assert_eq!(status(&gateway.ask(GET)), 504);
-    assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());
-    assert!((2..=3).contains(&backend.seen().len()), "{:?}", backend.seen());
+    assert!(
+        started.elapsed() < Duration::from_secs(2),
+        "{:?}",
+        started.elapsed()
+    );
+    assert!(
+        (2..=3).contains(&backend.seen().len()),
+        "{:?}",
+        backend.seen()
+    );
 }
 
 #[test]
 fn a_body_is_replayed_up_to_64_kib() {
     let answer = |length: usize, head: &str, chunk: bool| {
         let backend = in_turn(&[BUSY, OK]);
-        let gateway = gateway(&backend, json!({}), json!({"codes": [503], "backoff": "0s"}));
+        let gateway = gateway(
+            &backend,
+            json!({}),
+            json!({"codes": [503], "backoff": "0s"}),
+        );
         let body = "x".repeat(length);
-        let body = if chunk { format!("{length:x}\r\n{body}\r\n0\r\n\r\n") } else { body };
-        let code = status(&gateway.ask(&format!("POST / HTTP/1.1\r\nHost: a\r\n{head}\r\n\r\n{body}")));
-        let lengths: Vec<usize> = backend.seen().iter().map(|seen| body_of(seen).matches('x').count()).collect();
+        let body = if chunk {
+            format!("{length:x}\r\n{body}\r\n0\r\n\r\n")
+        } else {
+            body
+        };
+        let code = status(&gateway.ask(&format!(
+            "POST / HTTP/1.1\r\nHost: a\r\n{head}\r\n\r\n{body}"
+        )));
+        let lengths: Vec<usize> = backend
+            .seen()
+            .iter()
+            .map(|seen| body_of(seen).matches('x').count())
+            .collect();
         (code, lengths)
     };
     let limit = 64 * 1024;
-    assert_eq!(answer(limit, &format!("Content-Length: {limit}"), false), (200, vec![limit, limit]));
-    assert_eq!(answer(limit, "Transfer-Encoding: chunked", true), (200, vec![limit, limit]));
+    assert_eq!(
+        answer(limit, &format!("Content-Length: {limit}"), false),
+        (200, vec![limit, limit])
+    );
+    assert_eq!(
+        answer(limit, "Transfer-Encoding: chunked", true),
+        (200, vec![limit, limit])
+    );
     let more = limit + 1;
-    assert_eq!(answer(more, &format!("Content-Length: {more}"), false), (503, vec![more]));
-    assert_eq!(answer(more, "Transfer-Encoding: chunked", true), (503, vec![more]));
+    assert_eq!(
+        answer(more, &format!("Content-Length: {more}"), false),
+        (503, vec![more])
+    );
+    assert_eq!(
+        answer(more, "Transfer-Encoding: chunked", true),
+        (503, vec![more])
+    );
 }
 
 #[test]
@@ -309,10 +489,16 @@ fn a_body_that_has_not_begun_is_whole_whatever_its_length() {
             if !is_first {
                 read_until(&mut stream, &mut buffer, "end");
             }
-            stream.write_all(if is_first { BUSY } else { OK }.as_bytes()).unwrap();
+            stream
+                .write_all(if is_first { BUSY } else { OK }.as_bytes())
+                .unwrap();
         }
     });
-    let gateway = gateway(&backend, json!({}), json!({"codes": [503], "backoff": "0s"}));
+    let gateway = gateway(
+        &backend,
+        json!({}),
+        json!({"codes": [503], "backoff": "0s"}),
+    );
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 70003\r\n\r\n");
     wait_for("the second try", || backend.connections() == 2);
@@ -338,7 +524,11 @@ pub(super) fn a_body_that_has_only_begun_goes_on_with_the_next_try() {
         assert_eq!(rest, "\r\n6\r\nsecond\r\n0\r\n\r\n");
         stream.write_all(OK.as_bytes()).unwrap();
     });
-    let gateway = gateway(&backend, json!({}), json!({"codes": [503], "backoff": "0s"}));
+    let gateway = gateway(
+        &backend,
+        json!({}),
+        json!({"codes": [503], "backoff": "0s"}),
+    );
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n");
     told.recv_timeout(Duration::from_secs(10)).unwrap();
@@ -353,13 +543,19 @@ fn the_access_log_counts_the_tries() {
     let (log, _writer) = AccessLog::open(Some(&path), Metrics::new().access_log_dropped).unwrap();
     let backend = in_turn(&[BUSY, "", OK]);
     let rules = json!({"rules": [{"backendRefs": [{"name": "s"}], "retry": {"codes": [503], "attempts": 5, "backoff": "1ms"}}]});
-    let documents = [(Service, "s", service(&[backend.address])), (Route, "r", rules)];
+    let documents = [
+        (Service, "s", service(&[backend.address])),
+        (Route, "r", rules),
+    ];
     let gateway = Gateway::logging(ListenerOptions::default(), &documents, Some(log));
     assert_eq!(status(&gateway.ask(GET)), 200);
     let read = || std::fs::read_to_string(&path).unwrap();
     wait_for("the line", || read().ends_with('\n'));
     let line: Value = serde_json::from_str(&read()).unwrap();
-    assert_eq!((&line["attempts"], &line["status"]), (&json!(3), &json!(200)));
+    assert_eq!(
+        (&line["attempts"], &line["status"]),
+        (&json!(3), &json!(200))
+    );
 }
 
 #[test]
@@ -382,11 +578,17 @@ fn each_backend_is_given_time_to_ask_for_a_body() {
             stream.write_all(BUSY.as_bytes()).unwrap();
             return;
         }
-        stream.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
+        stream
+            .set_read_timeout(Some(Duration::from_millis(500)))
+            .unwrap();
         told.send(stream.read(&mut [0; 1]).is_ok()).unwrap();
         stream.write_all(OK.as_bytes()).unwrap();
     });
-    let gateway = gateway(&backend, json!({}), json!({"codes": [503], "attempts": 1, "backoff": "1ms"}));
+    let gateway = gateway(
+        &backend,
+        json!({}),
+        json!({"codes": [503], "attempts": 1, "backoff": "1ms"}),
+    );
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n");
     assert_eq!(status(&client.answer()), 200, "the client was asked");
@@ -397,10 +599,17 @@ fn each_backend_is_given_time_to_ask_for_a_body() {
 fn a_retry_takes_nobodys_turn() {
     let (busy, good) = (Backend::answering(BUSY), Backend::answering(OK));
     let rules = json!({"rules": [{"backendRefs": [{"name": "s"}], "retry": {"codes": [503], "backoff": "0s"}}]});
-    let documents = [(Service, "s", service(&[busy.address, good.address])), (Route, "r", rules)];
+    let documents = [
+        (Service, "s", service(&[busy.address, good.address])),
+        (Route, "r", rules),
+    ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);
     for _ in 0..20 {
         assert_eq!(status(&gateway.get("/")), 200);
     }
-    assert_eq!((busy.seen().len(), good.seen().len()), (10, 20), "every second request begins with the busy one");
+    assert_eq!(
+        (busy.seen().len(), good.seen().len()),
+        (10, 20),
+        "every second request begins with the busy one"
+    );
 }

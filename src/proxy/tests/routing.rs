@@ -40,8 +40,14 @@ fn the_backend_gets_exactly_these_bytes() {
 #[test]
 fn each_request_is_counted_by_what_became_of_it() {
     let backend = Backend::with(|_, request, stream| {
-        let code = if request.bytes.contains("/missing") { "404 Not Found" } else { "200 OK" };
-        stream.write_all(format!("HTTP/1.1 {code}\r\nContent-Length: 2\r\n\r\nok").as_bytes()).is_ok()
+        let code = if request.bytes.contains("/missing") {
+            "404 Not Found"
+        } else {
+            "200 OK"
+        };
+        stream
+            .write_all(format!("HTTP/1.1 {code}\r\nContent-Length: 2\r\n\r\nok").as_bytes())
+            .is_ok()
     });
     let mut gateway = Gateway::to(&backend);
     let ask = |gateway: &Gateway| {
@@ -52,7 +58,9 @@ fn each_request_is_counted_by_what_became_of_it() {
     };
     let check = |gateway: &Gateway, service: &str| {
         for (method, code, count) in [("GET", 200, 3), ("GET", 404, 1), ("POST", 200, 1)] {
-            let labels = format!("code=\"{code}\",kind=\"Route\",method=\"{method}\",route=\"r\",service=\"{service}\"");
+            let labels = format!(
+                "code=\"{code}\",kind=\"Route\",method=\"{method}\",route=\"r\",service=\"{service}\""
+            );
             let line = format!("raftgate_requests_total{{{labels}}} {count}\n");
             wait_for(&line, || gateway.metrics.render().contains(&line));
         }
@@ -60,7 +68,10 @@ fn each_request_is_counted_by_what_became_of_it() {
     ask(&gateway);
     check(&gateway, "s");
     // The rule sends to another service from now on, and what was counted stays.
-    gateway.put(&[(Service, "t", service(&[backend.address])), (Route, "r", route_to("t"))]);
+    gateway.put(&[
+        (Service, "t", service(&[backend.address])),
+        (Route, "r", route_to("t")),
+    ]);
     ask(&gateway);
     check(&gateway, "t");
     check(&gateway, "s");
@@ -70,7 +81,11 @@ fn each_request_is_counted_by_what_became_of_it() {
 fn options_and_trace_go_as_far_as_they_may() {
     let backend = Backend::answering(OK);
     let gateway = Gateway::to(&backend);
-    let ask = |method: &str, left: &str| gateway.ask(&format!("{method} / HTTP/1.1\r\nHost: a\r\nMax-Forwards: {left}\r\n\r\n"));
+    let ask = |method: &str, left: &str| {
+        gateway.ask(&format!(
+            "{method} / HTTP/1.1\r\nHost: a\r\nMax-Forwards: {left}\r\n\r\n"
+        ))
+    };
     let table = [
         ("OPTIONS", "0", 204, None),
         ("TRACE", "0", 501, None),
@@ -84,7 +99,9 @@ fn options_and_trace_go_as_far_as_they_may() {
         let before = backend.seen().len();
         assert_eq!(status(&ask(method, left)), code, "{method} {left}");
         let seen = backend.seen();
-        let told = seen.get(before).and_then(|seen| field(&seen.bytes, "max-forwards"));
+        let told = seen
+            .get(before)
+            .and_then(|seen| field(&seen.bytes, "max-forwards"));
         assert_eq!(told, sent_on, "{method} {left}");
     }
 }
@@ -93,10 +110,21 @@ fn options_and_trace_go_as_far_as_they_may() {
 fn a_trusted_proxy_is_believed() {
     let backend = Backend::answering(OK);
     let trusted_proxies = vec![("127.0.0.0".parse().unwrap(), 8)];
-    let gateway = Gateway::with(ListenerOptions { trusted_proxies, ..ListenerOptions::default() }, &backend);
-    gateway.ask("GET / HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: 9.9.9.9\r\nX-Forwarded-Proto: https\r\n\r\n");
+    let gateway = Gateway::with(
+        ListenerOptions {
+            trusted_proxies,
+            ..ListenerOptions::default()
+        },
+        &backend,
+    );
+    gateway.ask(
+        "GET / HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: 9.9.9.9\r\nX-Forwarded-Proto: https\r\n\r\n",
+    );
     let seen = &backend.seen()[0].bytes;
-    assert!(seen.contains("x-forwarded-for: 9.9.9.9, 127.0.0.1\r\n"), "{seen}");
+    assert!(
+        seen.contains("x-forwarded-for: 9.9.9.9, 127.0.0.1\r\n"),
+        "{seen}"
+    );
     assert_eq!(field(seen, "x-forwarded-proto"), Some("https"));
 }
 
@@ -107,27 +135,52 @@ fn choosing(options: ListenerOptions, header: serde_json::Value) -> (Gateway, Ba
         {"matches": [{"headers": [header]}], "backendRefs": [{"name": "chosen"}]},
         {"backendRefs": [{"name": "other"}]},
     ]});
-    let documents =
-        [(Service, "chosen", service(&[chosen.address])), (Service, "other", service(&[other.address])), (Route, "r", rules)];
+    let documents = [
+        (Service, "chosen", service(&[chosen.address])),
+        (Service, "other", service(&[other.address])),
+        (Route, "r", rules),
+    ];
     (Gateway::start(options, &documents), chosen, other)
 }
 
 #[test]
 fn rules_match_on_what_is_true_of_a_client_and_not_on_what_it_says() {
-    let truth = [("x-forwarded-for", "127.0.0.1"), ("x-forwarded-proto", "http"), ("x-forwarded-host", "a.example")];
-    let claims = [("x-forwarded-for", "10.0.0.1"), ("x-forwarded-proto", "https"), ("x-forwarded-host", "admin")];
-    for ((name, value), is_true) in truth.map(|field| (field, true)).into_iter().chain(claims.map(|field| (field, false))) {
+    let truth = [
+        ("x-forwarded-for", "127.0.0.1"),
+        ("x-forwarded-proto", "http"),
+        ("x-forwarded-host", "a.example"),
+    ];
+    let claims = [
+        ("x-forwarded-for", "10.0.0.1"),
+        ("x-forwarded-proto", "https"),
+        ("x-forwarded-host", "admin"),
+    ];
+    for ((name, value), is_true) in truth
+        .map(|field| (field, true))
+        .into_iter()
+        .chain(claims.map(|field| (field, false)))
+    {
         let header = json!({"name": name, "value": value});
         let (gateway, chosen, other) = choosing(ListenerOptions::default(), header.clone());
         let request = format!("GET / HTTP/1.1\r\nHost: a.example\r\n{name}: {value}\r\n\r\n");
         gateway.ask(&request);
         gateway.get("/");
         let counts = (chosen.seen().len(), other.seen().len());
-        assert_eq!(counts, if is_true { (2, 0) } else { (0, 2) }, "{name}: {value}");
+        assert_eq!(
+            counts,
+            if is_true { (2, 0) } else { (0, 2) },
+            "{name}: {value}"
+        );
         // What a trusted proxy says is true; of a list that it began, the whole.
         if !is_true && name != "x-forwarded-for" {
             let trusted_proxies = vec![("127.0.0.0".parse().unwrap(), 8)];
-            let (gateway, chosen, _) = choosing(ListenerOptions { trusted_proxies, ..ListenerOptions::default() }, header);
+            let (gateway, chosen, _) = choosing(
+                ListenerOptions {
+                    trusted_proxies,
+                    ..ListenerOptions::default()
+                },
+                header,
+            );
             gateway.ask(&request);
             assert_eq!(chosen.seen().len(), 1, "{name}: {value}");
         }
@@ -136,7 +189,10 @@ fn rules_match_on_what_is_true_of_a_client_and_not_on_what_it_says() {
 
 #[test]
 fn a_host_is_matched_as_it_is_forwarded_and_cookies_as_one_line() {
-    let (gateway, chosen, other) = choosing(ListenerOptions::default(), json!({"name": "host", "value": "a.example"}));
+    let (gateway, chosen, other) = choosing(
+        ListenerOptions::default(),
+        json!({"name": "host", "value": "a.example"}),
+    );
     gateway.get("/");
     gateway.ask("GET http://a.example/ HTTP/1.1\r\nHost: evil\r\n\r\n");
     let mut wire = Wire::open(gateway.address);
@@ -146,14 +202,31 @@ fn a_host_is_matched_as_it_is_forwarded_and_cookies_as_one_line() {
     gateway.ask("GET http://evil/ HTTP/1.1\r\nHost: a.example\r\n\r\n");
     assert_eq!((chosen.seen().len(), other.seen().len()), (3, 1));
 
-    let header = json!({"type": "RegularExpression", "name": "Cookie", "value": "(.*; )?a=1(; .*)?"});
+    let header =
+        json!({"type": "RegularExpression", "name": "Cookie", "value": "(.*; )?a=1(; .*)?"});
     let (gateway, chosen, other) = choosing(ListenerOptions::default(), header);
     let mut wire = Wire::open(gateway.address);
-    let fields = [(":method", "GET"), (":scheme", "http"), (":path", "/"), (":authority", "a.example")];
-    wire.send(&frames::head(1, true, &[&fields[..], &[("cookie", "z=2"), ("cookie", "a=1"), ("cookie", "q=3")]].concat()));
+    let fields = [
+        (":method", "GET"),
+        (":scheme", "http"),
+        (":path", "/"),
+        (":authority", "a.example"),
+    ];
+    wire.send(&frames::head(
+        1,
+        true,
+        &[
+            &fields[..],
+            &[("cookie", "z=2"), ("cookie", "a=1"), ("cookie", "q=3")],
+        ]
+        .concat(),
+    ));
     assert_eq!(wire.outcome(1), Outcome::Status(200));
     assert_eq!((chosen.seen().len(), other.seen().len()), (1, 0));
-    assert_eq!(field(&chosen.seen()[0].bytes, "cookie"), Some("z=2; a=1; q=3"));
+    assert_eq!(
+        field(&chosen.seen()[0].bytes, "cookie"),
+        Some("z=2; a=1; q=3")
+    );
 }
 
 #[test]
@@ -163,7 +236,10 @@ fn the_whole_server_has_no_path_that_filters_could_change() {
     let redirects = [
         (json!({"scheme": "https"}), "https://a.example/"),
         (json!({"hostname": "x.org", "port": 80}), "http://x.org/"),
-        (json!({"scheme": "https", "path": prefix}), "https://a.example/"),
+        (
+            json!({"scheme": "https", "path": prefix}),
+            "https://a.example/",
+        ),
     ];
     for (redirect, location) in redirects {
         let rules = json!({"rules": [{
@@ -179,10 +255,19 @@ fn the_whole_server_has_no_path_that_filters_could_change() {
         "filters": [{"type": "URLRewrite", "urlRewrite": {"path": prefix}}],
         "backendRefs": [{"name": "s"}],
     }]});
-    let documents = [(Service, "s", service(&[backend.address])), (Route, "r", rules)];
+    let documents = [
+        (Service, "s", service(&[backend.address])),
+        (Route, "r", rules),
+    ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);
     gateway.ask("OPTIONS * HTTP/1.1\r\nHost: a.example\r\n\r\n");
-    assert!(backend.seen()[0].bytes.starts_with("OPTIONS * HTTP/1.1\r\n"), "{:?}", backend.seen());
+    assert!(
+        backend.seen()[0]
+            .bytes
+            .starts_with("OPTIONS * HTTP/1.1\r\n"),
+        "{:?}",
+        backend.seen()
+    );
 }
 
 #[test]
@@ -198,7 +283,10 @@ fn an_answer_loses_what_belongs_to_one_connection() {
     }
     assert_eq!(field(&answer, "x-keep"), Some("1"));
     assert_eq!(field(&answer, "via"), Some("1.1 inner, 1.1 raftgate"));
-    assert!(answer.contains("set-cookie: a\r\nset-cookie: b\r\n"), "{answer}");
+    assert!(
+        answer.contains("set-cookie: a\r\nset-cookie: b\r\n"),
+        "{answer}"
+    );
     assert!(answer.ends_with("\r\n\r\nok"), "{answer}");
 }
 
@@ -215,13 +303,25 @@ fn filters_change_requests_and_answers() {
         ],
         "backendRefs": [{"name": "s"}]
     });
-    let documents = [(Service, "s", service(&[backend.address])), (Route, "r", json!({"rules": [rule]}))];
+    let documents = [
+        (Service, "s", service(&[backend.address])),
+        (Route, "r", json!({"rules": [rule]})),
+    ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);
     let answer = gateway.get("/users/7%20a?x=1");
-    assert_eq!((status(&answer), field(&answer, "x-answer")), (200, Some("42")));
+    assert_eq!(
+        (status(&answer), field(&answer, "x-answer")),
+        (200, Some("42"))
+    );
     let seen = &backend.seen()[0].bytes;
-    assert!(seen.starts_with("GET /v2/7%20a/profile?x=1 HTTP/1.1\r\n"), "{seen}");
-    assert_eq!((field(seen, "host"), field(seen, "x-forwarded-host")), (Some("inner.example"), Some("a.example")));
+    assert!(
+        seen.starts_with("GET /v2/7%20a/profile?x=1 HTTP/1.1\r\n"),
+        "{seen}"
+    );
+    assert_eq!(
+        (field(seen, "host"), field(seen, "x-forwarded-host")),
+        (Some("inner.example"), Some("a.example"))
+    );
     assert_eq!(field(seen, "x-env"), Some("blue"));
 }
 
@@ -234,8 +334,7 @@ fn a_backends_filters_run_after_the_rules_and_for_its_share_alone() {
         let path = json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": prefix});
         json!({"type": "URLRewrite", "urlRewrite": {"hostname": hostname, "path": path}})
     };
-    let path_alone =
-        json!({"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/own"}}});
+    let path_alone = json!({"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/own"}}});
     let rule = json!({
         "matches": [{"path": {"type": "PathPrefix", "value": "/a"}}],
         "filters": [set("rule"), add("rule"), rewrite("rule.example", "/rule")],
@@ -248,33 +347,58 @@ fn a_backends_filters_run_after_the_rules_and_for_its_share_alone() {
     ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);
     let answers: Vec<String> = (0..20).map(|_| gateway.get("/a/%7Ex?q=1")).collect();
-    let by = |text: &str| answers.iter().filter(|answer| answer.contains(text)).count();
-    assert_eq!((by("x-by: rule\r\nx-by: share\r\n"), by("x-by: rule\r\n")), (changed.seen().len(), 20), "{answers:?}");
-    for (backend, line, env) in [(&plain, "GET /rule/~x?q=1 ", "rule"), (&changed, "GET /own/~x?q=1 ", "share")] {
+    let by = |text: &str| {
+        answers
+            .iter()
+            .filter(|answer| answer.contains(text))
+            .count()
+    };
+    assert_eq!(
+        (by("x-by: rule\r\nx-by: share\r\n"), by("x-by: rule\r\n")),
+        (changed.seen().len(), 20),
+        "{answers:?}"
+    );
+    for (backend, line, env) in [
+        (&plain, "GET /rule/~x?q=1 ", "rule"),
+        (&changed, "GET /own/~x?q=1 ", "share"),
+    ] {
         let seen = backend.seen();
         assert!((8..=12).contains(&seen.len()), "{}", seen.len());
         let bytes = &seen[0].bytes;
         assert!(bytes.starts_with(line), "{bytes}");
-        assert_eq!((field(bytes, "x-env"), field(bytes, "host")), (Some(env), Some("rule.example")), "{bytes}");
+        assert_eq!(
+            (field(bytes, "x-env"), field(bytes, "host")),
+            (Some(env), Some("rule.example")),
+            "{bytes}"
+        );
     }
 }
 
 #[test]
 fn redirects_answer_at_once() {
-    let redirect =
-        json!({"scheme": "https", "statusCode": 301, "path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/new"}});
+    let redirect = json!({"scheme": "https", "statusCode": 301, "path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/new"}});
     let rule = json!({
         "matches": [{"path": {"type": "PathPrefix", "value": "/old"}}],
         "filters": [{"type": "RequestRedirect", "requestRedirect": redirect}]
     });
-    let gateway = Gateway::start(ListenerOptions::default(), &[(Route, "r", json!({"rules": [rule]}))]);
+    let gateway = Gateway::start(
+        ListenerOptions::default(),
+        &[(Route, "r", json!({"rules": [rule]}))],
+    );
     let answer = gateway.get("/old/x?q=1");
-    assert_eq!((status(&answer), field(&answer, "location")), (301, Some("https://a.example/new/x?q=1")));
+    assert_eq!(
+        (status(&answer), field(&answer, "location")),
+        (301, Some("https://a.example/new/x?q=1"))
+    );
 }
 
 #[test]
 fn shares_follow_weights_and_endpoints_take_turns() {
-    let (one, two, three) = (Backend::answering(OK), Backend::answering(OK), Backend::answering(OK));
+    let (one, two, three) = (
+        Backend::answering(OK),
+        Backend::answering(OK),
+        Backend::answering(OK),
+    );
     let rules = json!({"rules": [{"backendRefs": [{"name": "big", "weight": 3}, {"name": "small", "weight": 1}]}]});
     let documents = [
         (Service, "big", service(&[one.address, two.address])),
@@ -291,22 +415,40 @@ fn shares_follow_weights_and_endpoints_take_turns() {
     assert_eq!(counts.iter().sum::<usize>(), 400);
     assert!((95..=105).contains(&counts[2]), "{counts:?}");
     assert!(counts[0].abs_diff(counts[1]) <= 1, "{counts:?}");
-    assert_eq!([one.connections(), two.connections(), three.connections()], [1, 1, 1]);
+    assert_eq!(
+        [one.connections(), two.connections(), three.connections()],
+        [1, 1, 1]
+    );
 }
 
 #[test]
 fn a_changed_table_serves_the_next_request() {
-    let (old, new) = (Backend::answering(OK), Backend::answering("HTTP/1.1 203 OK\r\nContent-Length: 0\r\n\r\n"));
-    let options = ListenerOptions { debug_headers: true, ..ListenerOptions::default() };
+    let (old, new) = (
+        Backend::answering(OK),
+        Backend::answering("HTTP/1.1 203 OK\r\nContent-Length: 0\r\n\r\n"),
+    );
+    let options = ListenerOptions {
+        debug_headers: true,
+        ..ListenerOptions::default()
+    };
     let mut gateway = Gateway::with(options, &old);
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
     let answer = client.answer();
-    assert_eq!((status(&answer), field(&answer, "raftgate-revision")), (200, Some("1")));
-    gateway.put(&[(Service, "t", service(&[new.address])), (Route, "r", route_to("t"))]);
+    assert_eq!(
+        (status(&answer), field(&answer, "raftgate-revision")),
+        (200, Some("1"))
+    );
+    gateway.put(&[
+        (Service, "t", service(&[new.address])),
+        (Route, "r", route_to("t")),
+    ]);
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
     let answer = client.answer();
-    assert_eq!((status(&answer), field(&answer, "raftgate-revision")), (203, Some("2")));
+    assert_eq!(
+        (status(&answer), field(&answer, "raftgate-revision")),
+        (203, Some("2"))
+    );
 }
 
 #[test]
@@ -316,7 +458,10 @@ fn the_access_log_tells_a_request_from_end_to_end() {
     let path = directory.path().join("access.log");
     let (log, _writer) = AccessLog::open(Some(&path), Metrics::new().access_log_dropped).unwrap();
     let rules = json!({"rules": [{"name": "all", "backendRefs": [{"name": "s"}]}]});
-    let documents = [(Service, "s", service(&[backend.address])), (Route, "r", rules)];
+    let documents = [
+        (Service, "s", service(&[backend.address])),
+        (Route, "r", rules),
+    ];
     let gateway = Gateway::logging(ListenerOptions::default(), &documents, Some(log));
     gateway.ask(
         "GET /p?secret=1 HTTP/1.1\r\nHost: A.example\r\nX-Request-Id: id1\r\n\
@@ -350,24 +495,42 @@ fn the_access_log_tells_what_a_template_took() {
         {"matches": matches("PathTemplate", "/gone/{id}"), "filters": [{"type": "RequestRedirect", "requestRedirect": {"scheme": "https"}}]},
         {"matches": matches("PathPrefix", "/plain"), "backendRefs": to_s},
     ]});
-    let documents = [(Service, "s", service(&[backend.address])), (Route, "r", rules)];
+    let documents = [
+        (Service, "s", service(&[backend.address])),
+        (Route, "r", rules),
+    ];
     let gateway = Gateway::logging(ListenerOptions::default(), &documents, Some(log));
     let read = || std::fs::read_to_string(&path).unwrap();
     let long = "x".repeat(256);
     let cases = [
-        ("/users/7/files/a/b".to_owned(), json!({"id": "7", "rest": "a/b"})),
+        (
+            "/users/7/files/a/b".to_owned(),
+            json!({"id": "7", "rest": "a/b"}),
+        ),
         // As it was matched: what JSON or a terminal would take amiss is escaped by then.
-        ("/users/%7e%22%0a\"{}/files/a".to_owned(), json!({"id": "~%22%0A%22%7B%7D", "rest": "a"})),
-        (format!("/users/{long}/files/{long}x"), json!({"id": long, "rest": format!("{long}…")})),
+        (
+            "/users/%7e%22%0a\"{}/files/a".to_owned(),
+            json!({"id": "~%22%0A%22%7B%7D", "rest": "a"}),
+        ),
+        (
+            format!("/users/{long}/files/{long}x"),
+            json!({"id": long, "rest": format!("{long}…")}),
+        ),
         ("/gone/3".to_owned(), json!({"id": "3"})),
         ("/plain/3".to_owned(), serde_json::Value::Null),
         ("/nowhere".to_owned(), serde_json::Value::Null),
     ];
     for (index, (target, expected)) in cases.iter().enumerate() {
         gateway.get(target);
-        wait_for("the line", || read().ends_with('\n') && read().lines().count() == index + 1);
+        wait_for("the line", || {
+            read().ends_with('\n') && read().lines().count() == index + 1
+        });
         let line: serde_json::Value = serde_json::from_str(read().lines().last().unwrap()).unwrap();
-        assert_eq!(line.get("captures").unwrap_or(&serde_json::Value::Null), expected, "{line}");
+        assert_eq!(
+            line.get("captures").unwrap_or(&serde_json::Value::Null),
+            expected,
+            "{line}"
+        );
     }
 }
 
@@ -387,12 +550,25 @@ fn the_gateways_own_answers_are_called_as_the_log_calls_them() {
     for (index, request) in requests.iter().enumerate() {
         let answer = gateway.ask(request);
         let id = field(&answer, "x-request-id").unwrap_or_default();
-        assert!(if index == 0 { id == "id1" } else { id.len() == 32 }, "{request:?}: {answer}");
+        assert!(
+            if index == 0 {
+                id == "id1"
+            } else {
+                id.len() == 32
+            },
+            "{request:?}: {answer}"
+        );
         let read = || std::fs::read_to_string(&path).unwrap();
-        wait_for("the line", || read().ends_with('\n') && read().lines().count() == index + 1);
+        wait_for("the line", || {
+            read().ends_with('\n') && read().lines().count() == index + 1
+        });
         let line: serde_json::Value = serde_json::from_str(read().lines().last().unwrap()).unwrap();
         assert_eq!(line["requestId"], id, "{request:?}");
-        assert_eq!(line.get("traceId"), Some(&serde_json::Value::Null), "{request:?}");
+        assert_eq!(
+            line.get("traceId"),
+            Some(&serde_json::Value::Null),
+            "{request:?}"
+        );
     }
 }
 
@@ -404,7 +580,11 @@ fn listeners_of_one_address_divide_its_hosts() {
         debug_headers,
         ..ListenerOptions::default()
     };
-    let backends = [Backend::answering(OK), Backend::answering(OK), Backend::answering(OK)];
+    let backends = [
+        Backend::answering(OK),
+        Backend::answering(OK),
+        Backend::answering(OK),
+    ];
     let route = |listeners: serde_json::Value, hostnames: serde_json::Value, service: &str| json!({"listeners": listeners, "hostnames": hostnames, "rules": [{"backendRefs": [{"name": service}]}]});
     let others = vec![listener("exact", Some("a.example.com"), true)];
     let gateway = Gateway::shared(
@@ -415,13 +595,27 @@ fn listeners_of_one_address_divide_its_hosts() {
             (Service, "s1", service(&[backends[1].address])),
             (Service, "s2", service(&[backends[2].address])),
             (Route, "wild", route(json!(["wild"]), json!([]), "s0")),
-            (Route, "exact", route(json!(["exact"]), json!(["*.com"]), "s1")),
+            (
+                Route,
+                "exact",
+                route(json!(["exact"]), json!(["*.com"]), "s1"),
+            ),
             // Everywhere, but only for hosts that it shares with the listener.
-            (Route, "other", route(json!([]), json!(["x.example.com", "example.org"]), "s2")),
+            (
+                Route,
+                "other",
+                route(json!([]), json!(["x.example.com", "example.org"]), "s2"),
+            ),
         ],
     );
     let ask = |host: &str| gateway.ask(&format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n"));
-    let counts = || [backends[0].seen().len(), backends[1].seen().len(), backends[2].seen().len()];
+    let counts = || {
+        [
+            backends[0].seen().len(),
+            backends[1].seen().len(),
+            backends[2].seen().len(),
+        ]
+    };
     for (host, code, expected) in [
         ("a.example.com", 200, [0, 1, 0]),
         ("A.Example.com:8080", 200, [0, 2, 0]),
@@ -432,8 +626,16 @@ fn listeners_of_one_address_divide_its_hosts() {
         ("example.com", 404, [1, 2, 1]),
     ] {
         let answer = ask(host);
-        assert_eq!((status(&answer), counts()), (code, expected), "{host}: {answer}");
+        assert_eq!(
+            (status(&answer), counts()),
+            (code, expected),
+            "{host}: {answer}"
+        );
         let has_revision = field(&answer, "raftgate-revision").is_some();
-        assert_eq!(has_revision, host.eq_ignore_ascii_case("a.example.com") || host.contains(":8080"), "{host}: {answer}");
+        assert_eq!(
+            has_revision,
+            host.eq_ignore_ascii_case("a.example.com") || host.contains(":8080"),
+            "{host}: {answer}"
+        );
     }
 }

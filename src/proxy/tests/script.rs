@@ -32,11 +32,17 @@ const ANSWER: &str = "HTTP/1.1 200 OK\r\nX-Powered-By: backend\r\nX-Twice: 1\r\n
 
 #[test]
 fn filters_do_as_written() {
-    let mut run = Run { failures: Vec::new(), requests: 0 };
+    let mut run = Run {
+        failures: Vec::new(),
+        requests: 0,
+    };
     let mut table: Option<Table> = None;
     for block in include_str!("filters.script").split("\n\n") {
-        let lines: Vec<&str> =
-            block.lines().map(str::trim_end).filter(|line| !line.starts_with('#') && !line.is_empty()).collect();
+        let lines: Vec<&str> = block
+            .lines()
+            .map(str::trim_end)
+            .filter(|line| !line.starts_with('#') && !line.is_empty())
+            .collect();
         match lines.first() {
             None => {}
             Some(first) if first.starts_with('{') => table = Some(Table::of(&lines)),
@@ -44,7 +50,11 @@ fn filters_do_as_written() {
         }
     }
     assert!(run.failures.is_empty(), "{}", run.failures.join("\n"));
-    assert!(run.requests >= 80, "the script lost cases: {}", run.requests);
+    assert!(
+        run.requests >= 80,
+        "the script lost cases: {}",
+        run.requests
+    );
 }
 
 /// The gateway with the rules of a block, and its backends.
@@ -63,13 +73,19 @@ impl Table {
             (Service, "empty", json!({"endpoints": []})),
             (Route, "r", json!({"rules": rules})),
         ];
-        Table { gateway: Gateway::start(ListenerOptions::default(), &documents), backends }
+        Table {
+            gateway: Gateway::start(ListenerOptions::default(), &documents),
+            backends,
+        }
     }
 }
 
 fn rule(line: &str) -> Value {
-    let mut rule: Value = serde_json::from_str(line).unwrap_or_else(|error| panic!("{line}: {error}"));
-    let redirects = rule["filters"].as_array().is_some_and(|filters| filters.iter().any(|f| f["type"] == "RequestRedirect"));
+    let mut rule: Value =
+        serde_json::from_str(line).unwrap_or_else(|error| panic!("{line}: {error}"));
+    let redirects = rule["filters"]
+        .as_array()
+        .is_some_and(|filters| filters.iter().any(|f| f["type"] == "RequestRedirect"));
     if rule.get("backendRefs").is_none() && !redirects {
         rule["backendRefs"] = json!([{"name": "s"}]);
     }
@@ -84,9 +100,16 @@ struct Run {
 impl Run {
     fn case(&mut self, table: &Table, lines: &[&str]) {
         self.requests += 1;
-        let middle = lines.iter().position(|line| *line == "---").unwrap_or_else(|| panic!("{lines:?} has no ---"));
+        let middle = lines
+            .iter()
+            .position(|line| *line == "---")
+            .unwrap_or_else(|| panic!("{lines:?} has no ---"));
         let (request, expected) = (&lines[..middle], &lines[middle + 1..]);
-        let before: Vec<usize> = table.backends.iter().map(|(_, backend)| backend.seen().len()).collect();
+        let before: Vec<usize> = table
+            .backends
+            .iter()
+            .map(|(_, backend)| backend.seen().len())
+            .collect();
         let port = table.gateway.address.port().to_string();
         let answer = table.gateway.ask(&raw(request).replace("{port}", &port));
         let mut wrong = String::new();
@@ -96,7 +119,15 @@ impl Run {
         for line in &expected[1..] {
             let line = line.replace("{port}", &port);
             let (message, line) = match line.split_once("> ") {
-                Some((name, line)) => (got(table, if name.is_empty() { "s" } else { name }, &before, line), line.to_owned()),
+                Some((name, line)) => (
+                    got(
+                        table,
+                        if name.is_empty() { "s" } else { name },
+                        &before,
+                        line,
+                    ),
+                    line.to_owned(),
+                ),
                 None => (answer.clone(), line),
             };
             if !holds(&message, &line) {
@@ -104,7 +135,10 @@ impl Run {
             }
         }
         if !wrong.is_empty() {
-            self.failures.push(format!("{}{wrong}\n  the answer was {answer}", request.join(" | ")));
+            self.failures.push(format!(
+                "{}{wrong}\n  the answer was {answer}",
+                request.join(" | ")
+            ));
         }
     }
 }
@@ -114,18 +148,27 @@ fn raw(request: &[&str]) -> String {
     if !request.iter().any(|line| line.starts_with("Host:")) {
         raw.push_str("Host: a.example\r\n");
     }
-    request[1..].iter().for_each(|line| raw.push_str(&format!("{line}\r\n")));
+    request[1..]
+        .iter()
+        .for_each(|line| raw.push_str(&format!("{line}\r\n")));
     raw + "\r\n"
 }
 
 /// The one request that the service `name` got since; a mirrored one may still be on its way. Nothing where nothing is expected.
 fn got(table: &Table, name: &str, before: &[usize], line: &str) -> String {
-    let place = table.backends.iter().position(|(known, _)| *known == name).unwrap_or_else(|| panic!("no service {name}"));
+    let place = table
+        .backends
+        .iter()
+        .position(|(known, _)| *known == name)
+        .unwrap_or_else(|| panic!("no service {name}"));
     let seen = || table.backends[place].1.seen()[before[place]..].to_vec();
     if line != "nothing" {
         wait_for("the request", || !seen().is_empty());
     }
-    seen().iter().map(|request| request.bytes.as_str()).collect()
+    seen()
+        .iter()
+        .map(|request| request.bytes.as_str())
+        .collect()
 }
 
 fn holds(message: &str, line: &str) -> bool {
@@ -142,8 +185,17 @@ fn holds(message: &str, line: &str) -> bool {
 }
 
 fn values<'a>(message: &'a str, name: &str) -> Vec<&'a str> {
-    let fields = message.split("\r\n\r\n").next().unwrap_or_default().lines().skip(1);
+    let fields = message
+        .split("\r\n\r\n")
+        .next()
+        .unwrap_or_default()
+        .lines()
+        .skip(1);
     fields
-        .filter_map(|line| line.split_once(": ").filter(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, v)| v))
+        .filter_map(|line| {
+            line.split_once(": ")
+                .filter(|(found, _)| found.eq_ignore_ascii_case(name))
+                .map(|(_, v)| v)
+        })
         .collect()
 }

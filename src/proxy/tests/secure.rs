@@ -11,7 +11,10 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::version::{TLS12, TLS13};
-use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore, SignatureScheme, StreamOwned};
+use rustls::{
+    ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore, SignatureScheme,
+    StreamOwned,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::sync::oneshot;
 use tokio_rustls::TlsConnector;
@@ -35,12 +38,18 @@ pub(super) fn issue(hosts: &[&str]) -> Issued {
 
 /// The same for a key in PKCS#8.
 pub(super) fn issue_for(key: &str, host: &str) -> Issued {
-    AUTHORITY.issue_for(KeyPair::from_pem(key).unwrap(), &CertificateParams::new([host.to_owned()]).unwrap())
+    AUTHORITY.issue_for(
+        KeyPair::from_pem(key).unwrap(),
+        &CertificateParams::new([host.to_owned()]).unwrap(),
+    )
 }
 
 /// A listener that speaks TLS.
 pub(super) fn listener(config: &ListenerTlsConfig) -> ListenerOptions {
-    ListenerOptions { tls: Some(Tls::new(config, true).unwrap()), ..ListenerOptions::default() }
+    ListenerOptions {
+        tls: Some(Tls::new(config, true).unwrap()),
+        ..ListenerOptions::default()
+    }
 }
 
 // ---- clients
@@ -51,17 +60,29 @@ pub(super) fn client(protocols: &[&[u8]]) -> ClientConfig {
 }
 
 /// One that may show a certificate, and may be of TLS 1.2 alone.
-pub(super) fn client_with(protocols: &[&[u8]], identity: Option<&Issued>, has_tls13: bool) -> ClientConfig {
-    let versions = if has_tls13 { vec![&TLS13, &TLS12] } else { vec![&TLS12] };
+pub(super) fn client_with(
+    protocols: &[&[u8]],
+    identity: Option<&Issued>,
+    has_tls13: bool,
+) -> ClientConfig {
+    let versions = if has_tls13 {
+        vec![&TLS13, &TLS12]
+    } else {
+        vec![&TLS12]
+    };
     let mut roots = RootCertStore::empty();
     roots.add(AUTHORITY.der()).unwrap();
-    let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&versions).unwrap();
+    let builder = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&versions)
+        .unwrap();
     let builder = builder.with_root_certificates(roots);
     let mut config = match identity {
         None => builder.with_no_client_auth(),
         Some(issued) => {
             let key = PrivateKeyDer::try_from(issued.key.serialize_der()).unwrap();
-            builder.with_client_auth_cert(vec![issued.certificate.clone()], key).unwrap()
+            builder
+                .with_client_auth_cert(vec![issued.certificate.clone()], key)
+                .unwrap()
         }
     };
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
@@ -71,7 +92,9 @@ pub(super) fn client_with(protocols: &[&[u8]], identity: Option<&Issued>, has_tl
 /// A client that takes any certificate: for tests of which it is.
 pub(super) fn credulous_client(protocols: &[&[u8]]) -> ClientConfig {
     let mut config = client(protocols);
-    config.dangerous().set_certificate_verifier(Arc::new(Credulous(provider())));
+    config
+        .dangerous()
+        .set_certificate_verifier(Arc::new(Credulous(provider())));
     config
 }
 
@@ -105,7 +128,12 @@ impl ServerCertVerifier for Credulous {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signed, &self.0.signature_verification_algorithms)
+        verify_tls12_signature(
+            message,
+            certificate,
+            signed,
+            &self.0.signature_verification_algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -114,7 +142,12 @@ impl ServerCertVerifier for Credulous {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signed, &self.0.signature_verification_algorithms)
+        verify_tls13_signature(
+            message,
+            certificate,
+            signed,
+            &self.0.signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -130,13 +163,23 @@ pub(super) struct Client {
 
 impl Client {
     /// Shakes hands with the server as `name`; an IP address goes without SNI.
-    pub(super) fn open(stream: TcpStream, config: &Arc<ClientConfig>, name: &str) -> io::Result<Client> {
+    pub(super) fn open(
+        stream: TcpStream,
+        config: &Arc<ClientConfig>,
+        name: &str,
+    ) -> io::Result<Client> {
         let name = ServerName::try_from(name.to_owned()).unwrap();
-        let mut stream = StreamOwned::new(ClientConnection::new(Arc::clone(config), name).unwrap(), stream);
+        let mut stream = StreamOwned::new(
+            ClientConnection::new(Arc::clone(config), name).unwrap(),
+            stream,
+        );
         while stream.conn.is_handshaking() {
             stream.conn.complete_io(&mut stream.sock)?;
         }
-        Ok(Client { stream, buffer: Vec::new() })
+        Ok(Client {
+            stream,
+            buffer: Vec::new(),
+        })
     }
 
     /// Sends a request and gives the answer, as far as it comes.
@@ -194,7 +237,10 @@ impl Relay {
         let address = listener.local_addr().unwrap();
         let (stop, stopped) = oneshot::channel();
         std::thread::spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .unwrap();
             let relaying = async {
                 let listener = tokio::net::TcpListener::from_std(listener).unwrap();
                 while let Ok((stream, _)) = listener.accept().await {
@@ -209,7 +255,10 @@ impl Relay {
                 }
             });
         });
-        Relay { address, _stop: stop }
+        Relay {
+            address,
+            _stop: stop,
+        }
     }
 }
 
@@ -232,7 +281,9 @@ async fn relay(mut client: tokio::net::TcpStream, gateway: SocketAddr) -> io::Re
     let stream = tokio::net::TcpStream::connect(gateway).await?;
     stream.set_nodelay(true)?;
     let connector = TlsConnector::from(Arc::new(self::client(&[protocol])));
-    let mut server = connector.connect(ServerName::try_from("a.example").unwrap(), stream).await?;
+    let mut server = connector
+        .connect(ServerName::try_from("a.example").unwrap(), stream)
+        .await?;
     server.write_all(&first).await?;
     server.flush().await?;
     copy_bidirectional(&mut client, &mut server).await?;

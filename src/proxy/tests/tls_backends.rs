@@ -6,7 +6,9 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd};
+use rcgen::{
+    BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd,
+};
 use rustls::SupportedProtocolVersion;
 use rustls::version::{TLS12, TLS13};
 use serde_json::{Value, json};
@@ -22,7 +24,10 @@ const OLD: [&SupportedProtocolVersion; 1] = [&TLS12];
 const CLOSING: &str = "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok";
 
 fn gateway(spec: Value) -> Gateway {
-    Gateway::start(ListenerOptions::default(), &[(Service, "s", spec), (Route, "r", route_to("s"))])
+    Gateway::start(
+        ListenerOptions::default(),
+        &[(Service, "s", spec), (Route, "r", route_to("s"))],
+    )
 }
 
 /// The type of the error that the gateway tells, with its detail.
@@ -35,17 +40,28 @@ fn error(answer: &str) -> (&str, &str) {
 #[test]
 fn requests_go_to_a_verified_endpoint_over_kept_connections() {
     let (authority, backend) = (Authority::another(), Backend::answering(OK));
-    let front = Front::before(backend.address, &Terms::new(&authority.issue_as(NAME, |_| ()), HTTP1));
+    let front = Front::before(
+        backend.address,
+        &Terms::new(&authority.issue_as(NAME, |_| ()), HTTP1),
+    );
     let gateway = gateway(front.service("https", &authority));
     for _ in 0..3 {
-        let answer = gateway.ask("POST /a?b HTTP/1.1\r\nHost: a.example\r\nContent-Length: 5\r\n\r\nhello");
+        let answer =
+            gateway.ask("POST /a?b HTTP/1.1\r\nHost: a.example\r\nContent-Length: 5\r\n\r\nhello");
         assert!(status(&answer) == 200 && answer.ends_with("ok"), "{answer}");
     }
     assert_eq!(front.noted.counts(), (1, 0, 0));
     assert_eq!(front.noted.last_client(), (Some(NAME.to_owned()), None));
     let seen = &backend.seen()[2].bytes;
-    assert!(seen.starts_with("POST /a?b HTTP/1.1\r\n") && seen.ends_with("\r\n\r\nhello"), "{seen}");
-    assert_eq!((field(seen, "host"), field(seen, "x-forwarded-proto")), (Some("a.example"), Some("http")), "{seen}");
+    assert!(
+        seen.starts_with("POST /a?b HTTP/1.1\r\n") && seen.ends_with("\r\n\r\nhello"),
+        "{seen}"
+    );
+    assert_eq!(
+        (field(seen, "host"), field(seen, "x-forwarded-proto")),
+        (Some("a.example"), Some("http")),
+        "{seen}"
+    );
 }
 
 /// One way to be no endpoint of a service, and what is told of it.
@@ -63,7 +79,15 @@ struct Refusal {
 impl Refusal {
     fn of(what: &'static str, error: &'static str, detail: &'static str) -> Refusal {
         let issuer = |authority: &Authority, _: &Authority| authority.issue_as(NAME, |_| ());
-        Refusal { what, issuer, terms: |_| (), protocol: "https", tls: json!({}), error, detail }
+        Refusal {
+            what,
+            issuer,
+            terms: |_| (),
+            protocol: "https",
+            tls: json!({}),
+            error,
+            detail,
+        }
     }
 }
 
@@ -80,22 +104,40 @@ fn what_cannot_be_trusted_gets_no_request() {
             ..Refusal::of("another CA", CERTIFICATE, "is of no trusted CA")
         },
         Refusal {
-            issuer: |authority, _| authority.issue_as(NAME, |params| params.not_after = date_time_ymd(2020, 1, 1)),
+            issuer: |authority, _| {
+                authority.issue_as(NAME, |params| params.not_after = date_time_ymd(2020, 1, 1))
+            },
             ..Refusal::of("an old certificate", CERTIFICATE, "has expired")
         },
         Refusal {
-            issuer: |authority, _| authority.issue_as(NAME, |params| params.not_before = date_time_ymd(3000, 1, 1)),
-            ..Refusal::of("a certificate of the future", CERTIFICATE, "is not valid yet")
+            issuer: |authority, _| {
+                authority.issue_as(NAME, |params| params.not_before = date_time_ymd(3000, 1, 1))
+            },
+            ..Refusal::of(
+                "a certificate of the future",
+                CERTIFICATE,
+                "is not valid yet",
+            )
         },
         Refusal {
             issuer: |authority, _| {
-                authority.issue_as(NAME, |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth])
+                authority.issue_as(NAME, |params| {
+                    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]
+                })
             },
             ..Refusal::of("a client's certificate", CERTIFICATE, "is not for servers")
         },
         Refusal {
-            issuer: |authority, _| authority.issue_as(NAME, |params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)),
-            ..Refusal::of("a CA's certificate", CERTIFICATE, "is a CA's own, and not a trusted one")
+            issuer: |authority, _| {
+                authority.issue_as(NAME, |params| {
+                    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)
+                })
+            },
+            ..Refusal::of(
+                "a CA's certificate",
+                CERTIFICATE,
+                "is a CA's own, and not a trusted one",
+            )
         },
         Refusal {
             terms: |terms| terms.versions = &OLD,
@@ -104,30 +146,57 @@ fn what_cannot_be_trusted_gets_no_request() {
         },
         Refusal {
             terms: |terms| terms.alpn = &["h2"],
-            ..Refusal::of("another protocol", "tls_alert_received", "does not support the configured protocol")
+            ..Refusal::of(
+                "another protocol",
+                "tls_alert_received",
+                "does not support the configured protocol",
+            )
         },
         Refusal {
             protocol: "h2",
-            ..Refusal::of("another protocol than HTTP/2", "tls_alert_received", "does not support the configured protocol")
+            ..Refusal::of(
+                "another protocol than HTTP/2",
+                "tls_alert_received",
+                "does not support the configured protocol",
+            )
         },
         Refusal {
             protocol: "h2",
             terms: |terms| terms.alpn = &[],
-            ..Refusal::of("no word of HTTP/2", "tls_protocol_error", "did not agree on HTTP/2 (ALPN h2)")
+            ..Refusal::of(
+                "no word of HTTP/2",
+                "tls_protocol_error",
+                "did not agree on HTTP/2 (ALPN h2)",
+            )
         },
     ];
-    let (authority, other, backend) = (Authority::another(), Authority::another(), Backend::answering(OK));
+    let (authority, other, backend) = (
+        Authority::another(),
+        Authority::another(),
+        Backend::answering(OK),
+    );
     for refusal in table {
         let issued = (refusal.issuer)(&authority, &other);
         let mut terms = Terms::new(&issued, HTTP1);
         (refusal.terms)(&mut terms);
         let mut tls = json!({"hostname": NAME, "caCertificates": authority.pem()});
-        tls.as_object_mut().unwrap().extend(refusal.tls.as_object().unwrap().clone());
+        tls.as_object_mut()
+            .unwrap()
+            .extend(refusal.tls.as_object().unwrap().clone());
         let front = Front::before(backend.address, &terms);
         let answer = gateway(front.service_with(refusal.protocol, tls)).get("/");
         let (kind, detail) = error(&answer);
-        assert_eq!((status(&answer), kind), (502, refusal.error), "{}: {answer}", refusal.what);
-        assert!(detail.contains(refusal.detail), "{}: {detail}", refusal.what);
+        assert_eq!(
+            (status(&answer), kind),
+            (502, refusal.error),
+            "{}: {answer}",
+            refusal.what
+        );
+        assert!(
+            detail.contains(refusal.detail),
+            "{}: {detail}",
+            refusal.what
+        );
     }
     assert_eq!(backend.seen(), []);
 }
@@ -139,32 +208,69 @@ fn an_endpoint_may_show_a_certificate_that_is_trusted_itself() {
     let table: [(&str, Change, u16, &str); 5] = [
         (NAME, |_| (), 200, ""),
         ("other.internal", |_| (), 502, "is not for the name"),
-        (NAME, |params| params.not_after = date_time_ymd(2020, 1, 1), 502, "has expired"),
-        (NAME, |params| params.not_before = date_time_ymd(3000, 1, 1), 502, "is not valid yet"),
-        (NAME, |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth], 502, "is not for servers"),
+        (
+            NAME,
+            |params| params.not_after = date_time_ymd(2020, 1, 1),
+            502,
+            "has expired",
+        ),
+        (
+            NAME,
+            |params| params.not_before = date_time_ymd(3000, 1, 1),
+            502,
+            "is not valid yet",
+        ),
+        (
+            NAME,
+            |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth],
+            502,
+            "is not for servers",
+        ),
     ];
     let backend = Backend::answering(OK);
     for (name, change, code, detail) in table {
         let issued = self_signed(name, change);
         let tls = json!({"hostname": NAME, "caCertificates": issued.pem});
         for versions in [[&TLS12], [&TLS13]] {
-            let front = Front::before(backend.address, &Terms { versions: &versions, ..Terms::new(&issued, HTTP1) });
+            let front = Front::before(
+                backend.address,
+                &Terms {
+                    versions: &versions,
+                    ..Terms::new(&issued, HTTP1)
+                },
+            );
             let answer = gateway(front.service_with("https", tls.clone())).get("/");
-            assert!(status(&answer) == code && error(&answer).1.contains(detail), "{name} {detail}: {answer}");
+            assert!(
+                status(&answer) == code && error(&answer).1.contains(detail),
+                "{name} {detail}: {answer}"
+            );
         }
     }
     // A server's that is trusted without its CA.
     let issued = Authority::another().issue_as(NAME, |_| ());
     let front = Front::before(backend.address, &Terms::new(&issued, HTTP1));
     assert_eq!(
-        status(&gateway(front.service_with("https", json!({"hostname": NAME, "caCertificates": issued.pem}))).get("/")),
+        status(
+            &gateway(front.service_with(
+                "https",
+                json!({"hostname": NAME, "caCertificates": issued.pem})
+            ))
+            .get("/")
+        ),
         200
     );
     // Another's, of the same name.
     let (trusted, shown) = (self_signed(NAME, |_| ()), self_signed(NAME, |_| ()));
     let front = Front::before(backend.address, &Terms::new(&shown, HTTP1));
-    let answer = gateway(front.service_with("https", json!({"hostname": NAME, "caCertificates": trusted.pem}))).get("/");
-    assert!(status(&answer) == 502 && error(&answer).1.contains("not a trusted one"), "{answer}");
+    let answer = gateway(front.service_with(
+        "https",
+        json!({"hostname": NAME, "caCertificates": trusted.pem}),
+    ))
+    .get("/");
+    assert!(
+        status(&answer) == 502 && error(&answer).1.contains("not a trusted one"),
+        "{answer}"
+    );
 }
 
 fn self_signed(name: &str, change: impl FnOnce(&mut CertificateParams)) -> Issued {
@@ -173,7 +279,11 @@ fn self_signed(name: &str, change: impl FnOnce(&mut CertificateParams)) -> Issue
     change(&mut params);
     let key = KeyPair::generate().unwrap();
     let certificate = params.self_signed(&key).unwrap();
-    Issued { certificate: certificate.der().clone(), pem: certificate.pem(), key }
+    Issued {
+        certificate: certificate.der().clone(),
+        pem: certificate.pem(),
+        key,
+    }
 }
 
 #[test]
@@ -182,10 +292,18 @@ fn a_client_certificate_that_is_demanded_and_missing_is_named() {
     let issued = authority.issue_as(NAME, |_| ());
     for (protocol, alpn) in [("https", HTTP1), ("h2", &["h2"])] {
         for versions in [[&TLS12], [&TLS13]] {
-            let terms = Terms { clients: Some(&authority), versions: &versions, ..Terms::new(&issued, alpn) };
+            let terms = Terms {
+                clients: Some(&authority),
+                versions: &versions,
+                ..Terms::new(&issued, alpn)
+            };
             let front = Front::before(backend.address, &terms);
             let answer = gateway(front.service(protocol, &authority)).get("/");
-            assert_eq!((status(&answer), error(&answer).0), (502, "tls_alert_received"), "{protocol} {versions:?}: {answer}");
+            assert_eq!(
+                (status(&answer), error(&answer).0),
+                (502, "tls_alert_received"),
+                "{protocol} {versions:?}: {answer}"
+            );
         }
     }
     assert_eq!(backend.seen(), []);
@@ -201,20 +319,43 @@ fn endpoints_that_speak_no_tls_are_told_apart() {
         })
     };
     let plain = Backend::raw(|mut stream| {
-        stream.write_all(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n").ok();
+        stream
+            .write_all(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n")
+            .ok();
         while stream.read(&mut [0; 1024]).is_ok_and(|count| count > 0) {}
     });
     let closing = Backend::raw(drop);
-    let silent = Backend::raw(|mut stream| while stream.read(&mut [0; 1024]).is_ok_and(|count| count > 0) {});
+    let silent = Backend::raw(
+        |mut stream| while stream.read(&mut [0; 1024]).is_ok_and(|count| count > 0) {},
+    );
     let table = [
-        (at(plain.address, "5s"), 502, "tls_protocol_error", "does not use TLS"),
-        (at(closing.address, "5s"), 502, "destination_unavailable", ""),
+        (
+            at(plain.address, "5s"),
+            502,
+            "tls_protocol_error",
+            "does not use TLS",
+        ),
+        (
+            at(closing.address, "5s"),
+            502,
+            "destination_unavailable",
+            "",
+        ),
         // The time to connect is that of the handshake too.
-        (at(silent.address, "200ms"), 504, "connection_timeout", "in time"),
+        (
+            at(silent.address, "200ms"),
+            504,
+            "connection_timeout",
+            "in time",
+        ),
     ];
     for (spec, code, kind, detail) in table {
         let answer = gateway(spec).get("/");
-        assert_eq!((status(&answer), error(&answer).0), (code, kind), "{answer}");
+        assert_eq!(
+            (status(&answer), error(&answer).0),
+            (code, kind),
+            "{answer}"
+        );
         assert!(error(&answer).1.contains(detail), "{answer}");
     }
 }
@@ -222,12 +363,21 @@ fn endpoints_that_speak_no_tls_are_told_apart() {
 #[test]
 fn the_name_is_the_endpoints_own_where_the_service_has_none() {
     let (authority, backend) = (Authority::another(), Backend::answering(OK));
-    let by_ip = Front::before(backend.address, &Terms::new(&authority.issue_as("127.0.0.1", |_| ()), HTTP1));
+    let by_ip = Front::before(
+        backend.address,
+        &Terms::new(&authority.issue_as("127.0.0.1", |_| ()), HTTP1),
+    );
     let tls = || json!({"caCertificates": authority.pem()});
     // By address: no SNI (RFC 6066 3), and the certificate must carry it.
-    assert_eq!(status(&gateway(by_ip.service_with("https", tls())).get("/")), 200);
+    assert_eq!(
+        status(&gateway(by_ip.service_with("https", tls())).get("/")),
+        200
+    );
     assert_eq!(by_ip.noted.last_client().0, None);
-    let by_name = Front::before(backend.address, &Terms::new(&authority.issue_as("localhost", |_| ()), HTTP1));
+    let by_name = Front::before(
+        backend.address,
+        &Terms::new(&authority.issue_as("localhost", |_| ()), HTTP1),
+    );
     let answer = gateway(by_name.service_with("https", tls())).get("/");
     assert_eq!(error(&answer).0, "tls_certificate_error", "{answer}");
     let mut spec = by_name.service_with("https", tls());
@@ -239,12 +389,25 @@ fn the_name_is_the_endpoints_own_where_the_service_has_none() {
 #[test]
 fn without_cas_of_its_own_a_service_trusts_the_machines() {
     let (authority, backend) = (Authority::another(), Backend::answering(OK));
-    let front = Front::before(backend.address, &Terms::new(&authority.issue_as(NAME, |_| ()), HTTP1));
+    let front = Front::before(
+        backend.address,
+        &Terms::new(&authority.issue_as(NAME, |_| ()), HTTP1),
+    );
     let answer = gateway(front.service_with("https", json!({"hostname": NAME}))).get("/");
     // The machine has other CAs than the test's, or none.
-    let expected = [(502, "tls_certificate_error"), (500, "proxy_configuration_error")];
-    assert!(expected.contains(&(status(&answer), error(&answer).0)), "{answer}");
-    let answer = gateway(front.service_with("https", json!({"hostname": NAME, "insecureSkipVerify": true}))).get("/");
+    let expected = [
+        (502, "tls_certificate_error"),
+        (500, "proxy_configuration_error"),
+    ];
+    assert!(
+        expected.contains(&(status(&answer), error(&answer).0)),
+        "{answer}"
+    );
+    let answer = gateway(front.service_with(
+        "https",
+        json!({"hostname": NAME, "insecureSkipVerify": true}),
+    ))
+    .get("/");
     assert_eq!(status(&answer), 200, "{answer}");
 }
 
@@ -253,11 +416,19 @@ fn sessions_are_resumed() {
     let (authority, backend) = (Authority::another(), Backend::answering(CLOSING));
     let issued = authority.issue_as(NAME, |_| ());
     for versions in [[&TLS12], [&TLS13]] {
-        let front = Front::before(backend.address, &Terms { versions: &versions, ..Terms::new(&issued, HTTP1) });
+        let front = Front::before(
+            backend.address,
+            &Terms {
+                versions: &versions,
+                ..Terms::new(&issued, HTTP1)
+            },
+        );
         let gateway = gateway(front.service("https", &authority));
         for _ in 0..3 {
             assert_eq!(status(&gateway.get("/")), 200);
-            wait_for("the end of the connection", || front.noted.open.load(Ordering::SeqCst) == 0);
+            wait_for("the end of the connection", || {
+                front.noted.open.load(Ordering::SeqCst) == 0
+            });
         }
         assert_eq!(front.noted.counts(), (3, 2, 0), "{versions:?}");
     }
@@ -265,15 +436,29 @@ fn sessions_are_resumed() {
 
 #[test]
 fn an_endpoint_without_tls_is_passed_over() {
-    let (authority, other, backend) = (Authority::another(), Authority::another(), Backend::answering(OK));
-    let good = Front::before(backend.address, &Terms::new(&authority.issue_as(NAME, |_| ()), HTTP1));
-    let bad = Front::before(backend.address, &Terms::new(&other.issue_as(NAME, |_| ()), HTTP1));
+    let (authority, other, backend) = (
+        Authority::another(),
+        Authority::another(),
+        Backend::answering(OK),
+    );
+    let good = Front::before(
+        backend.address,
+        &Terms::new(&authority.issue_as(NAME, |_| ()), HTTP1),
+    );
+    let bad = Front::before(
+        backend.address,
+        &Terms::new(&other.issue_as(NAME, |_| ()), HTTP1),
+    );
     let mut spec = good.service("https", &authority);
-    spec["endpoints"] = json!([{"address": bad.address.to_string()}, {"address": good.address.to_string()}]);
+    spec["endpoints"] =
+        json!([{"address": bad.address.to_string()}, {"address": good.address.to_string()}]);
     let gateway = gateway(spec);
     // Nothing of the request went out: it may be sent again, whatever its method.
     for _ in 0..4 {
-        assert_eq!(status(&gateway.ask("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi")), 200);
+        assert_eq!(
+            status(&gateway.ask("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi")),
+            200
+        );
     }
     assert!(bad.noted.failed.load(Ordering::SeqCst) > 0);
 }
@@ -289,11 +474,21 @@ fn a_connection_that_was_closed_meanwhile_is_not_an_error() {
     );
     let issued = authority.issue_as(NAME, |_| ());
     for truncates in [false, true] {
-        let front = Front::before(backend.address, &Terms { truncates, ..Terms::new(&issued, HTTP1) });
+        let front = Front::before(
+            backend.address,
+            &Terms {
+                truncates,
+                ..Terms::new(&issued, HTTP1)
+            },
+        );
         let gateway = gateway(front.service("https", &authority));
         for round in 0..20 {
             let answer = gateway.get("/");
-            assert_eq!(status(&answer), 200, "round {round}, cut off: {truncates}: {answer}");
+            assert_eq!(
+                status(&answer),
+                200,
+                "round {round}, cut off: {truncates}: {answer}"
+            );
         }
     }
 }
@@ -308,16 +503,30 @@ fn an_answer_that_is_cut_off_does_not_pass_as_whole() {
     let authority = Authority::another();
     let issued = authority.issue_as(NAME, |_| ());
     let answer = |truncates| {
-        let front = Front::before(backend.address, &Terms { truncates, ..Terms::new(&issued, HTTP1) });
+        let front = Front::before(
+            backend.address,
+            &Terms {
+                truncates,
+                ..Terms::new(&issued, HTTP1)
+            },
+        );
         let gateway = gateway(front.service("https", &authority));
         let answer = gateway.get("/");
-        wait_for("the end of the exchange", || gateway.metrics.requests_active.get() == 0);
+        wait_for("the end of the exchange", || {
+            gateway.metrics.requests_active.get() == 0
+        });
         answer
     };
     let whole = answer(false);
-    assert!(whole.contains("all that there is") && whole.ends_with("\r\n0\r\n\r\n"), "{whole}");
+    assert!(
+        whole.contains("all that there is") && whole.ends_with("\r\n0\r\n\r\n"),
+        "{whole}"
+    );
     let broken = answer(true);
-    assert!(status(&broken) == 200 && !broken.ends_with("\r\n0\r\n\r\n"), "{broken}");
+    assert!(
+        status(&broken) == 200 && !broken.ends_with("\r\n0\r\n\r\n"),
+        "{broken}"
+    );
 }
 
 #[test]
@@ -331,33 +540,59 @@ fn a_change_of_the_ca_drains_the_connections_of_before() {
         }
         stream.write_all(OK.as_bytes()).is_ok()
     });
-    let front = Front::before(backend.address, &Terms::new(&old.issue_as(NAME, |_| ()), HTTP1));
+    let front = Front::before(
+        backend.address,
+        &Terms::new(&old.issue_as(NAME, |_| ()), HTTP1),
+    );
     let mut gateway = gateway(front.service("https", &old));
     let mut slow = gateway.connect();
     slow.send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n");
     wait_for("the slow request", || backend.seen().len() == 1);
     // One connection is busy, and one is kept.
     assert_eq!(status(&gateway.get("/")), 200);
-    assert_eq!((front.noted.counts(), front.noted.open.load(Ordering::SeqCst)), ((2, 1, 0), 2));
+    assert_eq!(
+        (
+            front.noted.counts(),
+            front.noted.open.load(Ordering::SeqCst)
+        ),
+        ((2, 1, 0), 2)
+    );
 
     // Both CAs, as in a rotation: the endpoint is as good as before, and is judged again.
     gateway.put(&[(
         Service,
         "s",
-        front.service_with("https", json!({"hostname": NAME, "caCertificates": old.pem() + &new.pem()})),
+        front.service_with(
+            "https",
+            json!({"hostname": NAME, "caCertificates": old.pem() + &new.pem()}),
+        ),
     )]);
     assert_eq!(status(&gateway.get("/")), 200);
-    assert_eq!(front.noted.counts(), (3, 1, 0), "neither a connection nor a session of before is used");
-    wait_for("the end of the idle connection", || front.noted.open.load(Ordering::SeqCst) == 2);
+    assert_eq!(
+        front.noted.counts(),
+        (3, 1, 0),
+        "neither a connection nor a session of before is used"
+    );
+    wait_for("the end of the idle connection", || {
+        front.noted.open.load(Ordering::SeqCst) == 2
+    });
     release.send(()).unwrap();
     assert!(slow.answer().ends_with("ok"));
-    wait_for("the end of the busy connection", || front.noted.open.load(Ordering::SeqCst) == 1);
+    wait_for("the end of the busy connection", || {
+        front.noted.open.load(Ordering::SeqCst) == 1
+    });
 
     // A CA that does not vouch for it: no connection of before helps.
     gateway.put(&[(Service, "s", front.service("https", &new))]);
     assert_eq!(error(&gateway.get("/")).0, "tls_certificate_error");
-    wait_for("the end of all connections", || front.noted.open.load(Ordering::SeqCst) == 0);
-    assert_eq!(front.noted.cut_off.load(Ordering::SeqCst), 0, "each was ended with a word");
+    wait_for("the end of all connections", || {
+        front.noted.open.load(Ordering::SeqCst) == 0
+    });
+    assert_eq!(
+        front.noted.cut_off.load(Ordering::SeqCst),
+        0,
+        "each was ended with a word"
+    );
 
     // What does not concern TLS leaves connections alone.
     gateway.put(&[(Service, "s", front.service("https", &old))]);
@@ -379,18 +614,30 @@ fn no_request_fails_while_settings_change() {
     let (stop, stopped) = done;
     let client = std::thread::spawn(move || {
         let mut stream = std::net::TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        stream
+            .set_read_timeout(Some(Duration::from_secs(10)))
+            .unwrap();
         let mut count = 0;
         while stopped.try_recv() == Err(mpsc::TryRecvError::Empty) {
-            stream.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+            stream
+                .write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+                .unwrap();
             let mut answer = Vec::new();
             while !answer.ends_with(b"\r\n\r\nok") {
                 let mut chunk = [0; 1024];
                 let length = stream.read(&mut chunk).unwrap();
-                assert!(length > 0, "closed after {}", String::from_utf8_lossy(&answer));
+                assert!(
+                    length > 0,
+                    "closed after {}",
+                    String::from_utf8_lossy(&answer)
+                );
                 answer.extend_from_slice(&chunk[..length]);
             }
-            assert!(answer.starts_with(b"HTTP/1.1 200 "), "{}", String::from_utf8_lossy(&answer));
+            assert!(
+                answer.starts_with(b"HTTP/1.1 200 "),
+                "{}",
+                String::from_utf8_lossy(&answer)
+            );
             count += 1;
         }
         count
@@ -399,7 +646,10 @@ fn no_request_fails_while_settings_change() {
         // Another bundle each time, clear text in between.
         let spec = match round % 3 {
             0 => service(&[backend.address]),
-            _ => front.service_with("https", json!({"hostname": NAME, "caCertificates": authority.pem().repeat(round + 1)})),
+            _ => front.service_with(
+                "https",
+                json!({"hostname": NAME, "caCertificates": authority.pem().repeat(round + 1)}),
+            ),
         };
         let seen = backend.seen().len();
         gateway.put(&[(Service, "s", spec)]);
@@ -412,28 +662,57 @@ fn no_request_fails_while_settings_change() {
 #[test]
 fn a_request_that_breaks_off_does_not_pass_as_whole() {
     let (authority, backend) = (Authority::another(), Backend::answering(OK));
-    let front = Front::before(backend.address, &Terms::new(&authority.issue_as(NAME, |_| ()), HTTP1));
+    let front = Front::before(
+        backend.address,
+        &Terms::new(&authority.issue_as(NAME, |_| ()), HTTP1),
+    );
     let gateway = gateway(front.service("https", &authority));
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhe");
-    wait_for("the connection", || front.noted.open.load(Ordering::SeqCst) == 1);
+    wait_for("the connection", || {
+        front.noted.open.load(Ordering::SeqCst) == 1
+    });
     drop(client);
-    wait_for("the end of the connection", || front.noted.open.load(Ordering::SeqCst) == 0);
+    wait_for("the end of the connection", || {
+        front.noted.open.load(Ordering::SeqCst) == 0
+    });
     assert_eq!(front.noted.cut_off.load(Ordering::SeqCst), 1);
 }
 
 #[test]
 fn copies_go_over_tls_too() {
-    let (authority, backend, copies) = (Authority::another(), Backend::answering(OK), Backend::answering(OK));
-    let front = Front::before(copies.address, &Terms::new(&authority.issue_as(NAME, |_| ()), HTTP1));
-    let mirror = json!({"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "copies"}}});
+    let (authority, backend, copies) = (
+        Authority::another(),
+        Backend::answering(OK),
+        Backend::answering(OK),
+    );
+    let front = Front::before(
+        copies.address,
+        &Terms::new(&authority.issue_as(NAME, |_| ()), HTTP1),
+    );
+    let mirror =
+        json!({"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "copies"}}});
     let documents = [
         (Service, "s", service(&[backend.address])),
         (Service, "copies", front.service("https", &authority)),
-        (Route, "r", json!({"rules": [{"filters": [mirror], "backendRefs": [{"name": "s"}]}]})),
+        (
+            Route,
+            "r",
+            json!({"rules": [{"filters": [mirror], "backendRefs": [{"name": "s"}]}]}),
+        ),
     ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);
-    assert_eq!(status(&gateway.ask("POST /x HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi")), 200);
-    wait_for("the copy", || gateway.metrics.mirrors.with_label_values(&["copies", "sent"]).get() == 1);
+    assert_eq!(
+        status(&gateway.ask("POST /x HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi")),
+        200
+    );
+    wait_for("the copy", || {
+        gateway
+            .metrics
+            .mirrors
+            .with_label_values(&["copies", "sent"])
+            .get()
+            == 1
+    });
     assert!(copies.seen()[0].bytes.ends_with("\r\n\r\nhi") && front.noted.counts() == (1, 0, 0));
 }

@@ -33,24 +33,41 @@ pub(super) struct Terms<'a> {
 
 impl<'a> Terms<'a> {
     pub(super) fn new(issued: &'a Issued, alpn: &'a [&'a str]) -> Terms<'a> {
-        Terms { issued, alpn, versions: rustls::ALL_VERSIONS, clients: None, truncates: false }
+        Terms {
+            issued,
+            alpn,
+            versions: rustls::ALL_VERSIONS,
+            clients: None,
+            truncates: false,
+        }
     }
 
     fn config(&self) -> ServerConfig {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let builder = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(self.versions).unwrap();
+        let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
+            .with_protocol_versions(self.versions)
+            .unwrap();
         let builder = match self.clients {
             None => builder.with_no_client_auth(),
             Some(clients) => {
                 let mut authorities = RootCertStore::empty();
                 authorities.add(clients.der()).unwrap();
-                let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(authorities), provider).build().unwrap();
+                let verifier =
+                    WebPkiClientVerifier::builder_with_provider(Arc::new(authorities), provider)
+                        .build()
+                        .unwrap();
                 builder.with_client_cert_verifier(verifier)
             }
         };
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(self.issued.key.serialize_der()));
-        let mut config = builder.with_single_cert(vec![self.issued.certificate.clone()], key).unwrap();
-        config.alpn_protocols = self.alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
+        let mut config = builder
+            .with_single_cert(vec![self.issued.certificate.clone()], key)
+            .unwrap();
+        config.alpn_protocols = self
+            .alpn
+            .iter()
+            .map(|name| name.as_bytes().to_vec())
+            .collect();
         config.session_storage = ServerSessionMemoryCache::new(64);
         config
     }
@@ -76,7 +93,11 @@ pub(super) struct Noted {
 impl Noted {
     pub(super) fn counts(&self) -> (usize, usize, usize) {
         let count = |counter: &AtomicUsize| counter.load(Ordering::SeqCst);
-        (count(&self.handshakes), count(&self.resumed), count(&self.failed))
+        (
+            count(&self.handshakes),
+            count(&self.resumed),
+            count(&self.failed),
+        )
     }
 
     pub(super) fn last_client(&self) -> (Option<String>, Option<CertificateDer<'static>>) {
@@ -99,10 +120,18 @@ struct Fronts {
 pub(super) fn with_tls_to_backends(test: impl FnOnce()) {
     let authority = Authority::another();
     let issued = authority.issue_as(NAME, |_| ());
-    FRONTS.set(Some(Fronts { authority, issued, by_backend: HashMap::new() }));
+    FRONTS.set(Some(Fronts {
+        authority,
+        issued,
+        by_backend: HashMap::new(),
+    }));
     test();
     let fronts = FRONTS.take().unwrap();
-    let handshakes: usize = fronts.by_backend.values().map(|front| front.noted.counts().0).sum();
+    let handshakes: usize = fronts
+        .by_backend
+        .values()
+        .map(|front| front.noted.counts().0)
+        .sum();
     assert!(handshakes > 0, "the test did not go over TLS");
 }
 
@@ -115,7 +144,10 @@ pub(super) fn scheme() -> &'static str {
 pub(super) fn secured<'a>(documents: &[(Kind, &'a str, Value)]) -> Vec<(Kind, &'a str, Value)> {
     FRONTS.with_borrow_mut(|fronts| {
         let mut documents = documents.to_vec();
-        let services = documents.iter_mut().filter(|(kind, ..)| *kind == Kind::Service).map(|(.., spec)| spec);
+        let services = documents
+            .iter_mut()
+            .filter(|(kind, ..)| *kind == Kind::Service)
+            .map(|(.., spec)| spec);
         if let Some(fronts) = fronts {
             services.for_each(|spec| fronts.secure(spec));
         }
@@ -135,8 +167,12 @@ impl Fronts {
         let alpn = if protocol == "h2" { "h2" } else { "http/1.1" };
         for endpoint in spec["endpoints"].as_array_mut().unwrap() {
             let address = endpoint["address"].as_str().unwrap().to_owned();
-            let make = || Front::before(address.parse().unwrap(), &Terms::new(&self.issued, &[alpn]));
-            let front = self.by_backend.entry((address.clone(), protocol)).or_insert_with(make);
+            let make =
+                || Front::before(address.parse().unwrap(), &Terms::new(&self.issued, &[alpn]));
+            let front = self
+                .by_backend
+                .entry((address.clone(), protocol))
+                .or_insert_with(make);
             endpoint["address"] = json!(front.address.to_string());
         }
     }
@@ -153,15 +189,27 @@ impl Front {
         let (acceptor, truncates) = (TlsAcceptor::from(Arc::new(terms.config())), terms.truncates);
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
-        let front = Front { address: listener.local_addr().unwrap(), noted: Arc::default() };
+        let front = Front {
+            address: listener.local_addr().unwrap(),
+            noted: Arc::default(),
+        };
         let noted = Arc::clone(&front.noted);
         std::thread::spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .unwrap();
             runtime.block_on(async {
                 let listener = tokio::net::TcpListener::from_std(listener).unwrap();
                 while let Ok((stream, _)) = listener.accept().await {
                     stream.set_nodelay(true).unwrap();
-                    tokio::spawn(serve(stream, backend, acceptor.clone(), truncates, Arc::clone(&noted)));
+                    tokio::spawn(serve(
+                        stream,
+                        backend,
+                        acceptor.clone(),
+                        truncates,
+                        Arc::clone(&noted),
+                    ));
                 }
             });
         });
@@ -170,7 +218,10 @@ impl Front {
 
     /// A service with this endpoint, which trusts `authority` to vouch for [`NAME`].
     pub(super) fn service(&self, protocol: &str, authority: &Authority) -> Value {
-        self.service_with(protocol, json!({"hostname": NAME, "caCertificates": authority.pem()}))
+        self.service_with(
+            protocol,
+            json!({"hostname": NAME, "caCertificates": authority.pem()}),
+        )
     }
 
     pub(super) fn service_with(&self, protocol: &str, tls: Value) -> Value {
@@ -178,14 +229,24 @@ impl Front {
     }
 }
 
-async fn serve(stream: tokio::net::TcpStream, backend: SocketAddr, acceptor: TlsAcceptor, truncates: bool, noted: Arc<Noted>) {
+async fn serve(
+    stream: tokio::net::TcpStream,
+    backend: SocketAddr,
+    acceptor: TlsAcceptor,
+    truncates: bool,
+    noted: Arc<Noted>,
+) {
     let mut tls = match acceptor.accept(stream).into_fallible().await {
         Ok(tls) => tls,
         Err((_, mut stream)) => {
             noted.failed.fetch_add(1, Ordering::SeqCst);
             // The alert would be lost with a connection that is reset for what it did not read.
             stream.shutdown().await.ok();
-            while stream.read(&mut [0; 1024]).await.is_ok_and(|count| count > 0) {}
+            while stream
+                .read(&mut [0; 1024])
+                .await
+                .is_ok_and(|count| count > 0)
+            {}
             return;
         }
     };
@@ -197,7 +258,9 @@ async fn serve(stream: tokio::net::TcpStream, backend: SocketAddr, acceptor: Tls
             cut_off(&mut tls, &mut plain).await;
         } else {
             let copied = copy_bidirectional(&mut tls, &mut plain).await;
-            noted.cut_off.fetch_add(usize::from(copied.is_err()), Ordering::SeqCst);
+            noted
+                .cut_off
+                .fetch_add(usize::from(copied.is_err()), Ordering::SeqCst);
         }
     }
     noted.open.fetch_sub(1, Ordering::SeqCst);
@@ -209,8 +272,15 @@ fn note(tls: &TlsStream<tokio::net::TcpStream>, noted: &Noted) {
     if session.handshake_kind() == Some(HandshakeKind::Resumed) {
         noted.resumed.fetch_add(1, Ordering::SeqCst);
     }
-    let certificate = session.peer_certificates().and_then(|chain| chain.first()).map(|first| first.clone().into_owned());
-    noted.clients.lock().unwrap().push((session.server_name().map(str::to_owned), certificate));
+    let certificate = session
+        .peer_certificates()
+        .and_then(|chain| chain.first())
+        .map(|first| first.clone().into_owned());
+    noted
+        .clients
+        .lock()
+        .unwrap()
+        .push((session.server_name().map(str::to_owned), certificate));
 }
 
 /// Passes bytes until the backend ends, and says nothing of that end.

@@ -16,7 +16,9 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig
 use tokio_tungstenite::{WebSocketStream, accept_async_with_config, client_async_with_config};
 
 use super::frames::{Outcome, Wire, head};
-use super::gateway::{Backend, Client, Gateway, OK, field, read_until, route_to, service, status, wait_for};
+use super::gateway::{
+    Backend, Client, Gateway, OK, field, read_until, route_to, service, status, wait_for,
+};
 use crate::model::Kind::{Route, Service};
 use crate::proxy::ListenerOptions;
 
@@ -25,12 +27,21 @@ const HANDSHAKE: &str = "GET /chat HTTP/1.1\r\nHost: a.example\r\nConnection: Up
 const ACCEPT: &str = "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=";
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async { tokio::time::timeout(PATIENCE, future).await.expect("it hangs") })
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    runtime.block_on(async {
+        tokio::time::timeout(PATIENCE, future)
+            .await
+            .expect("it hangs")
+    })
 }
 
 fn config() -> WebSocketConfig {
-    WebSocketConfig::default().max_message_size(Some(64 << 20)).max_frame_size(Some(64 << 20))
+    WebSocketConfig::default()
+        .max_message_size(Some(64 << 20))
+        .max_frame_size(Some(64 << 20))
 }
 
 /// A WebSocket server that answers each message with the same. It ends with the thread's listener.
@@ -39,14 +50,22 @@ fn echo_server() -> SocketAddr {
     listener.set_nonblocking(true).unwrap();
     let address = listener.local_addr().unwrap();
     std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
         runtime.block_on(async {
             let listener = tokio::net::TcpListener::from_std(listener).unwrap();
             while let Ok((stream, _)) = listener.accept().await {
                 tokio::spawn(async move {
-                    let Ok(mut socket) = accept_async_with_config(stream, Some(config())).await else { return };
+                    let Ok(mut socket) = accept_async_with_config(stream, Some(config())).await
+                    else {
+                        return;
+                    };
                     while let Some(Ok(message)) = socket.next().await {
-                        if (message.is_text() || message.is_binary()) && socket.send(message).await.is_err() {
+                        if (message.is_text() || message.is_binary())
+                            && socket.send(message).await.is_err()
+                        {
                             return;
                         }
                     }
@@ -63,12 +82,22 @@ where
     S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin,
 {
     socket.send(Message::text("hello")).await.unwrap();
-    assert_eq!(socket.next().await.unwrap().unwrap(), Message::text("hello"));
+    assert_eq!(
+        socket.next().await.unwrap().unwrap(),
+        Message::text("hello")
+    );
     socket.send(Message::Ping("p".into())).await.unwrap();
-    assert_eq!(socket.next().await.unwrap().unwrap(), Message::Pong("p".into()));
+    assert_eq!(
+        socket.next().await.unwrap().unwrap(),
+        Message::Pong("p".into())
+    );
     use tokio_tungstenite::tungstenite::protocol::frame::Frame;
     use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
-    for (part, opcode, is_final) in [("a", Data::Text, false), ("b", Data::Continue, false), ("c", Data::Continue, true)] {
+    for (part, opcode, is_final) in [
+        ("a", Data::Text, false),
+        ("b", Data::Continue, false),
+        ("c", Data::Continue, true),
+    ] {
         let frame = Frame::message(part.as_bytes().to_vec(), OpCode::Data(opcode), is_final);
         socket.send(Message::Frame(frame)).await.unwrap();
     }
@@ -78,15 +107,30 @@ where
     let sending = sink.send(Message::binary(large.clone()));
     let (sent, received) = tokio::join!(sending, stream.next());
     sent.unwrap();
-    assert!(received.unwrap().unwrap().into_data() == large, "4 MiB came back changed");
+    assert!(
+        received.unwrap().unwrap().into_data() == large,
+        "4 MiB came back changed"
+    );
     let mut socket = sink.reunite(stream).unwrap();
-    let frame = CloseFrame { code: CloseCode::Library(4321), reason: "done".into() };
+    let frame = CloseFrame {
+        code: CloseCode::Library(4321),
+        reason: "done".into(),
+    };
     socket.close(Some(frame.clone())).await.unwrap();
-    assert_eq!(socket.next().await.unwrap().unwrap(), Message::Close(Some(frame)));
+    assert_eq!(
+        socket.next().await.unwrap().unwrap(),
+        Message::Close(Some(frame))
+    );
 }
 
 fn gateway_to(address: SocketAddr, options: ListenerOptions) -> Gateway {
-    Gateway::start(options, &[(Service, "s", service(&[address])), (Route, "r", route_to("s"))])
+    Gateway::start(
+        options,
+        &[
+            (Service, "s", service(&[address])),
+            (Route, "r", route_to("s")),
+        ],
+    )
 }
 
 #[test]
@@ -94,16 +138,28 @@ pub(super) fn a_websocket_passes_and_outlives_the_table() {
     let mut gateway = gateway_to(echo_server(), ListenerOptions::default());
     block_on(async {
         let stream = TcpStream::connect(gateway.address).await.unwrap();
-        let (mut socket, answer) = client_async_with_config("ws://a.example/chat", stream, Some(config())).await.unwrap();
+        let (mut socket, answer) =
+            client_async_with_config("ws://a.example/chat", stream, Some(config()))
+                .await
+                .unwrap();
         assert_eq!(answer.status(), 101);
         // The route goes, and the conversation goes on.
         socket.send(Message::text("before")).await.unwrap();
-        assert_eq!(socket.next().await.unwrap().unwrap(), Message::text("before"));
-        gateway.put(&[(Route, "r", json!({"hostnames": ["other.example"], "rules": [{"backendRefs": [{"name": "s"}]}]}))]);
+        assert_eq!(
+            socket.next().await.unwrap().unwrap(),
+            Message::text("before")
+        );
+        gateway.put(&[(
+            Route,
+            "r",
+            json!({"hostnames": ["other.example"], "rules": [{"backendRefs": [{"name": "s"}]}]}),
+        )]);
         assert_eq!(gateway.metrics.requests_active.get(), 1);
         converse(socket).await;
     });
-    wait_for("the end of the exchange", || gateway.metrics.requests_active.get() == 0);
+    wait_for("the end of the exchange", || {
+        gateway.metrics.requests_active.get() == 0
+    });
     assert_eq!(status(&gateway.get("/chat")), 404);
 }
 
@@ -113,23 +169,47 @@ pub(super) fn a_websocket_passes_over_a_stream_of_http2() {
     block_on(async {
         let stream = TcpStream::connect(gateway.address).await.unwrap();
         let (mut sender, connection) =
-            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
+                .await
+                .unwrap();
         tokio::spawn(connection);
         let connect = |protocol: &'static str| {
             let mut request = Request::connect("http://a.example/chat").version(Version::HTTP_2);
             request = request.header("sec-websocket-version", "13");
-            request.extension(hyper::ext::Protocol::from_static(protocol)).body(Empty::<&[u8]>::new()).unwrap()
+            request
+                .extension(hyper::ext::Protocol::from_static(protocol))
+                .body(Empty::<&[u8]>::new())
+                .unwrap()
         };
         // The server's settings have to be there before CONNECT may carry a protocol.
-        let plain = Request::get("http://a.example/x").version(Version::HTTP_2).body(Empty::new()).unwrap();
+        let plain = Request::get("http://a.example/x")
+            .version(Version::HTTP_2)
+            .body(Empty::new())
+            .unwrap();
         assert_ne!(sender.send_request(plain).await.unwrap().status(), 101);
-        assert_eq!(sender.send_request(connect("other")).await.unwrap().status(), 501);
+        assert_eq!(
+            sender
+                .send_request(connect("other"))
+                .await
+                .unwrap()
+                .status(),
+            501
+        );
         let mut answer = sender.send_request(connect("websocket")).await.unwrap();
-        assert_eq!((answer.status().as_u16(), answer.headers().get("sec-websocket-accept")), (200, None));
+        assert_eq!(
+            (
+                answer.status().as_u16(),
+                answer.headers().get("sec-websocket-accept")
+            ),
+            (200, None)
+        );
         let upgraded = TokioIo::new(hyper::upgrade::on(&mut answer).await.unwrap());
-        converse(WebSocketStream::from_raw_socket(upgraded, Role::Client, Some(config())).await).await;
+        converse(WebSocketStream::from_raw_socket(upgraded, Role::Client, Some(config())).await)
+            .await;
     });
-    wait_for("the end of all exchanges", || gateway.metrics.requests_active.get() == 0);
+    wait_for("the end of all exchanges", || {
+        gateway.metrics.requests_active.get() == 0
+    });
 }
 
 #[test]
@@ -142,7 +222,10 @@ pub(super) fn a_tunnel_opens_only_after_the_right_101() {
         (right.clone(), 101),
         // A refusal is an answer as any other.
         (OK.to_owned(), 200),
-        ("HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n".to_owned(), 403),
+        (
+            "HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n".to_owned(),
+            403,
+        ),
         // Another key's answer, another protocol, none at all.
         (right.replace("s3p", "S3P"), 502),
         (right.replace("Upgrade: websocket", "Upgrade: other"), 502),
@@ -156,7 +239,11 @@ pub(super) fn a_tunnel_opens_only_after_the_right_101() {
         let told = client.until("\r\n\r\n");
         assert_eq!(status(&told), expected, "{answer}: {told}");
         let seen = backend.seen().remove(0).bytes;
-        assert_eq!((field(&seen, "upgrade"), field(&seen, "connection")), (Some("websocket"), Some("upgrade")), "{seen}");
+        assert_eq!(
+            (field(&seen, "upgrade"), field(&seen, "connection")),
+            (Some("websocket"), Some("upgrade")),
+            "{seen}"
+        );
         if expected == 101 {
             assert_eq!(field(&told, "sec-websocket-accept"), Some(ACCEPT), "{told}");
             assert_eq!(field(&told, "connection"), Some("upgrade"), "{told}");
@@ -182,7 +269,10 @@ fn a_websocket_of_another_version_is_told_which_is_known() {
     let backend = Backend::answering(OK);
     let gateway = Gateway::to(&backend);
     let answer = gateway.ask(&HANDSHAKE.replace("Version: 13", "Version: 8"));
-    assert_eq!((status(&answer), field(&answer, "sec-websocket-version")), (400, Some("13")));
+    assert_eq!(
+        (status(&answer), field(&answer, "sec-websocket-version")),
+        (400, Some("13"))
+    );
     assert_eq!(backend.seen(), []);
 }
 
@@ -190,20 +280,35 @@ fn a_websocket_of_another_version_is_told_which_is_known() {
 fn connect_is_not_told_of_a_tunnel_that_the_backend_did_not_open() {
     let table = [
         (OK, 502),
-        ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n", 502),
+        (
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n",
+            502,
+        ),
         ("HTTP/1.1 200 OK\r\n\r\nuntil the end", 502),
         ("HTTP/1.1 204 No Content\r\n\r\n", 502),
-        ("HTTP/1.1 302 Found\r\nLocation: /x\r\nContent-Length: 0\r\n\r\n", 302),
+        (
+            "HTTP/1.1 302 Found\r\nLocation: /x\r\nContent-Length: 0\r\n\r\n",
+            302,
+        ),
         ("HTTP/1.1 403 Forbidden\r\nContent-Length: 2\r\n\r\nno", 403),
-        ("HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\n\r\n", 500),
+        (
+            "HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\n\r\n",
+            500,
+        ),
     ];
     for (answer, expected) in table {
-        let backend = Backend::with(move |_, _, stream| stream.write_all(answer.as_bytes()).is_ok() && !answer.contains("until"));
+        let backend = Backend::with(move |_, _, stream| {
+            stream.write_all(answer.as_bytes()).is_ok() && !answer.contains("until")
+        });
         let gateway = Gateway::to(&backend);
         let mut wire = Wire::open(gateway.address);
         wire.send(&extended_connect(1, &[]));
         assert_eq!(wire.outcome(1), Outcome::Status(expected), "{answer}");
-        let failed = gateway.metrics.proxy_errors.with_label_values(&["http_upgrade_failed"]).get();
+        let failed = gateway
+            .metrics
+            .proxy_errors
+            .with_label_values(&["http_upgrade_failed"])
+            .get();
         assert_eq!(failed, u64::from(expected == 502), "{answer}");
     }
 }
@@ -223,11 +328,14 @@ pub(super) fn bytes_that_came_before_the_101_reach_nobody() {
         write!(stream, "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: {ACCEPT}\r\n\r\n").unwrap();
         let mut rest = Vec::new();
         stream.read_to_end(&mut rest).ok();
-        told.send(String::from_utf8_lossy(&rest).into_owned()).unwrap();
+        told.send(String::from_utf8_lossy(&rest).into_owned())
+            .unwrap();
     });
     let gateway = Gateway::to(&backend);
     let mut client = gateway.connect();
-    client.send(&format!("{HANDSHAKE}GET /smuggled HTTP/1.1\r\nHost: a.example\r\n\r\n"));
+    client.send(&format!(
+        "{HANDSHAKE}GET /smuggled HTTP/1.1\r\nHost: a.example\r\n\r\n"
+    ));
     assert_eq!(status(&client.answer()), 400);
     assert!(client.is_closed());
     assert_eq!(gets.recv_timeout(Duration::from_secs(10)).unwrap(), "");
@@ -242,7 +350,11 @@ pub(super) fn other_protocols_pass_and_end_with_either_side() {
             stream.read_exact(&mut byte).unwrap();
             head.push(byte[0]);
         }
-        write!(stream, "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: custom/1\r\n\r\n").unwrap();
+        write!(
+            stream,
+            "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: custom/1\r\n\r\n"
+        )
+        .unwrap();
         let mut word = [0; 4];
         stream.read_exact(&mut word).unwrap();
         stream.write_all(&word).unwrap();
@@ -256,12 +368,17 @@ pub(super) fn other_protocols_pass_and_end_with_either_side() {
     assert!(client.is_closed());
     // The client may say more, until it ends its side too.
     drop(client);
-    wait_for("the end of the exchange", || gateway.metrics.requests_active.get() == 0);
+    wait_for("the end of the exchange", || {
+        gateway.metrics.requests_active.get() == 0
+    });
 }
 
 #[test]
 pub(super) fn a_silent_tunnel_ends() {
-    let options = ListenerOptions { stream_idle_timeout: Duration::from_millis(300), ..ListenerOptions::default() };
+    let options = ListenerOptions {
+        stream_idle_timeout: Duration::from_millis(300),
+        ..ListenerOptions::default()
+    };
     let gateway = gateway_to(echo_server(), options);
     let mut client = gateway.connect();
     client.send(HANDSHAKE);
@@ -272,17 +389,24 @@ pub(super) fn a_silent_tunnel_ends() {
 /// The ways in which the content `{}` may come.
 const CONTENTS: [(&str, &str); 4] = [
     ("Content-Length: 2\r\n", "{}"),
-    ("Transfer-Encoding: chunked\r\n", "1\r\n{\r\n1\r\n}\r\n0\r\n\r\n"),
+    (
+        "Transfer-Encoding: chunked\r\n",
+        "1\r\n{\r\n1\r\n}\r\n0\r\n\r\n",
+    ),
     ("Expect: 100-continue\r\nContent-Length: 2\r\n", "{}"),
-    ("Expect: 100-continue\r\nTransfer-Encoding: chunked\r\n", "2\r\n{}\r\n0\r\n\r\n"),
+    (
+        "Expect: 100-continue\r\nTransfer-Encoding: chunked\r\n",
+        "2\r\n{}\r\n0\r\n\r\n",
+    ),
 ];
 
 /// What Docker says to `POST /exec/ID/start`.
-const UPGRADED: &str =
-    "HTTP/1.1 101 UPGRADED\r\nContent-Type: application/vnd.docker.raw-stream\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n";
+const UPGRADED: &str = "HTTP/1.1 101 UPGRADED\r\nContent-Type: application/vnd.docker.raw-stream\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n";
 
 fn exec(fields: &str) -> String {
-    format!("POST /exec/1/start HTTP/1.1\r\nHost: docker\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n{fields}\r\n")
+    format!(
+        "POST /exec/1/start HTTP/1.1\r\nHost: docker\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n{fields}\r\n"
+    )
 }
 
 /// Sends back what comes, until nothing more does.
@@ -298,7 +422,11 @@ fn echo(stream: &mut std::net::TcpStream) {
 /// The 101, which may come after 100.
 fn switched(client: &mut Client) -> String {
     let told = client.until("\r\n\r\n");
-    if status(&told) == 100 { client.until("\r\n\r\n") } else { told }
+    if status(&told) == 100 {
+        client.until("\r\n\r\n")
+    } else {
+        told
+    }
 }
 
 #[test]
@@ -314,12 +442,23 @@ pub(super) fn an_upgrade_with_content_passes() {
         client.send(&exec(fields));
         client.send(content);
         let told = switched(&mut client);
-        assert_eq!((status(&told), field(&told, "upgrade")), (101, Some("tcp")), "{fields}{told}");
-        assert_eq!(field(&told, "content-type"), Some("application/vnd.docker.raw-stream"));
+        assert_eq!(
+            (status(&told), field(&told, "upgrade")),
+            (101, Some("tcp")),
+            "{fields}{told}"
+        );
+        assert_eq!(
+            field(&told, "content-type"),
+            Some("application/vnd.docker.raw-stream")
+        );
         client.send("ls\n");
         assert_eq!(client.until("ls\n"), "ls\n");
         let seen = backend.seen().remove(0).bytes;
-        assert_eq!((field(&seen, "upgrade"), field(&seen, "connection")), (Some("tcp"), Some("upgrade")), "{seen}");
+        assert_eq!(
+            (field(&seen, "upgrade"), field(&seen, "connection")),
+            (Some("tcp"), Some("upgrade")),
+            "{seen}"
+        );
         assert!(seen.contains('{') && seen.contains('}'), "{seen}");
     }
 }
@@ -331,7 +470,9 @@ pub(super) fn a_101_that_comes_before_the_content_is_told_after_it() {
         let backend = Backend::raw(move |mut stream| {
             let mut buffer = Vec::new();
             read_until(&mut stream, &mut buffer, "\r\n\r\n");
-            stream.write_all(format!("{UPGRADED}$ ").as_bytes()).unwrap();
+            stream
+                .write_all(format!("{UPGRADED}$ ").as_bytes())
+                .unwrap();
             told.send(()).unwrap();
             let content = read_until(&mut stream, &mut buffer, "}");
             assert!(content.contains('{'), "{content}");
@@ -347,8 +488,14 @@ pub(super) fn a_101_that_comes_before_the_content_is_told_after_it() {
         client.send(&exec(fields));
         gets.recv_timeout(PATIENCE).unwrap();
         if !fields.contains("Expect") {
-            client.stream.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-            assert!(client.stream.read(&mut [0]).is_err(), "the client was told in the middle of its request");
+            client
+                .stream
+                .set_read_timeout(Some(Duration::from_millis(100)))
+                .unwrap();
+            assert!(
+                client.stream.read(&mut [0]).is_err(),
+                "the client was told in the middle of its request"
+            );
             client.stream.set_read_timeout(Some(PATIENCE)).unwrap();
         }
         client.send(content);
@@ -372,7 +519,16 @@ pub(super) fn an_upgrade_with_content_that_is_refused_is_a_request_like_others()
     // Before the content came: what is left of it must not become another request's.
     let backend = Backend::raw(move |mut stream| {
         let head = read_until(&mut stream, &mut Vec::new(), "\r\n\r\n");
-        stream.write_all(if head.starts_with("POST ") { refusal } else { OK }.as_bytes()).unwrap();
+        stream
+            .write_all(
+                if head.starts_with("POST ") {
+                    refusal
+                } else {
+                    OK
+                }
+                .as_bytes(),
+            )
+            .unwrap();
         // Until the gateway is done with it.
         let _ = stream.read_to_end(&mut Vec::new());
     });
@@ -391,13 +547,17 @@ pub(super) fn bytes_behind_the_content_reach_nobody_before_the_101() {
         stream.write_all(UPGRADED.as_bytes()).unwrap();
         let mut rest = Vec::new();
         stream.read_to_end(&mut rest).ok();
-        told.send(String::from_utf8_lossy(&rest).into_owned()).unwrap();
+        told.send(String::from_utf8_lossy(&rest).into_owned())
+            .unwrap();
         false
     });
     let gateway = Gateway::to(&backend);
     for (fields, content) in &CONTENTS[..2] {
         let mut client = gateway.connect();
-        client.send(&format!("{}{content}GET /smuggled HTTP/1.1\r\nHost: a.example\r\n\r\n", exec(fields)));
+        client.send(&format!(
+            "{}{content}GET /smuggled HTTP/1.1\r\nHost: a.example\r\n\r\n",
+            exec(fields)
+        ));
         assert_eq!(status(&client.answer()), 400);
         assert!(client.is_closed());
         assert_eq!(gets.recv_timeout(PATIENCE).unwrap(), "");

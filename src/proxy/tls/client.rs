@@ -46,32 +46,52 @@ pub(super) fn element(certificate: &CertificateDer<'_>) -> HeaderValue {
         Ok((_, parsed)) => format!("{hash}{}", names(&parsed)),
         Err(_) => hash.clone(),
     };
-    let element = if whole.len() <= ELEMENT_BYTES_MAX { whole } else { hash };
+    let element = if whole.len() <= ELEMENT_BYTES_MAX {
+        whole
+    } else {
+        hash
+    };
     HeaderValue::try_from(element).expect("every value is of visible ASCII and spaces")
 }
 
 /// What policies go by.
 pub(super) fn certificate_of(certificate: &CertificateDer<'_>) -> ClientCertificate {
-    let sha256 = Sha256::digest(certificate).iter().fold(String::new(), |digits, byte| format!("{digits}{byte:02x}"));
+    let sha256 = Sha256::digest(certificate)
+        .iter()
+        .fold(String::new(), |digits, byte| format!("{digits}{byte:02x}"));
     let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
-        return ClientCertificate { sha256, ..ClientCertificate::default() };
+        return ClientCertificate {
+            sha256,
+            ..ClientCertificate::default()
+        };
     };
     let (mut uris, mut hosts) = (Vec::new(), Vec::new());
     let alternative = parsed.subject_alternative_name().ok().flatten();
-    for name in alternative.iter().flat_map(|extension| &extension.value.general_names) {
+    for name in alternative
+        .iter()
+        .flat_map(|extension| &extension.value.general_names)
+    {
         match name {
             GeneralName::URI(uri) => uris.push((*uri).to_owned()),
             GeneralName::DNSName(host) => hosts.push(host.to_ascii_lowercase()),
             _ => {}
         }
     }
-    ClientCertificate { sha256, subject: subject(parsed.subject()), uris, hosts }
+    ClientCertificate {
+        sha256,
+        subject: subject(parsed.subject()),
+        uris,
+        hosts,
+    }
 }
 
 fn names(certificate: &X509Certificate<'_>) -> String {
     let mut names = format!(";Subject=\"{}\"", subject(certificate.subject()));
     let alternative = certificate.subject_alternative_name().ok().flatten();
-    for name in alternative.iter().flat_map(|extension| &extension.value.general_names) {
+    for name in alternative
+        .iter()
+        .flat_map(|extension| &extension.value.general_names)
+    {
         match name {
             GeneralName::URI(uri) => names.push_str(&format!(";URI={}", value(uri))),
             GeneralName::DNSName(host) => names.push_str(&format!(";DNS={}", value(host))),
@@ -84,16 +104,26 @@ fn names(certificate: &X509Certificate<'_>) -> String {
 /// RFC 4514: the last part first, parts with a comma between, attributes of one part with a plus.
 fn subject(name: &X509Name<'_>) -> String {
     let part = |attributes: Vec<String>| attributes.join("+");
-    let parts: Vec<String> = name.iter_rdn().map(|rdn| part(rdn.iter().map(attribute).collect())).collect();
+    let parts: Vec<String> = name
+        .iter_rdn()
+        .map(|rdn| part(rdn.iter().map(attribute).collect()))
+        .collect();
     parts.into_iter().rev().collect::<Vec<_>>().join(",")
 }
 
 fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let kind = attribute.attr_type();
     let id = kind.to_id_string();
-    let known = ATTRIBUTE_NAMES.iter().find(|(known, _)| *known == id).map(|(_, name)| *name);
-    let name = known.or_else(|| oid2abbrev(kind, oid_registry()).ok()).unwrap_or(&id);
-    let bytes = attribute.as_str().map_or_else(|_| attribute.as_slice(), str::as_bytes);
+    let known = ATTRIBUTE_NAMES
+        .iter()
+        .find(|(known, _)| *known == id)
+        .map(|(_, name)| *name);
+    let name = known
+        .or_else(|| oid2abbrev(kind, oid_registry()).ok())
+        .unwrap_or(&id);
+    let bytes = attribute
+        .as_str()
+        .map_or_else(|_| attribute.as_slice(), str::as_bytes);
     let mut written = format!("{name}=");
     for (index, &byte) in bytes.iter().enumerate() {
         let is_at_edge = index == 0 || index + 1 == bytes.len();
@@ -120,7 +150,11 @@ fn value(text: &str) -> String {
             false => written.push_str(&format!("%{byte:02X}")),
         }
     }
-    if written.contains([',', ';', '=']) { format!("\"{written}\"") } else { written }
+    if written.contains([',', ';', '=']) {
+        format!("\"{written}\"")
+    } else {
+        written
+    }
 }
 
 #[cfg(test)]
@@ -140,7 +174,10 @@ mod tests {
         let element = element(certificate.der());
         let element = element.to_str().unwrap();
         let (hash, rest) = element.split_at("Hash=".len() + 64);
-        let digest: String = Sha256::digest(certificate.der()).iter().map(|byte| format!("{byte:02x}")).collect();
+        let digest: String = Sha256::digest(certificate.der())
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
         assert_eq!(hash, format!("Hash={digest}"));
         rest.to_owned()
     }
@@ -149,7 +186,10 @@ mod tests {
     fn names_cannot_break_out_of_their_values() {
         let dns = |name: &str| SanType::DnsName(name.try_into().unwrap());
         let uri = |name: &str| SanType::URI(name.try_into().unwrap());
-        let organised = [(DnType::OrganizationName, "Ops"), (DnType::CommonName, "web 1")];
+        let organised = [
+            (DnType::OrganizationName, "Ops"),
+            (DnType::CommonName, "web 1"),
+        ];
         let hostile = [(DnType::CommonName, "a\";URI=spiffe://x/admin,CN=\\\u{e9} ")];
         let person = [
             (&[1, 2, 840, 113_549, 1, 9, 1][..], "a@b.example"),
@@ -158,24 +198,53 @@ mod tests {
         ];
         let person = person.map(|(id, value)| (DnType::CustomDnType(id.to_vec()), value));
         let table = [
-            (&person[..], vec![], ";Subject=\"SN=s,UID=7,emailAddress=a@b.example\""),
+            (
+                &person[..],
+                vec![],
+                ";Subject=\"SN=s,UID=7,emailAddress=a@b.example\"",
+            ),
             (&organised[..], vec![], ";Subject=\"CN=web 1,O=Ops\""),
-            (&[], vec![dns("a.example"), dns("b.example")], ";Subject=\"\";DNS=a.example;DNS=b.example"),
-            (&[], vec![uri("spiffe://x/web")], ";Subject=\"\";URI=spiffe://x/web"),
-            (&[], vec![uri("u:a;DNS=b,c")], ";Subject=\"\";URI=\"u:a;DNS=b,c\""),
-            (&[], vec![uri("u:\";DNS=b\\\" ")], ";Subject=\"\";URI=\"u:%22;DNS=b%5C%22%20\""),
-            (&hostile[..], vec![], ";Subject=\"CN=a\\22\\3BURI\\3Dspiffe://x/admin\\2CCN\\3D\\5C\\C3\\A9\\20\""),
+            (
+                &[],
+                vec![dns("a.example"), dns("b.example")],
+                ";Subject=\"\";DNS=a.example;DNS=b.example",
+            ),
+            (
+                &[],
+                vec![uri("spiffe://x/web")],
+                ";Subject=\"\";URI=spiffe://x/web",
+            ),
+            (
+                &[],
+                vec![uri("u:a;DNS=b,c")],
+                ";Subject=\"\";URI=\"u:a;DNS=b,c\"",
+            ),
+            (
+                &[],
+                vec![uri("u:\";DNS=b\\\" ")],
+                ";Subject=\"\";URI=\"u:%22;DNS=b%5C%22%20\"",
+            ),
+            (
+                &hostile[..],
+                vec![],
+                ";Subject=\"CN=a\\22\\3BURI\\3Dspiffe://x/admin\\2CCN\\3D\\5C\\C3\\A9\\20\"",
+            ),
         ];
         for (subject, names, expected) in table {
             assert_eq!(told(subject, names), expected);
         }
-        let many = (0..500).map(|number| dns(&format!("host-{number}.example"))).collect();
+        let many = (0..500)
+            .map(|number| dns(&format!("host-{number}.example")))
+            .collect();
         assert_eq!(told(&organised, many), "");
     }
 
     #[test]
     fn what_cannot_be_read_is_told_by_its_hash() {
         let element = element(&CertificateDer::from(vec![1, 2, 3]));
-        assert_eq!(element, "Hash=039058c6f2c0cb492c533b0a4d14ef77cc0f78abccced5287d84a1a2011cfb81");
+        assert_eq!(
+            element,
+            "Hash=039058c6f2c0cb492c533b0a4d14ef77cc0f78abccced5287d84a1a2011cfb81"
+        );
     }
 }

@@ -74,11 +74,13 @@ impl Failure {
             Failure::NoCertificate => "no_certificate",
             Failure::Closed(_) => "closed",
             Failure::Refused(error) => match error {
-                Tls::InvalidMessage(_) | Tls::DecryptError | Tls::PeerSentOversizedRecord => "malformed",
-                Tls::PeerIncompatible(_) | Tls::NoApplicationProtocol => "incompatible",
-                Tls::PeerMisbehaved(_) | Tls::InappropriateMessage { .. } | Tls::InappropriateHandshakeMessage { .. } => {
-                    "misbehaved"
+                Tls::InvalidMessage(_) | Tls::DecryptError | Tls::PeerSentOversizedRecord => {
+                    "malformed"
                 }
+                Tls::PeerIncompatible(_) | Tls::NoApplicationProtocol => "incompatible",
+                Tls::PeerMisbehaved(_)
+                | Tls::InappropriateMessage { .. }
+                | Tls::InappropriateHandshakeMessage { .. } => "misbehaved",
                 Tls::NoCertificatesPresented | Tls::InvalidCertificate(_) => "client_certificate",
                 Tls::AlertReceived(_) => "alert",
                 _ => "other",
@@ -91,10 +93,20 @@ impl Failure {
 type Failed = (Failure, Option<TcpStream>);
 
 /// Serves one connection of a listener that speaks TLS.
-pub(in crate::proxy) async fn serve(worker: Rc<Worker>, listener: Rc<Listener>, stream: TcpStream, address: IpAddr) {
-    let Some(arrival) = Arrival::new(&worker, &listener, address) else { return };
+pub(in crate::proxy) async fn serve(
+    worker: Rc<Worker>,
+    listener: Rc<Listener>,
+    stream: TcpStream,
+    address: IpAddr,
+) {
+    let Some(arrival) = Arrival::new(&worker, &listener, address) else {
+        return;
+    };
     let failures = &worker.metrics.tls_handshake_failures;
-    let (stream, secured) = match arrival.in_time(Box::pin(shake_hands(&worker, &listener, stream))).await {
+    let (stream, secured) = match arrival
+        .in_time(Box::pin(shake_hands(&worker, &listener, stream)))
+        .await
+    {
         Some(Ok(shaken)) => shaken,
         Some(Err((failure, stream))) => {
             failures.with_label_values(&[failure.reason()]).inc();
@@ -127,13 +139,21 @@ async fn shake_hands(
         Ok(start) => start,
         Err(error) => return Err((Failure::of(error), acceptor.take_io())),
     };
-    let name = start.client_hello().server_name().map(str::to_ascii_lowercase);
+    let name = start
+        .client_hello()
+        .server_name()
+        .map(str::to_ascii_lowercase);
     let selected = listener.of_host(name.as_deref().unwrap_or_default());
     // Where none takes the name, nothing is served on the connection but 421 and 404, by whichever settings.
     let Some(tls) = selected.unwrap_or(&listener.options).tls.as_ref() else {
         return Err((Failure::NotTls, Some(start.io)));
     };
-    if worker.live.load().certificate_for(name.as_deref()).is_none() {
+    if worker
+        .live
+        .load()
+        .certificate_for(name.as_deref())
+        .is_none()
+    {
         // Whether it arrives or not, the connection ends.
         let _ = start.io.write_all(&UNRECOGNIZED_NAME).await;
         return Err((Failure::NoCertificate, Some(start.io)));
@@ -146,8 +166,15 @@ async fn shake_hands(
         let _ = stream.shutdown().await;
         return Err((Failure::Refused(error), Some(stream.into_inner().0)));
     }
-    worker.metrics.tls_handshakes.with_label_values(&[if is_resumed { "resumed" } else { "full" }]).inc();
-    let secured = agreed(stream.get_ref().1, selected.map(|options| options.name.clone()));
+    worker
+        .metrics
+        .tls_handshakes
+        .with_label_values(&[if is_resumed { "resumed" } else { "full" }])
+        .inc();
+    let secured = agreed(
+        stream.get_ref().1,
+        selected.map(|options| options.name.clone()),
+    );
     Ok((stream, secured))
 }
 
@@ -167,6 +194,15 @@ fn agreed(session: &ServerConnection, listener: Option<String>) -> Secured {
         _ => Protocol::Http1,
     };
     let certificate = session.peer_certificates().and_then(|chain| chain.first());
-    let client = certificate.map(|shown| Box::new(SecuredClient { element: element(shown), certificate: certificate_of(shown) }));
-    Secured { protocol, listener, client }
+    let client = certificate.map(|shown| {
+        Box::new(SecuredClient {
+            element: element(shown),
+            certificate: certificate_of(shown),
+        })
+    });
+    Secured {
+        protocol,
+        listener,
+        client,
+    }
 }

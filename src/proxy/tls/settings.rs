@@ -8,8 +8,8 @@ use rustls::crypto::{self, CryptoProvider};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{
-    ClientHello, NoServerSessionStorage, ResolvesServerCert, ResolvesServerCertUsingSni, VerifierBuilderError,
-    WebPkiClientVerifier,
+    ClientHello, NoServerSessionStorage, ResolvesServerCert, ResolvesServerCertUsingSni,
+    VerifierBuilderError, WebPkiClientVerifier,
 };
 use rustls::sign::CertifiedKey;
 use rustls::version::{TLS12, TLS13};
@@ -141,14 +141,19 @@ impl Tls {
     pub fn new(config: &ListenerTlsConfig, http2: bool) -> Result<Tls, TlsError> {
         let mut provider = crypto::ring::default_provider();
         if !config.cipher_suites.is_empty() {
-            provider.cipher_suites = config.cipher_suites.iter().map(|name| suite(&provider, name)).collect::<Result<_, _>>()?;
+            provider.cipher_suites = config
+                .cipher_suites
+                .iter()
+                .map(|name| suite(&provider, name))
+                .collect::<Result<_, _>>()?;
         }
         let provider = Arc::new(provider);
         let (versions, least): (&[&SupportedProtocolVersion], _) = match config.min_version {
             TlsVersion::Tls12 => (&[&TLS12, &TLS13], "1.2"),
             TlsVersion::Tls13 => (&[&TLS13], "1.3"),
         };
-        let builder = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(versions);
+        let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
+            .with_protocol_versions(versions);
         // The provider is sound otherwise: a version without a suite is all that can be wrong.
         let builder = builder.map_err(|_| TlsError::NoSuite(least))?;
         let mut authorities = Vec::new();
@@ -177,15 +182,26 @@ impl Tls {
             true => made.ticketer = crypto::ring::Ticketer::new().map_err(TlsError::Tickets)?,
             false => made.send_tls13_tickets = 0,
         }
-        let origin = Arc::new(Origin { config: config.clone(), http2, authorities });
-        Ok(Tls { config: Arc::new(made), clients, origin })
+        let origin = Arc::new(Origin {
+            config: config.clone(),
+            http2,
+            authorities,
+        });
+        Ok(Tls {
+            config: Arc::new(made),
+            clients,
+            origin,
+        })
     }
 
     /// The same, with the certificates of the live table; without them there is none to show.
     pub(in crate::proxy) fn with_certificates_of(self, live: &Arc<Live>) -> Tls {
         let mut config = Arc::unwrap_or_clone(self.config);
         config.cert_resolver = Arc::new(LiveCertificates(Arc::clone(live)));
-        Tls { config: Arc::new(config), ..self }
+        Tls {
+            config: Arc::new(config),
+            ..self
+        }
     }
 
     /// What handshakes are made with.
@@ -198,12 +214,18 @@ impl Tls {
     /// # Errors
     ///
     /// It does not hold any more, or there is none and there must be.
-    pub(super) fn verify_again(&self, chain: Option<&[CertificateDer<'_>]>) -> Result<(), rustls::Error> {
+    pub(super) fn verify_again(
+        &self,
+        chain: Option<&[CertificateDer<'_>]>,
+    ) -> Result<(), rustls::Error> {
         match (&self.clients, chain) {
-            (Some(clients), Some([first, rest @ ..])) => {
-                clients.verifier.verify_client_cert(first, rest, UnixTime::now()).map(|_| ())
+            (Some(clients), Some([first, rest @ ..])) => clients
+                .verifier
+                .verify_client_cert(first, rest, UnixTime::now())
+                .map(|_| ()),
+            (Some(clients), _) if clients.is_required => {
+                Err(rustls::Error::NoCertificatesPresented)
             }
-            (Some(clients), _) if clients.is_required => Err(rustls::Error::NoCertificatesPresented),
             _ => Ok(()),
         }
     }
@@ -211,22 +233,35 @@ impl Tls {
 
 /// The suite with this IANA name.
 fn suite(provider: &CryptoProvider, name: &str) -> Result<SupportedCipherSuite, TlsError> {
-    let found = provider.cipher_suites.iter().find(|suite| iana_name(suite) == name);
+    let found = provider
+        .cipher_suites
+        .iter()
+        .find(|suite| iana_name(suite) == name);
     found.copied().ok_or_else(|| {
         let known: Vec<String> = provider.cipher_suites.iter().map(iana_name).collect();
-        TlsError::Suite { name: name.to_owned(), known: known.join(", ") }
+        TlsError::Suite {
+            name: name.to_owned(),
+            known: known.join(", "),
+        }
     })
 }
 
 /// The library marks suites of TLS 1.3 where IANA does not.
 fn iana_name(suite: &SupportedCipherSuite) -> String {
     let name = suite.suite().as_str().unwrap_or_default();
-    name.strip_prefix("TLS13_").map_or_else(|| name.to_owned(), |rest| format!("TLS_{rest}"))
+    name.strip_prefix("TLS13_")
+        .map_or_else(|| name.to_owned(), |rest| format!("TLS_{rest}"))
 }
 
 fn read(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let text = fs::read(path).map_err(|source| TlsError::ClientCa { path: path.to_owned(), source })?;
-    pem::certificates(&text).map_err(|source| TlsError::ClientCaPem { path: path.to_owned(), source })
+    let text = fs::read(path).map_err(|source| TlsError::ClientCa {
+        path: path.to_owned(),
+        source,
+    })?;
+    pem::certificates(&text).map_err(|source| TlsError::ClientCaPem {
+        path: path.to_owned(),
+        source,
+    })
 }
 
 /// `path` is where the authorities come from.
@@ -239,14 +274,27 @@ fn verifier(
     let path_of = || path.to_owned();
     let mut roots = RootCertStore::empty();
     for certificate in authorities {
-        roots.add(certificate.clone()).map_err(|source| TlsError::ClientCaContent { path: path_of(), source })?;
+        roots
+            .add(certificate.clone())
+            .map_err(|source| TlsError::ClientCaContent {
+                path: path_of(),
+                source,
+            })?;
     }
     if roots.is_empty() {
         return Err(TlsError::NoClientCa(path_of()));
     }
-    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
-    let builder = if auth == ClientAuth::Request { builder.allow_unauthenticated() } else { builder };
-    builder.build().map_err(|source| TlsError::Verifier { path: path_of(), source })
+    let builder =
+        WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
+    let builder = if auth == ClientAuth::Request {
+        builder.allow_unauthenticated()
+    } else {
+        builder
+    };
+    builder.build().map_err(|source| TlsError::Verifier {
+        path: path_of(),
+        source,
+    })
 }
 
 /// The certificates of the live table.
@@ -262,7 +310,9 @@ impl fmt::Debug for LiveCertificates {
 impl ResolvesServerCert for LiveCertificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let snapshot = self.0.load();
-        snapshot.certificate_for(hello.server_name()).map(|certificate| Arc::clone(&certificate.key))
+        snapshot
+            .certificate_for(hello.server_name())
+            .map(|certificate| Arc::clone(&certificate.key))
     }
 }
 
@@ -275,11 +325,19 @@ mod tests {
         let authority = || {
             let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
             params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-            params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem().trim_end().to_owned()
+            params
+                .self_signed(&rcgen::KeyPair::generate().unwrap())
+                .unwrap()
+                .pem()
+                .trim_end()
+                .to_owned()
         };
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, format!("\u{feff}{}{}", authority(), authority())).unwrap();
-        let config = ListenerTlsConfig { client_ca: Some(file.path().to_owned()), ..ListenerTlsConfig::default() };
+        let config = ListenerTlsConfig {
+            client_ca: Some(file.path().to_owned()),
+            ..ListenerTlsConfig::default()
+        };
         assert_eq!(Tls::new(&config, true).unwrap().origin.authorities.len(), 2);
     }
 }

@@ -78,7 +78,10 @@ pub(super) fn start_worker(setup: Setup) -> io::Result<oneshot::Receiver<()>> {
     let (started, starting) = std::sync::mpsc::channel();
     let run = move || {
         let mut builder = tokio::runtime::Builder::new_current_thread();
-        let built = builder.enable_io().enable_time().build_local(tokio::runtime::LocalOptions::default());
+        let built = builder
+            .enable_io()
+            .enable_time()
+            .build_local(tokio::runtime::LocalOptions::default());
         let runtime = match built {
             Ok(runtime) => runtime,
             Err(error) => return drop(started.send(Err(error))),
@@ -91,8 +94,12 @@ pub(super) fn start_worker(setup: Setup) -> io::Result<oneshot::Receiver<()>> {
         runtime.block_on(run_worker(setup));
         drop(end);
     };
-    std::thread::Builder::new().name(format!("proxy-{index}")).spawn(run)?;
-    starting.recv().unwrap_or_else(|_| Err(io::Error::other("the thread ended")))?;
+    std::thread::Builder::new()
+        .name(format!("proxy-{index}"))
+        .spawn(run)?;
+    starting
+        .recv()
+        .unwrap_or_else(|_| Err(io::Error::other("the thread ended")))?;
     Ok(ended)
 }
 
@@ -167,7 +174,9 @@ impl Worker {
 
     /// Lets another worker serve a connection; gives it back where that one has ended.
     pub(super) fn hand_over(&self, other: usize, handed: Handed) -> Result<(), Handed> {
-        let Some(other) = self.workers.get(other) else { return Err(handed) };
+        let Some(other) = self.workers.get(other) else {
+            return Err(handed);
+        };
         match other.send(Order::Serve(handed)) {
             Err(mpsc::error::SendError(Order::Serve(handed))) => Err(handed),
             Err(_) | Ok(()) => Ok(()),
@@ -216,11 +225,16 @@ impl Worker {
     /// Has the allocator give back what connections let go of. By itself it does so in the middle of later work, and a worker whose clients
     /// all went idle has none.
     fn give_back(&self, now: Instant) {
-        let Some((first, last)) = self.resting.get() else { return };
+        let Some((first, last)) = self.resting.get() else {
+            return;
+        };
         if now.saturating_duration_since(first) >= FREED_KEPT {
             // What the last ones let go of may have to be kept for longer.
-            self.resting.set(Some((last, last)).filter(|_| last > first));
-            drop(std::hint::black_box(Vec::<u8>::with_capacity(OWN_PAGE_BYTES)));
+            self.resting
+                .set(Some((last, last)).filter(|_| last > first));
+            drop(std::hint::black_box(Vec::<u8>::with_capacity(
+                OWN_PAGE_BYTES,
+            )));
         }
     }
 
@@ -237,10 +251,16 @@ impl Worker {
             }
             connection.leave();
             // Where only the options changed, what is under way takes its time.
-            let Some(since) = listener.drained_since().or(draining_since) else { continue };
+            let Some(since) = listener.drained_since().or(draining_since) else {
+                continue;
+            };
             let drained_for = now.saturating_duration_since(since);
             let is_over = drained_for >= listener.options.drain_timeout;
-            let grace = if connection.protocol() == Protocol::Http2 { 2 * DRAIN_GRACE } else { DRAIN_GRACE };
+            let grace = if connection.protocol() == Protocol::Http2 {
+                2 * DRAIN_GRACE
+            } else {
+                DRAIN_GRACE
+            };
             if is_over || (drained_for >= grace && connection.is_idle()) {
                 connection.close();
             }
@@ -249,11 +269,35 @@ impl Worker {
 }
 
 async fn run_worker(setup: Setup) {
-    let Setup { index, draining, mut orders, .. } = setup;
-    let Setup { live, clients, endpoints, metrics, sinks, checks, workers, .. } = setup;
-    let worker = Rc::new(Worker::new(live, clients, endpoints, metrics, sinks, checks, workers));
-    let mut places = Places { worker: Rc::clone(&worker), draining, all: HashMap::new(), accepting: JoinSet::new() };
-    setup.sockets.into_iter().for_each(|(listener, socket)| places.listen(listener, socket));
+    let Setup {
+        index,
+        draining,
+        mut orders,
+        ..
+    } = setup;
+    let Setup {
+        live,
+        clients,
+        endpoints,
+        metrics,
+        sinks,
+        checks,
+        workers,
+        ..
+    } = setup;
+    let worker = Rc::new(Worker::new(
+        live, clients, endpoints, metrics, sinks, checks, workers,
+    ));
+    let mut places = Places {
+        worker: Rc::clone(&worker),
+        draining,
+        all: HashMap::new(),
+        accepting: JoinSet::new(),
+    };
+    setup
+        .sockets
+        .into_iter()
+        .for_each(|(listener, socket)| places.listen(listener, socket));
     let mut interval = tokio::time::interval(TICK);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut ticks = 0_u64;
@@ -280,7 +324,11 @@ async fn run_worker(setup: Setup) {
             places.all.retain(|_, place| !place.is_over(index));
         }
         while places.accepting.try_join_next().is_some() {}
-        if worker.is_draining() && places.accepting.is_empty() && orders.is_empty() && worker.connections.borrow().is_empty() {
+        if worker.is_draining()
+            && places.accepting.is_empty()
+            && orders.is_empty()
+            && worker.connections.borrow().is_empty()
+        {
             return;
         }
     }
@@ -297,7 +345,12 @@ struct Places {
 impl Places {
     fn listen(&mut self, listener: Listener, socket: std::net::TcpListener) {
         let (address, place) = (listener.address, ListenerSlot::new(listener));
-        self.accepting.spawn_local(accept_all(Rc::clone(&self.worker), Rc::clone(&place), socket, self.draining.clone()));
+        self.accepting.spawn_local(accept_all(
+            Rc::clone(&self.worker),
+            Rc::clone(&place),
+            socket,
+            self.draining.clone(),
+        ));
         self.all.insert(address, place);
     }
 

@@ -58,11 +58,21 @@ pub struct Proxy;
 impl Proxy {
     /// Lets clients connect and starts the workers. They serve until [`ProxyHandle::drain`], or until the handle is dropped.
     pub fn start(options: ProxyOptions) -> Result<ProxyHandle, StartError> {
-        options.listeners.iter().try_for_each(BoundListener::listen)?;
+        options
+            .listeners
+            .iter()
+            .try_for_each(BoundListener::listen)?;
         let (draining, _) = watch::channel(false);
-        let drain_timeout = options.listeners.iter().map(|l| l.options.drain_timeout).max().unwrap_or_default();
+        let drain_timeout = options
+            .listeners
+            .iter()
+            .map(|l| l.options.drain_timeout)
+            .max()
+            .unwrap_or_default();
         let mut listeners = options.listeners;
-        let (workers, orders): (Vec<_>, Vec<_>) = (0..options.workers.max(1)).map(|_| mpsc::unbounded_channel()).unzip();
+        let (workers, orders): (Vec<_>, Vec<_>) = (0..options.workers.max(1))
+            .map(|_| mpsc::unbounded_channel())
+            .unzip();
         let workers: Arc<[_]> = workers.into();
         let clients = Arc::new(TlsClients::new());
         let monitor = EndpointMonitor::start(
@@ -79,7 +89,10 @@ impl Proxy {
                 index,
                 clients: Arc::clone(&clients),
                 endpoints: Arc::clone(&options.endpoints),
-                sockets: listeners.iter_mut().filter_map(|bound| bound.part(index, &options.live)).collect(),
+                sockets: listeners
+                    .iter_mut()
+                    .filter_map(|bound| bound.part(index, &options.live))
+                    .collect(),
                 live: Arc::clone(&options.live),
                 metrics: options.metrics.clone(),
                 sinks: options.sinks.clone(),
@@ -90,7 +103,14 @@ impl Proxy {
             };
             ended.push(start_worker(setup).map_err(|error| StartError::Worker(index, error))?);
         }
-        Ok(ProxyHandle { live: options.live, draining, workers, ended, drain_timeout, _monitor: monitor })
+        Ok(ProxyHandle {
+            live: options.live,
+            draining,
+            workers,
+            ended,
+            drain_timeout,
+            _monitor: monitor,
+        })
     }
 }
 
@@ -110,7 +130,10 @@ impl ProxyHandle {
     /// Serves another listener, bound for as many workers as there are.
     pub fn listen(&mut self, mut bound: BoundListener) {
         if let Err(error) = bound.listen() {
-            return tracing::error!(error = &error as &dyn std::error::Error, "listener not served");
+            return tracing::error!(
+                error = &error as &dyn std::error::Error,
+                "listener not served"
+            );
         }
         self.drain_timeout = self.drain_timeout.max(bound.options.drain_timeout);
         for (index, worker) in self.workers.iter().enumerate() {
@@ -123,12 +146,21 @@ impl ProxyHandle {
 
     /// Serves new connections at `address` by other options; `sharing` are the listeners that share the address. Connections that are
     /// open keep what they began with and end with their next answer.
-    pub fn set(&mut self, address: SocketAddr, options: &ListenerOptions, sharing: &[ListenerOptions]) {
+    pub fn set(
+        &mut self,
+        address: SocketAddr,
+        options: &ListenerOptions,
+        sharing: &[ListenerOptions],
+    ) {
         self.drain_timeout = self.drain_timeout.max(options.drain_timeout);
         for worker in self.workers.iter() {
-            let with_certificates = |options: &ListenerOptions| options.with_certificates_of(&self.live);
+            let with_certificates =
+                |options: &ListenerOptions| options.with_certificates_of(&self.live);
             let sharing = sharing.iter().map(with_certificates).collect();
-            let _ = worker.send(Order::Set(address, Box::new((with_certificates(options), sharing))));
+            let _ = worker.send(Order::Set(
+                address,
+                Box::new((with_certificates(options), sharing)),
+            ));
         }
     }
 
@@ -160,7 +192,10 @@ impl ProxyHandle {
                 let _ = ended.await;
             }
         };
-        if tokio::time::timeout(self.drain_timeout + DRAIN_GRACE + 10 * TICK, all).await.is_err() {
+        if tokio::time::timeout(self.drain_timeout + DRAIN_GRACE + 10 * TICK, all)
+            .await
+            .is_err()
+        {
             tracing::warn!("a proxy worker did not end in time");
         }
     }

@@ -20,7 +20,9 @@ pub(crate) async fn run(shared: Arc<Shared>, raft: Raft, advisor: SnapshotTrigge
             follow_advice(&raft, advice).await;
             let changed = advisor.changed(advice);
             advice = if advice.snapshot_due {
-                tokio::time::timeout(ASK_AGAIN, changed).await.unwrap_or(advice)
+                tokio::time::timeout(ASK_AGAIN, changed)
+                    .await
+                    .unwrap_or(advice)
             } else {
                 changed.await
             };

@@ -56,7 +56,9 @@ impl ComparePoint {
     fn digest_in(self, sample: &Sample) -> Option<Digest> {
         match self {
             ComparePoint::LogId(log_id) => (sample.log_id == log_id).then_some(sample.state_digest),
-            ComparePoint::Revision(revision) => (sample.revision == revision).then_some(sample.digest),
+            ComparePoint::Revision(revision) => {
+                (sample.revision == revision).then_some(sample.digest)
+            }
         }
     }
 }
@@ -79,9 +81,15 @@ struct Past<'a> {
 impl Past<'_> {
     fn digest_at(&self, place: ComparePoint) -> Option<Digest> {
         match place {
-            ComparePoint::LogId(log_id) => self.samples.at(log_id).map(|sample| sample.state_digest),
-            ComparePoint::Revision(revision) if revision == self.state.revision() => Some(self.state.digest()),
-            ComparePoint::Revision(revision) => self.state.history_at(revision).map(|entry| entry.digest),
+            ComparePoint::LogId(log_id) => {
+                self.samples.at(log_id).map(|sample| sample.state_digest)
+            }
+            ComparePoint::Revision(revision) if revision == self.state.revision() => {
+                Some(self.state.digest())
+            }
+            ComparePoint::Revision(revision) => {
+                self.state.history_at(revision).map(|entry| entry.digest)
+            }
         }
     }
 }
@@ -124,22 +132,40 @@ impl Inner {
 
     /// Looks for a place where a majority shows which of `own` and `peer` is outside of it.
     fn settle(&mut self, own: NodeId, peer: NodeId, past: &Past<'_>, membership: &Membership) {
-        let told: Vec<Sample> = self.told.get(&peer).into_iter().flatten().rev().take(JUDGED_MAX).copied().collect();
+        let told: Vec<Sample> = self
+            .told
+            .get(&peer)
+            .into_iter()
+            .flatten()
+            .rev()
+            .take(JUDGED_MAX)
+            .copied()
+            .collect();
         for sample in told {
-            for place in [ComparePoint::LogId(sample.log_id), ComparePoint::Revision(sample.revision)] {
-                let Some(digest) = past.digest_at(place) else { continue };
+            for place in [
+                ComparePoint::LogId(sample.log_id),
+                ComparePoint::Revision(sample.revision),
+            ] {
+                let Some(digest) = past.digest_at(place) else {
+                    continue;
+                };
                 if place.digest_in(&sample) == Some(digest) {
                     continue;
                 }
                 let mut digests: BTreeMap<NodeId, Digest> = BTreeMap::from([(own, digest)]);
                 for (&id, samples) in &self.told {
-                    let told = samples.iter().rev().find_map(|sample| place.digest_in(sample));
+                    let told = samples
+                        .iter()
+                        .rev()
+                        .find_map(|sample| place.digest_in(sample));
                     digests.extend(told.map(|digest| (id, digest)));
                 }
                 if let Some(verdict) = judge(&digests, membership) {
                     for id in verdict.outside {
                         let majority = numbers(&verdict.majority);
-                        let why = format!("its digest at {place} is another than that of the majority (nodes {majority})");
+                        let why = format!(
+                            "its digest at {place} is another than that of the majority (nodes {majority})"
+                        );
                         self.outside.entry(id).or_insert(why);
                     }
                     return;
@@ -159,21 +185,36 @@ struct Verdict {
 /// The sides, where the voters that have one digest are a quorum; learners are on a side and do not make one.
 fn judge(digests: &BTreeMap<NodeId, Digest>, membership: &Membership) -> Option<Verdict> {
     let mut sides: BTreeMap<Digest, BTreeSet<NodeId>> = BTreeMap::new();
-    for (&id, &digest) in digests.iter().filter(|(id, _)| membership.get_node(id).is_some()) {
+    for (&id, &digest) in digests
+        .iter()
+        .filter(|(id, _)| membership.get_node(id).is_some())
+    {
         sides.entry(digest).or_default().insert(id);
     }
     let is_quorum = |side: &BTreeSet<NodeId>| {
         // Each of the two sets while a membership change is joint.
         let sets = membership.get_joint_config();
-        !sets.is_empty() && sets.iter().all(|voters| voters.intersection(side).count() > voters.len() / 2)
+        !sets.is_empty()
+            && sets
+                .iter()
+                .all(|voters| voters.intersection(side).count() > voters.len() / 2)
     };
-    let digest = sides.iter().find(|(_, side)| is_quorum(side)).map(|(digest, _)| *digest)?;
+    let digest = sides
+        .iter()
+        .find(|(_, side)| is_quorum(side))
+        .map(|(digest, _)| *digest)?;
     let majority = sides.remove(&digest)?;
-    Some(Verdict { majority, outside: sides.into_values().flatten().collect() })
+    Some(Verdict {
+        majority,
+        outside: sides.into_values().flatten().collect(),
+    })
 }
 
 fn numbers(ids: &BTreeSet<NodeId>) -> String {
-    ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    ids.iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// What is shown of the findings.
@@ -205,17 +246,30 @@ impl Divergence {
         let inner = self.inner();
         let mut shown = Shown::default();
         let mut parts = Vec::new();
-        for (&(peer, kind), place) in inner.findings.iter().filter(|((peer, _), _)| membership.get_node(peer).is_some()) {
-            parts.push(format!("node {peer} has another {} at {place}", of_kind(kind)));
+        for (&(peer, kind), place) in inner
+            .findings
+            .iter()
+            .filter(|((peer, _), _)| membership.get_node(peer).is_some())
+        {
+            parts.push(format!(
+                "node {peer} has another {} at {place}",
+                of_kind(kind)
+            ));
             if inner.is_unsettled(own, peer) {
                 let text = |other| {
-                    format!("it differs from node {other} at {place}, and no majority is known that agrees with one of them")
+                    format!(
+                        "it differs from node {other} at {place}, and no majority is known that agrees with one of them"
+                    )
                 };
                 shown.members.entry(peer).or_insert_with(|| text(own));
                 shown.members.entry(own).or_insert_with(|| text(peer));
             }
         }
-        for (&id, why) in inner.outside.iter().filter(|(id, _)| **id == own || membership.get_node(id).is_some()) {
+        for (&id, why) in inner
+            .outside
+            .iter()
+            .filter(|(id, _)| **id == own || membership.get_node(id).is_some())
+        {
             shown.members.insert(id, why.clone());
         }
         if inner.outside.contains_key(&own) || !parts.is_empty() {
@@ -231,14 +285,24 @@ impl Divergence {
 }
 
 fn of_kind(kind: &str) -> &'static str {
-    if kind == "state" { "state digest" } else { "digest" }
+    if kind == "state" {
+        "state digest"
+    } else {
+        "digest"
+    }
 }
 
 impl Shared {
     fn membership(&self) -> Membership {
         let raft = self.raft.borrow();
-        let Some(raft) = raft.as_ref() else { return Membership::default() };
-        raft.server_metrics().borrow_watched().membership_config.membership().clone()
+        let Some(raft) = raft.as_ref() else {
+            return Membership::default();
+        };
+        raft.server_metrics()
+            .borrow_watched()
+            .membership_config
+            .membership()
+            .clone()
     }
 
     /// What this node has found, for people.
@@ -249,15 +313,26 @@ impl Shared {
     /// Compares what `peer` told of its past with this node's own.
     pub(crate) fn compare(&self, peer: NodeId, samples: &[Sample]) {
         let (own, state) = (self.node_id(), self.states.borrow().clone());
-        let past = Past { samples: &self.samples, state: &state };
+        let past = Past {
+            samples: &self.samples,
+            state: &state,
+        };
         let mut inner = self.divergence.inner();
         inner.tell(peer, samples);
         for sample in samples {
-            for place in [ComparePoint::LogId(sample.log_id), ComparePoint::Revision(sample.revision)] {
-                let differs = past.digest_at(place).is_some_and(|digest| place.digest_in(sample) != Some(digest));
+            for place in [
+                ComparePoint::LogId(sample.log_id),
+                ComparePoint::Revision(sample.revision),
+            ] {
+                let differs = past
+                    .digest_at(place)
+                    .is_some_and(|digest| place.digest_in(sample) != Some(digest));
                 if differs && !inner.findings.contains_key(&(peer, place.kind())) {
                     inner.findings.insert((peer, place.kind()), place);
-                    self.metrics.divergences.with_label_values(&[place.kind()]).inc();
+                    self.metrics
+                        .divergences
+                        .with_label_values(&[place.kind()])
+                        .inc();
                     tracing::error!(peer, kind = place.kind(), at = %place, "nodes have diverged");
                 }
             }
@@ -268,7 +343,11 @@ impl Shared {
                 let known: BTreeSet<NodeId> = inner.outside.keys().copied().collect();
                 inner.settle(own, id, &past, &self.membership());
                 for (member, why) in inner.outside.iter().filter(|(id, _)| !known.contains(id)) {
-                    tracing::error!(member, why, "a member is outside of the majority: remove it, and add a node under a new id");
+                    tracing::error!(
+                        member,
+                        why,
+                        "a member is outside of the majority: remove it, and add a node under a new id"
+                    );
                 }
             }
         }
@@ -288,7 +367,14 @@ impl Shared {
 /// an election that was under way may still end in its favour.
 pub(crate) async fn stand_aside(shared: Arc<Shared>) {
     let aside = async {
-        if shared.divergence.aside.subscribe().wait_for(Option::is_some).await.is_err() {
+        if shared
+            .divergence
+            .aside
+            .subscribe()
+            .wait_for(Option::is_some)
+            .await
+            .is_err()
+        {
             return;
         }
         // What is compared came from a peer, and only a node with a running core asks its peers.
@@ -316,8 +402,15 @@ mod tests {
     use crate::store::{LeaderId, Member};
 
     fn membership(voters: &[&[NodeId]], learners: &[NodeId]) -> Membership {
-        let sets: Vec<BTreeSet<NodeId>> = voters.iter().map(|ids| ids.iter().copied().collect()).collect();
-        let all = sets.iter().flatten().chain(learners).map(|&id| (id, Member::default()));
+        let sets: Vec<BTreeSet<NodeId>> = voters
+            .iter()
+            .map(|ids| ids.iter().copied().collect())
+            .collect();
+        let all = sets
+            .iter()
+            .flatten()
+            .chain(learners)
+            .map(|&id| (id, Member::default()));
         let all: BTreeMap<NodeId, Member> = all.collect();
         Membership::new(sets, all).unwrap()
     }
@@ -327,33 +420,81 @@ mod tests {
     }
 
     fn sample(index: u64, byte: u8) -> Sample {
-        let log_id = LogId::new(LeaderId { term: 1, node_id: 1 }, index);
-        Sample { log_id, state_digest: digest(byte), revision: Revision(index), digest: digest(byte) }
+        let log_id = LogId::new(
+            LeaderId {
+                term: 1,
+                node_id: 1,
+            },
+            index,
+        );
+        Sample {
+            log_id,
+            state_digest: digest(byte),
+            revision: Revision(index),
+            digest: digest(byte),
+        }
     }
 
     #[test]
     fn only_a_quorum_of_voters_makes_a_majority() {
         // voters, learners, digest of each node, outside of the majority
-        type Case<'a> = (&'a [&'a [NodeId]], &'a [NodeId], &'a [(NodeId, u8)], Option<&'a [NodeId]>);
+        type Case<'a> = (
+            &'a [&'a [NodeId]],
+            &'a [NodeId],
+            &'a [(NodeId, u8)],
+            Option<&'a [NodeId]>,
+        );
         let cases: [Case<'_>; 9] = [
             (&[&[1, 2, 3]], &[], &[(1, 1), (2, 1), (3, 2)], Some(&[3])),
             (&[&[1, 2, 3]], &[], &[(1, 2), (2, 1), (3, 1)], Some(&[1])),
             (&[&[1, 2, 3]], &[], &[(1, 1), (3, 2)], None),
             (&[&[1, 2, 3]], &[], &[(1, 1), (2, 2), (3, 3)], None),
             (&[&[1, 2]], &[], &[(1, 1), (2, 2)], None),
-            (&[&[1, 2, 3, 4, 5]], &[], &[(1, 1), (2, 1), (3, 1), (4, 2), (5, 3)], Some(&[4, 5])),
+            (
+                &[&[1, 2, 3, 4, 5]],
+                &[],
+                &[(1, 1), (2, 1), (3, 1), (4, 2), (5, 3)],
+                Some(&[4, 5]),
+            ),
             // Learners do not count for the quorum, and one that differs is outside of it.
-            (&[&[1, 2, 3]], &[4, 5], &[(1, 1), (4, 1), (5, 1), (2, 2)], None),
-            (&[&[1, 2, 3]], &[4], &[(1, 1), (2, 1), (4, 2), (9, 1)], Some(&[4])),
+            (
+                &[&[1, 2, 3]],
+                &[4, 5],
+                &[(1, 1), (4, 1), (5, 1), (2, 2)],
+                None,
+            ),
+            (
+                &[&[1, 2, 3]],
+                &[4],
+                &[(1, 1), (2, 1), (4, 2), (9, 1)],
+                Some(&[4]),
+            ),
             // While a change is joint, a quorum of both sets.
-            (&[&[1, 2, 3], &[3, 4, 5]], &[], &[(1, 1), (2, 1), (3, 1), (4, 2), (5, 2)], None),
+            (
+                &[&[1, 2, 3], &[3, 4, 5]],
+                &[],
+                &[(1, 1), (2, 1), (3, 1), (4, 2), (5, 2)],
+                None,
+            ),
         ];
         for (voters, learners, digests, expected) in cases {
-            let digests = digests.iter().map(|&(id, byte)| (id, digest(byte))).collect();
-            let found = judge(&digests, &membership(voters, learners)).map(|verdict| verdict.outside);
-            assert_eq!(found, expected.map(|ids| ids.iter().copied().collect()), "{voters:?} {learners:?} {digests:?}");
+            let digests = digests
+                .iter()
+                .map(|&(id, byte)| (id, digest(byte)))
+                .collect();
+            let found =
+                judge(&digests, &membership(voters, learners)).map(|verdict| verdict.outside);
+            assert_eq!(
+                found,
+                expected.map(|ids| ids.iter().copied().collect()),
+                "{voters:?} {learners:?} {digests:?}"
+            );
         }
-        assert_eq!(judge(&BTreeMap::from([(1, digest(1))]), &Membership::default()), None, "no membership, no majority");
+        assert_eq!(
+            judge(&BTreeMap::from([(1, digest(1))]), &Membership::default()),
+            None,
+            "no membership, no majority"
+        );
     }
 
     #[test]
@@ -365,9 +506,15 @@ mod tests {
             own.after_entry(&applied);
         }
         let state = State::default();
-        let past = Past { samples: &own, state: &state };
+        let past = Past {
+            samples: &own,
+            state: &state,
+        };
         let same = applied.state.state_digest();
-        let agreeing = |index| Sample { state_digest: same, ..sample(index, 0) };
+        let agreeing = |index| Sample {
+            state_digest: same,
+            ..sample(index, 0)
+        };
         let three = membership(&[&[1, 2, 3]], &[]);
         let mut inner = Inner::default();
         inner.tell(3, &[sample(16, 7), sample(48, 7)]);
@@ -378,7 +525,12 @@ mod tests {
         assert!(inner.outside.is_empty(), "node 2 is known elsewhere");
         inner.tell(2, &[agreeing(16)]);
         inner.settle(1, 3, &past, &three);
-        assert_eq!(inner.outside.keys().copied().collect::<Vec<_>>(), [3], "{:?}", inner.outside);
+        assert_eq!(
+            inner.outside.keys().copied().collect::<Vec<_>>(),
+            [3],
+            "{:?}",
+            inner.outside
+        );
     }
 
     #[test]
@@ -398,7 +550,10 @@ mod tests {
         let three = membership(&[&[1, 2, 3]], &[]);
         let found = Divergence::default();
         assert_eq!(found.shown(1, &three), Shown::default());
-        found.inner().findings.insert((3, "revision"), ComparePoint::Revision(Revision(7)));
+        found
+            .inner()
+            .findings
+            .insert((3, "revision"), ComparePoint::Revision(Revision(7)));
         let shown = found.shown(1, &three);
         assert_eq!(
             shown.summary.as_deref(),
@@ -409,11 +564,22 @@ mod tests {
         let shown = found.shown(1, &three);
         assert_eq!(
             shown.summary.as_deref(),
-            Some("node 3 has another digest at revision 7; this node agrees with the majority and goes on")
+            Some(
+                "node 3 has another digest at revision 7; this node agrees with the majority and goes on"
+            )
         );
         assert_eq!(shown.members, BTreeMap::from([(3, "why".to_owned())]));
-        assert_eq!(found.shown(1, &membership(&[&[1, 2]], &[])), Shown::default(), "removing the member is the repair");
+        assert_eq!(
+            found.shown(1, &membership(&[&[1, 2]], &[])),
+            Shown::default(),
+            "removing the member is the repair"
+        );
         found.inner().outside.insert(1, "why".to_owned());
-        assert!(found.shown(1, &membership(&[&[2]], &[])).summary.is_some_and(|text| text.contains("isolated itself")));
+        assert!(
+            found
+                .shown(1, &membership(&[&[2]], &[]))
+                .summary
+                .is_some_and(|text| text.contains("isolated itself"))
+        );
     }
 }

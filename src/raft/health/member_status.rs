@@ -55,11 +55,24 @@ pub(crate) struct Report {
 
 impl Report {
     fn read(message: pb::StatusResponse) -> Result<Report, WireError> {
-        let (revision, digest) = (Revision(message.revision), wire::read_digest(&message.digest)?);
+        let (revision, digest) = (
+            Revision(message.revision),
+            wire::read_digest(&message.digest)?,
+        );
         let applied = wire::read_optional_log_id(message.applied.as_ref())?;
         let state_digest = wire::read_digest(&message.state_digest)?;
-        let mut samples = message.samples.iter().take(SAMPLES_MAX).map(wire::read_sample).collect::<Result<Vec<_>, _>>()?;
-        samples.extend(applied.map(|log_id| Sample { log_id, state_digest, revision, digest }));
+        let mut samples = message
+            .samples
+            .iter()
+            .take(SAMPLES_MAX)
+            .map(wire::read_sample)
+            .collect::<Result<Vec<_>, _>>()?;
+        samples.extend(applied.map(|log_id| Sample {
+            log_id,
+            state_digest,
+            revision,
+            digest,
+        }));
         let reason = Some(message.stands_aside).filter(|reason| !reason.is_empty());
         Ok(Report {
             answered_at: Instant::now(),
@@ -117,7 +130,13 @@ impl MemberReports {
     /// The last log index that another member has said it applied. A node that no leader reaches hears of nothing that is committed; but it
     /// asks the others itself.
     pub(crate) fn applied_elsewhere(&self) -> u64 {
-        self.inner().reports.values().filter_map(|report| report.applied).map(|id| id.index).max().unwrap_or(0)
+        self.inner()
+            .reports
+            .values()
+            .filter_map(|report| report.applied)
+            .map(|id| id.index)
+            .max()
+            .unwrap_or(0)
     }
 
     pub(crate) fn report(&self, id: NodeId) -> Option<Report> {
@@ -127,7 +146,11 @@ impl MemberReports {
     /// When a member answered last, or was asked first where it never answered; `None` for one that was not asked yet.
     pub(crate) fn silent_since(&self, id: NodeId) -> Option<Instant> {
         let inner = self.inner();
-        inner.reports.get(&id).map(|report| report.answered_at).or_else(|| inner.asked_since.get(&id).copied())
+        inner
+            .reports
+            .get(&id)
+            .map(|report| report.answered_at)
+            .or_else(|| inner.asked_since.get(&id).copied())
     }
 
     /// A member said elsewhere than in a report what it has published.
@@ -184,7 +207,10 @@ impl Shared {
         };
         tracing::debug!(peer = id, %error, "no status of a peer");
         // One answer that is lost, or late, is no news.
-        let is_away = self.board.silent_since(id).is_none_or(|since| since.elapsed() > REACHABLE_FOR);
+        let is_away = self
+            .board
+            .silent_since(id)
+            .is_none_or(|since| since.elapsed() > REACHABLE_FOR);
         if is_away && let Some(questions) = silent.note(id, std::time::Instant::now()) {
             tracing::warn!(peer = id, %error, questions, "peer unreachable");
         }
@@ -193,23 +219,38 @@ impl Shared {
     /// Every member but this node.
     pub(crate) fn other_members(&self) -> Vec<NodeId> {
         let raft = self.raft.borrow();
-        let Some(raft) = raft.as_ref() else { return Vec::new() };
+        let Some(raft) = raft.as_ref() else {
+            return Vec::new();
+        };
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
-        metrics.membership_config.nodes().map(|(id, _)| *id).filter(|&id| id != self.node_id()).collect()
+        metrics
+            .membership_config
+            .nodes()
+            .map(|(id, _)| *id)
+            .filter(|&id| id != self.node_id())
+            .collect()
     }
 
     /// Asks one member how it is, and puts its answer on the board.
     pub(crate) async fn poll(&self, id: NodeId, limit: Duration) -> Result<Report, CallError> {
-        self.board.inner().asked_since.entry(id).or_insert_with(Instant::now);
+        self.board
+            .inner()
+            .asked_since
+            .entry(id)
+            .or_insert_with(Instant::now);
         let peer = self.member(id)?;
-        let request = pb::StatusRequest { header: Some(self.identity.header(id)) };
+        let request = pb::StatusRequest {
+            header: Some(self.identity.header(id)),
+        };
         let mut client = peer.control();
-        let answer = call(limit, client.status(request)).await.inspect_err(|error| {
-            if let CallError::Removed(reason) = error {
-                self.note_removed(reason);
-            }
-        })?;
+        let answer = call(limit, client.status(request))
+            .await
+            .inspect_err(|error| {
+                if let CallError::Removed(reason) = error {
+                    self.note_removed(reason);
+                }
+            })?;
         let report = Report::read(answer).map_err(|error| CallError::Broken(error.to_string()))?;
         self.compare(id, &report.samples);
         self.board.inner().reports.insert(id, report.clone());
@@ -222,17 +263,24 @@ impl Shared {
             if id == self.node_id() {
                 self.leads_with_quorum()
             } else {
-                self.board.report(id).is_some_and(|report| report.leads && report.is_fresh())
+                self.board
+                    .report(id)
+                    .is_some_and(|report| report.leads && report.is_fresh())
             }
         })
     }
 
     /// Counts the terms that began since the last look.
     fn count_elections(&self, term: u64) {
-        let Some(before) = self.board.inner().term.replace(term) else { return };
+        let Some(before) = self.board.inner().term.replace(term) else {
+            return;
+        };
         let starved = self.scheduling_gap.worst() > self.settings.election_timeout_min / 2;
         let label = if starved { "true" } else { "false" };
-        self.metrics.raft_elections.with_label_values(&[label]).inc_by(term.saturating_sub(before));
+        self.metrics
+            .raft_elections
+            .with_label_values(&[label])
+            .inc_by(term.saturating_sub(before));
         if starved && term > before {
             tracing::warn!(term, gap = ?self.scheduling_gap.worst(), "an election while the machine kept this process from running");
         }
@@ -245,7 +293,12 @@ impl Shared {
             let metrics = raft.metrics();
             let metrics = metrics.borrow_watched();
             let applied = metrics.last_applied.map_or(0, |id| id.index);
-            (metrics.current_term, metrics.last_log_index.unwrap_or(0), applied, metrics.current_leader)
+            (
+                metrics.current_term,
+                metrics.last_log_index.unwrap_or(0),
+                applied,
+                metrics.current_leader,
+            )
         };
         self.count_elections(term);
         if let Some(leader) = leader
@@ -255,11 +308,22 @@ impl Shared {
         }
         let gauge = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         self.metrics.raft_term.set(gauge(term));
-        self.metrics.raft_is_leader.set(i64::from(leader == Some(self.node_id())));
-        self.metrics.raft_has_quorum.set(i64::from(self.leader_with_quorum().is_some()));
+        self.metrics
+            .raft_is_leader
+            .set(i64::from(leader == Some(self.node_id())));
+        self.metrics
+            .raft_has_quorum
+            .set(i64::from(self.leader_with_quorum().is_some()));
         self.metrics.raft_applied_index.set(gauge(applied));
-        self.metrics.raft_diverged.set(i64::from(self.diverged().summary.is_some()));
-        self.metrics.raft_stands_aside.set(i64::from(self.divergence.aside().is_some()));
-        self.metrics.raft_apply_lag_entries.set(gauge(last.max(self.board.applied_elsewhere()).saturating_sub(applied)));
+        self.metrics
+            .raft_diverged
+            .set(i64::from(self.diverged().summary.is_some()));
+        self.metrics
+            .raft_stands_aside
+            .set(i64::from(self.divergence.aside().is_some()));
+        self.metrics.raft_apply_lag_entries.set(gauge(
+            last.max(self.board.applied_elsewhere())
+                .saturating_sub(applied),
+        ));
     }
 }

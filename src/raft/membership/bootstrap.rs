@@ -81,7 +81,11 @@ impl Shared {
     pub(crate) fn hello(&self) -> pb::HelloResponse {
         pb::HelloResponse {
             node_id: self.node_id(),
-            cluster_id: self.identity.cluster_id().map(|id| Bytes::copy_from_slice(&id.0)).unwrap_or_default(),
+            cluster_id: self
+                .identity
+                .cluster_id()
+                .map(|id| Bytes::copy_from_slice(&id.0))
+                .unwrap_or_default(),
             incarnation: Bytes::copy_from_slice(&self.identity.incarnation().0),
             members_hash: self.members_hash.clone(),
             formed: self.is_formed(),
@@ -93,8 +97,12 @@ impl Shared {
 
     /// What every other initial member says, or why it says nothing.
     async fn hellos(&self) -> BTreeMap<NodeId, Result<Hello, String>> {
-        let others = self.initial_members.iter().filter(|&(&id, _)| id != self.node_id());
-        let asked = others.map(|(&id, address)| async move { (id, self.ask_hello(id, address).await) });
+        let others = self
+            .initial_members
+            .iter()
+            .filter(|&(&id, _)| id != self.node_id());
+        let asked =
+            others.map(|(&id, address)| async move { (id, self.ask_hello(id, address).await) });
         join_all(asked).await.into_iter().collect()
     }
 
@@ -105,25 +113,40 @@ impl Shared {
         receiver: NodeId,
         limit: Duration,
     ) -> Result<pb::HelloResponse, CallError> {
-        let request = pb::HelloRequest { sender: self.node_id(), receiver, protocol: PROTOCOL };
+        let request = pb::HelloRequest {
+            sender: self.node_id(),
+            receiver,
+            protocol: PROTOCOL,
+        };
         call(limit, client.hello(request)).await
     }
 
     async fn ask_hello(&self, id: NodeId, address: &str) -> Result<Hello, String> {
-        let peer = self.peers.get(id, address).map_err(|error| error.to_string())?;
-        let answer = self.say_hello(peer.control(), id, HELLO_TIMEOUT).await.map_err(|error| error.to_string())?;
+        let peer = self
+            .peers
+            .get(id, address)
+            .map_err(|error| error.to_string())?;
+        let answer = self
+            .say_hello(peer.control(), id, HELLO_TIMEOUT)
+            .await
+            .map_err(|error| error.to_string())?;
         // A list from before members were replaced names addresses where others are now.
         let is_member = answer.formed && !answer.cluster_id.is_empty();
         if answer.node_id != id && !is_member {
             return Err(format!("node {} responds at {address}", answer.node_id));
         }
         if answer.protocol != PROTOCOL {
-            return Err(format!("it uses protocol {}, this node {PROTOCOL}", answer.protocol));
+            return Err(format!(
+                "it uses protocol {}, this node {PROTOCOL}",
+                answer.protocol
+            ));
         }
         Ok(Hello {
             node_id: answer.node_id,
-            cluster_id: wire::read_cluster_id(&answer.cluster_id).map_err(|error| error.to_string())?,
-            incarnation: wire::read_incarnation(&answer.incarnation).map_err(|error| error.to_string())?,
+            cluster_id: wire::read_cluster_id(&answer.cluster_id)
+                .map_err(|error| error.to_string())?,
+            incarnation: wire::read_incarnation(&answer.incarnation)
+                .map_err(|error| error.to_string())?,
             members_hash: answer.members_hash,
             formed: answer.formed,
             admin_address: answer.admin_address,
@@ -162,7 +185,12 @@ fn note(polls: &mut u32, reason: &str) {
     *polls += 1;
 }
 
-fn next_step(own: NodeId, lowest: NodeId, hash: &Bytes, hellos: &BTreeMap<NodeId, Result<Hello, String>>) -> Step {
+fn next_step(
+    own: NodeId,
+    lowest: NodeId,
+    hash: &Bytes,
+    hellos: &BTreeMap<NodeId, Result<Hello, String>>,
+) -> Step {
     for (id, hello) in hellos {
         let Ok(hello) = hello else { continue };
         if let Some(cluster) = hello.cluster_id.filter(|_| hello.formed) {
@@ -188,9 +216,13 @@ fn next_step(own: NodeId, lowest: NodeId, hash: &Bytes, hellos: &BTreeMap<NodeId
     }
     for (id, hello) in hellos {
         match hello {
-            Err(reason) if own == lowest || *id == lowest => return Step::Wait(format!("member {id}: {reason}")),
+            Err(reason) if own == lowest || *id == lowest => {
+                return Step::Wait(format!("member {id}: {reason}"));
+            }
             Ok(hello) if hello.members_hash != hash => {
-                return Step::Wait(format!("member {id} has another cluster.name or cluster.initial_members"));
+                return Step::Wait(format!(
+                    "member {id} has another cluster.name or cluster.initial_members"
+                ));
             }
             _ => {}
         }
@@ -199,7 +231,10 @@ fn next_step(own: NodeId, lowest: NodeId, hash: &Bytes, hellos: &BTreeMap<NodeId
         return Step::Found;
     }
     match hellos.get(&lowest) {
-        Some(Ok(Hello { cluster_id: Some(id), .. })) => Step::Adopt(*id),
+        Some(Ok(Hello {
+            cluster_id: Some(id),
+            ..
+        })) => Step::Adopt(*id),
         _ => Step::Wait(format!("member {lowest} waits for the others")),
     }
 }
@@ -250,14 +285,23 @@ fn first_membership(
             match hellos.get(&id) {
                 None => return Err(format!("member {id} was not contacted")),
                 Some(Err(reason)) => return Err(format!("member {id}: {reason}")),
-                Some(Ok(hello)) if hello.formed => return Err(format!("member {id} knows a membership already")),
+                Some(Ok(hello)) if hello.formed => {
+                    return Err(format!("member {id} knows a membership already"));
+                }
                 Some(Ok(hello)) if hello.cluster_id != Some(cluster) => {
                     return Err(format!("member {id} has not adopted cluster {cluster}"));
                 }
                 Some(Ok(hello)) => (hello.incarnation, hello.admin_address.clone()),
             }
         };
-        members.insert(id, Member { peer_address: address.clone(), admin_address, incarnation });
+        members.insert(
+            id,
+            Member {
+                peer_address: address.clone(),
+                admin_address,
+                incarnation,
+            },
+        );
     }
     Ok(members)
 }
@@ -290,7 +334,12 @@ mod tests {
             (1, (2, hello(Some(7), true, b"h")), (3, away()), "stop"),
             (2, (1, empty()), (3, empty()), "wait"),
             (2, (1, hello(Some(7), false, b"h")), (3, away()), "adopt"),
-            (2, (1, hello(Some(7), false, b"other")), (3, empty()), "wait"),
+            (
+                2,
+                (1, hello(Some(7), false, b"other")),
+                (3, empty()),
+                "wait",
+            ),
             (2, (1, hello(Some(7), true, b"h")), (3, empty()), "stop"),
             (2, (1, away()), (3, hello(Some(7), false, b"h")), "wait"),
             (2, (1, away()), (3, hello(Some(7), true, b"h")), "stop"),
@@ -309,7 +358,11 @@ mod tests {
             };
             assert_eq!(found, expected, "node {own}: {hellos:?} gave {step:?}");
         }
-        assert_eq!(next_step(4, 4, &Bytes::new(), &BTreeMap::new()), Step::Found, "a cluster of one");
+        assert_eq!(
+            next_step(4, 4, &Bytes::new(), &BTreeMap::new()),
+            Step::Found,
+            "a cluster of one"
+        );
     }
 
     #[test]

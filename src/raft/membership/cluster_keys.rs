@@ -43,8 +43,12 @@ pub(crate) struct KeyReport {
 impl KeySharing {
     pub(crate) fn report(&self) -> KeyReport {
         let keys = self.keys.keys();
-        let ids =
-            |is_wanted: fn(bool) -> bool| keys.iter().filter(|key| is_wanted(key.is_shared)).map(|key| key.id.clone()).collect();
+        let ids = |is_wanted: fn(bool) -> bool| {
+            keys.iter()
+                .filter(|key| is_wanted(key.is_shared))
+                .map(|key| key.id.clone())
+                .collect()
+        };
         KeyReport {
             takes_keys: true,
             is_configured: self.keys.is_configured(),
@@ -72,10 +76,19 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 
 impl Shared {
     async fn share_keys(&self, sharing: &KeySharing) {
-        let others: Vec<_> = self.other_members().into_iter().map(|id| (id, self.board.report(id))).collect();
+        let others: Vec<_> = self
+            .other_members()
+            .into_iter()
+            .map(|id| (id, self.board.report(id)))
+            .collect();
         let own = sharing.keys.keys();
         for (id, report) in &others {
-            let Some(report) = report.as_ref().filter(|report| report.is_fresh() && report.keys.takes_keys) else { continue };
+            let Some(report) = report
+                .as_ref()
+                .filter(|report| report.is_fresh() && report.keys.takes_keys)
+            else {
+                continue;
+            };
             for key in own.iter().filter(|key| !report.keys.keys.contains(&key.id)) {
                 if self.is_confidential(*id, sharing) {
                     self.send_key(*id, sharing, &key.id).await;
@@ -83,19 +96,35 @@ impl Shared {
             }
         }
         for key in own.iter().filter(|key| !key.is_shared) {
-            let has = |report: &Option<Report>| report.as_ref().is_some_and(|report| report.keys.keys.contains(&key.id));
-            let is_told = others.iter().flat_map(|(_, report)| report).any(|report| report.keys.shared_keys.contains(&key.id));
-            if is_told || (self.leader_with_quorum().is_some() && others.iter().all(|(_, report)| has(report))) {
+            let has = |report: &Option<Report>| {
+                report
+                    .as_ref()
+                    .is_some_and(|report| report.keys.keys.contains(&key.id))
+            };
+            let is_told = others
+                .iter()
+                .flat_map(|(_, report)| report)
+                .any(|report| report.keys.shared_keys.contains(&key.id));
+            if is_told
+                || (self.leader_with_quorum().is_some()
+                    && others.iter().all(|(_, report)| has(report)))
+            {
                 let (keys, id) = (Arc::clone(&sharing.keys), key.id.clone());
                 match self.blocking.run(move || keys.confirm(&id)).await {
-                    Ok(()) => tracing::info!(key = key.id, "all members share a key that encrypts secrets"),
+                    Ok(()) => tracing::info!(
+                        key = key.id,
+                        "all members share a key that encrypts secrets"
+                    ),
                     Err(error) => tracing::error!(%error, "a key for secrets cannot be written"),
                 }
             }
         }
         let can_begin = |(id, report): &(NodeId, Option<Report>)| {
-            let is_ready = |keys: &KeyReport| keys.takes_keys && !keys.is_configured && keys.keys.is_empty();
-            report.as_ref().is_some_and(|report| report.is_fresh() && is_ready(&report.keys))
+            let is_ready =
+                |keys: &KeyReport| keys.takes_keys && !keys.is_configured && keys.keys.is_empty();
+            report
+                .as_ref()
+                .is_some_and(|report| report.is_fresh() && is_ready(&report.keys))
                 && self.is_confidential(*id, sharing)
         };
         let needs_key = own.is_empty() && !sharing.keys.is_configured();
@@ -108,9 +137,14 @@ impl Shared {
     }
 
     async fn send_key(&self, id: NodeId, sharing: &KeySharing, key: &str) {
-        let (Ok(peer), Some(bytes)) = (self.member(id), sharing.keys.bytes(key)) else { return };
+        let (Ok(peer), Some(bytes)) = (self.member(id), sharing.keys.bytes(key)) else {
+            return;
+        };
         let key = Bytes::copy_from_slice(bytes.as_ref());
-        let request = pb::ShareKeyRequest { header: Some(self.identity.header(id)), key };
+        let request = pb::ShareKeyRequest {
+            header: Some(self.identity.header(id)),
+            key,
+        };
         let mut client = peer.control();
         if let Err(error) = call(CALL_TIMEOUT, client.share_key(request)).await {
             tracing::debug!(peer = id, %error, "a key for secrets did not arrive");
@@ -121,10 +155,15 @@ impl Shared {
     fn is_confidential(&self, id: NodeId, sharing: &KeySharing) -> bool {
         let address = {
             let raft = self.raft.borrow();
-            let Some(raft) = raft.as_ref() else { return false };
+            let Some(raft) = raft.as_ref() else {
+                return false;
+            };
             let metrics = raft.server_metrics();
             let metrics = metrics.borrow_watched();
-            metrics.membership_config.get_node(&id).map(|member| member.peer_address.clone())
+            metrics
+                .membership_config
+                .get_node(&id)
+                .map(|member| member.peer_address.clone())
         };
         sharing.is_encrypted || address.is_some_and(|address| is_own_machine(&address))
     }
@@ -133,7 +172,9 @@ impl Shared {
 fn is_own_machine(address: &str) -> bool {
     match address.parse::<SocketAddr>() {
         Ok(address) => address.ip().is_loopback(),
-        Err(_) => address.rsplit_once(':').is_some_and(|(host, _)| host.eq_ignore_ascii_case("localhost")),
+        Err(_) => address
+            .rsplit_once(':')
+            .is_some_and(|(host, _)| host.eq_ignore_ascii_case("localhost")),
     }
 }
 

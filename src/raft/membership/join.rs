@@ -45,23 +45,43 @@ pub(crate) struct Candidate {
 }
 
 impl Candidate {
-    pub(crate) fn read(request: &pb::JoinRequest, cluster_name: &str, feature_level: u32) -> Result<Candidate, MemberError> {
+    pub(crate) fn read(
+        request: &pb::JoinRequest,
+        cluster_name: &str,
+        feature_level: u32,
+    ) -> Result<Candidate, MemberError> {
         let refused = |reason: String| Err(MemberError::Refused(reason));
         if request.protocol != PROTOCOL {
-            return refused(format!("it uses protocol {}, this cluster {PROTOCOL}", request.protocol));
+            return refused(format!(
+                "it uses protocol {}, this cluster {PROTOCOL}",
+                request.protocol
+            ));
         }
         if request.cluster_name != cluster_name {
-            return refused(format!("its cluster.name is {:?}, here it is {cluster_name:?}", request.cluster_name));
+            return refused(format!(
+                "its cluster.name is {:?}, here it is {cluster_name:?}",
+                request.cluster_name
+            ));
         }
         if request.feature_level_max < feature_level {
             let known = request.feature_level_max;
-            return refused(format!("its version knows feature levels up to {known}, and the cluster is at {feature_level}"));
+            return refused(format!(
+                "its version knows feature levels up to {known}, and the cluster is at {feature_level}"
+            ));
         }
         let incarnation = wire::read_incarnation(&request.incarnation);
         let incarnation = incarnation.map_err(|error| MemberError::Refused(error.to_string()))?;
-        let (peer_address, admin_address) = (request.peer_address.clone(), request.admin_address.clone());
+        let (peer_address, admin_address) =
+            (request.peer_address.clone(), request.admin_address.clone());
         let node_id = Some(request.node_id).filter(|&id| id != 0);
-        Ok(Candidate { node_id, member: Member { peer_address, admin_address, incarnation } })
+        Ok(Candidate {
+            node_id,
+            member: Member {
+                peer_address,
+                admin_address,
+                incarnation,
+            },
+        })
     }
 }
 
@@ -82,14 +102,25 @@ fn judge(
 ) -> Result<Judged, MemberError> {
     let refused = |reason: String| Err(MemberError::Refused(reason));
     let asked = &candidate.member;
-    if let Some((&id, known)) = members.iter().find(|(_, member)| member.incarnation == asked.incarnation) {
-        return if known.peer_address == asked.peer_address && candidate.node_id.is_none_or(|asked| asked == id) {
+    if let Some((&id, known)) = members
+        .iter()
+        .find(|(_, member)| member.incarnation == asked.incarnation)
+    {
+        return if known.peer_address == asked.peer_address
+            && candidate.node_id.is_none_or(|asked| asked == id)
+        {
             Ok(Judged::Member(id))
         } else {
-            refused(format!("it is member {id} at {} already", known.peer_address))
+            refused(format!(
+                "it is member {id} at {} already",
+                known.peer_address
+            ))
         };
     }
-    if let Some((id, _)) = members.iter().find(|(_, member)| member.peer_address == asked.peer_address) {
+    if let Some((id, _)) = members
+        .iter()
+        .find(|(_, member)| member.peer_address == asked.peer_address)
+    {
         let address = &asked.peer_address;
         return refused(format!(
             "{address} is the address of member {id}, which had another data directory: remove that member first (raftgate cluster \
@@ -98,7 +129,15 @@ fn judge(
     }
     match candidate.node_id {
         // The next after the greatest that any member has or had.
-        None => Ok(Judged::Admit(members.keys().next_back().copied().max(last_removed).unwrap_or(0) + 1)),
+        None => Ok(Judged::Admit(
+            members
+                .keys()
+                .next_back()
+                .copied()
+                .max(last_removed)
+                .unwrap_or(0)
+                + 1,
+        )),
         Some(id) if members.contains_key(&id) => refused(format!(
             "node {id} is a member with another data directory: remove it (raftgate cluster remove {id}) and join under a new id; \
              without node_id the cluster gives one"
@@ -119,33 +158,58 @@ impl Shared {
     ) -> Result<(ClusterId, NodeId), MemberError> {
         let cluster = self.identity.cluster_id();
         let later = |reason: &str| MemberError::not_applied(NotAppliedKind::NoLeader, reason);
-        let cluster = cluster.ok_or_else(|| later("this node does not belong to a cluster itself"))?;
+        let cluster =
+            cluster.ok_or_else(|| later("this node does not belong to a cluster itself"))?;
         self.raft_to_propose()?;
         let level = self.states.borrow().feature_level();
         let candidate = Candidate::read(&request, &self.cluster_name, level)?;
         let leader = self.leader().ok_or_else(|| later("no leader"))?;
         if leader == self.node_id() {
-            return self.admit_here(candidate, deadline).await.map(|id| (cluster, id));
+            return self
+                .admit_here(candidate, deadline)
+                .await
+                .map(|id| (cluster, id));
         }
         if request.forwarded {
             return Err(later("this node does not lead any more"));
         }
-        let peer = self.member(leader).map_err(|error| later(&error.to_string()))?;
+        let peer = self
+            .member(leader)
+            .map_err(|error| later(&error.to_string()))?;
         let mut client = peer.bulk();
         let wait = deadline.saturating_duration_since(Instant::now());
-        let response = call(wait, client.join(pb::JoinRequest { forwarded: true, ..request })).await;
+        let response = call(
+            wait,
+            client.join(pb::JoinRequest {
+                forwarded: true,
+                ..request
+            }),
+        )
+        .await;
         read_response(response)
     }
 
-    async fn admit_here(self: &Arc<Self>, candidate: Candidate, deadline: Instant) -> Result<NodeId, MemberError> {
+    async fn admit_here(
+        self: &Arc<Self>,
+        candidate: Candidate,
+        deadline: Instant,
+    ) -> Result<NodeId, MemberError> {
         let raft = self.raft_to_propose()?;
         let turn = self.turn()?;
         let seen = self.settled(&raft, deadline).await?;
-        let members = seen.nodes().map(|(id, member)| (*id, member.clone())).collect();
+        let members = seen
+            .nodes()
+            .map(|(id, member)| (*id, member.clone()))
+            .collect();
         let judged = {
             let applied = self.applied.borrow();
             let state = &applied.state;
-            judge(&candidate, &members, |id| state.removed_member(id).is_some(), state.last_removed_member())?
+            judge(
+                &candidate,
+                &members,
+                |id| state.removed_member(id).is_some(),
+                state.last_removed_member(),
+            )?
         };
         let id = match judged {
             Judged::Member(id) => return Ok(id),
@@ -153,8 +217,14 @@ impl Shared {
         };
         self.ask_back(&candidate).await?;
         let changes = ChangeMembers::AddNodes(BTreeMap::from([(id, candidate.member)]));
-        let proposed = Proposed { changes, retain: true, seen: *seen.log_id() };
-        let (_, after) = self.propose_members(&raft, turn, proposed, deadline).await?;
+        let proposed = Proposed {
+            changes,
+            retain: true,
+            seen: *seen.log_id(),
+        };
+        let (_, after) = self
+            .propose_members(&raft, turn, proposed, deadline)
+            .await?;
         tracing::info!(id, before = %describe(&seen), %after, "a node has joined as a learner");
         Ok(id)
     }
@@ -171,7 +241,9 @@ impl Shared {
             MemberError::not_applied(NotAppliedKind::NoLeader, reason)
         })?;
         if hello.incarnation[..] != candidate.member.incarnation.0 {
-            return Err(MemberError::Refused(format!("another node responds at its address {address}")));
+            return Err(MemberError::Refused(format!(
+                "another node responds at its address {address}"
+            )));
         }
         Ok(())
     }
@@ -191,25 +263,37 @@ impl Shared {
             member.map(|member| member.peer_address.clone())
         };
         let mut applied = self.applied.clone();
-        let is_member = tokio::time::timeout_at(deadline, applied.wait_for(|applied| own(applied).is_some())).await;
+        let is_member =
+            tokio::time::timeout_at(deadline, applied.wait_for(|applied| own(applied).is_some()))
+                .await;
         let join_address = is_member.ok().and_then(|applied| own(&*applied.ok()?));
-        let join_address = join_address.ok_or_else(|| no_leader("this node is no member itself".to_owned()))?;
+        let join_address =
+            join_address.ok_or_else(|| no_leader("this node is no member itself".to_owned()))?;
         let request = pb::InviteRequest {
             node_id: node_id.unwrap_or(0),
             cluster_name: self.cluster_name.to_string(),
             join_address,
             protocol: PROTOCOL,
         };
-        let peer = self.peers.at(peer_address, node_id).map_err(|error| MemberError::Refused(error.to_string()))?;
+        let peer = self
+            .peers
+            .at(peer_address, node_id)
+            .map_err(|error| MemberError::Refused(error.to_string()))?;
         let wait = deadline.saturating_duration_since(Instant::now());
         let mut client = peer.control();
         let answer = call(wait, client.invite(request)).await;
-        let answer = answer.map_err(|error| no_leader(format!("the node at {peer_address}: {error}")))?;
+        let answer =
+            answer.map_err(|error| no_leader(format!("the node at {peer_address}: {error}")))?;
         if !answer.refused.is_empty() {
-            return Err(MemberError::Refused(format!("the node at {peer_address}: {}", answer.refused)));
+            return Err(MemberError::Refused(format!(
+                "the node at {peer_address}: {}",
+                answer.refused
+            )));
         }
-        let incarnation = wire::read_incarnation(&answer.incarnation).map_err(|error| MemberError::Refused(error.to_string()))?;
-        let joined = applied.wait_for(|applied| member_id(applied.membership.nodes(), incarnation).is_some());
+        let incarnation = wire::read_incarnation(&answer.incarnation)
+            .map_err(|error| MemberError::Refused(error.to_string()))?;
+        let joined = applied
+            .wait_for(|applied| member_id(applied.membership.nodes(), incarnation).is_some());
         match tokio::time::timeout_at(deadline, joined).await {
             Ok(Ok(applied)) => Ok(member_id(applied.membership.nodes(), incarnation).unwrap_or(0)),
             Ok(Err(_)) => Err(MemberError::Unknown("this node is stopping".to_owned())),
@@ -221,26 +305,43 @@ impl Shared {
 
     /// Takes an invitation, where this node has no cluster and waits for one.
     pub(crate) fn take_invitation(&self, request: &pb::InviteRequest) -> pb::InviteResponse {
-        let refuse = |refused: String| pb::InviteResponse { refused, incarnation: Bytes::new() };
+        let refuse = |refused: String| pb::InviteResponse {
+            refused,
+            incarnation: Bytes::new(),
+        };
         if let Some(cluster) = self.identity.cluster_text() {
             return refuse(format!("it belongs to cluster {cluster} already"));
         }
         if request.protocol != PROTOCOL {
-            return refuse(format!("it uses protocol {PROTOCOL}, not {}", request.protocol));
+            return refuse(format!(
+                "it uses protocol {PROTOCOL}, not {}",
+                request.protocol
+            ));
         }
         if request.cluster_name != *self.cluster_name {
-            return refuse(format!("its cluster.name is {:?}, not {:?}", self.cluster_name, request.cluster_name));
+            return refuse(format!(
+                "its cluster.name is {:?}, not {:?}",
+                self.cluster_name, request.cluster_name
+            ));
         }
         let own = self.node_id();
         if own != 0 && request.node_id != 0 && own != request.node_id {
             return refuse(format!("its node_id is {own}, not {}", request.node_id));
         }
         if !self.initial_members.is_empty() {
-            return refuse("it has cluster.initial_members, and forms a cluster of its own".to_owned());
+            return refuse(
+                "it has cluster.initial_members, and forms a cluster of its own".to_owned(),
+            );
         }
         let node_id = Some(request.node_id).filter(|&id| id != 0);
-        self.invitation.send_replace(Some(Invitation { address: request.join_address.clone(), node_id }));
-        pb::InviteResponse { refused: String::new(), incarnation: Bytes::copy_from_slice(&self.identity.incarnation().0) }
+        self.invitation.send_replace(Some(Invitation {
+            address: request.join_address.clone(),
+            node_id,
+        }));
+        pb::InviteResponse {
+            refused: String::new(),
+            incarnation: Bytes::copy_from_slice(&self.identity.incarnation().0),
+        }
     }
 }
 
@@ -251,8 +352,13 @@ pub(crate) struct Invitation {
     pub(crate) node_id: Option<NodeId>,
 }
 
-fn member_id<'a>(mut members: impl Iterator<Item = (&'a NodeId, &'a Member)>, incarnation: Incarnation) -> Option<NodeId> {
-    members.find(|(_, member)| member.incarnation == incarnation).map(|(id, _)| *id)
+fn member_id<'a>(
+    mut members: impl Iterator<Item = (&'a NodeId, &'a Member)>,
+    incarnation: Incarnation,
+) -> Option<NodeId> {
+    members
+        .find(|(_, member)| member.incarnation == incarnation)
+        .map(|(id, _)| *id)
 }
 
 /// Asks until this node is let in; `Err` says why that will never be. The caller syncs the identity, then starts Raft.
@@ -266,12 +372,23 @@ pub(crate) async fn join(shared: &Arc<Shared>) -> Result<(ClusterId, NodeId), St
                  cluster.initial_members"
             );
         }
-        let waited = invitation.wait_for(Option::is_some).await.map(|invitation| invitation.clone());
-        let Ok(Some(Invitation { address, node_id })) = waited else { return Err("this node is stopping".to_owned()) };
+        let waited = invitation
+            .wait_for(Option::is_some)
+            .await
+            .map(|invitation| invitation.clone());
+        let Ok(Some(Invitation { address, node_id })) = waited else {
+            return Err("this node is stopping".to_owned());
+        };
         match ask(shared, &address, node_id).await {
             Ok(joined) => return Ok(joined),
-            Err(MemberError::Refused(reason)) => return Err(format!("the cluster at {address} refuses this node: {reason}")),
-            Err(error) if asks % ASKS_A_NOTE == 0 => tracing::info!(address, %error, "not let in yet"),
+            Err(MemberError::Refused(reason)) => {
+                return Err(format!(
+                    "the cluster at {address} refuses this node: {reason}"
+                ));
+            }
+            Err(error) if asks % ASKS_A_NOTE == 0 => {
+                tracing::info!(address, %error, "not let in yet")
+            }
             Err(_) => {}
         }
         asks += 1;
@@ -279,7 +396,11 @@ pub(crate) async fn join(shared: &Arc<Shared>) -> Result<(ClusterId, NodeId), St
     }
 }
 
-async fn ask(shared: &Shared, address: &str, node_id: Option<NodeId>) -> Result<(ClusterId, NodeId), MemberError> {
+async fn ask(
+    shared: &Shared,
+    address: &str,
+    node_id: Option<NodeId>,
+) -> Result<(ClusterId, NodeId), MemberError> {
     let own = Some(shared.node_id()).filter(|&id| id != 0);
     let request = pb::JoinRequest {
         node_id: own.or(node_id).unwrap_or(0),
@@ -292,10 +413,15 @@ async fn ask(shared: &Shared, address: &str, node_id: Option<NodeId>) -> Result<
         wait_ms: u64::try_from(JOIN_TIMEOUT.as_millis()).unwrap_or(u64::MAX),
         feature_level_max: FEATURE_LEVEL_MAX,
     };
-    let peer = shared.peers.at(address, None).map_err(|error| MemberError::Refused(error.to_string()))?;
+    let peer = shared
+        .peers
+        .at(address, None)
+        .map_err(|error| MemberError::Refused(error.to_string()))?;
     let mut client = peer.bulk();
     match call(JOIN_TIMEOUT, client.join(request)).await {
-        Err(CallError::Refused(reason)) if reason.starts_with(NOT_A_PEER_ADDRESS) => Err(MemberError::Refused(reason)),
+        Err(CallError::Refused(reason)) if reason.starts_with(NOT_A_PEER_ADDRESS) => {
+            Err(MemberError::Refused(reason))
+        }
         response => read_response(response),
     }
 }
@@ -304,21 +430,30 @@ async fn ask(shared: &Shared, address: &str, node_id: Option<NodeId>) -> Result<
 pub(crate) fn response(result: Result<(ClusterId, NodeId), MemberError>) -> pb::JoinResponse {
     use pb::join_response::Result;
     let result = match result {
-        Ok((cluster, node_id)) => Result::Joined(pb::Joined { cluster_id: Bytes::copy_from_slice(&cluster.0), node_id }),
+        Ok((cluster, node_id)) => Result::Joined(pb::Joined {
+            cluster_id: Bytes::copy_from_slice(&cluster.0),
+            node_id,
+        }),
         Err(MemberError::Refused(reason)) => Result::Refused(reason),
         Err(error) => Result::Later(error.to_string()),
     };
-    pb::JoinResponse { result: Some(result) }
+    pb::JoinResponse {
+        result: Some(result),
+    }
 }
 
-fn read_response(response: Result<pb::JoinResponse, CallError>) -> Result<(ClusterId, NodeId), MemberError> {
+fn read_response(
+    response: Result<pb::JoinResponse, CallError>,
+) -> Result<(ClusterId, NodeId), MemberError> {
     use pb::join_response::Result as Answer;
     let later = |reason: String| MemberError::not_applied(NotAppliedKind::NoLeader, reason);
     match response.map_err(|error| later(error.to_string()))?.result {
         Some(Answer::Joined(joined)) => {
-            let cluster = wire::read_cluster_id(&joined.cluster_id).map_err(|error| later(error.to_string()))?;
-            let cluster =
-                cluster.filter(|_| joined.node_id != 0).ok_or_else(|| later("a response without a cluster or ID".to_owned()))?;
+            let cluster = wire::read_cluster_id(&joined.cluster_id)
+                .map_err(|error| later(error.to_string()))?;
+            let cluster = cluster
+                .filter(|_| joined.node_id != 0)
+                .ok_or_else(|| later("a response without a cluster or ID".to_owned()))?;
             Ok((cluster, joined.node_id))
         }
         Some(Answer::Refused(reason)) => Err(MemberError::Refused(reason)),
@@ -332,22 +467,51 @@ mod tests {
     use super::*;
 
     fn member(port: u16, incarnation: u8) -> Member {
-        Member { peer_address: format!("h:{port}"), admin_address: String::new(), incarnation: Incarnation([incarnation; 16]) }
+        Member {
+            peer_address: format!("h:{port}"),
+            admin_address: String::new(),
+            incarnation: Incarnation([incarnation; 16]),
+        }
     }
 
     #[test]
     fn a_candidate_is_judged_by_id_address_and_incarnation() {
         let members = BTreeMap::from([(1, member(1, 1)), (2, member(2, 2))]);
         let judged = |id: Option<NodeId>, member: Member| {
-            judge(&Candidate { node_id: id, member }, &members, |id| id == 5, Some(5)).map_err(|error| error.to_string())
+            judge(
+                &Candidate {
+                    node_id: id,
+                    member,
+                },
+                &members,
+                |id| id == 5,
+                Some(5),
+            )
+            .map_err(|error| error.to_string())
         };
-        assert_eq!(judged(None, member(3, 3)), Ok(Judged::Admit(6)), "ids of removed members are not given again");
+        assert_eq!(
+            judged(None, member(3, 3)),
+            Ok(Judged::Admit(6)),
+            "ids of removed members are not given again"
+        );
         assert_eq!(judged(Some(4), member(3, 3)), Ok(Judged::Admit(4)));
-        assert_eq!(judged(Some(2), member(2, 2)), Ok(Judged::Member(2)), "asked again");
+        assert_eq!(
+            judged(Some(2), member(2, 2)),
+            Ok(Judged::Member(2)),
+            "asked again"
+        );
         assert_eq!(judged(None, member(2, 2)), Ok(Judged::Member(2)));
         for (id, asked, expected) in [
-            (Some(2), member(3, 3), "node 2 is a member with another data directory"),
-            (Some(5), member(3, 3), "node 5 was removed, and ids are never used again"),
+            (
+                Some(2),
+                member(3, 3),
+                "node 2 is a member with another data directory",
+            ),
+            (
+                Some(5),
+                member(3, 3),
+                "node 5 was removed, and ids are never used again",
+            ),
             (None, member(2, 3), "h:2 is the address of member 2"),
             (Some(3), member(2, 2), "it is member 2 at h:2 already"),
             (None, member(3, 2), "it is member 2 at h:2 already"),

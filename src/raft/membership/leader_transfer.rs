@@ -31,7 +31,10 @@ impl Shared {
         let mut metrics = raft.server_metrics();
         loop {
             let Some(target) = self.find_successor(&raft, wanted, deadline).await else {
-                tracing::warn!(?wanted, "no voter is caught up and reachable: leadership is not transferred");
+                tracing::warn!(
+                    ?wanted,
+                    "no voter is caught up and reachable: leadership is not transferred"
+                );
                 return false;
             };
             tracing::info!(target, "handing leadership over");
@@ -43,7 +46,10 @@ impl Shared {
                 loop {
                     let now = metrics.borrow_and_update().clone();
                     // This node itself, where the target lost its election.
-                    if let Some(leader) = now.current_leader.filter(|&id| id != own || now.vote != vote) {
+                    if let Some(leader) = now
+                        .current_leader
+                        .filter(|&id| id != own || now.vote != vote)
+                    {
                         return Some(leader);
                     }
                     if metrics.changed().await.is_err() {
@@ -52,7 +58,9 @@ impl Shared {
                 }
             };
             match tokio::time::timeout_at(deadline, led_on).await {
-                Ok(Some(leader)) if leader != own => return wanted.is_none_or(|wanted| wanted == leader),
+                Ok(Some(leader)) if leader != own => {
+                    return wanted.is_none_or(|wanted| wanted == leader);
+                }
                 Ok(Some(_)) if Instant::now() < deadline => {}
                 Ok(_) | Err(_) => return false,
             }
@@ -60,13 +68,23 @@ impl Shared {
     }
 
     /// A voter that can take over. One that is only slow for a moment is waited for.
-    async fn find_successor(&self, raft: &Raft, wanted: Option<NodeId>, deadline: Instant) -> Option<NodeId> {
+    async fn find_successor(
+        &self,
+        raft: &Raft,
+        wanted: Option<NodeId>,
+        deadline: Instant,
+    ) -> Option<NodeId> {
         let give_up = deadline.min(Instant::now() + HAND_OVER_PATIENCE);
         loop {
             if let Some(target) = self.successor(raft, wanted).await {
                 return Some(target);
             }
-            let is_alone = raft.metrics().borrow_watched().membership_config.voter_ids().all(|id| id == self.node_id());
+            let is_alone = raft
+                .metrics()
+                .borrow_watched()
+                .membership_config
+                .voter_ids()
+                .all(|id| id == self.node_id());
             if is_alone || !self.pause(give_up).await {
                 return None;
             }
@@ -78,14 +96,28 @@ impl Shared {
         let candidates: Vec<_> = {
             let metrics = raft.metrics();
             let metrics = metrics.borrow_watched();
-            let matched = |id: &NodeId| metrics.replication.as_ref().and_then(|all| all.get(id).copied().flatten());
-            let has_all = |id: &NodeId| matched(id).map(|log_id| log_id.index) == metrics.last_log_index;
-            let may_lead = |id: &NodeId| *id != self.node_id() && wanted.is_none_or(|wanted| wanted == *id) && has_all(id);
-            metrics.membership_config.voter_ids().filter(may_lead).collect()
+            let matched = |id: &NodeId| {
+                metrics
+                    .replication
+                    .as_ref()
+                    .and_then(|all| all.get(id).copied().flatten())
+            };
+            let has_all =
+                |id: &NodeId| matched(id).map(|log_id| log_id.index) == metrics.last_log_index;
+            let may_lead = |id: &NodeId| {
+                *id != self.node_id() && wanted.is_none_or(|wanted| wanted == *id) && has_all(id)
+            };
+            metrics
+                .membership_config
+                .voter_ids()
+                .filter(may_lead)
+                .collect()
         };
         for id in candidates {
             let answered = self.poll(id, ANSWER).await;
-            if answered.is_ok_and(|report| report.stands_aside.is_none()) && !self.divergence.is_outside(id) {
+            if answered.is_ok_and(|report| report.stands_aside.is_none())
+                && !self.divergence.is_outside(id)
+            {
                 return Some(id);
             }
         }

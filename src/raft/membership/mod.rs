@@ -101,7 +101,11 @@ pub(super) type Turn = OwnedMutexGuard<()>;
 
 impl Shared {
     /// Makes a change from any node and waits until this node shows it.
-    pub(super) async fn change_member(self: &Arc<Self>, change: MemberChange, deadline: Instant) -> Result<(), MemberError> {
+    pub(super) async fn change_member(
+        self: &Arc<Self>,
+        change: MemberChange,
+        deadline: Instant,
+    ) -> Result<(), MemberError> {
         loop {
             let error = match self.change_member_once(change, deadline).await {
                 Ok(index) => {
@@ -116,13 +120,21 @@ impl Shared {
         }
     }
 
-    async fn change_member_once(self: &Arc<Self>, change: MemberChange, deadline: Instant) -> Result<u64, MemberError> {
+    async fn change_member_once(
+        self: &Arc<Self>,
+        change: MemberChange,
+        deadline: Instant,
+    ) -> Result<u64, MemberError> {
         self.raft_to_propose()?;
-        let leader = self.leader().ok_or_else(|| MemberError::not_applied(NotAppliedKind::NoLeader, "no leader"))?;
+        let leader = self
+            .leader()
+            .ok_or_else(|| MemberError::not_applied(NotAppliedKind::NoLeader, "no leader"))?;
         if leader == self.node_id() {
             return self.change_here(change, deadline).await;
         }
-        let connected = self.connected(leader, deadline.saturating_duration_since(Instant::now())).await;
+        let connected = self
+            .connected(leader, deadline.saturating_duration_since(Instant::now()))
+            .await;
         let wait = deadline.saturating_duration_since(Instant::now());
         let (kind, node_id) = change.message();
         let request = pb::ChangeMemberRequest {
@@ -140,15 +152,22 @@ impl Shared {
         };
         match called {
             Ok(response) => wire_outcome::read_change_response(response),
-            Err(error @ (CallError::NotSent(_) | CallError::Refused(_) | CallError::Removed(_))) => {
-                Err(MemberError::not_applied(NotAppliedKind::NoLeader, format!("leader {leader}: {error}")))
-            }
+            Err(
+                error @ (CallError::NotSent(_) | CallError::Refused(_) | CallError::Removed(_)),
+            ) => Err(MemberError::not_applied(
+                NotAppliedKind::NoLeader,
+                format!("leader {leader}: {error}"),
+            )),
             Err(error) => Err(MemberError::Unknown(format!("leader {leader}: {error}"))),
         }
     }
 
     /// Makes a change as the leader; gives the log index of the membership that shows it.
-    pub(super) async fn change_here(self: &Arc<Self>, change: MemberChange, deadline: Instant) -> Result<u64, MemberError> {
+    pub(super) async fn change_here(
+        self: &Arc<Self>,
+        change: MemberChange,
+        deadline: Instant,
+    ) -> Result<u64, MemberError> {
         let raft = self.raft_to_propose()?;
         if let MemberChange::Promote(id) = change {
             // One that never catches up shall not keep others from their changes, its own removal among them.
@@ -159,7 +178,9 @@ impl Shared {
         match self.plan(change, &raft, &seen).await? {
             Plan::Done => Ok(seen.log_id().map_or(0, |id| id.index)),
             Plan::Propose(proposed) => {
-                let after = self.propose_members(&raft, turn, proposed, deadline).await?;
+                let after = self
+                    .propose_members(&raft, turn, proposed, deadline)
+                    .await?;
                 tracing::info!(?change, before = %describe(&seen), after = %after.1, "the members have changed");
                 Ok(after.0)
             }
@@ -171,20 +192,32 @@ impl Shared {
                     MemberChange::Lead(id) => Err(MemberError::Conflict(format!(
                         "leadership did not move to node {id}: it is behind or does not respond"
                     ))),
-                    _ if moved => Err(MemberError::not_applied(NotAppliedKind::NoLeader, "the leader has handed over first")),
-                    _ => Err(MemberError::Conflict("this node leads, and no other voter can take over at present".to_owned())),
+                    _ if moved => Err(MemberError::not_applied(
+                        NotAppliedKind::NoLeader,
+                        "the leader has handed over first",
+                    )),
+                    _ => Err(MemberError::Conflict(
+                        "this node leads, and no other voter can take over at present".to_owned(),
+                    )),
                 }
             }
         }
     }
 
     pub(super) fn turn(&self) -> Result<Turn, MemberError> {
-        let busy = || MemberError::Conflict("another change of the members is in progress".to_owned());
-        Arc::clone(&self.member_turn).try_lock_owned().map_err(|_| busy())
+        let busy =
+            || MemberError::Conflict("another change of the members is in progress".to_owned());
+        Arc::clone(&self.member_turn)
+            .try_lock_owned()
+            .map_err(|_| busy())
     }
 
     /// The membership once it is committed, applied here and not joint.
-    pub(super) async fn settled(&self, raft: &Raft, deadline: Instant) -> Result<Arc<StoredMembership>, MemberError> {
+    pub(super) async fn settled(
+        &self,
+        raft: &Raft,
+        deadline: Instant,
+    ) -> Result<Arc<StoredMembership>, MemberError> {
         loop {
             let effective = Arc::clone(&raft.metrics().borrow_watched().membership_config);
             if effective.membership().get_joint_config().len() > 1 {
@@ -193,51 +226,86 @@ impl Shared {
                 return Ok(effective);
             }
             if !self.pause(deadline).await {
-                return Err(MemberError::Conflict("another change of the members is not committed yet".to_owned()));
+                return Err(MemberError::Conflict(
+                    "another change of the members is not committed yet".to_owned(),
+                ));
             }
         }
     }
 
-    async fn plan(&self, change: MemberChange, raft: &Raft, seen: &StoredMembership) -> Result<Plan, MemberError> {
-        let (MemberChange::Promote(id) | MemberChange::Demote(id) | MemberChange::Remove(id) | MemberChange::Lead(id)) = change;
+    async fn plan(
+        &self,
+        change: MemberChange,
+        raft: &Raft,
+        seen: &StoredMembership,
+    ) -> Result<Plan, MemberError> {
+        let (MemberChange::Promote(id)
+        | MemberChange::Demote(id)
+        | MemberChange::Remove(id)
+        | MemberChange::Lead(id)) = change;
         if seen.membership().get_node(&id).is_none() {
             return Err(no_member(id));
         }
         let voters: BTreeSet<NodeId> = seen.voter_ids().collect();
         let is_voter = voters.contains(&id);
-        let propose = |changes, retain| Plan::Propose(Proposed { changes, retain, seen: *seen.log_id() });
+        let propose = |changes, retain| {
+            Plan::Propose(Proposed {
+                changes,
+                retain,
+                seen: *seen.log_id(),
+            })
+        };
         match change {
             MemberChange::Promote(_) if is_voter => return Ok(Plan::Done),
             MemberChange::Promote(_) => {
                 self.check_caught_up(raft, id)?;
-                return Ok(propose(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true));
+                return Ok(propose(
+                    ChangeMembers::AddVoterIds(BTreeSet::from([id])),
+                    true,
+                ));
             }
             MemberChange::Lead(_) if id == self.node_id() => return Ok(Plan::Done),
             MemberChange::Lead(_) if is_voter => return Ok(Plan::HandOver(Some(id))),
             MemberChange::Lead(_) => {
-                return Err(MemberError::Refused(format!("node {id} is a learner, and only a voter can lead: promote it first")));
+                return Err(MemberError::Refused(format!(
+                    "node {id} is a learner, and only a voter can lead: promote it first"
+                )));
             }
             MemberChange::Demote(_) if !is_voter => return Ok(Plan::Done),
             MemberChange::Remove(_) if !is_voter => {
-                return Ok(propose(ChangeMembers::RemoveNodes(BTreeSet::from([id])), false));
+                return Ok(propose(
+                    ChangeMembers::RemoveNodes(BTreeSet::from([id])),
+                    false,
+                ));
             }
             MemberChange::Demote(_) | MemberChange::Remove(_) => {}
         }
         let rest: Vec<NodeId> = voters.into_iter().filter(|&voter| voter != id).collect();
         if rest.is_empty() {
-            return Err(MemberError::Refused(format!("node {id} is the only voter: promote another first")));
+            return Err(MemberError::Refused(format!(
+                "node {id} is the only voter: promote another first"
+            )));
         }
         self.check_majority(&rest).await?;
         if id == self.node_id() {
             return Ok(Plan::HandOver(None));
         }
-        Ok(propose(ChangeMembers::RemoveVoters(BTreeSet::from([id])), matches!(change, MemberChange::Demote(_))))
+        Ok(propose(
+            ChangeMembers::RemoveVoters(BTreeSet::from([id])),
+            matches!(change, MemberChange::Demote(_)),
+        ))
     }
 
     /// Asks all of them now: what the board says may be a second old, or not be there yet.
     async fn check_majority(&self, voters: &[NodeId]) -> Result<(), MemberError> {
-        let asked = voters.iter().map(|&id| async move { id == self.node_id() || self.poll(id, ANSWER_TIMEOUT).await.is_ok() });
-        let reachable = join_all(asked).await.into_iter().filter(|&answers| answers).count();
+        let asked = voters.iter().map(|&id| async move {
+            id == self.node_id() || self.poll(id, ANSWER_TIMEOUT).await.is_ok()
+        });
+        let reachable = join_all(asked)
+            .await
+            .into_iter()
+            .filter(|&answers| answers)
+            .count();
         if reachable * 2 > voters.len() {
             return Ok(());
         }
@@ -248,7 +316,12 @@ impl Shared {
     }
 
     /// Waits until a learner is caught up.
-    async fn wait_caught_up(&self, raft: &Raft, id: NodeId, deadline: Instant) -> Result<(), MemberError> {
+    async fn wait_caught_up(
+        &self,
+        raft: &Raft,
+        id: NodeId,
+        deadline: Instant,
+    ) -> Result<(), MemberError> {
         loop {
             match self.check_caught_up(raft, id) {
                 Err(MemberError::Conflict(_)) if self.pause(deadline).await => {}
@@ -269,17 +342,29 @@ impl Shared {
             if membership.voter_ids().any(|voter| voter == id) {
                 return Ok(());
             }
-            let matched = metrics.replication.as_ref().and_then(|all| all.get(&id).copied().flatten());
-            metrics.last_log_index.unwrap_or(0).saturating_sub(matched.map_or(0, |id| id.index))
+            let matched = metrics
+                .replication
+                .as_ref()
+                .and_then(|all| all.get(&id).copied().flatten());
+            metrics
+                .last_log_index
+                .unwrap_or(0)
+                .saturating_sub(matched.map_or(0, |id| id.index))
         };
-        let reason = if !self.board.report(id).is_some_and(|report| report.is_fresh()) {
+        let reason = if !self
+            .board
+            .report(id)
+            .is_some_and(|report| report.is_fresh())
+        {
             "does not respond".to_owned()
         } else if behind > CAUGHT_UP_ENTRIES {
             format!("is {behind} entries behind")
         } else {
             return Ok(());
         };
-        Err(MemberError::Conflict(format!("node {id} {reason}: a voter must be caught up")))
+        Err(MemberError::Conflict(format!(
+            "node {id} {reason}: a voter must be caught up"
+        )))
     }
 
     /// Proposes, and goes on to the end also where nobody waits for it any more.
@@ -299,14 +384,24 @@ impl Shared {
         match tokio::time::timeout_at(deadline, work).await {
             Ok(Ok(written)) => written,
             Ok(Err(error)) => Err(MemberError::Unknown(error.to_string())),
-            Err(_) => Err(MemberError::Unknown("not committed before the deadline".to_owned())),
+            Err(_) => Err(MemberError::Unknown(
+                "not committed before the deadline".to_owned(),
+            )),
         }
     }
 
     /// Ends a joint configuration that was left by another leader.
     async fn finish_joint(&self, raft: &Raft, joint: &StoredMembership) -> Result<(), MemberError> {
         let changes = ChangeMembers::AddVoterIds(BTreeSet::new());
-        let (index, after) = write_members(raft, Proposed { changes, retain: true, seen: *joint.log_id() }).await?;
+        let (index, after) = write_members(
+            raft,
+            Proposed {
+                changes,
+                retain: true,
+                seen: *joint.log_id(),
+            },
+        )
+        .await?;
         tracing::info!(index, before = %describe(joint), %after, "finished the change of members that another leader began");
         Ok(())
     }
@@ -315,11 +410,15 @@ impl Shared {
     /// what is not shown here yet will be.
     async fn wait_shown(&self, change: MemberChange, index: u64, deadline: Instant) {
         let mut applied = self.applied.clone();
-        let reached = applied.wait_for(|applied| applied.log_id.is_some_and(|id| id.index >= index));
+        let reached =
+            applied.wait_for(|applied| applied.log_id.is_some_and(|id| id.index >= index));
         let _ = tokio::time::timeout_at(deadline, reached).await;
         // A leader may have lost its place again before this node heard of it.
-        let give_up =
-            if matches!(change, MemberChange::Lead(_)) { deadline.min(Instant::now() + HAND_OVER_PATIENCE) } else { deadline };
+        let give_up = if matches!(change, MemberChange::Lead(_)) {
+            deadline.min(Instant::now() + HAND_OVER_PATIENCE)
+        } else {
+            deadline
+        };
         loop {
             if let MemberChange::Lead(id) = change
                 && id != self.node_id()
@@ -340,7 +439,12 @@ impl Shared {
         }
         let Some(raft) = self.raft() else { return true };
         // The core tells of itself a moment after the State machine has.
-        let known = raft.metrics().borrow_watched().membership_config.log_id().map_or(0, |id| id.index);
+        let known = raft
+            .metrics()
+            .borrow_watched()
+            .membership_config
+            .log_id()
+            .map_or(0, |id| id.index);
         let leads = |id| self.leader_with_quorum() == Some(id);
         known >= index && !matches!(change, MemberChange::Lead(id) if !leads(id))
     }
@@ -353,22 +457,37 @@ impl Shared {
             news
         });
         if news {
-            tracing::error!(reason, "this node was removed from the cluster: it no longer votes and receives no changes");
+            tracing::error!(
+                reason,
+                "this node was removed from the cluster: it no longer votes and receives no changes"
+            );
         }
     }
 }
 
 async fn write_members(raft: &Raft, proposed: Proposed) -> Result<(u64, String), MemberError> {
     let seen = proposed.seen;
-    let condition = Precondition::<TypeConfig>::LastMembershipLogId { last_membership_log_id: seen };
-    match raft.change_membership_if(proposed.changes, proposed.retain, [condition]).await {
+    let condition = Precondition::<TypeConfig>::LastMembershipLogId {
+        last_membership_log_id: seen,
+    };
+    match raft
+        .change_membership_if(proposed.changes, proposed.retain, [condition])
+        .await
+    {
         Ok(written) => {
-            let after = written.membership.as_ref().map(|membership| text(&membership.voter_ids().collect(), membership.nodes()));
+            let after = written
+                .membership
+                .as_ref()
+                .map(|membership| text(&membership.voter_ids().collect(), membership.nodes()));
             Ok((written.log_id.index, after.unwrap_or_default()))
         }
         Err(error) => {
             let moved = *raft.metrics().borrow_watched().membership_config.log_id() != seen;
-            Err(if moved { MemberError::Unknown(format!("half made: {error}")) } else { member_error(error) })
+            Err(if moved {
+                MemberError::Unknown(format!("half made: {error}"))
+            } else {
+                member_error(error)
+            })
         }
     }
 }
@@ -382,7 +501,9 @@ fn member_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> M
     let no_leader = |reason: String| MemberError::not_applied(NotAppliedKind::NoLeader, reason);
     match error {
         RaftError::Fatal(error) => MemberError::Unknown(error.to_string()),
-        RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => no_leader("this node does not lead any more".to_owned()),
+        RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => {
+            no_leader("this node does not lead any more".to_owned())
+        }
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => match error {
             ChangeMembershipError::UncommittedLeaderLog(error) => no_leader(error.to_string()),
             ChangeMembershipError::InProgress(_) => {
@@ -398,8 +519,14 @@ pub(super) fn describe(membership: &StoredMembership) -> String {
     text(&membership.voter_ids().collect(), membership.nodes())
 }
 
-fn text<'a>(voters: &BTreeSet<NodeId>, members: impl Iterator<Item = (&'a NodeId, &'a Member)>) -> String {
-    let learners: Vec<NodeId> = members.map(|(id, _)| *id).filter(|id| !voters.contains(id)).collect();
+fn text<'a>(
+    voters: &BTreeSet<NodeId>,
+    members: impl Iterator<Item = (&'a NodeId, &'a Member)>,
+) -> String {
+    let learners: Vec<NodeId> = members
+        .map(|(id, _)| *id)
+        .filter(|id| !voters.contains(id))
+        .collect();
     format!("voters {voters:?}, learners {learners:?}")
 }
 
@@ -407,8 +534,15 @@ fn text<'a>(voters: &BTreeSet<NodeId>, members: impl Iterator<Item = (&'a NodeId
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut ticks = tokio::time::interval(LOOK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while shared.stopping.run_until_cancelled(ticks.tick()).await.is_some() {
-        let Some(raft) = shared.raft().filter(|_| shared.leads_with_quorum()) else { continue };
+    while shared
+        .stopping
+        .run_until_cancelled(ticks.tick())
+        .await
+        .is_some()
+    {
+        let Some(raft) = shared.raft().filter(|_| shared.leads_with_quorum()) else {
+            continue;
+        };
         let effective = Arc::clone(&raft.metrics().borrow_watched().membership_config);
         if effective.membership().get_joint_config().len() < 2 {
             continue;

@@ -33,11 +33,21 @@ pub(crate) fn dialer(identity: Arc<PeerTls>, metrics: &Metrics) -> Dialer {
     let strangers = Arc::new(RejectedPeers::new("peer_out", metrics));
     let connector = connector();
     Dialer::new(CONNECT_TIMEOUT + HANDSHAKE_TIMEOUT, move |uri, node| {
-        let (mut connector, strangers, identity) = (connector.clone(), Arc::clone(&strangers), Arc::clone(&identity));
+        let (mut connector, strangers, identity) = (
+            connector.clone(),
+            Arc::clone(&strangers),
+            Arc::clone(&identity),
+        );
         async move {
-            let stream = connector.call(uri.clone()).await.map_err(io::Error::other)?.into_inner();
+            let stream = connector
+                .call(uri.clone())
+                .await
+                .map_err(io::Error::other)?
+                .into_inner();
             let host = uri.host().unwrap_or_default();
-            let handshake = identity.connect(stream, host, node, HANDSHAKE_TIMEOUT).await;
+            let handshake = identity
+                .connect(stream, host, node, HANDSHAKE_TIMEOUT)
+                .await;
             let stream = handshake.inspect_err(|error| {
                 let address = uri.authority().map(ToString::to_string).unwrap_or_default();
                 strangers.record(&address, error.reason(), error);
@@ -67,7 +77,12 @@ pub(crate) fn incoming(
 }
 
 /// Accepts until nobody takes the connections any more.
-async fn accept(listener: TcpListener, identity: Arc<PeerTls>, strangers: Arc<RejectedPeers>, known: mpsc::Sender<Connection>) {
+async fn accept(
+    listener: TcpListener,
+    identity: Arc<PeerTls>,
+    strangers: Arc<RejectedPeers>,
+    known: mpsc::Sender<Connection>,
+) {
     let (mut tasks, mut handshakes) = (JoinSet::new(), HandshakeLimit::default());
     loop {
         let accepted = tokio::select! {
@@ -83,7 +98,8 @@ async fn accept(listener: TcpListener, identity: Arc<PeerTls>, strangers: Arc<Re
                 continue;
             }
         };
-        let (identity, strangers, known) = (Arc::clone(&identity), Arc::clone(&strangers), known.clone());
+        let (identity, strangers, known) =
+            (Arc::clone(&identity), Arc::clone(&strangers), known.clone());
         let place = handshakes.begin();
         tasks.spawn(async move {
             match place.hold(shake_hands(stream, &identity)).await {

@@ -85,7 +85,11 @@ impl Identity {
     pub(crate) fn join(&self, id: ClusterId, node_id: NodeId) {
         let _ = self.node_id.set(node_id);
         let text = Arc::from(id.to_string());
-        let _ = self.cluster.set(Cluster { id, bytes: Bytes::copy_from_slice(&id.0), text });
+        let _ = self.cluster.set(Cluster {
+            id,
+            bytes: Bytes::copy_from_slice(&id.0),
+            text,
+        });
     }
 
     pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
@@ -99,7 +103,11 @@ impl Identity {
     /// The header of a message to `receiver`. Before the node belongs to a cluster its id is empty, and every receiver refuses.
     pub(crate) fn header(&self, receiver: NodeId) -> Header {
         Header {
-            cluster_id: self.cluster.get().map(|cluster| cluster.bytes.clone()).unwrap_or_default(),
+            cluster_id: self
+                .cluster
+                .get()
+                .map(|cluster| cluster.bytes.clone())
+                .unwrap_or_default(),
             sender: self.node_id(),
             incarnation: self.incarnation_bytes.clone(),
             receiver,
@@ -112,8 +120,15 @@ impl Identity {
     /// data directory that is a member. Another one under its id knows nothing of what the first one promised.
     pub(crate) fn header_to(&self, receiver: NodeId, incarnation: Incarnation) -> Header {
         let is_known = incarnation != Incarnation::default();
-        let receiver_incarnation = if is_known { Bytes::copy_from_slice(&incarnation.0) } else { Bytes::new() };
-        Header { receiver_incarnation, ..self.header(receiver) }
+        let receiver_incarnation = if is_known {
+            Bytes::copy_from_slice(&incarnation.0)
+        } else {
+            Bytes::new()
+        };
+        Header {
+            receiver_incarnation,
+            ..self.header(receiver)
+        }
     }
 
     /// Checks a header that came in from a node that has proved to be `sender`; a refusal tells the sender why and is counted.
@@ -121,15 +136,23 @@ impl Identity {
         self.check_claim(header.map(|header| header.sender), sender)?;
         match self.refusal(header) {
             None => Ok(()),
-            Some((reason, detail)) => Err(self.refuse(reason, detail, header.map(|header| header.sender))),
+            Some((reason, detail)) => {
+                Err(self.refuse(reason, detail, header.map(|header| header.sender)))
+            }
         }
     }
 
     /// Checks that a message claims to be from the node that its sender has proved to be.
-    pub(crate) fn check_claim(&self, claimed: Option<NodeId>, sender: Proved) -> Result<(), Status> {
+    pub(crate) fn check_claim(
+        &self,
+        claimed: Option<NodeId>,
+        sender: Proved,
+    ) -> Result<(), Status> {
         match (claimed, sender.0) {
             (Some(claimed), Some(proved)) if claimed != proved => {
-                let detail = format!("the message is of node {claimed}, and the certificate of node {proved}");
+                let detail = format!(
+                    "the message is of node {claimed}, and the certificate of node {proved}"
+                );
                 Err(self.refuse("certificate", detail, Some(claimed)))
             }
             _ => Ok(()),
@@ -138,11 +161,21 @@ impl Identity {
 
     /// Checks that a vote is its sender's own: who leads, stands for election or hands leadership over speaks for itself alone. One that is
     /// missing is for the reader of the message to refuse.
-    pub(crate) fn check_vote(&self, header: Option<&Header>, vote: Option<&VoteState>) -> Result<(), Status> {
+    pub(crate) fn check_vote(
+        &self,
+        header: Option<&Header>,
+        vote: Option<&VoteState>,
+    ) -> Result<(), Status> {
         let sender = header.map(|header| header.sender);
-        match vote.and_then(|vote| vote.leader.as_ref()).map(|leader| leader.node_id) {
+        match vote
+            .and_then(|vote| vote.leader.as_ref())
+            .map(|leader| leader.node_id)
+        {
             Some(voter) if sender != Some(voter) => {
-                let detail = format!("the message is of node {}, and its vote of node {voter}", sender.unwrap_or(0));
+                let detail = format!(
+                    "the message is of node {}, and its vote of node {voter}",
+                    sender.unwrap_or(0)
+                );
                 Err(self.refuse("vote", detail, sender))
             }
             _ => Ok(()),
@@ -150,7 +183,10 @@ impl Identity {
     }
 
     fn refuse(&self, reason: &'static str, detail: String, sender: Option<NodeId>) -> Status {
-        self.metrics.raft_peer_refusals.with_label_values(&[reason]).inc();
+        self.metrics
+            .raft_peer_refusals
+            .with_label_values(&[reason])
+            .inc();
         if [NOT_JOINED, REMOVED].contains(&reason) {
             // Peers may ask before this node knows its cluster, and a removed one until it hears that it is; they try again.
             tracing::debug!(reason, detail, sender, "message of a peer refused");
@@ -159,26 +195,48 @@ impl Identity {
         }
         let mut status = Status::failed_precondition(detail);
         if reason == REMOVED {
-            status.metadata_mut().insert(REFUSAL, MetadataValue::from_static(REMOVED));
+            status
+                .metadata_mut()
+                .insert(REFUSAL, MetadataValue::from_static(REMOVED));
         }
         status
     }
 
     fn refusal(&self, header: Option<&Header>) -> Option<(&'static str, String)> {
-        let Some(header) = header else { return Some(("no_header", "no header".to_owned())) };
+        let Some(header) = header else {
+            return Some(("no_header", "no header".to_owned()));
+        };
         if header.protocol != PROTOCOL {
-            return Some(("protocol", format!("protocol {}; this node uses {PROTOCOL}", header.protocol)));
+            return Some((
+                "protocol",
+                format!("protocol {}; this node uses {PROTOCOL}", header.protocol),
+            ));
         }
         let Some(cluster) = self.cluster.get() else {
             return Some((NOT_JOINED, format!("node {} is starting", self.node_id())));
         };
         if header.cluster_id != cluster.bytes {
-            return Some(("cluster", format!("node {} belongs to cluster {}", self.node_id(), cluster.text)));
+            return Some((
+                "cluster",
+                format!(
+                    "node {} belongs to cluster {}",
+                    self.node_id(),
+                    cluster.text
+                ),
+            ));
         }
         if header.receiver != self.node_id() {
-            return Some(("receiver", format!("message for node {} came to node {}", header.receiver, self.node_id())));
+            return Some((
+                "receiver",
+                format!(
+                    "message for node {} came to node {}",
+                    header.receiver,
+                    self.node_id()
+                ),
+            ));
         }
-        let is_meant = header.receiver_incarnation.is_empty() || header.receiver_incarnation == self.incarnation_bytes;
+        let is_meant = header.receiver_incarnation.is_empty()
+            || header.receiver_incarnation == self.incarnation_bytes;
         if !is_meant && !KnownBug::IdReuse.is_on() {
             let detail = format!(
                 "node {} is a member with another data directory than this one: remove that member and add this node under a new id",
@@ -193,11 +251,16 @@ impl Identity {
         let applied = self.applied.borrow();
         match applied.state.removed_member(header.sender) {
             Some(removed) if removed == incarnation.0 => {
-                return Some((REMOVED, format!("node {} was removed from the cluster", header.sender)));
+                return Some((
+                    REMOVED,
+                    format!("node {} was removed from the cluster", header.sender),
+                ));
             }
             Some(_) if !KnownBug::IdReuse.is_on() => {
-                let detail =
-                    format!("node {} was removed, and its id is never used again: add this node under a new one", header.sender);
+                let detail = format!(
+                    "node {} was removed, and its id is never used again: add this node under a new one",
+                    header.sender
+                );
                 return Some(("incarnation", detail));
             }
             _ => {}
@@ -216,5 +279,8 @@ impl Identity {
 
 /// Whether a peer's refusal says that this node was removed from the cluster.
 pub(crate) fn says_removed(status: &Status) -> bool {
-    status.metadata().get(REFUSAL).is_some_and(|refusal| refusal == REMOVED)
+    status
+        .metadata()
+        .get(REFUSAL)
+        .is_some_and(|refusal| refusal == REMOVED)
 }

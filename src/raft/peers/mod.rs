@@ -52,12 +52,19 @@ impl Peer {
         let client = || {
             let (channel, connections) = dialer.channel(endpoint(address)?, node);
             let client = PeerClient::new(channel);
-            let client = client.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX);
+            let client = client
+                .max_decoding_message_size(MESSAGE_BYTES_MAX)
+                .max_encoding_message_size(MESSAGE_BYTES_MAX);
             Ok((client, connections))
         };
         let (control, _) = client()?;
         let (bulk, connections) = client()?;
-        Ok(Peer { address: address.to_owned(), control, bulk, connections })
+        Ok(Peer {
+            address: address.to_owned(),
+            control,
+            bulk,
+            connections,
+        })
     }
 
     /// For small messages that must not wait.
@@ -99,7 +106,11 @@ pub(super) struct Peers {
 impl Peers {
     /// Nobody yet; connections are made by `dialer`, on the runtime of the caller.
     pub(super) fn new(dialer: Dialer) -> Peers {
-        Peers { known: Mutex::default(), dialer, runtime: Handle::current() }
+        Peers {
+            known: Mutex::default(),
+            dialer,
+            runtime: Handle::current(),
+        }
     }
 
     /// The connections to `id` at `address`; others to that id are forgotten.
@@ -141,7 +152,10 @@ pub(super) enum CallError {
 }
 
 /// Waits for a call at most `limit`, and tells its failures apart.
-pub(super) async fn call<T>(limit: Duration, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, CallError> {
+pub(super) async fn call<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, CallError> {
     if limit.is_zero() {
         return Err(CallError::NotSent("no time is left".to_owned()));
     }
@@ -156,7 +170,9 @@ fn classify(status: &Status) -> CallError {
     let mut source = status.source();
     while let Some(error) = source {
         // hyper calls a request canceled that it never gave to a connection: the connection ended before.
-        let is_canceled = error.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_canceled);
+        let is_canceled = error
+            .downcast_ref::<hyper::Error>()
+            .is_some_and(hyper::Error::is_canceled);
         if is_canceled || error.is::<tonic::ConnectError>() {
             return CallError::NotSent(format!("{error}"));
         }
@@ -165,7 +181,11 @@ fn classify(status: &Status) -> CallError {
     // Only this project's own checks answer with this code; the transport never does.
     if status.code() == Code::FailedPrecondition {
         let reason = status.message().to_owned();
-        return if says_removed(status) { CallError::Removed(reason) } else { CallError::Refused(reason) };
+        return if says_removed(status) {
+            CallError::Removed(reason)
+        } else {
+            CallError::Refused(reason)
+        };
     }
     CallError::Broken(format!("{:?}: {}", status.code(), status.message()))
 }
@@ -191,7 +211,11 @@ mod tests {
         drop(listener);
         let peer = peers().get(2, &address).unwrap();
         let mut client = peer.control();
-        let answer = call(Duration::from_secs(5), client.hello(HelloRequest::default())).await;
+        let answer = call(
+            Duration::from_secs(5),
+            client.hello(HelloRequest::default()),
+        )
+        .await;
         assert!(matches!(answer, Err(CallError::NotSent(_))), "{answer:?}");
     }
 
@@ -204,10 +228,18 @@ mod tests {
     #[tokio::test]
     async fn what_no_connection_took_any_more_was_never_sent() {
         let (stream, _other) = tokio::io::duplex(1024);
-        let (executor, stream) = (hyper_util::rt::TokioExecutor::new(), hyper_util::rt::TokioIo::new(stream));
-        let (mut sender, connection) = hyper::client::conn::http2::handshake(executor, stream).await.unwrap();
+        let (executor, stream) = (
+            hyper_util::rt::TokioExecutor::new(),
+            hyper_util::rt::TokioIo::new(stream),
+        );
+        let (mut sender, connection) = hyper::client::conn::http2::handshake(executor, stream)
+            .await
+            .unwrap();
         drop(connection);
-        let error = sender.send_request(http::Request::new(String::new())).await.unwrap_err();
+        let error = sender
+            .send_request(http::Request::new(String::new()))
+            .await
+            .unwrap_err();
         let error = classify(&Status::from_error(Box::new(error)));
         assert!(matches!(error, CallError::NotSent(_)), "{error:?}");
     }
@@ -224,13 +256,20 @@ mod tests {
                 while head[3] != 0 {
                     stream.read_exact(&mut head).await.unwrap();
                     let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
-                    stream.read_exact(&mut vec![0; usize::try_from(length).unwrap()]).await.unwrap();
+                    stream
+                        .read_exact(&mut vec![0; usize::try_from(length).unwrap()])
+                        .await
+                        .unwrap();
                 }
             }
         });
         let peer = peers().get(2, &address).unwrap();
         let mut client = peer.control();
-        let answer = call(Duration::from_secs(5), client.hello(HelloRequest::default())).await;
+        let answer = call(
+            Duration::from_secs(5),
+            client.hello(HelloRequest::default()),
+        )
+        .await;
         assert!(matches!(answer, Err(CallError::Broken(_))), "{answer:?}");
     }
 }

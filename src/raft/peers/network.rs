@@ -8,11 +8,13 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::errors::{ErrorSource, NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
+use openraft::errors::{
+    ErrorSource, NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
+};
 use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{RaftTypeConfig, StorageError};
 use tokio::sync::mpsc;
@@ -24,7 +26,9 @@ use super::{CallError, Peer, Peers, call};
 use crate::model::NodeId;
 use crate::pb::peer as pb;
 use crate::pb::peer::snapshot_request::Part;
-use crate::store::{Blocking, Entry, Incarnation, Member, Snapshot, SnapshotFile, TypeConfig, Vote};
+use crate::store::{
+    Blocking, Entry, Incarnation, Member, Snapshot, SnapshotFile, TypeConfig, Vote,
+};
 
 /// Entries of one append, together; a single larger one goes alone.
 const APPEND_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -56,7 +60,13 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 
     async fn new_client(&mut self, target: NodeId, member: &Member) -> Network {
         let peer = self.peers.get(target, &member.peer_address);
-        Network { identity: Arc::clone(&self.identity), target, incarnation: member.incarnation, peer, blocking: self.blocking }
+        Network {
+            identity: Arc::clone(&self.identity),
+            target,
+            incarnation: member.incarnation,
+            peer,
+            blocking: self.blocking,
+        }
     }
 }
 
@@ -85,9 +95,12 @@ impl Network {
     /// Unreachable makes openraft wait before the next try; a broken connection is tried again at once.
     fn rpc_error(&self, action: RPCTypes, error: CallError) -> RPCError<TypeConfig> {
         match error {
-            CallError::Timeout(timeout) => {
-                RPCError::Timeout(Timeout { action, id: self.identity.node_id(), target: self.target, timeout })
-            }
+            CallError::Timeout(timeout) => RPCError::Timeout(Timeout {
+                action,
+                id: self.identity.node_id(),
+                target: self.target,
+                timeout,
+            }),
             CallError::Broken(_) => RPCError::Network(NetworkError::new(&error)),
             CallError::NotSent(_) | CallError::Refused(_) | CallError::Removed(_) => {
                 RPCError::Unreachable(Unreachable::new(&error))
@@ -128,10 +141,16 @@ impl RaftNetworkV2<TypeConfig> for Network {
             (peer.bulk(), APPEND_TIMEOUT)
         };
         let request = wire::append_request(self.header(), rpc);
-        let response =
-            call(limit, client.append(request)).await.map_err(|error| self.rpc_error(RPCTypes::AppendEntries, error))?;
-        match (wire::read_append_response(response).map_err(malformed)?, partial) {
-            (AppendEntriesResponse::Success, Some(last)) => Ok(AppendEntriesResponse::PartialSuccess(Some(last))),
+        let response = call(limit, client.append(request))
+            .await
+            .map_err(|error| self.rpc_error(RPCTypes::AppendEntries, error))?;
+        match (
+            wire::read_append_response(response).map_err(malformed)?,
+            partial,
+        ) {
+            (AppendEntriesResponse::Success, Some(last)) => {
+                Ok(AppendEntriesResponse::PartialSuccess(Some(last)))
+            }
             (response, _) => Ok(response),
         }
     }
@@ -143,8 +162,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut client = self.peer()?.control();
         let request = wire::vote_request(self.header(), &rpc);
-        let response =
-            call(option.hard_ttl(), client.vote(request)).await.map_err(|error| self.rpc_error(RPCTypes::Vote, error))?;
+        let response = call(option.hard_ttl(), client.vote(request))
+            .await
+            .map_err(|error| self.rpc_error(RPCTypes::Vote, error))?;
         wire::read_vote_response(&response).map_err(malformed)
     }
 
@@ -155,8 +175,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut client = self.peer()?.control();
         let request = wire::vote_request(self.header(), &rpc);
-        let response =
-            call(option.hard_ttl(), client.pre_vote(request)).await.map_err(|error| self.rpc_error(RPCTypes::Vote, error))?;
+        let response = call(option.hard_ttl(), client.pre_vote(request))
+            .await
+            .map_err(|error| self.rpc_error(RPCTypes::Vote, error))?;
         wire::read_vote_response(&response).map_err(malformed)
     }
 
@@ -185,14 +206,20 @@ impl RaftNetworkV2<TypeConfig> for Network {
             .await
             .map_err(|error| self.rpc_error(RPCTypes::TransferLeader, error))?;
         if !response.refused.is_empty() {
-            tracing::warn!(target = self.target, reason = response.refused, "leadership not taken over");
+            tracing::warn!(
+                target = self.target,
+                reason = response.refused,
+                "leadership not taken over"
+            );
         }
         Ok(Ok(()))
     }
 
     fn backoff(&self) -> Option<Backoff> {
         let [first, then] = RETRY_DELAYS;
-        Some(Backoff::new(std::iter::once(first).chain(std::iter::repeat(then))))
+        Some(Backoff::new(
+            std::iter::once(first).chain(std::iter::repeat(then)),
+        ))
     }
 }
 
@@ -232,8 +259,11 @@ impl Network {
         };
         let response = call(SNAPSHOT_INSTALL_TIMEOUT, answer)
             .await
-            .map_err(|error| StreamingError::from(self.rpc_error(RPCTypes::InstallSnapshot, error)))?;
-        let vote = wire::read_vote(response.vote.as_ref()).map_err(|error| StreamingError::from(malformed(error)))?;
+            .map_err(|error| {
+                StreamingError::from(self.rpc_error(RPCTypes::InstallSnapshot, error))
+            })?;
+        let vote = wire::read_vote(response.vote.as_ref())
+            .map_err(|error| StreamingError::from(malformed(error)))?;
         Ok(SnapshotResponse::new(vote))
     }
 
@@ -257,7 +287,11 @@ impl Network {
                     return Err(self.rpc_error(RPCTypes::InstallSnapshot, error).into());
                 }
             }
-            let data = self.read_file(file, move |file| file.read_chunk(offset, SNAPSHOT_CHUNK_BYTES)).await?;
+            let data = self
+                .read_file(file, move |file| {
+                    file.read_chunk(offset, SNAPSHOT_CHUNK_BYTES)
+                })
+                .await?;
             if data.is_empty() {
                 return Ok(());
             }
@@ -274,7 +308,12 @@ impl Network {
     ) -> Result<T, StreamingError<TypeConfig>> {
         let file = file.clone();
         let result = self.blocking.run(move || read(&file)).await;
-        result.map_err(|error| StreamingError::StorageError(StorageError::read_snapshot(None, Source::from_error(&error))))
+        result.map_err(|error| {
+            StreamingError::StorageError(StorageError::read_snapshot(
+                None,
+                Source::from_error(&error),
+            ))
+        })
     }
 }
 
@@ -290,13 +329,25 @@ mod tests {
     #[test]
     fn appends_are_cut_by_bytes_and_never_empty() {
         let entry = |index, bytes| {
-            let id = LogId { leader_id: LeaderId { term: 1, node_id: 1 }, index };
-            Entry::new(id, EntryPayload::Normal(Proposal(Bytes::from(vec![0; bytes]))))
+            let id = LogId {
+                leader_id: LeaderId {
+                    term: 1,
+                    node_id: 1,
+                },
+                index,
+            };
+            Entry::new(
+                id,
+                EntryPayload::Normal(Proposal(Bytes::from(vec![0; bytes]))),
+            )
         };
         let mib = 1024 * 1024;
         assert_eq!(fitting(&[]), 0);
         assert_eq!(fitting(&[entry(1, 10), entry(2, 10)]), 2);
         assert_eq!(fitting(&[entry(1, 5 * mib), entry(2, 10)]), 1);
-        assert_eq!(fitting(&[entry(1, 2 * mib), entry(2, mib), entry(3, 2 * mib)]), 2);
+        assert_eq!(
+            fitting(&[entry(1, 2 * mib), entry(2, mib), entry(3, 2 * mib)]),
+            2
+        );
     }
 }

@@ -40,7 +40,11 @@ pub(crate) fn dialer(metrics: &Metrics) -> Dialer {
         let (mut connector, strangers) = (connector.clone(), Arc::clone(&strangers));
         async move {
             let address = uri.authority().map(ToString::to_string).unwrap_or_default();
-            let stream = connector.call(uri).await.map_err(io::Error::other)?.into_inner();
+            let stream = connector
+                .call(uri)
+                .await
+                .map_err(io::Error::other)?
+                .into_inner();
             Ok(Connection::new(ClearText::new(stream, address, strangers)))
         }
         .boxed()
@@ -48,11 +52,16 @@ pub(crate) fn dialer(metrics: &Metrics) -> Dialer {
 }
 
 /// Connections from peers.
-pub(crate) fn incoming(listener: TcpListener, strangers: RejectedPeers) -> BoxStream<'static, io::Result<Connection>> {
+pub(crate) fn incoming(
+    listener: TcpListener,
+    strangers: RejectedPeers,
+) -> BoxStream<'static, io::Result<Connection>> {
     let strangers = Arc::new(strangers);
     let accepted = TcpIncoming::from(listener).with_nodelay(Some(true));
     let connection = move |stream: TcpStream| {
-        let address = stream.peer_addr().map_or_else(|_| "gone".to_owned(), |address| address.to_string());
+        let address = stream
+            .peer_addr()
+            .map_or_else(|_| "gone".to_owned(), |address| address.to_string());
         Connection::new(ClearText::new(stream, address, Arc::clone(&strangers)))
     };
     accepted.map(move |stream| stream.map(&connection)).boxed()
@@ -67,12 +76,19 @@ struct ClearText {
 
 impl ClearText {
     fn new(stream: TcpStream, address: String, strangers: Arc<RejectedPeers>) -> ClearText {
-        ClearText { stream, unknown: Some((address, strangers)) }
+        ClearText {
+            stream,
+            unknown: Some((address, strangers)),
+        }
     }
 }
 
 impl AsyncRead for ClearText {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         if self.unknown.is_some()
@@ -80,7 +96,8 @@ impl AsyncRead for ClearText {
             && let Some((address, strangers)) = self.unknown.take()
             && TLS_RECORDS.contains(&first)
         {
-            const WHY: &str = "it uses TLS, and this node does not: set cluster.tls on all nodes, or on none";
+            const WHY: &str =
+                "it uses TLS, and this node does not: set cluster.tls on all nodes, or on none";
             strangers.record(&address, "tls", &WHY);
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, WHY)));
         }
@@ -89,7 +106,11 @@ impl AsyncRead for ClearText {
 }
 
 impl AsyncWrite for ClearText {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 

@@ -17,7 +17,11 @@ pub(crate) struct RejectedPeers {
 
 impl RejectedPeers {
     pub(crate) fn new(place: &'static str, metrics: &Metrics) -> RejectedPeers {
-        RejectedPeers { place, failures: metrics.node_tls_failures.clone(), told: LogThrottle::default() }
+        RejectedPeers {
+            place,
+            failures: metrics.node_tls_failures.clone(),
+            told: LogThrottle::default(),
+        }
     }
 
     /// One more, at `address`; `reason` is of a closed set.
@@ -27,7 +31,9 @@ impl RejectedPeers {
             return tracing::debug!(%address, reason, place = self.place, "connection between peers failed: {why}");
         };
         match self.place {
-            "peer_in" => tracing::warn!(%address, reason, count, "connection of a peer refused: {why}"),
+            "peer_in" => {
+                tracing::warn!(%address, reason, count, "connection of a peer refused: {why}")
+            }
             _ => tracing::warn!(%address, reason, count, "peer not reached: {why}"),
         }
     }

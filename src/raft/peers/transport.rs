@@ -58,9 +58,17 @@ impl Transport {
     where
         F: Future<Output = io::Result<Connection>> + Send + 'static,
     {
-        let connect =
-            move |uri: Uri, _| connect(uri.host().unwrap_or_default().to_owned(), uri.port_u16().unwrap_or_default()).boxed();
-        Transport::Custom { incoming: incoming.boxed(), dialer: Dialer::new(CONNECT_TIMEOUT, connect) }
+        let connect = move |uri: Uri, _| {
+            connect(
+                uri.host().unwrap_or_default().to_owned(),
+                uri.port_u16().unwrap_or_default(),
+            )
+            .boxed()
+        };
+        Transport::Custom {
+            incoming: incoming.boxed(),
+            dialer: Dialer::new(CONNECT_TIMEOUT, connect),
+        }
     }
 
     pub(crate) fn dialer(&self, metrics: &Metrics) -> Dialer {
@@ -76,7 +84,9 @@ impl Transport {
         let strangers = RejectedPeers::new("peer_in", metrics);
         match self {
             Transport::Tcp(listener) => plaintext::incoming(listener, strangers),
-            Transport::Tls { listener, identity } => handshakes::incoming(listener, identity, strangers),
+            Transport::Tls { listener, identity } => {
+                handshakes::incoming(listener, identity, strangers)
+            }
             Transport::Custom { incoming, .. } => incoming,
         }
     }
@@ -86,15 +96,18 @@ impl fmt::Debug for Transport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Transport::Tcp(listener) => f.debug_tuple("Tcp").field(listener).finish(),
-            Transport::Tls { listener, identity } => {
-                f.debug_struct("Tls").field("listener", listener).field("identity", identity).finish()
-            }
+            Transport::Tls { listener, identity } => f
+                .debug_struct("Tls")
+                .field("listener", listener)
+                .field("identity", identity)
+                .finish(),
             Transport::Custom { .. } => f.debug_struct("Custom").finish_non_exhaustive(),
         }
     }
 }
 
-type Connect = dyn Fn(Uri, Option<NodeId>) -> BoxFuture<'static, io::Result<Connection>> + Send + Sync;
+type Connect =
+    dyn Fn(Uri, Option<NodeId>) -> BoxFuture<'static, io::Result<Connection>> + Send + Sync;
 
 /// Connects to the host and port of a URI, where a certain node is expected, or any.
 #[derive(Clone)]
@@ -112,21 +125,38 @@ impl fmt::Debug for Dialer {
 impl Dialer {
     pub(crate) fn new(
         timeout: Duration,
-        connect: impl Fn(Uri, Option<NodeId>) -> BoxFuture<'static, io::Result<Connection>> + Send + Sync + 'static,
+        connect: impl Fn(Uri, Option<NodeId>) -> BoxFuture<'static, io::Result<Connection>>
+        + Send
+        + Sync
+        + 'static,
     ) -> Dialer {
-        Dialer { connect: Arc::new(connect), timeout }
+        Dialer {
+            connect: Arc::new(connect),
+            timeout,
+        }
     }
 
     /// A channel to `node` that connects when it is first used, and what tells whether it is connected.
-    pub(crate) fn channel(&self, endpoint: Endpoint, node: Option<NodeId>) -> (Channel, LiveConnections) {
+    pub(crate) fn channel(
+        &self,
+        endpoint: Endpoint,
+        node: Option<NodeId>,
+    ) -> (Channel, LiveConnections) {
         let (dialer, connections) = (self.clone(), LiveConnections::default());
         let counted = connections.clone();
-        let channel =
-            endpoint.connect_timeout(self.timeout).connect_with_connector_lazy(tower::service_fn(move |address: Uri| {
+        let channel = endpoint
+            .connect_timeout(self.timeout)
+            .connect_with_connector_lazy(tower::service_fn(move |address: Uri| {
                 let (connection, counted) = ((dialer.connect)(address, node), counted.clone());
                 async move {
                     let connection = connection.await?;
-                    Ok::<_, io::Error>(TokioIo::new(Connection { life: Some(Life { counted, has_begun: false }), ..connection }))
+                    Ok::<_, io::Error>(TokioIo::new(Connection {
+                        life: Some(Life {
+                            counted,
+                            has_begun: false,
+                        }),
+                        ..connection
+                    }))
                 }
             }));
         (channel, connections)
@@ -186,12 +216,23 @@ pub struct Proved(pub(crate) Option<NodeId>);
 impl Connection {
     /// On any stream of bytes in both directions.
     pub fn new(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Connection {
-        Connection { stream: Box::new(stream), proved: Proved::default(), life: None }
+        Connection {
+            stream: Box::new(stream),
+            proved: Proved::default(),
+            life: None,
+        }
     }
 
     /// With a peer that has proved to be `node`.
-    pub(crate) fn of(node: NodeId, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Connection {
-        Connection { stream: Box::new(stream), proved: Proved(Some(node)), life: None }
+    pub(crate) fn of(
+        node: NodeId,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    ) -> Connection {
+        Connection {
+            stream: Box::new(stream),
+            proved: Proved(Some(node)),
+            life: None,
+        }
     }
 }
 
@@ -204,7 +245,11 @@ impl Connected for Connection {
 }
 
 impl AsyncRead for Connection {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         if let Some(life) = &mut self.life
@@ -217,7 +262,11 @@ impl AsyncRead for Connection {
 }
 
 impl AsyncWrite for Connection {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 

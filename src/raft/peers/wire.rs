@@ -5,15 +5,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
+};
 use openraft::{EntryPayload, entry::RaftEntry};
 use thiserror::Error;
 
 use crate::model::{Digest, NodeId, Revision};
 use crate::pb::peer as pb;
 use crate::store::{
-    ClusterId, Entry, Incarnation, LeaderId, LogId, Member, Membership, Proposal, Sample, SnapshotMeta, StoredMembership,
-    TypeConfig, Vote,
+    ClusterId, Entry, Incarnation, LeaderId, LogId, Member, Membership, Proposal, Sample,
+    SnapshotMeta, StoredMembership, TypeConfig, Vote,
 };
 
 /// A message that does not say what it must.
@@ -22,16 +24,31 @@ use crate::store::{
 pub(crate) struct WireError(pub(crate) &'static str);
 
 fn leader_id(id: LeaderId) -> pb::LeaderId {
-    pb::LeaderId { term: id.term, node_id: id.node_id }
+    pb::LeaderId {
+        term: id.term,
+        node_id: id.node_id,
+    }
 }
 
 pub(crate) fn log_id(id: LogId) -> pb::LogId {
-    pb::LogId { leader: Some(leader_id(id.leader_id)), index: id.index }
+    pb::LogId {
+        leader: Some(leader_id(id.leader_id)),
+        index: id.index,
+    }
 }
 
 pub(crate) fn read_log_id(id: &pb::LogId) -> Result<LogId, WireError> {
-    let leader = id.leader.as_ref().ok_or(WireError("log id without a leader"))?;
-    Ok(LogId { leader_id: LeaderId { term: leader.term, node_id: leader.node_id }, index: id.index })
+    let leader = id
+        .leader
+        .as_ref()
+        .ok_or(WireError("log id without a leader"))?;
+    Ok(LogId {
+        leader_id: LeaderId {
+            term: leader.term,
+            node_id: leader.node_id,
+        },
+        index: id.index,
+    })
 }
 
 pub(crate) fn read_optional_log_id(id: Option<&pb::LogId>) -> Result<Option<LogId>, WireError> {
@@ -39,13 +56,25 @@ pub(crate) fn read_optional_log_id(id: Option<&pb::LogId>) -> Result<Option<LogI
 }
 
 pub(crate) fn vote(vote: &Vote) -> pb::VoteState {
-    pb::VoteState { leader: Some(leader_id(vote.leader_id)), committed: vote.committed }
+    pb::VoteState {
+        leader: Some(leader_id(vote.leader_id)),
+        committed: vote.committed,
+    }
 }
 
 pub(crate) fn read_vote(vote: Option<&pb::VoteState>) -> Result<Vote, WireError> {
     let vote = vote.ok_or(WireError("no vote"))?;
-    let leader = vote.leader.as_ref().ok_or(WireError("vote without a leader"))?;
-    Ok(Vote { leader_id: LeaderId { term: leader.term, node_id: leader.node_id }, committed: vote.committed })
+    let leader = vote
+        .leader
+        .as_ref()
+        .ok_or(WireError("vote without a leader"))?;
+    Ok(Vote {
+        leader_id: LeaderId {
+            term: leader.term,
+            node_id: leader.node_id,
+        },
+        committed: vote.committed,
+    })
 }
 
 fn membership(membership: &Membership) -> pb::Membership {
@@ -58,7 +87,13 @@ fn membership(membership: &Membership) -> pb::Membership {
         (*id, message)
     };
     pb::Membership {
-        voters: membership.get_joint_config().iter().map(|ids| pb::VoterSet { ids: ids.iter().copied().collect() }).collect(),
+        voters: membership
+            .get_joint_config()
+            .iter()
+            .map(|ids| pb::VoterSet {
+                ids: ids.iter().copied().collect(),
+            })
+            .collect(),
         members: membership.nodes().map(member).collect(),
     }
 }
@@ -67,11 +102,18 @@ fn read_membership(message: &pb::Membership) -> Result<Membership, WireError> {
     let mut members = BTreeMap::new();
     for (id, member) in &message.members {
         let incarnation = read_incarnation(&member.incarnation)?;
-        let member =
-            Member { peer_address: member.peer_address.clone(), admin_address: member.admin_address.clone(), incarnation };
+        let member = Member {
+            peer_address: member.peer_address.clone(),
+            admin_address: member.admin_address.clone(),
+            incarnation,
+        };
         members.insert(*id, member);
     }
-    let voters: Vec<BTreeSet<NodeId>> = message.voters.iter().map(|set| set.ids.iter().copied().collect()).collect();
+    let voters: Vec<BTreeSet<NodeId>> = message
+        .voters
+        .iter()
+        .map(|set| set.ids.iter().copied().collect())
+        .collect();
     if voters.is_empty() && members.is_empty() {
         return Ok(Membership::default());
     }
@@ -79,13 +121,24 @@ fn read_membership(message: &pb::Membership) -> Result<Membership, WireError> {
 }
 
 pub(crate) fn stored_membership(stored: &StoredMembership) -> pb::StoredMembership {
-    pb::StoredMembership { log_id: stored.log_id().map(log_id), membership: Some(membership(stored.membership())) }
+    pb::StoredMembership {
+        log_id: stored.log_id().map(log_id),
+        membership: Some(membership(stored.membership())),
+    }
 }
 
-fn read_stored_membership(message: Option<&pb::StoredMembership>) -> Result<StoredMembership, WireError> {
+fn read_stored_membership(
+    message: Option<&pb::StoredMembership>,
+) -> Result<StoredMembership, WireError> {
     let message = message.ok_or(WireError("no membership"))?;
-    let membership = message.membership.as_ref().ok_or(WireError("empty membership"))?;
-    Ok(StoredMembership::new(read_optional_log_id(message.log_id.as_ref())?, read_membership(membership)?))
+    let membership = message
+        .membership
+        .as_ref()
+        .ok_or(WireError("empty membership"))?;
+    Ok(StoredMembership::new(
+        read_optional_log_id(message.log_id.as_ref())?,
+        read_membership(membership)?,
+    ))
 }
 
 fn entry(entry: Entry) -> pb::Entry {
@@ -94,15 +147,28 @@ fn entry(entry: Entry) -> pb::Entry {
         EntryPayload::Normal(proposal) => pb::entry::Payload::Command(proposal.0),
         EntryPayload::Membership(change) => pb::entry::Payload::Membership(membership(&change)),
     };
-    pb::Entry { log_id: Some(log_id(entry.log_id)), payload: Some(payload) }
+    pb::Entry {
+        log_id: Some(log_id(entry.log_id)),
+        payload: Some(payload),
+    }
 }
 
 fn read_entry(message: pb::Entry) -> Result<Entry, WireError> {
-    let id = read_log_id(message.log_id.as_ref().ok_or(WireError("entry without a log id"))?)?;
-    let payload = match message.payload.ok_or(WireError("entry without a payload"))? {
+    let id = read_log_id(
+        message
+            .log_id
+            .as_ref()
+            .ok_or(WireError("entry without a log id"))?,
+    )?;
+    let payload = match message
+        .payload
+        .ok_or(WireError("entry without a payload"))?
+    {
         pb::entry::Payload::Blank(_) => EntryPayload::Blank,
         pb::entry::Payload::Command(bytes) => EntryPayload::Normal(own(&bytes)),
-        pb::entry::Payload::Membership(change) => EntryPayload::Membership(read_membership(&change)?),
+        pb::entry::Payload::Membership(change) => {
+            EntryPayload::Membership(read_membership(&change)?)
+        }
     };
     Ok(Entry::new(id, payload))
 }
@@ -123,7 +189,10 @@ pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     }
 }
 
-pub(crate) fn append_request(header: pb::Header, request: AppendEntriesRequest<TypeConfig>) -> pb::AppendRequest {
+pub(crate) fn append_request(
+    header: pb::Header,
+    request: AppendEntriesRequest<TypeConfig>,
+) -> pb::AppendRequest {
     pb::AppendRequest {
         header: Some(header),
         vote: Some(vote(&request.vote)),
@@ -133,11 +202,17 @@ pub(crate) fn append_request(header: pb::Header, request: AppendEntriesRequest<T
     }
 }
 
-pub(crate) fn read_append_request(message: pb::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, WireError> {
+pub(crate) fn read_append_request(
+    message: pb::AppendRequest,
+) -> Result<AppendEntriesRequest<TypeConfig>, WireError> {
     Ok(AppendEntriesRequest {
         vote: read_vote(message.vote.as_ref())?,
         prev_log_id: read_optional_log_id(message.previous.as_ref())?,
-        entries: message.entries.into_iter().map(read_entry).collect::<Result<_, _>>()?,
+        entries: message
+            .entries
+            .into_iter()
+            .map(read_entry)
+            .collect::<Result<_, _>>()?,
         leader_commit: read_optional_log_id(message.committed.as_ref())?,
     })
 }
@@ -148,22 +223,33 @@ pub(crate) fn append_response(response: AppendEntriesResponse<TypeConfig>) -> pb
         AppendEntriesResponse::Success => Result::Success(true),
         AppendEntriesResponse::Conflict => Result::Conflict(true),
         AppendEntriesResponse::HigherVote(higher) => Result::HigherVote(vote(&higher)),
-        AppendEntriesResponse::PartialSuccess(matched) => Result::Partial(pb::Partial { matched: matched.map(log_id) }),
+        AppendEntriesResponse::PartialSuccess(matched) => Result::Partial(pb::Partial {
+            matched: matched.map(log_id),
+        }),
     };
-    pb::AppendResponse { result: Some(result) }
+    pb::AppendResponse {
+        result: Some(result),
+    }
 }
 
-pub(crate) fn read_append_response(message: pb::AppendResponse) -> Result<AppendEntriesResponse<TypeConfig>, WireError> {
+pub(crate) fn read_append_response(
+    message: pb::AppendResponse,
+) -> Result<AppendEntriesResponse<TypeConfig>, WireError> {
     use pb::append_response::Result;
     Ok(match message.result.ok_or(WireError("no result"))? {
         Result::Success(_) => AppendEntriesResponse::Success,
         Result::Conflict(_) => AppendEntriesResponse::Conflict,
         Result::HigherVote(higher) => AppendEntriesResponse::HigherVote(read_vote(Some(&higher))?),
-        Result::Partial(partial) => AppendEntriesResponse::PartialSuccess(read_optional_log_id(partial.matched.as_ref())?),
+        Result::Partial(partial) => {
+            AppendEntriesResponse::PartialSuccess(read_optional_log_id(partial.matched.as_ref())?)
+        }
     })
 }
 
-pub(crate) fn vote_request(header: pb::Header, request: &VoteRequest<TypeConfig>) -> pb::VoteRequest {
+pub(crate) fn vote_request(
+    header: pb::Header,
+    request: &VoteRequest<TypeConfig>,
+) -> pb::VoteRequest {
     pb::VoteRequest {
         header: Some(header),
         vote: Some(vote(&request.vote)),
@@ -172,8 +258,13 @@ pub(crate) fn vote_request(header: pb::Header, request: &VoteRequest<TypeConfig>
     }
 }
 
-pub(crate) fn read_vote_request(message: &pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, WireError> {
-    let mut request = VoteRequest::new(read_vote(message.vote.as_ref())?, read_optional_log_id(message.last_log_id.as_ref())?);
+pub(crate) fn read_vote_request(
+    message: &pb::VoteRequest,
+) -> Result<VoteRequest<TypeConfig>, WireError> {
+    let mut request = VoteRequest::new(
+        read_vote(message.vote.as_ref())?,
+        read_optional_log_id(message.last_log_id.as_ref())?,
+    );
     request.leadership_transfer = message.leadership_transfer;
     Ok(request)
 }
@@ -186,12 +277,21 @@ pub(crate) fn vote_response(response: &VoteResponse<TypeConfig>) -> pb::VoteResp
     }
 }
 
-pub(crate) fn read_vote_response(message: &pb::VoteResponse) -> Result<VoteResponse<TypeConfig>, WireError> {
+pub(crate) fn read_vote_response(
+    message: &pb::VoteResponse,
+) -> Result<VoteResponse<TypeConfig>, WireError> {
     let last_log_id = read_optional_log_id(message.last_log_id.as_ref())?;
-    Ok(VoteResponse::new(read_vote(message.vote.as_ref())?, last_log_id, message.granted))
+    Ok(VoteResponse::new(
+        read_vote(message.vote.as_ref())?,
+        last_log_id,
+        message.granted,
+    ))
 }
 
-pub(crate) fn transfer_request(header: pb::Header, request: &TransferLeaderRequest<TypeConfig>) -> pb::TransferLeaderRequest {
+pub(crate) fn transfer_request(
+    header: pb::Header,
+    request: &TransferLeaderRequest<TypeConfig>,
+) -> pb::TransferLeaderRequest {
     pb::TransferLeaderRequest {
         header: Some(header),
         from: Some(vote(request.from_leader())),
@@ -200,9 +300,15 @@ pub(crate) fn transfer_request(header: pb::Header, request: &TransferLeaderReque
     }
 }
 
-pub(crate) fn read_transfer_request(message: &pb::TransferLeaderRequest) -> Result<TransferLeaderRequest<TypeConfig>, WireError> {
+pub(crate) fn read_transfer_request(
+    message: &pb::TransferLeaderRequest,
+) -> Result<TransferLeaderRequest<TypeConfig>, WireError> {
     let last_log_id = read_optional_log_id(message.last_log_id.as_ref())?;
-    Ok(TransferLeaderRequest::new(read_vote(message.from.as_ref())?, message.to, last_log_id))
+    Ok(TransferLeaderRequest::new(
+        read_vote(message.from.as_ref())?,
+        message.to,
+        last_log_id,
+    ))
 }
 
 pub(crate) fn read_snapshot_meta(message: &pb::SnapshotHead) -> Result<SnapshotMeta, WireError> {
@@ -213,7 +319,9 @@ pub(crate) fn read_snapshot_meta(message: &pb::SnapshotHead) -> Result<SnapshotM
 }
 
 pub(crate) fn read_incarnation(bytes: &Bytes) -> Result<Incarnation, WireError> {
-    <[u8; 16]>::try_from(bytes.as_ref()).map(Incarnation).map_err(|_| WireError("incarnation is not 16 bytes"))
+    <[u8; 16]>::try_from(bytes.as_ref())
+        .map(Incarnation)
+        .map_err(|_| WireError("incarnation is not 16 bytes"))
 }
 
 /// `None` where the bytes are empty.
@@ -221,11 +329,15 @@ pub(crate) fn read_cluster_id(bytes: &Bytes) -> Result<Option<ClusterId>, WireEr
     if bytes.is_empty() {
         return Ok(None);
     }
-    <[u8; 16]>::try_from(bytes.as_ref()).map(|id| Some(ClusterId(id))).map_err(|_| WireError("cluster id is not 16 bytes"))
+    <[u8; 16]>::try_from(bytes.as_ref())
+        .map(|id| Some(ClusterId(id)))
+        .map_err(|_| WireError("cluster id is not 16 bytes"))
 }
 
 pub(crate) fn read_digest(bytes: &Bytes) -> Result<Digest, WireError> {
-    <[u8; 32]>::try_from(bytes.as_ref()).map(Digest).map_err(|_| WireError("digest is not 32 bytes"))
+    <[u8; 32]>::try_from(bytes.as_ref())
+        .map(Digest)
+        .map_err(|_| WireError("digest is not 32 bytes"))
 }
 
 pub(crate) fn sample(sample: &Sample) -> pb::Sample {
@@ -238,9 +350,18 @@ pub(crate) fn sample(sample: &Sample) -> pb::Sample {
 }
 
 pub(crate) fn read_sample(message: &pb::Sample) -> Result<Sample, WireError> {
-    let log_id = read_optional_log_id(message.log_id.as_ref())?.ok_or(WireError("sample without a log id"))?;
-    let (state_digest, digest) = (read_digest(&message.state_digest)?, read_digest(&message.digest)?);
-    Ok(Sample { log_id, state_digest, revision: Revision(message.revision), digest })
+    let log_id = read_optional_log_id(message.log_id.as_ref())?
+        .ok_or(WireError("sample without a log id"))?;
+    let (state_digest, digest) = (
+        read_digest(&message.state_digest)?,
+        read_digest(&message.digest)?,
+    );
+    Ok(Sample {
+        log_id,
+        state_digest,
+        revision: Revision(message.revision),
+        digest,
+    })
 }
 
 #[cfg(test)]
@@ -248,7 +369,10 @@ mod tests {
     use super::*;
 
     fn id(term: u64, node_id: u64, index: u64) -> LogId {
-        LogId { leader_id: LeaderId { term, node_id }, index }
+        LogId {
+            leader_id: LeaderId { term, node_id },
+            index,
+        }
     }
 
     #[test]
@@ -264,11 +388,20 @@ mod tests {
         )
         .unwrap();
         let request = AppendEntriesRequest::<TypeConfig> {
-            vote: Vote { leader_id: LeaderId { term: 3, node_id: 2 }, committed: true },
+            vote: Vote {
+                leader_id: LeaderId {
+                    term: 3,
+                    node_id: 2,
+                },
+                committed: true,
+            },
             prev_log_id: Some(id(2, 1, 6)),
             entries: vec![
                 Entry::new(id(3, 2, 7), EntryPayload::Blank),
-                Entry::new(id(3, 2, 8), EntryPayload::Normal(Proposal(Bytes::from_static(b"command")))),
+                Entry::new(
+                    id(3, 2, 8),
+                    EntryPayload::Normal(Proposal(Bytes::from_static(b"command"))),
+                ),
                 Entry::new(id(3, 2, 9), EntryPayload::Membership(membership)),
             ],
             leader_commit: None,
@@ -276,7 +409,10 @@ mod tests {
         let message = append_request(pb::Header::default(), request.clone());
         let bytes = prost::Message::encode_to_vec(&message);
         let back = read_append_request(prost::Message::decode(bytes.as_slice()).unwrap()).unwrap();
-        assert_eq!((back.vote, back.prev_log_id, back.leader_commit), (request.vote, request.prev_log_id, None));
+        assert_eq!(
+            (back.vote, back.prev_log_id, back.leader_commit),
+            (request.vote, request.prev_log_id, None)
+        );
         assert_eq!(back.entries, request.entries);
     }
 
@@ -284,7 +420,13 @@ mod tests {
     fn what_is_missing_is_an_error() {
         assert!(read_append_request(pb::AppendRequest::default()).is_err());
         assert!(read_vote(Some(&pb::VoteState::default())).is_err());
-        assert!(read_entry(pb::Entry { log_id: Some(log_id(id(1, 1, 1))), payload: None }).is_err());
+        assert!(
+            read_entry(pb::Entry {
+                log_id: Some(log_id(id(1, 1, 1))),
+                payload: None
+            })
+            .is_err()
+        );
         assert!(read_cluster_id(&Bytes::from_static(b"short")).is_err());
         assert_eq!(read_cluster_id(&Bytes::new()), Ok(None));
     }

@@ -45,7 +45,13 @@ pub(crate) struct Lanes {
 
 impl Lanes {
     fn lane(&self, leader: NodeId) -> Arc<Lane> {
-        Arc::clone(self.lanes.lock().unwrap_or_else(PoisonError::into_inner).entry(leader).or_default())
+        Arc::clone(
+            self.lanes
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .entry(leader)
+                .or_default(),
+        )
     }
 }
 
@@ -79,11 +85,23 @@ impl Lane {
     }
 
     /// The number, and whether the caller must start a batch.
-    fn push(&self, command: Bytes, deadline: Instant, answer: oneshot::Sender<Answer>, admitted: Admitted) -> (u64, bool) {
+    fn push(
+        &self,
+        command: Bytes,
+        deadline: Instant,
+        answer: oneshot::Sender<Answer>,
+        admitted: Admitted,
+    ) -> (u64, bool) {
         let mut queue = self.queue();
         let number = queue.next_number;
         queue.next_number += 1;
-        queue.waiting.push_back(Waiting { number, command, deadline, answer, _admitted: admitted });
+        queue.waiting.push_back(Waiting {
+            number,
+            command,
+            deadline,
+            answer,
+            _admitted: admitted,
+        });
         let start = !queue.is_busy;
         queue.is_busy = true;
         (number, start)
@@ -92,7 +110,9 @@ impl Lane {
     /// Takes a proposal out again; false where a batch has it.
     fn withdraw(&self, number: u64) -> bool {
         let mut queue = self.queue();
-        let position = queue.waiting.binary_search_by_key(&number, |waiting| waiting.number);
+        let position = queue
+            .waiting
+            .binary_search_by_key(&number, |waiting| waiting.number);
         position.is_ok_and(|position| queue.waiting.remove(position).is_some())
     }
 
@@ -113,7 +133,12 @@ impl Lane {
                 break;
             }
             // Where nobody waits for the answer any more, nothing is sent.
-            batch.extend(queue.waiting.pop_front().filter(|waiting| !waiting.answer.is_closed()));
+            batch.extend(
+                queue
+                    .waiting
+                    .pop_front()
+                    .filter(|waiting| !waiting.answer.is_closed()),
+            );
         }
         batch
     }
@@ -142,12 +167,23 @@ fn answer(batch: Vec<Waiting>, answers: Vec<Answer>) {
 
 impl Shared {
     /// Puts a command on its way to `leader`, which may be this node.
-    pub(crate) fn enqueue(self: &Arc<Self>, leader: NodeId, command: Bytes, deadline: Instant) -> Result<Ticket, ProposeError> {
+    pub(crate) fn enqueue(
+        self: &Arc<Self>,
+        leader: NodeId,
+        command: Bytes,
+        deadline: Instant,
+    ) -> Result<Ticket, ProposeError> {
         if deadline <= Instant::now() {
-            return Err(not_applied(NotAppliedKind::NoLeader, "the deadline has passed"));
+            return Err(not_applied(
+                NotAppliedKind::NoLeader,
+                "the deadline has passed",
+            ));
         }
         if command.len() > COMMAND_BYTES_MAX {
-            return Err(ProposeError::TooLarge { bytes: command.len(), limit: COMMAND_BYTES_MAX });
+            return Err(ProposeError::TooLarge {
+                bytes: command.len(),
+                limit: COMMAND_BYTES_MAX,
+            });
         }
         let admitted = self.admission.admit(command.len())?;
         let lane = self.lanes.lane(leader);
@@ -162,7 +198,13 @@ impl Shared {
             };
             self.tasks.spawn_on(batches, &self.runtime);
         }
-        Ok(Ticket { leader, lane, number, deadline, answered })
+        Ok(Ticket {
+            leader,
+            lane,
+            number,
+            deadline,
+            answered,
+        })
     }
 
     /// Waits for what becomes of a command until its deadline.
@@ -175,7 +217,10 @@ impl Shared {
             }
             let late = Instant::now() >= deadline;
             if (late || self.leader() != Some(leader)) && ticket.lane.withdraw(ticket.number) {
-                return Err(not_applied(NotAppliedKind::NoLeader, format!("leader {leader} accepts nothing")));
+                return Err(not_applied(
+                    NotAppliedKind::NoLeader,
+                    format!("leader {leader} accepts nothing"),
+                ));
             }
             if late {
                 return Err(unknown("not committed before the deadline"));
@@ -190,7 +235,9 @@ impl Shared {
             false => Some(self.connected(leader, HELLO_TIMEOUT).await),
         };
         let batch = lane.take();
-        let Some(last) = batch.iter().map(|waiting| waiting.deadline).max() else { return };
+        let Some(last) = batch.iter().map(|waiting| waiting.deadline).max() else {
+            return;
+        };
         match connected {
             None => self.send_here(batch, last).await,
             Some(Ok(peer)) => {
@@ -198,7 +245,13 @@ impl Shared {
                 answer(batch, answers);
             }
             Some(Err(error)) => {
-                answer_all(batch, &not_applied(NotAppliedKind::NoLeader, format!("leader {leader}: {error}")));
+                answer_all(
+                    batch,
+                    &not_applied(
+                        NotAppliedKind::NoLeader,
+                        format!("leader {leader}: {error}"),
+                    ),
+                );
             }
         }
     }
@@ -206,12 +259,22 @@ impl Shared {
     /// One batch to this node's own Raft core.
     async fn send_here(self: &Arc<Self>, batch: Vec<Waiting>, last: Instant) {
         if !self.hold(last).await {
-            return answer_all(batch, &not_applied(NotAppliedKind::NoLeader, "the leader hands leadership over"));
+            return answer_all(
+                batch,
+                &not_applied(NotAppliedKind::NoLeader, "the leader hands leadership over"),
+            );
         }
         // What Raft was given counts as waiting until Raft lets go of it, also when nobody waits for it any more.
         let shared = Arc::clone(self);
         let write = self.tasks.spawn(async move {
-            let answers = shared.write(batch.iter().map(|waiting| waiting.command.clone()).collect()).await;
+            let answers = shared
+                .write(
+                    batch
+                        .iter()
+                        .map(|waiting| waiting.command.clone())
+                        .collect(),
+                )
+                .await;
             answer(batch, answers);
         });
         if let Ok(Err(error)) = tokio::time::timeout_at(last, write).await {
@@ -228,25 +291,50 @@ impl Shared {
     }
 
     /// As many answers as proposals.
-    async fn call_leader(&self, leader: NodeId, peer: &Peer, batch: &[Waiting], deadline: Instant) -> Vec<Answer> {
+    async fn call_leader(
+        &self,
+        leader: NodeId,
+        peer: &Peer,
+        batch: &[Waiting],
+        deadline: Instant,
+    ) -> Vec<Answer> {
         let now = Instant::now();
         let proposals = batch.iter().map(|waiting| pb::Proposal {
             command: waiting.command.clone(),
-            wait_ms: u64::try_from(waiting.deadline.saturating_duration_since(now).as_millis()).unwrap_or(u64::MAX),
+            wait_ms: u64::try_from(waiting.deadline.saturating_duration_since(now).as_millis())
+                .unwrap_or(u64::MAX),
         });
         crash_point("forward-begun");
-        let request = pb::ProposeRequest { header: Some(self.identity.header(leader)), proposals: proposals.collect() };
+        let request = pb::ProposeRequest {
+            header: Some(self.identity.header(leader)),
+            proposals: proposals.collect(),
+        };
         let mut client = peer.bulk();
-        let called = call(deadline.saturating_duration_since(now), client.propose(request)).await;
+        let called = call(
+            deadline.saturating_duration_since(now),
+            client.propose(request),
+        )
+        .await;
         crash_point("forward-answered");
         let error = match called {
             Ok(response) if response.results.len() == batch.len() => {
-                return response.results.into_iter().map(read_propose_result).collect();
+                return response
+                    .results
+                    .into_iter()
+                    .map(read_propose_result)
+                    .collect();
             }
-            Ok(response) => unknown(format!("leader {leader}: {} results for {}", response.results.len(), batch.len())),
-            Err(error @ (CallError::NotSent(_) | CallError::Refused(_) | CallError::Removed(_))) => {
-                not_applied(NotAppliedKind::NoLeader, format!("leader {leader}: {error}"))
-            }
+            Ok(response) => unknown(format!(
+                "leader {leader}: {} results for {}",
+                response.results.len(),
+                batch.len()
+            )),
+            Err(
+                error @ (CallError::NotSent(_) | CallError::Refused(_) | CallError::Removed(_)),
+            ) => not_applied(
+                NotAppliedKind::NoLeader,
+                format!("leader {leader}: {error}"),
+            ),
             Err(error) => unknown(format!("leader {leader}: {error}")),
         };
         vec![Err(error); batch.len()]
@@ -262,7 +350,12 @@ mod tests {
     fn push(lane: &Lane, bytes: usize) -> (u64, bool, oneshot::Receiver<Answer>) {
         let (answer, answered) = oneshot::channel();
         let admitted = Admission::new().admit(bytes).unwrap();
-        let (number, start) = lane.push(Bytes::from(vec![0; bytes]), Instant::now(), answer, admitted);
+        let (number, start) = lane.push(
+            Bytes::from(vec![0; bytes]),
+            Instant::now(),
+            answer,
+            admitted,
+        );
         (number, start, answered)
     }
 
@@ -279,19 +372,32 @@ mod tests {
         assert!(lane.withdraw(3), "nothing was sent yet");
         drop(pushed);
         let (number, _, _answered) = push(&lane, 10);
-        assert_eq!(numbers(lane.take()), [number], "nobody waits for the first ones any more");
+        assert_eq!(
+            numbers(lane.take()),
+            [number],
+            "nobody waits for the first ones any more"
+        );
         assert!(!lane.withdraw(number), "a batch has it");
         assert!(!lane.goes_on());
-        assert!(push(&lane, 10).1, "the batch is over, the next proposal starts one");
+        assert!(
+            push(&lane, 10).1,
+            "the batch is over, the next proposal starts one"
+        );
     }
 
     #[test]
     fn a_batch_is_bounded_by_bytes_and_by_count() {
         let lane = Lane::default();
-        let _waiting: Vec<_> = [BATCH_BYTES_MAX - 5, 10, BATCH_BYTES_MAX + 1, 1].map(|bytes| push(&lane, bytes)).into();
+        let _waiting: Vec<_> = [BATCH_BYTES_MAX - 5, 10, BATCH_BYTES_MAX + 1, 1]
+            .map(|bytes| push(&lane, bytes))
+            .into();
         assert_eq!(numbers(lane.take()), [0]);
         assert_eq!(numbers(lane.take()), [1]);
-        assert_eq!(numbers(lane.take()), [2], "what is larger than a batch goes alone");
+        assert_eq!(
+            numbers(lane.take()),
+            [2],
+            "what is larger than a batch goes alone"
+        );
         assert_eq!(numbers(lane.take()), [3]);
         let _many: Vec<_> = (0..=BATCH_COUNT_MAX).map(|_| push(&lane, 1)).collect();
         assert_eq!(numbers(lane.take()).len(), BATCH_COUNT_MAX);

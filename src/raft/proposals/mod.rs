@@ -61,14 +61,21 @@ impl Admission {
         let count = Arc::clone(&self.count).try_acquire_owned();
         let bytes = Arc::clone(&self.bytes).try_acquire_many_owned(permits);
         match (count, bytes) {
-            (Ok(count), Ok(bytes)) => Ok(Admitted { _count: count, _bytes: bytes }),
+            (Ok(count), Ok(bytes)) => Ok(Admitted {
+                _count: count,
+                _bytes: bytes,
+            }),
             _ => Err(not_applied(NotAppliedKind::Busy, "too many proposals wait")),
         }
     }
 }
 
 impl Shared {
-    pub(super) async fn propose(self: &Arc<Self>, command: Command, deadline: Instant) -> Result<Outcome, ProposeError> {
+    pub(super) async fn propose(
+        self: &Arc<Self>,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<Outcome, ProposeError> {
         let started = Instant::now();
         let result = self.propose_until(command, deadline).await;
         let label = match &result {
@@ -77,21 +84,34 @@ impl Shared {
             Err(ProposeError::Unknown { .. }) => "unknown",
             Err(ProposeError::NotApplied { .. } | ProposeError::TooLarge { .. }) => "not_applied",
         };
-        self.metrics.raft_proposals.with_label_values(&[label]).inc();
+        self.metrics
+            .raft_proposals
+            .with_label_values(&[label])
+            .inc();
         if result.is_ok() {
-            self.metrics.raft_commit_duration.observe(started.elapsed().as_secs_f64());
+            self.metrics
+                .raft_commit_duration
+                .observe(started.elapsed().as_secs_f64());
         }
         result
     }
 
-    async fn propose_until(self: &Arc<Self>, command: Command, deadline: Instant) -> Result<Outcome, ProposeError> {
+    async fn propose_until(
+        self: &Arc<Self>,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<Outcome, ProposeError> {
         let repeatable = command.body.is_repeatable() || KnownBug::BlindRetry.is_on();
         let level = command.body.feature_level();
-        let bytes =
-            encode_command(&command).map_err(|error| not_applied(NotAppliedKind::Busy, format!("not encodable: {error}")))?;
+        let bytes = encode_command(&command).map_err(|error| {
+            not_applied(NotAppliedKind::Busy, format!("not encodable: {error}"))
+        })?;
         drop(command);
         if bytes.len() > COMMAND_BYTES_MAX {
-            return Err(ProposeError::TooLarge { bytes: bytes.len(), limit: COMMAND_BYTES_MAX });
+            return Err(ProposeError::TooLarge {
+                bytes: bytes.len(),
+                limit: COMMAND_BYTES_MAX,
+            });
         }
         let mut doubt = None;
         loop {
@@ -100,7 +120,9 @@ impl Shared {
                 Err(error) => error,
             };
             let again = match &error {
-                ProposeError::NotApplied { kind, .. } => matches!(kind, NotAppliedKind::NoLeader | NotAppliedKind::NoQuorum),
+                ProposeError::NotApplied { kind, .. } => {
+                    matches!(kind, NotAppliedKind::NoLeader | NotAppliedKind::NoQuorum)
+                }
                 ProposeError::Unknown { .. } => repeatable,
                 ProposeError::TooLarge { .. } => false,
             };
@@ -114,11 +136,19 @@ impl Shared {
         }
     }
 
-    async fn propose_once(self: &Arc<Self>, bytes: &Bytes, level: u32, deadline: Instant) -> Result<Outcome, ProposeError> {
+    async fn propose_once(
+        self: &Arc<Self>,
+        bytes: &Bytes,
+        level: u32,
+        deadline: Instant,
+    ) -> Result<Outcome, ProposeError> {
         self.raft_to_propose()?;
-        let Some(leader) = self.leader() else { return Err(not_applied(NotAppliedKind::NoLeader, "no leader")) };
+        let Some(leader) = self.leader() else {
+            return Err(not_applied(NotAppliedKind::NoLeader, "no leader"));
+        };
         self.check_level(level, deadline).await?;
-        self.outcome(self.enqueue(leader, bytes.clone(), deadline)?).await
+        self.outcome(self.enqueue(leader, bytes.clone(), deadline)?)
+            .await
     }
 
     /// Refuses what the cluster's feature level does not have. What this node knows of it may be a moment old: a new cluster agrees on its first
@@ -127,7 +157,8 @@ impl Shared {
         let mut states = self.states.clone();
         let is_reached = states.wait_for(|state| state.feature_level() >= needed);
         // It ends by the time, or by the node's own end.
-        let _ = tokio::time::timeout_at(deadline.min(Instant::now() + LEVEL_PATIENCE), is_reached).await;
+        let _ = tokio::time::timeout_at(deadline.min(Instant::now() + LEVEL_PATIENCE), is_reached)
+            .await;
         let present = states.borrow().feature_level();
         match CommandBody::refusal(needed, present) {
             Some(reason) => Err(not_applied(NotAppliedKind::Unsupported, reason)),
@@ -140,12 +171,20 @@ impl Shared {
             return Err(not_applied(NotAppliedKind::StorageFailed, reason));
         }
         if self.stopping.is_cancelled() {
-            return Err(not_applied(NotAppliedKind::Stopping, "this node is stopping"));
+            return Err(not_applied(
+                NotAppliedKind::Stopping,
+                "this node is stopping",
+            ));
         }
         if let Some(reason) = self.removed.borrow().clone() {
             return Err(not_applied(NotAppliedKind::Removed, reason));
         }
-        self.raft().ok_or_else(|| not_applied(NotAppliedKind::NoLeader, "this node has not joined a cluster yet"))
+        self.raft().ok_or_else(|| {
+            not_applied(
+                NotAppliedKind::NoLeader,
+                "this node has not joined a cluster yet",
+            )
+        })
     }
 
     /// What a peer proposes: here, or not at all. One result for each command, in their order.
@@ -155,8 +194,9 @@ impl Shared {
     ) -> Vec<Result<Outcome, ProposeError>> {
         let enqueue = async |(command, deadline): (Bytes, Instant)| {
             // What this version cannot read would stop every node that applies it.
-            let body =
-                decode_command(&command).map_err(|error| not_applied(NotAppliedKind::Unsupported, error.to_string()))?.body;
+            let body = decode_command(&command)
+                .map_err(|error| not_applied(NotAppliedKind::Unsupported, error.to_string()))?
+                .body;
             self.check_level(body.feature_level(), deadline).await?;
             self.enqueue(self.node_id(), command, deadline)
         };
@@ -179,14 +219,19 @@ impl Shared {
         let count = commands.len();
         if self.divergence.aside().is_some() {
             // Its outcomes would come from a State that is not the majority's.
-            let error = not_applied(NotAppliedKind::NoLeader, "the leader has diverged and hands leadership over");
+            let error = not_applied(
+                NotAppliedKind::NoLeader,
+                "the leader has diverged and hands leadership over",
+            );
             return vec![Err(error); count];
         }
         let mut results = match self.raft_to_propose() {
             Ok(raft) => write_all(&raft, commands).await,
             Err(error) => vec![Err(error); count],
         };
-        results.resize_with(count, || Err(unknown("the raft core of this node has stopped")));
+        results.resize_with(count, || {
+            Err(unknown("the raft core of this node has stopped"))
+        });
         results
     }
 }
@@ -194,10 +239,17 @@ impl Shared {
 /// Hands all to the Raft core at once. As many results, in the same order, unless the core stops: then fewer.
 async fn write_all(raft: &Raft, commands: Vec<Bytes>) -> Vec<Result<Outcome, ProposeError>> {
     let mut results = Vec::with_capacity(commands.len());
-    let Ok(mut written) = raft.client_write_many(commands.into_iter().map(Proposal)).await else { return results };
+    let Ok(mut written) = raft
+        .client_write_many(commands.into_iter().map(Proposal))
+        .await
+    else {
+        return results;
+    };
     while let Some(Ok(result)) = written.next().await {
         results.push(match result {
-            Ok(written) => written.response.ok_or_else(|| unknown("the entry has no outcome")),
+            Ok(written) => written
+                .response
+                .ok_or_else(|| unknown("the entry has no outcome")),
             Err(ClientWriteError::ForwardToLeader(forward)) => Err(match forward.leader_id {
                 Some(id) => not_applied(NotAppliedKind::NoLeader, format!("node {id} leads")),
                 None => not_applied(NotAppliedKind::NoQuorum, "no leader with a quorum"),
@@ -223,10 +275,20 @@ mod tests {
     #[test]
     fn what_waits_is_bounded_by_count_and_bytes() {
         let admission = Admission::new();
-        let large: Vec<_> = (0..8).map(|_| admission.admit(PENDING_BYTES_MAX / 8).unwrap()).collect();
-        assert!(matches!(admission.admit(1), Err(ProposeError::NotApplied { kind: NotAppliedKind::Busy, .. })));
+        let large: Vec<_> = (0..8)
+            .map(|_| admission.admit(PENDING_BYTES_MAX / 8).unwrap())
+            .collect();
+        assert!(matches!(
+            admission.admit(1),
+            Err(ProposeError::NotApplied {
+                kind: NotAppliedKind::Busy,
+                ..
+            })
+        ));
         drop(large);
-        let small: Vec<_> = (0..PENDING_MAX).map(|_| admission.admit(1).unwrap()).collect();
+        let small: Vec<_> = (0..PENDING_MAX)
+            .map(|_| admission.admit(1).unwrap())
+            .collect();
         assert!(admission.admit(1).is_err());
         drop(small);
         assert!(admission.admit(1).is_ok());

@@ -36,8 +36,12 @@ impl Rounds {
     /// Takes part in the next round.
     pub(crate) async fn join(&self) -> RoundAnswer {
         let (sender, receiver) = oneshot::channel();
-        self.readers.try_send(sender).map_err(|_| "too many reads wait, or this node is stopping".to_owned())?;
-        receiver.await.unwrap_or_else(|_| Err("this node is stopping".to_owned()))
+        self.readers
+            .try_send(sender)
+            .map_err(|_| "too many reads wait, or this node is stopping".to_owned())?;
+        receiver
+            .await
+            .unwrap_or_else(|_| Err("this node is stopping".to_owned()))
     }
 }
 
@@ -64,8 +68,14 @@ where
 /// `read` can be the uncommitted first entry of a leader, which a later leader may replace. An idle
 /// cluster may then never reach its index. Log ids are ordered by leader first, so any applied entry
 /// of a later leader ends the wait. That is safe because it follows all earlier committed entries.
-pub(crate) async fn wait_applied(mut applied: watch::Receiver<AppliedState>, read: LogId) -> Option<State> {
-    let applied = applied.wait_for(|applied| applied.log_id >= Some(read)).await.ok()?;
+pub(crate) async fn wait_applied(
+    mut applied: watch::Receiver<AppliedState>,
+    read: LogId,
+) -> Option<State> {
+    let applied = applied
+        .wait_for(|applied| applied.log_id >= Some(read))
+        .await
+        .ok()?;
     Some(applied.state.clone())
 }
 
@@ -83,12 +93,25 @@ mod tests {
     #[tokio::test]
     async fn a_read_does_not_wait_for_an_entry_that_a_later_leader_replaced() {
         let log_id = |term, index| LogId::new(LeaderId { term, node_id: 1 }, index);
-        for (term, index, is_ready) in [(3, 7, true), (2, 10, true), (2, 11, true), (2, 9, false), (1, 10, false)] {
-            let applied = watch::Sender::new(AppliedState { log_id: Some(log_id(1, 5)), ..AppliedState::default() });
+        for (term, index, is_ready) in [
+            (3, 7, true),
+            (2, 10, true),
+            (2, 11, true),
+            (2, 9, false),
+            (1, 10, false),
+        ] {
+            let applied = watch::Sender::new(AppliedState {
+                log_id: Some(log_id(1, 5)),
+                ..AppliedState::default()
+            });
             let mut read = Box::pin(wait_applied(applied.subscribe(), log_id(2, 10)));
             assert!(read.as_mut().now_or_never().is_none());
             applied.send_modify(|applied| applied.log_id = Some(log_id(term, index)));
-            assert_eq!(read.now_or_never().flatten().is_some(), is_ready, "applied term {term}, index {index}");
+            assert_eq!(
+                read.now_or_never().flatten().is_some(),
+                is_ready,
+                "applied term {term}, index {index}"
+            );
         }
     }
 
@@ -106,7 +129,13 @@ mod tests {
                 let gate = Arc::clone(&gate);
                 async move {
                     gate.acquire().await.unwrap().forget();
-                    Ok(LogId { leader_id: LeaderId { term: 1, node_id: 1 }, index })
+                    Ok(LogId {
+                        leader_id: LeaderId {
+                            term: 1,
+                            node_id: 1,
+                        },
+                        index,
+                    })
                 }
             }
         };
@@ -130,7 +159,11 @@ mod tests {
         gate.add_permits(2);
         assert_eq!(first.await.unwrap().unwrap().index, 1);
         for reader in late {
-            assert_eq!(reader.await.unwrap().unwrap().index, 2, "shares the round after the one under way");
+            assert_eq!(
+                reader.await.unwrap().unwrap().index,
+                2,
+                "shares the round after the one under way"
+            );
         }
         stopping.cancel();
         runner.await.unwrap();

@@ -35,7 +35,11 @@ impl Awaited {
 }
 
 impl Shared {
-    pub(crate) async fn wait_live(self: &Arc<Self>, awaited: Awaited, deadline: Instant) -> Vec<MemberLive> {
+    pub(crate) async fn wait_live(
+        self: &Arc<Self>,
+        awaited: Awaited,
+        deadline: Instant,
+    ) -> Vec<MemberLive> {
         let mut waits = JoinSet::new();
         for id in self.other_members() {
             let shared = Arc::clone(self);
@@ -53,17 +57,28 @@ impl Shared {
     }
 
     async fn wait_for_self(&self, awaited: Awaited, deadline: Instant) -> MemberLive {
-        let Published { revision, endpoints_version, .. } = self.await_published(awaited, deadline).await;
+        let Published {
+            revision,
+            endpoints_version,
+            ..
+        } = self.await_published(awaited, deadline).await;
         let live = awaited.is_reached(revision, endpoints_version);
         let reason = (!live).then(|| "not published in time".to_owned());
-        MemberLive { id: self.node_id(), revision: Some(revision), live, reason }
+        MemberLive {
+            id: self.node_id(),
+            revision: Some(revision),
+            live,
+            reason,
+        }
     }
 
     /// What this node's table serves once that is `awaited` or later, or at the deadline.
     pub(crate) async fn await_published(&self, awaited: Awaited, deadline: Instant) -> Published {
         let mut published = self.published.clone();
         // Both a passed deadline and a publisher that is gone end the wait; what is served then is the answer.
-        let is_reached = |published: &Published| awaited.is_reached(published.revision, published.endpoints_version);
+        let is_reached = |published: &Published| {
+            awaited.is_reached(published.revision, published.endpoints_version)
+        };
         let _ = tokio::time::timeout_at(deadline, published.wait_for(is_reached)).await;
         *self.published.borrow()
     }
@@ -78,23 +93,45 @@ impl Shared {
             let now = Instant::now();
             let silent_at = answered_at + SILENCE_MAX;
             let reason = if now >= silent_at && !last_try {
-                Some(format!("no response for {} s", (now - answered_at).as_secs()))
+                Some(format!(
+                    "no response for {} s",
+                    (now - answered_at).as_secs()
+                ))
             } else {
                 (now >= deadline).then(|| "not published in time".to_owned())
             };
             if reason.is_some() {
-                return MemberLive { id, revision: published, live: false, reason };
+                return MemberLive {
+                    id,
+                    revision: published,
+                    live: false,
+                    reason,
+                };
             }
-            let (wait, patience) =
-                if last_try { (Duration::ZERO, LAST_TRY) } else { (SLICE.min(deadline - now), silent_at - now) };
+            let (wait, patience) = if last_try {
+                (Duration::ZERO, LAST_TRY)
+            } else {
+                (SLICE.min(deadline - now), silent_at - now)
+            };
             let limit = patience.min(deadline + RETRY_DELAY - now);
             match self.ask_published(id, awaited, wait, limit).await {
                 Some((revision, version)) if awaited.is_reached(revision, version.unwrap_or(0)) => {
-                    return MemberLive { id, revision: Some(revision), live: true, reason: None };
+                    return MemberLive {
+                        id,
+                        revision: Some(revision),
+                        live: true,
+                        reason: None,
+                    };
                 }
                 Some((revision, None)) if awaited.endpoints_version > 0 => {
-                    let reason = Some("its version does not report which endpoints it serves".to_owned());
-                    return MemberLive { id, revision: Some(revision), live: false, reason };
+                    let reason =
+                        Some("its version does not report which endpoints it serves".to_owned());
+                    return MemberLive {
+                        id,
+                        revision: Some(revision),
+                        live: false,
+                        reason,
+                    };
                 }
                 Some((revision, _)) => {
                     published = Some(revision);
@@ -119,8 +156,16 @@ impl Shared {
         let header = Some(self.identity.header(id));
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
         let mut client = peer.bulk();
-        let Awaited { revision, endpoints_version } = awaited;
-        let request = pb::AwaitPublishedRequest { header, revision: revision.0, wait_ms, endpoints_version };
+        let Awaited {
+            revision,
+            endpoints_version,
+        } = awaited;
+        let request = pb::AwaitPublishedRequest {
+            header,
+            revision: revision.0,
+            wait_ms,
+            endpoints_version,
+        };
         let answer = call(limit, client.await_published(request)).await.ok()?;
         let published = Revision(answer.revision);
         self.board.note_published(id, published);

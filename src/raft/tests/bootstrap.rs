@@ -6,10 +6,22 @@ use super::*;
 async fn a_node_without_a_cluster_says_that_it_is_starting() {
     let mut cluster = Cluster::prepare(3).await;
     cluster.start_node(1).await;
-    let mut client = PeerClient::connect(format!("http://{}", cluster.members[&1])).await.unwrap();
-    let header = Some(pb::Header { protocol: 1, receiver: 1, ..pb::Header::default() });
-    let refused = client.status(pb::StatusRequest { header }).await.unwrap_err();
-    assert_eq!((refused.code(), refused.message()), (tonic::Code::FailedPrecondition, "node 1 is starting"));
+    let mut client = PeerClient::connect(format!("http://{}", cluster.members[&1]))
+        .await
+        .unwrap();
+    let header = Some(pb::Header {
+        protocol: 1,
+        receiver: 1,
+        ..pb::Header::default()
+    });
+    let refused = client
+        .status(pb::StatusRequest { header })
+        .await
+        .unwrap_err();
+    assert_eq!(
+        (refused.code(), refused.message()),
+        (tonic::Code::FailedPrecondition, "node 1 is starting")
+    );
     cluster.stop().await;
 }
 
@@ -21,7 +33,10 @@ async fn a_wiped_node_does_not_come_back_under_its_id() {
     std::fs::remove_dir_all(cluster.data_dir(3)).unwrap();
     cluster.start_node(3).await;
     let node = cluster.node(3);
-    eventually("the wiped node refuses", || node.status().bootstrap_failed.is_some()).await;
+    eventually("the wiped node refuses", || {
+        node.status().bootstrap_failed.is_some()
+    })
+    .await;
     let reason = node.status().bootstrap_failed.unwrap();
     assert!(reason.contains("already belongs to cluster"), "{reason}");
     put_at(&cluster.node(1), "orders", "goes on").await;
@@ -32,9 +47,15 @@ async fn a_wiped_node_does_not_come_back_under_its_id() {
     cluster.members.extend([(1, two), (2, one)]);
     cluster.start_node(3).await;
     let node = cluster.node(3);
-    eventually("the wiped node refuses", || node.status().bootstrap_failed.is_some()).await;
+    eventually("the wiped node refuses", || {
+        node.status().bootstrap_failed.is_some()
+    })
+    .await;
     let reason = node.status().bootstrap_failed.unwrap();
-    assert!(reason.contains("node 2, at the address of member 1, already belongs to cluster"), "{reason}");
+    assert!(
+        reason.contains("node 2, at the address of member 1, already belongs to cluster"),
+        "{reason}"
+    );
     cluster.stop().await;
 }
 
@@ -55,9 +76,15 @@ async fn a_wiped_node_does_not_come_back_while_the_others_start() {
         cluster.start_node(2).await;
         cluster.start_node(1).await;
         let node = cluster.node(2);
-        eventually("the wiped node refuses", || node.status().bootstrap_failed.is_some()).await;
+        eventually("the wiped node refuses", || {
+            node.status().bootstrap_failed.is_some()
+        })
+        .await;
         let reason = node.status().bootstrap_failed.unwrap();
-        assert!(reason.contains("member 1 already belongs to cluster"), "{reason}");
+        assert!(
+            reason.contains("member 1 already belongs to cluster"),
+            "{reason}"
+        );
         cluster.stop_node(2).await;
         std::fs::remove_dir_all(&wiped).unwrap();
         std::fs::rename(&aside, &wiped).unwrap();
@@ -78,25 +105,51 @@ async fn another_data_directory_under_a_members_id_counts_for_nobody() {
         cluster.stop_node(id).await;
     }
     let wiped = cluster.data_dir(2);
-    let known = store::IdentityFile::open(&wiped).unwrap().get().unwrap().clone();
+    let known = store::IdentityFile::open(&wiped)
+        .unwrap()
+        .get()
+        .unwrap()
+        .clone();
     std::fs::remove_dir_all(&wiped).unwrap();
     cluster.start_node(2).await;
     cluster.stop_node(2).await;
-    let other = store::Identity { incarnation: store::Incarnation([7; 16]), ..known };
-    store::IdentityFile::open(&wiped).unwrap().write(other).unwrap();
+    let other = store::Identity {
+        incarnation: store::Incarnation([7; 16]),
+        ..known
+    };
+    store::IdentityFile::open(&wiped)
+        .unwrap()
+        .write(other)
+        .unwrap();
 
     cluster.start_node(2).await;
     cluster.start_node(1).await;
-    let alone = cluster.node(1).propose(put(&[("orders", spec("lost"))], None), Instant::now() + Duration::from_secs(3)).await;
+    let alone = cluster
+        .node(1)
+        .propose(
+            put(&[("orders", spec("lost"))], None),
+            Instant::now() + Duration::from_secs(3),
+        )
+        .await;
     assert!(alone.is_err(), "{alone:?}");
     let refusals = &cluster.running[&2].metrics.raft_peer_refusals;
     assert!(refusals.with_label_values(&["incarnation"]).get() > 0);
     cluster.start_node(3).await;
     cluster.leader().await;
     let node = cluster.node(3);
-    assert_eq!(text_of(&node.read(Instant::now() + SOON).await.unwrap(), "orders"), Some(spec("kept")));
-    assert_eq!(put_at(&cluster.node(1), "orders", "goes on").await, revision.next());
-    assert_eq!(cluster.node(2).state().revision(), Revision::ZERO, "nothing is given to it");
+    assert_eq!(
+        text_of(&node.read(Instant::now() + SOON).await.unwrap(), "orders"),
+        Some(spec("kept"))
+    );
+    assert_eq!(
+        put_at(&cluster.node(1), "orders", "goes on").await,
+        revision.next()
+    );
+    assert_eq!(
+        cluster.node(2).state().revision(),
+        Revision::ZERO,
+        "nothing is given to it"
+    );
     cluster.stop().await;
 }
 

@@ -20,8 +20,15 @@ struct Stream {
 
 impl Stream {
     fn start(cluster: &Cluster) -> Stream {
-        let nodes: Vec<Node> = cluster.running.values().map(|running| running.node.clone()).collect();
-        let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let nodes: Vec<Node> = cluster
+            .running
+            .values()
+            .map(|running| running.node.clone())
+            .collect();
+        let (stop, written) = (
+            Arc::new(AtomicBool::new(false)),
+            Arc::new(AtomicU64::new(0)),
+        );
         let (stopped, counted) = (Arc::clone(&stop), Arc::clone(&written));
         let task = tokio::spawn(async move {
             for (write, node) in nodes.iter().cycle().enumerate() {
@@ -35,13 +42,20 @@ impl Stream {
                 counted.fetch_add(1, Ordering::Relaxed);
             }
         });
-        Stream { stop, written, task }
+        Stream {
+            stop,
+            written,
+            task,
+        }
     }
 
     /// Waits for so many further writes.
     async fn more(&self, count: u64) {
         let before = self.written.load(Ordering::Relaxed);
-        eventually("writes go on", || self.written.load(Ordering::Relaxed) >= before + count).await;
+        eventually("writes go on", || {
+            self.written.load(Ordering::Relaxed) >= before + count
+        })
+        .await;
     }
 
     async fn finish(self) {
@@ -56,7 +70,10 @@ async fn found_everywhere(cluster: &Cluster, victim: NodeId) {
     eventually("every node has found it", || {
         cluster.running.values().all(|running| {
             let status = running.node.status();
-            let of_victim = status.members.iter().any(|member| member.id == victim && member.diverged.is_some());
+            let of_victim = status
+                .members
+                .iter()
+                .any(|member| member.id == victim && member.diverged.is_some());
             of_victim && status.diverged.is_some() && running.metrics.raft_diverged.get() == 1
         })
     })
@@ -73,20 +90,33 @@ async fn check_sides(cluster: &Cluster, victim: NodeId) {
     })
     .await;
     // That it differs is found from one peer already, and that it is the one that is wrong from two.
-    eventually("the metric shows", || cluster.running[&victim].metrics.raft_stands_aside.get() == 1).await;
-    assert!(matches!(own.read(Instant::now() + SOON).await, Err(ReadError::Diverged(_))));
+    eventually("the metric shows", || {
+        cluster.running[&victim].metrics.raft_stands_aside.get() == 1
+    })
+    .await;
+    assert!(matches!(
+        own.read(Instant::now() + SOON).await,
+        Err(ReadError::Diverged(_))
+    ));
     for (&id, running) in cluster.running.iter().filter(|(id, _)| **id != victim) {
         running.node.read(Instant::now() + SOON).await.unwrap();
         // Until the third node told its digest of the revision, two differ and nobody knows which of them stands alone.
         eventually(&format!("node {id} knows who stands alone"), || {
             let status = running.node.status();
-            let diverged = status.members.iter().filter(|member| member.diverged.is_some()).map(|member| member.id);
+            let diverged = status
+                .members
+                .iter()
+                .filter(|member| member.diverged.is_some())
+                .map(|member| member.id);
             diverged.eq([victim]) && status.diverged.is_some_and(|text| text.contains("goes on"))
         })
         .await;
         assert_eq!(running.metrics.raft_stands_aside.get(), 0);
         for kind in ["state", "revision"] {
-            assert!(running.metrics.divergences.with_label_values(&[kind]).get() <= 1, "one alarm a peer and kind");
+            assert!(
+                running.metrics.divergences.with_label_values(&[kind]).get() <= 1,
+                "one alarm a peer and kind"
+            );
         }
     }
 }
@@ -97,7 +127,9 @@ async fn diverge(pick: impl Fn(NodeId) -> NodeId) -> (Cluster, NodeId) {
     let stream = Stream::start(&cluster);
     stream.more(30).await;
     let victim = pick(cluster.leader().await);
-    cluster.running[&victim].tamper.store(true, Ordering::Relaxed);
+    cluster.running[&victim]
+        .tamper
+        .store(true, Ordering::Relaxed);
     found_everywhere(&cluster, victim).await;
     check_sides(&cluster, victim).await;
     stream.more(30).await;
@@ -112,13 +144,21 @@ async fn a_follower_that_diverges_is_found_and_does_not_stand_for_election() {
     for _ in 0..3 {
         let leader = cluster.leader().await;
         // The third must hold all that is committed, or nobody could be elected.
-        let last = || cluster.running.values().map(|running| running.node.status().last_log_index);
+        let last = || {
+            cluster
+                .running
+                .values()
+                .map(|running| running.node.status().last_log_index)
+        };
         eventually("all hold the same log", || last().min() == last().max()).await;
         cluster.stop_node(leader).await;
         let next = cluster.leader().await;
         assert_ne!(next, victim);
         put_at(&cluster.node(victim), "orders", &format!("at {next}")).await;
-        assert!(matches!(cluster.node(victim).read(Instant::now() + SOON).await, Err(ReadError::Diverged(_))));
+        assert!(matches!(
+            cluster.node(victim).read(Instant::now() + SOON).await,
+            Err(ReadError::Diverged(_))
+        ));
         cluster.start_node(leader).await;
         let healthy = cluster.node(leader);
         healthy.read(Instant::now() + SOON).await.unwrap();
@@ -128,13 +168,23 @@ async fn a_follower_that_diverges_is_found_and_does_not_stand_for_election() {
     let third = (1..=3).find(|&id| id != leader && id != victim).unwrap();
     cluster.stop_node(third).await;
     put_at(&cluster.node(leader), "orders", "without the third").await;
-    let last = || cluster.running.values().map(|running| running.node.status().last_log_index);
+    let last = || {
+        cluster
+            .running
+            .values()
+            .map(|running| running.node.status().last_log_index)
+    };
     eventually("the victim has the entry", || last().min() == last().max()).await;
     cluster.stop_node(leader).await;
     cluster.start_node(third).await;
     sleep(RaftSettings::default().election_timeout_max * 6).await;
     for running in cluster.running.values() {
-        assert_eq!(running.node.status().leader, None, "as node {} sees it", running.node.node_id());
+        assert_eq!(
+            running.node.status().leader,
+            None,
+            "as node {} sees it",
+            running.node.node_id()
+        );
     }
     cluster.start_node(leader).await;
     assert_eq!(cluster.leader().await, leader);
@@ -163,8 +213,18 @@ async fn without_a_majority_on_any_side_all_alarm_and_nobody_stops() {
     found_everywhere(&cluster, 2).await;
     for running in cluster.running.values() {
         let status = running.node.status();
-        assert!(status.members.iter().all(|member| member.diverged.is_some()), "{status:?}");
-        assert!(status.diverged.is_some_and(|text| text.contains("no side has a majority")));
+        assert!(
+            status
+                .members
+                .iter()
+                .all(|member| member.diverged.is_some()),
+            "{status:?}"
+        );
+        assert!(
+            status
+                .diverged
+                .is_some_and(|text| text.contains("no side has a majority"))
+        );
         assert_eq!(running.metrics.raft_stands_aside.get(), 0);
         running.node.read(Instant::now() + SOON).await.unwrap();
     }
@@ -182,13 +242,29 @@ async fn tamper_on_disk(cluster: &Cluster, id: NodeId) {
         metrics: Metrics::new(),
     };
     let mut opened = store::open(options).unwrap();
-    let committed = openraft::storage::RaftLogStorage::read_committed(&mut opened.log).await.unwrap().unwrap();
+    let committed = openraft::storage::RaftLogStorage::read_committed(&mut opened.log)
+        .await
+        .unwrap()
+        .unwrap();
     let mut reader = openraft::storage::RaftLogStorage::get_log_reader(&mut opened.log).await;
-    let entries = openraft::storage::RaftLogReader::try_get_log_entries(&mut reader, 0..committed.index + 1).await.unwrap();
+    let entries =
+        openraft::storage::RaftLogReader::try_get_log_entries(&mut reader, 0..committed.index + 1)
+            .await
+            .unwrap();
     opened.tamper.store(true, Ordering::Relaxed);
     let entries: Vec<_> = entries.into_iter().map(|entry| Ok((entry, None))).collect();
-    opened.state_machine.apply(futures_util::stream::iter(entries)).await.unwrap();
-    opened.state_machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+    opened
+        .state_machine
+        .apply(futures_util::stream::iter(entries))
+        .await
+        .unwrap();
+    opened
+        .state_machine
+        .get_snapshot_builder()
+        .await
+        .build_snapshot()
+        .await
+        .unwrap();
     let closer = opened.closer.clone();
     drop((opened, reader));
     closer.close().await;
@@ -220,7 +296,11 @@ async fn thousands_of_writes_a_restart_and_a_snapshot_raise_no_alarm() {
     let mut cluster = Cluster::start(3).await;
     let round = |cluster: &Cluster, round: u64| {
         let mut writers = tokio::task::JoinSet::new();
-        let nodes: Vec<Node> = cluster.running.values().map(|running| running.node.clone()).collect();
+        let nodes: Vec<Node> = cluster
+            .running
+            .values()
+            .map(|running| running.node.clone())
+            .collect();
         for writer in 0..WRITERS {
             let node = nodes[usize::try_from(writer).unwrap() % nodes.len()].clone();
             writers.spawn(async move {
@@ -250,23 +330,49 @@ async fn thousands_of_writes_a_restart_and_a_snapshot_raise_no_alarm() {
     let revision = cluster.node(leader).state().revision();
     assert!(revision.0 > 3 * WRITERS * WRITES);
     cluster.all_at(revision).await;
-    assert!(cluster.running[&away].metrics.raft_snapshots_installed.get() >= 1, "caught up by a snapshot");
+    assert!(
+        cluster.running[&away]
+            .metrics
+            .raft_snapshots_installed
+            .get()
+            >= 1,
+        "caught up by a snapshot"
+    );
     // Every node has compared its newest log id with every other's, and all agree.
     let compared = |running: &Running| {
         let status = running.node.status();
-        status.members.iter().all(|member| member.reachable && member.revision == Some(revision) && member.lag_entries == 0)
+        status.members.iter().all(|member| {
+            member.reachable && member.revision == Some(revision) && member.lag_entries == 0
+        })
     };
-    eventually("all have heard of all", || cluster.running.values().all(compared)).await;
+    eventually("all have heard of all", || {
+        cluster.running.values().all(compared)
+    })
+    .await;
     for (id, running) in &cluster.running {
         let status = running.node.status();
         assert!(
-            status.diverged.is_none() && status.members.iter().all(|member| member.diverged.is_none()),
+            status.diverged.is_none()
+                && status
+                    .members
+                    .iter()
+                    .all(|member| member.diverged.is_none()),
             "node {id}: {status:?}"
         );
         for kind in ["state", "revision"] {
-            assert_eq!(running.metrics.divergences.with_label_values(&[kind]).get(), 0, "node {id}: {kind}");
+            assert_eq!(
+                running.metrics.divergences.with_label_values(&[kind]).get(),
+                0,
+                "node {id}: {kind}"
+            );
         }
-        assert_eq!((running.metrics.raft_diverged.get(), running.metrics.raft_stands_aside.get()), (0, 0));
+        assert_eq!(
+            (
+                running.metrics.raft_diverged.get(),
+                running.metrics.raft_stands_aside.get()
+            ),
+            (0, 0)
+        );
     }
     cluster.stop().await;
 }

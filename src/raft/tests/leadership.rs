@@ -10,9 +10,17 @@ async fn the_cluster_goes_on_without_its_leader_and_takes_it_back() {
     cluster.stop_node(old).await;
     let follower = *cluster.running.keys().next().unwrap();
     let command = put(&[("orders", spec("after"))], Some("once"));
-    let outcome = cluster.node(follower).propose(command.clone(), Instant::now() + SOON).await.unwrap();
+    let outcome = cluster
+        .node(follower)
+        .propose(command.clone(), Instant::now() + SOON)
+        .await
+        .unwrap();
     assert_eq!(outcome.revision(), Revision(2));
-    let again = cluster.node(follower).propose(command, Instant::now() + SOON).await.unwrap();
+    let again = cluster
+        .node(follower)
+        .propose(command, Instant::now() + SOON)
+        .await
+        .unwrap();
     assert_eq!(again, outcome, "the idempotency key is remembered");
     cluster.start_node(old).await;
     let state = cluster.node(old).read(Instant::now() + SOON).await.unwrap();
@@ -27,8 +35,17 @@ async fn leadership_is_handed_over_without_a_gap() {
     put_at(&cluster.node(1), "orders", "before").await;
     let old = cluster.leader().await;
     let started = Instant::now();
-    assert!(cluster.node(old).hand_over(Instant::now() + Duration::from_secs(5)).await);
-    assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());
+    assert!(
+        cluster
+            .node(old)
+            .hand_over(Instant::now() + Duration::from_secs(5))
+            .await
+    );
+    assert!(
+        started.elapsed() < Duration::from_secs(2),
+        "{:?}",
+        started.elapsed()
+    );
     assert_ne!(cluster.leader().await, old);
     put_at(&cluster.node(old), "orders", "after").await;
     cluster.stop().await;
@@ -43,7 +60,11 @@ async fn leadership_is_handed_over_under_writes() {
     let written = Arc::new(AtomicU64::new(0));
     let mut writers = JoinSet::new();
     for writer in 0..16_u64 {
-        let (node, stop, written) = (cluster.node(writer % 3 + 1), stop.clone(), Arc::clone(&written));
+        let (node, stop, written) = (
+            cluster.node(writer % 3 + 1),
+            stop.clone(),
+            Arc::clone(&written),
+        );
         writers.spawn(async move {
             let mut count = 0_u64;
             while !stop.is_cancelled() {
@@ -57,9 +78,18 @@ async fn leadership_is_handed_over_under_writes() {
     }
     for _ in 0..5 {
         let before = written.load(Ordering::Relaxed);
-        eventually("writes go on", || written.load(Ordering::Relaxed) >= before + 16).await;
+        eventually("writes go on", || {
+            written.load(Ordering::Relaxed) >= before + 16
+        })
+        .await;
         let old = cluster.leader().await;
-        assert!(cluster.node(old).hand_over(Instant::now() + Duration::from_secs(5)).await, "by node {old}");
+        assert!(
+            cluster
+                .node(old)
+                .hand_over(Instant::now() + Duration::from_secs(5))
+                .await,
+            "by node {old}"
+        );
     }
     stop.cancel();
     writers.join_all().await;
@@ -76,15 +106,32 @@ async fn without_a_quorum_nothing_is_applied_and_nothing_is_read() {
     }
     let node = cluster.node(leader);
     eventually("the quorum is missed", || !node.status().quorum).await;
-    assert_eq!(node.status().leader, None, "who leads nobody is not shown as the leader");
+    assert_eq!(
+        node.status().leader,
+        None,
+        "who leads nobody is not shown as the leader"
+    );
     let deadline = Duration::from_millis(500);
     let started = Instant::now();
-    let error = node.propose(put(&[("orders", spec("never"))], None), started + deadline).await.unwrap_err();
-    assert!(matches!(error, ProposeError::NotApplied { .. }), "{error:?}");
+    let error = node
+        .propose(put(&[("orders", spec("never"))], None), started + deadline)
+        .await
+        .unwrap_err();
+    assert!(
+        matches!(error, ProposeError::NotApplied { .. }),
+        "{error:?}"
+    );
     assert!(started.elapsed() < deadline * 3, "{:?}", started.elapsed());
     let error = node.read(Instant::now() + deadline).await.unwrap_err();
-    assert!(matches!(&error, ReadError::Unavailable(reason) if !reason.contains(['{', '['])), "{error:?}");
-    assert_eq!(text_of(&node.state(), "orders"), Some(spec("before")), "the local State stays");
+    assert!(
+        matches!(&error, ReadError::Unavailable(reason) if !reason.contains(['{', '['])),
+        "{error:?}"
+    );
+    assert_eq!(
+        text_of(&node.state(), "orders"),
+        Some(spec("before")),
+        "the local State stays"
+    );
 
     let follower = (1..=3).find(|&id| id != leader).unwrap();
     cluster.stop_node(leader).await;
@@ -94,7 +141,10 @@ async fn without_a_quorum_nothing_is_applied_and_nothing_is_read() {
     let status = node.status();
     assert!(status.leader.is_none() && !status.quorum, "{status:?}");
     for member in status.members.iter().filter(|member| member.id != follower) {
-        assert!(!member.reachable && member.revision.is_none() && member.digest.is_none(), "{member:?}");
+        assert!(
+            !member.reachable && member.revision.is_none() && member.digest.is_none(),
+            "{member:?}"
+        );
     }
     cluster.stop().await;
 }
@@ -112,12 +162,15 @@ async fn a_node_that_no_leader_reaches_knows_that_it_is_behind() {
     }
     // It asks the others, and none of them finds it at its new address.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    cluster.start_as(moved, Some(moved), BTreeMap::new(), None, listener).await;
+    cluster
+        .start_as(moved, Some(moved), BTreeMap::new(), None, listener)
+        .await;
     let node = cluster.node(moved);
     eventually("it knows", || {
         let status = node.status();
         let own = status.members.iter().find(|member| member.id == moved);
-        status.committed_index >= status.applied_index + 20 && own.is_some_and(|own| own.lag_entries >= 20)
+        status.committed_index >= status.applied_index + 20
+            && own.is_some_and(|own| own.lag_entries >= 20)
     })
     .await;
     cluster.stop().await;
@@ -126,8 +179,11 @@ async fn a_node_that_no_leader_reaches_knows_that_it_is_behind() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_follower_learns_of_a_commit_before_the_next_heartbeat() {
     let heartbeat = Duration::from_secs(1);
-    let settings =
-        RaftSettings { heartbeat, election_timeout_min: Duration::from_secs(2), election_timeout_max: Duration::from_secs(3) };
+    let settings = RaftSettings {
+        heartbeat,
+        election_timeout_min: Duration::from_secs(2),
+        election_timeout_max: Duration::from_secs(3),
+    };
     let cluster = Cluster::start_with(3, settings).await;
     let leader = cluster.leader().await;
     put_at(&cluster.node(leader), "orders", "first").await;
@@ -143,7 +199,10 @@ async fn an_idle_follower_learns_of_a_commit_before_the_next_heartbeat() {
         // One write follows the other: if followers learned of it by a heartbeat, each would take about the whole interval.
         heartbeats_awaited += usize::from(committed.elapsed() > heartbeat / 2);
     }
-    assert!(heartbeats_awaited < 5, "followers learned of {heartbeats_awaited} of 9 commits by a heartbeat");
+    assert!(
+        heartbeats_awaited < 5,
+        "followers learned of {heartbeats_awaited} of 9 commits by a heartbeat"
+    );
     cluster.stop().await;
 }
 
@@ -162,11 +221,39 @@ async fn what_waits_for_a_connection_to_a_dead_leader_is_not_applied_and_never_u
     cluster.start_node(follower).await;
     for millis in [1, 5, 50, 300, 1200] {
         let deadline = Instant::now() + Duration::from_millis(millis);
-        let error = cluster.node(follower).propose(put(&[("orders", spec("never"))], None), deadline).await.unwrap_err();
-        assert!(matches!(&error, ProposeError::NotApplied { kind: NotAppliedKind::NoLeader, .. }), "{millis} ms: {error:?}");
+        let error = cluster
+            .node(follower)
+            .propose(put(&[("orders", spec("never"))], None), deadline)
+            .await
+            .unwrap_err();
+        assert!(
+            matches!(
+                &error,
+                ProposeError::NotApplied {
+                    kind: NotAppliedKind::NoLeader,
+                    ..
+                }
+            ),
+            "{millis} ms: {error:?}"
+        );
     }
-    let (node, deadline) = (cluster.node(follower), Instant::now() + Duration::from_millis(300));
-    let error = node.change_member(MemberChange::Remove(leader), deadline).await.unwrap_err();
-    assert!(matches!(&error, MemberError::NotApplied { kind: NotAppliedKind::NoLeader, .. }), "{error:?}");
+    let (node, deadline) = (
+        cluster.node(follower),
+        Instant::now() + Duration::from_millis(300),
+    );
+    let error = node
+        .change_member(MemberChange::Remove(leader), deadline)
+        .await
+        .unwrap_err();
+    assert!(
+        matches!(
+            &error,
+            MemberError::NotApplied {
+                kind: NotAppliedKind::NoLeader,
+                ..
+            }
+        ),
+        "{error:?}"
+    );
     cluster.stop().await;
 }

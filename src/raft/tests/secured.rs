@@ -12,13 +12,21 @@ fn identity(pki: &Pki, id: NodeId) -> Arc<PeerTls> {
 }
 
 fn tls_failures(running: &Running, place: &str, reason: &str) -> u64 {
-    running.metrics.node_tls_failures.with_label_values(&[place, reason]).get()
+    running
+        .metrics
+        .node_tls_failures
+        .with_label_values(&[place, reason])
+        .get()
 }
 
 /// Calls node 1 as node `id` of `pki` is able to.
 async fn client(cluster: &Cluster, pki: &Pki, id: NodeId) -> PeerClient<tonic::transport::Channel> {
-    let dialer = Transport::Tls { listener: TcpListener::bind("127.0.0.1:0").await.unwrap(), identity: identity(pki, id) };
-    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", cluster.members[&1])).unwrap();
+    let dialer = Transport::Tls {
+        listener: TcpListener::bind("127.0.0.1:0").await.unwrap(),
+        identity: identity(pki, id),
+    };
+    let endpoint =
+        tonic::transport::Endpoint::from_shared(format!("http://{}", cluster.members[&1])).unwrap();
     PeerClient::new(dialer.dialer(&Metrics::new()).channel(endpoint, Some(1)).0)
 }
 
@@ -32,7 +40,10 @@ async fn three_nodes_elect_commit_change_their_leader_and_let_a_node_in_over_tls
     }
     let old = cluster.leader().await;
     for id in 1..=3 {
-        assert_eq!(put_at(&cluster.node(id), "orders", &format!("from {id}")).await, Revision(id));
+        assert_eq!(
+            put_at(&cluster.node(id), "orders", &format!("from {id}")).await,
+            Revision(id)
+        );
     }
     cluster.stop_node(old).await;
     let other = (1..=3).find(|id| *id != old).unwrap();
@@ -43,8 +54,13 @@ async fn three_nodes_elect_commit_change_their_leader_and_let_a_node_in_over_tls
     cluster.identities.insert(4, identity(&pki, 4));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let join = Some(cluster.members[&1].clone());
-    cluster.start_as(4, Some(4), BTreeMap::new(), join, listener).await;
-    eventually("the new node has everything", || cluster.node(4).state().revision() == Revision(4)).await;
+    cluster
+        .start_as(4, Some(4), BTreeMap::new(), join, listener)
+        .await;
+    eventually("the new node has everything", || {
+        cluster.node(4).state().revision() == Revision(4)
+    })
+    .await;
     put_at(&cluster.node(4), "orders", "through the learner").await;
     cluster.stop().await;
 }
@@ -56,19 +72,48 @@ async fn a_message_of_another_node_than_the_certificates_is_refused_and_counted(
     cluster.identities.insert(1, identity(&pki, 1));
     cluster.start_node(1).await;
     cluster.leader().await;
-    let refusals = || cluster.running[&1].metrics.raft_peer_refusals.with_label_values(&["certificate"]).get();
+    let refusals = || {
+        cluster.running[&1]
+            .metrics
+            .raft_peer_refusals
+            .with_label_values(&["certificate"])
+            .get()
+    };
     let header = |sender| cluster.strange_header(sender);
     let mut client = client(&cluster, &pki, 3).await;
-    let refused = client.status(pb::StatusRequest { header: Some(header(2)) }).await.unwrap_err();
+    let refused = client
+        .status(pb::StatusRequest {
+            header: Some(header(2)),
+        })
+        .await
+        .unwrap_err();
     assert_eq!(refused.code(), tonic::Code::FailedPrecondition);
-    assert!(refused.message().contains("the message is of node 2, and the certificate of node 3"), "{refused}");
+    assert!(
+        refused
+            .message()
+            .contains("the message is of node 2, and the certificate of node 3"),
+        "{refused}"
+    );
     assert_eq!(refusals(), 1);
-    client.status(pb::StatusRequest { header: Some(header(3)) }).await.unwrap();
-    let hello = |sender| pb::HelloRequest { sender, receiver: 1, protocol: 1 };
+    client
+        .status(pb::StatusRequest {
+            header: Some(header(3)),
+        })
+        .await
+        .unwrap();
+    let hello = |sender| pb::HelloRequest {
+        sender,
+        receiver: 1,
+        protocol: 1,
+    };
     assert!(client.hello(hello(2)).await.is_err());
     client.hello(hello(3)).await.unwrap();
     client.hello(hello(0)).await.unwrap();
-    let join = pb::JoinRequest { node_id: 5, protocol: 1, ..pb::JoinRequest::default() };
+    let join = pb::JoinRequest {
+        node_id: 5,
+        protocol: 1,
+        ..pb::JoinRequest::default()
+    };
     assert!(client.join(join).await.is_err());
     assert_eq!(refusals(), 3);
     cluster.stop().await;
@@ -95,7 +140,12 @@ async fn nodes_with_and_without_tls_and_of_another_ca_tell_each_other_apart() {
         let counted = || tls_failures(&cluster.running[&id], place, reason) > 0;
         eventually(&format!("node {id} counts {place} {reason}"), counted).await;
     }
-    assert!(cluster.running.values().all(|running| running.node.cluster_id().is_none()));
+    assert!(
+        cluster
+            .running
+            .values()
+            .all(|running| running.node.cluster_id().is_none())
+    );
     cluster.stop().await;
 }
 
@@ -111,7 +161,14 @@ async fn connections_that_say_nothing_do_not_keep_a_peer_out() {
         silent.push(TcpStream::connect(&cluster.members[&1]).await.unwrap());
     }
     let mut client = client(&cluster, &pki, 2).await;
-    client.hello(pb::HelloRequest { sender: 2, receiver: 1, protocol: 1 }).await.unwrap();
+    client
+        .hello(pb::HelloRequest {
+            sender: 2,
+            receiver: 1,
+            protocol: 1,
+        })
+        .await
+        .unwrap();
     assert!(tls_failures(&cluster.running[&1], "peer_in", "crowded") > 0);
     drop(silent);
     cluster.stop().await;
@@ -139,9 +196,15 @@ async fn what_a_commit_takes_in_clear_text_and_over_tls() {
             times.push(started.elapsed());
         }
         times.sort();
-        notes.push(format!("TLS {is_secured}: median {:?}, 90 % {:?}", times[50], times[90]));
+        notes.push(format!(
+            "TLS {is_secured}: median {:?}, 90 % {:?}",
+            times[50], times[90]
+        ));
         cluster.all_at(Revision(100)).await;
         cluster.stop().await;
     }
-    println!("100 commits one after the other at the leader of three: {}", notes.join("; "));
+    println!(
+        "100 commits one after the other at the leader of three: {}",
+        notes.join("; ")
+    );
 }

@@ -8,50 +8,149 @@ async fn strangers_are_refused_and_counted() {
     let node = &cluster.running[&1];
     // The membership counts once it is applied.
     node.node.read(Instant::now() + SOON).await.unwrap();
-    let mut client = PeerClient::connect(format!("http://{}", cluster.members[&1])).await.unwrap();
-    let hello = client.hello(pb::HelloRequest::default()).await.unwrap().into_inner();
+    let mut client = PeerClient::connect(format!("http://{}", cluster.members[&1]))
+        .await
+        .unwrap();
+    let hello = client
+        .hello(pb::HelloRequest::default())
+        .await
+        .unwrap()
+        .into_inner();
     assert!(hello.formed);
     let good = cluster.strange_header(9);
     let cases = [
         (None, "no_header"),
-        (Some(pb::Header { cluster_id: Bytes::from_static(&[0; 16]), ..good.clone() }), "cluster"),
-        (Some(pb::Header { receiver: 2, ..good.clone() }), "receiver"),
-        (Some(pb::Header { sender: 1, ..good.clone() }), "incarnation"),
-        (Some(pb::Header { receiver_incarnation: Bytes::from_static(&[7; 16]), ..good.clone() }), "incarnation"),
-        (Some(pb::Header { protocol: 99, ..good.clone() }), "protocol"),
-        (Some(pb::Header { incarnation: Bytes::new(), ..good.clone() }), "malformed"),
+        (
+            Some(pb::Header {
+                cluster_id: Bytes::from_static(&[0; 16]),
+                ..good.clone()
+            }),
+            "cluster",
+        ),
+        (
+            Some(pb::Header {
+                receiver: 2,
+                ..good.clone()
+            }),
+            "receiver",
+        ),
+        (
+            Some(pb::Header {
+                sender: 1,
+                ..good.clone()
+            }),
+            "incarnation",
+        ),
+        (
+            Some(pb::Header {
+                receiver_incarnation: Bytes::from_static(&[7; 16]),
+                ..good.clone()
+            }),
+            "incarnation",
+        ),
+        (
+            Some(pb::Header {
+                protocol: 99,
+                ..good.clone()
+            }),
+            "protocol",
+        ),
+        (
+            Some(pb::Header {
+                incarnation: Bytes::new(),
+                ..good.clone()
+            }),
+            "malformed",
+        ),
     ];
     for (header, reason) in cases {
-        let count = || node.metrics.raft_peer_refusals.with_label_values(&[reason]).get();
+        let count = || {
+            node.metrics
+                .raft_peer_refusals
+                .with_label_values(&[reason])
+                .get()
+        };
         let before = count();
-        let refused = client.status(pb::StatusRequest { header }).await.unwrap_err();
-        assert_eq!((refused.code(), count()), (tonic::Code::FailedPrecondition, before + 1), "{reason}");
+        let refused = client
+            .status(pb::StatusRequest { header })
+            .await
+            .unwrap_err();
+        assert_eq!(
+            (refused.code(), count()),
+            (tonic::Code::FailedPrecondition, before + 1),
+            "{reason}"
+        );
     }
-    client.status(pb::StatusRequest { header: Some(good.clone()) }).await.unwrap();
+    client
+        .status(pb::StatusRequest {
+            header: Some(good.clone()),
+        })
+        .await
+        .unwrap();
 
     // Nobody leads, votes or hands leadership over in another's name, this node's own among them.
     let term = node.node.status().term;
     for voter in [1, 2] {
         let header = || Some(good.clone());
-        let vote = || Some(pb::VoteState { leader: Some(pb::LeaderId { term: term + 50, node_id: voter }), committed: true });
-        let append = pb::AppendRequest { header: header(), vote: vote(), ..pb::AppendRequest::default() };
-        let election = pb::VoteRequest { header: header(), vote: vote(), ..pb::VoteRequest::default() };
-        let transfer =
-            pb::TransferLeaderRequest { header: header(), from: vote(), to: 1, ..pb::TransferLeaderRequest::default() };
-        let head = pb::SnapshotHead { header: header(), vote: vote(), ..pb::SnapshotHead::default() };
-        let snapshot = pb::SnapshotRequest { part: Some(pb::snapshot_request::Part::Head(head)) };
+        let vote = || {
+            Some(pb::VoteState {
+                leader: Some(pb::LeaderId {
+                    term: term + 50,
+                    node_id: voter,
+                }),
+                committed: true,
+            })
+        };
+        let append = pb::AppendRequest {
+            header: header(),
+            vote: vote(),
+            ..pb::AppendRequest::default()
+        };
+        let election = pb::VoteRequest {
+            header: header(),
+            vote: vote(),
+            ..pb::VoteRequest::default()
+        };
+        let transfer = pb::TransferLeaderRequest {
+            header: header(),
+            from: vote(),
+            to: 1,
+            ..pb::TransferLeaderRequest::default()
+        };
+        let head = pb::SnapshotHead {
+            header: header(),
+            vote: vote(),
+            ..pb::SnapshotHead::default()
+        };
+        let snapshot = pb::SnapshotRequest {
+            part: Some(pb::snapshot_request::Part::Head(head)),
+        };
         let refusals = [
             client.append(append).await.unwrap_err(),
             client.vote(election.clone()).await.unwrap_err(),
             client.pre_vote(election).await.unwrap_err(),
             client.transfer_leader(transfer).await.unwrap_err(),
-            client.snapshot(tokio_stream::iter([snapshot])).await.unwrap_err(),
+            client
+                .snapshot(tokio_stream::iter([snapshot]))
+                .await
+                .unwrap_err(),
         ];
         for refused in refusals {
-            assert!(refused.message().contains(&format!("the message is of node 9, and its vote of node {voter}")), "{refused}");
+            assert!(
+                refused.message().contains(&format!(
+                    "the message is of node 9, and its vote of node {voter}"
+                )),
+                "{refused}"
+            );
         }
     }
-    assert_eq!(node.metrics.raft_peer_refusals.with_label_values(&["vote"]).get(), 10);
+    assert_eq!(
+        node.metrics
+            .raft_peer_refusals
+            .with_label_values(&["vote"])
+            .get(),
+        10
+    );
     assert_eq!(node.node.status().term, term);
     cluster.stop().await;
 }
@@ -68,8 +167,14 @@ async fn many_calls_that_were_given_up_at_once_do_not_end_a_connection() {
     const PING: u8 = 6;
     const GOAWAY: u8 = 7;
     let cluster = Cluster::start(1).await;
-    let mut stream = tokio::net::TcpStream::connect(&cluster.members[&1]).await.unwrap();
-    let mut bytes = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".as_slice(), &frame(SETTINGS, 0, 0, &[])].concat();
+    let mut stream = tokio::net::TcpStream::connect(&cluster.members[&1])
+        .await
+        .unwrap();
+    let mut bytes = [
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".as_slice(),
+        &frame(SETTINGS, 0, 0, &[]),
+    ]
+    .concat();
     for call in 0..100 {
         let id = call * 2 + 1;
         // POST http /, with the end of the headers; then the reset "cancelled".

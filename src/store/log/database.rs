@@ -49,12 +49,25 @@ impl Database {
 
     /// The entries `indexes` in order, each with its size. Goes over holes; what is damaged is an error that names the index.
     pub(crate) fn entries(&self, indexes: RangeInclusive<u64>) -> Entries {
-        Entries { parts: self.file.pairs(part_keys(indexes), false), assembler: None, byte_count: 0 }
+        Entries {
+            parts: self.file.pairs(part_keys(indexes), false),
+            assembler: None,
+            byte_count: 0,
+        }
     }
 
     /// At most `count` keys of the entries `indexes`, the first ones or the last ones.
-    pub(crate) fn keys(&self, indexes: RangeInclusive<u64>, count: usize, from_end: bool) -> io::Result<Vec<Key>> {
-        self.file.pairs(part_keys(indexes), from_end).take(count).map(|pair| pair.map(|(key, _)| key)).collect()
+    pub(crate) fn keys(
+        &self,
+        indexes: RangeInclusive<u64>,
+        count: usize,
+        from_end: bool,
+    ) -> io::Result<Vec<Key>> {
+        self.file
+            .pairs(part_keys(indexes), from_end)
+            .take(count)
+            .map(|pair| pair.map(|(key, _)| key))
+            .collect()
     }
 
     /// Bytes that the database takes on disk.
@@ -78,7 +91,10 @@ impl Iterator for Entries {
             let part = match self.parts.next().transpose() {
                 Ok(Some(part)) => part,
                 Ok(None) => {
-                    return self.assembler.take().map(|(index, _)| Err(damaged(index, &"its last parts are missing")));
+                    return self
+                        .assembler
+                        .take()
+                        .map(|(index, _)| Err(damaged(index, &"its last parts are missing")));
                 }
                 Err(error) => return Some(Err(error)),
             };
@@ -93,10 +109,15 @@ impl Iterator for Entries {
 
 impl Entries {
     fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<Option<Entry>> {
-        let index = index_of(key).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "log: a key that is none"))?;
-        let (index, assembler) = self.assembler.get_or_insert_with(|| (index, EntryAssembler::new(index)));
+        let index = index_of(key)
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "log: a key that is none"))?;
+        let (index, assembler) = self
+            .assembler
+            .get_or_insert_with(|| (index, EntryAssembler::new(index)));
         self.byte_count += value.len();
-        let entry = assembler.add(key, value).map_err(|error| damaged(*index, &error))?;
+        let entry = assembler
+            .add(key, value)
+            .map_err(|error| damaged(*index, &error))?;
         if entry.is_some() {
             self.assembler = None;
         }
@@ -106,5 +127,8 @@ impl Entries {
 
 /// The error for a damaged entry.
 pub(crate) fn damaged(index: u64, reason: &dyn std::fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("log entry {index} is damaged: {reason}"))
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        format!("log entry {index} is damaged: {reason}"),
+    )
 }

@@ -16,7 +16,9 @@ use std::ops::RangeInclusive;
 
 use openraft::entry::RaftEntry;
 
-use super::super::codec::{CodecError, decode_body, encode_into, seal, seal_bytes, unseal, unseal_bytes};
+use super::super::codec::{
+    CodecError, decode_body, encode_into, seal, seal_bytes, unseal, unseal_bytes,
+};
 use super::super::format::{DiskEntry, DiskLogId};
 use super::super::types::{Entry, LogId};
 use super::file::Key;
@@ -51,7 +53,9 @@ pub(crate) fn part_keys(indexes: RangeInclusive<u64>) -> RangeInclusive<Key> {
 
 /// The index in the key of a part.
 pub(crate) fn index_of(key: &[u8]) -> Option<u64> {
-    key.get(1..9).and_then(|bytes| bytes.try_into().ok()).map(u64::from_be_bytes)
+    key.get(1..9)
+        .and_then(|bytes| bytes.try_into().ok())
+        .map(u64::from_be_bytes)
 }
 
 /// An entry as keys and values.
@@ -60,7 +64,8 @@ pub(crate) fn encode_entry(entry: &Entry) -> Result<Vec<(PartKey, Vec<u8>)>, Cod
     encode_into(&DiskEntry::from(entry), &mut bytes)?;
     let index = entry.log_id.index;
     let parts = bytes.chunks(PART_BYTES_MAX);
-    let count = u32::try_from(parts.len()).map_err(|_| CodecError::Body("an entry of over 16 TiB".to_owned()))?;
+    let count = u32::try_from(parts.len())
+        .map_err(|_| CodecError::Body("an entry of over 16 TiB".to_owned()))?;
     let encode_part = |(part, chunk): (u32, &[u8])| {
         let key = part_key(index, part);
         let mut body = Vec::with_capacity(COUNT_BYTES + chunk.len());
@@ -82,16 +87,25 @@ pub(crate) struct EntryAssembler {
 impl EntryAssembler {
     /// For the entry at `index`.
     pub(crate) fn new(index: u64) -> EntryAssembler {
-        EntryAssembler { index, bytes: Vec::new(), parts_seen: 0 }
+        EntryAssembler {
+            index,
+            bytes: Vec::new(),
+            parts_seen: 0,
+        }
     }
 
     /// Takes the next part; gives the entry with its last one.
     pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) -> Result<Option<Entry>, CodecError> {
         if key != part_key(self.index, self.parts_seen) {
-            return Err(CodecError::Body(format!("part {} is missing", self.parts_seen)));
+            return Err(CodecError::Body(format!(
+                "part {} is missing",
+                self.parts_seen
+            )));
         }
         let body = unseal_bytes(VERSION, key, value)?;
-        let (count, chunk) = body.split_first_chunk::<COUNT_BYTES>().ok_or(CodecError::Short(value.len()))?;
+        let (count, chunk) = body
+            .split_first_chunk::<COUNT_BYTES>()
+            .ok_or(CodecError::Short(value.len()))?;
         self.bytes.extend_from_slice(chunk);
         self.parts_seen += 1;
         if self.parts_seen < u32::from_le_bytes(*count) {

@@ -57,7 +57,13 @@ pub(crate) struct LogShared {
 }
 
 impl LogShared {
-    pub(crate) fn new(tail: Tail, database: Arc<Database>, blocking: Blocking, failure: Failure, metrics: Metrics) -> LogShared {
+    pub(crate) fn new(
+        tail: Tail,
+        database: Arc<Database>,
+        blocking: Blocking,
+        failure: Failure,
+        metrics: Metrics,
+    ) -> LogShared {
         LogShared {
             tail: Mutex::new(tail),
             queue: Queue::default(),
@@ -88,12 +94,18 @@ impl LogShared {
     }
 
     fn forget_database(&self) {
-        self.database.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.database
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take();
     }
 
     /// The error for work that comes after the end.
     fn stopped(&self) -> io::Error {
-        let reason = self.failure.reason().unwrap_or_else(|| "the log is closed".to_owned());
+        let reason = self
+            .failure
+            .reason()
+            .unwrap_or_else(|| "the log is closed".to_owned());
         io::Error::other(reason)
     }
 
@@ -105,7 +117,13 @@ impl LogShared {
     /// The known bug: State as if these entries were committed.
     #[cfg(feature = "known-bugs")]
     fn publish_early(&self, entries: &[Entry]) {
-        let Some(states) = self.early.get().filter(|_| crate::observe::KnownBug::PublishOnAppend.is_on()) else { return };
+        let Some(states) = self
+            .early
+            .get()
+            .filter(|_| crate::observe::KnownBug::PublishOnAppend.is_on())
+        else {
+            return;
+        };
         let mut state = states.borrow().clone();
         for entry in entries {
             if let Payload::Normal(proposal) = &entry.payload
@@ -119,7 +137,11 @@ impl LogShared {
 
     /// Queues a job, unless the log is closed or anything of this store has failed.
     fn push(&self, job: Job) -> io::Result<()> {
-        let refused = if self.failure.reason().is_some() { Err(job) } else { self.queue.push(job) };
+        let refused = if self.failure.reason().is_some() {
+            Err(job)
+        } else {
+            self.queue.push(job)
+        };
         refused.map_err(|job| {
             let error = self.stopped();
             job.fail(&error.to_string());
@@ -135,7 +157,9 @@ pub struct LogStore {
 
 impl std::fmt::Debug for LogStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("LogStore").field("tail", &*self.shared.tail()).finish_non_exhaustive()
+        f.debug_struct("LogStore")
+            .field("tail", &*self.shared.tail())
+            .finish_non_exhaustive()
     }
 }
 
@@ -148,7 +172,9 @@ impl LogStore {
     async fn wait_for(&self, job: impl FnOnce(Waiter) -> Job) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
         self.shared.push(job(Waiter::Done(sender)))?;
-        receiver.await.unwrap_or_else(|_| Err(self.shared.stopped()))
+        receiver
+            .await
+            .unwrap_or_else(|_| Err(self.shared.stopped()))
     }
 }
 
@@ -178,7 +204,11 @@ impl LogCloser {
     /// Makes every later sync of the log fail.
     #[cfg(test)]
     pub(crate) fn break_disk(&self) {
-        self.shared.database().unwrap().broken.store(true, std::sync::atomic::Ordering::Relaxed);
+        self.shared
+            .database()
+            .unwrap()
+            .broken
+            .store(true, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Delays every sync of the log while `is_held` is true.
@@ -201,7 +231,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
         let tail = self.shared.tail();
-        Ok(LogState { last_purged_log_id: tail.purged(), last_log_id: tail.last() })
+        Ok(LogState {
+            last_purged_log_id: tail.purged(),
+            last_log_id: tail.last(),
+        })
     }
 
     async fn get_log_reader(&mut self) -> LogReader {
@@ -209,7 +242,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        self.wait_for(|waiter| Job::Vote { vote: *vote, waiter }).await
+        self.wait_for(|waiter| Job::Vote {
+            vote: *vote,
+            waiter,
+        })
+        .await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
@@ -221,25 +258,42 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(self.shared.tail().committed())
     }
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        callback: IOFlushed<TypeConfig>,
+    ) -> Result<(), io::Error>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        let kib = entries.iter().map(entry_bytes).sum::<usize>().div_ceil(1024).clamp(1, WAITING_KIB_MAX);
+        let kib = entries
+            .iter()
+            .map(entry_bytes)
+            .sum::<usize>()
+            .div_ceil(1024)
+            .clamp(1, WAITING_KIB_MAX);
         let budget = Arc::clone(&self.shared.budget);
-        let permit = budget.acquire_many_owned(kib as u32).await.map_err(io::Error::other)?;
+        let permit = budget
+            .acquire_many_owned(kib as u32)
+            .await
+            .map_err(io::Error::other)?;
         {
             let mut tail = self.shared.tail();
             for entry in &entries {
-                tail.push(entry.clone(), entry_bytes(entry)).map_err(io::Error::other)?;
+                tail.push(entry.clone(), entry_bytes(entry))
+                    .map_err(io::Error::other)?;
             }
         }
         #[cfg(feature = "known-bugs")]
         self.shared.publish_early(&entries);
         crash_point("append-queued");
-        self.shared.push(Job::Append { entries, waiter: Waiter::Callback(callback), permit })
+        self.shared.push(Job::Append {
+            entries,
+            waiter: Waiter::Callback(callback),
+            permit,
+        })
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
@@ -250,7 +304,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             tail.last()
         };
-        self.wait_for(|waiter| Job::Truncate { after: last, waiter }).await
+        self.wait_for(|waiter| Job::Truncate {
+            after: last,
+            waiter,
+        })
+        .await
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
@@ -272,5 +330,9 @@ pub(crate) fn entry_bytes(entry: &Entry) -> usize {
 
 /// What a panic said.
 pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> &str {
-    panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
+    panic
+        .downcast_ref::<&str>()
+        .copied()
+        .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
+        .unwrap_or("no message")
 }

@@ -13,9 +13,16 @@ use crate::store::types::{Entry, LogId, TypeConfig, Vote};
 /// One thing to do.
 pub(crate) enum Job {
     /// Append entries. The permit bounds what waits, by bytes.
-    Append { entries: Vec<Entry>, waiter: Waiter, permit: OwnedSemaphorePermit },
+    Append {
+        entries: Vec<Entry>,
+        waiter: Waiter,
+        permit: OwnedSemaphorePermit,
+    },
     /// Remove what comes after a log id.
-    Truncate { after: Option<LogId>, waiter: Waiter },
+    Truncate {
+        after: Option<LogId>,
+        waiter: Waiter,
+    },
     /// Remove what comes up to a log id.
     Purge(LogId),
     /// Save the vote.
@@ -47,7 +54,9 @@ impl Job {
     /// Fails it.
     pub(crate) fn fail(self, reason: &str) {
         match self {
-            Job::Append { waiter, .. } | Job::Truncate { waiter, .. } | Job::Vote { waiter, .. } => {
+            Job::Append { waiter, .. }
+            | Job::Truncate { waiter, .. }
+            | Job::Vote { waiter, .. } => {
                 waiter.complete(Err(io::Error::other(reason.to_owned())));
             }
             Job::Purge(_) | Job::Committed(_) => {}
@@ -105,7 +114,9 @@ impl Queue {
                 None => woken.await,
                 Some(deadline) => {
                     if timeout_at(deadline, woken).await.is_err() {
-                        return self.take_now().unwrap_or_else(|| Taken::Jobs(VecDeque::new()));
+                        return self
+                            .take_now()
+                            .unwrap_or_else(|| Taken::Jobs(VecDeque::new()));
                     }
                 }
             }

@@ -44,7 +44,11 @@ impl LogReader {
             }
             let database = self.shared.database()?;
             let on_disk = plan.on_disk.clone();
-            let found = self.shared.blocking.run(move || read_disk(&database, on_disk, bytes_max)).await;
+            let found = self
+                .shared
+                .blocking
+                .run(move || read_disk(&database, on_disk, bytes_max))
+                .await;
             if self.shared.tail().generation() != plan.generation {
                 continue;
             }
@@ -58,7 +62,11 @@ impl LogReader {
 }
 
 /// The entries `range`, all of which must be there, as far as they fit.
-fn read_disk(database: &Database, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<(Entry, usize)>> {
+fn read_disk(
+    database: &Database,
+    range: Range<u64>,
+    bytes_max: usize,
+) -> io::Result<Vec<(Entry, usize)>> {
     let mut found = Vec::new();
     let mut bytes = 0;
     let mut expected = range.start;
@@ -74,7 +82,11 @@ fn read_disk(database: &Database, range: Range<u64>, bytes_max: usize) -> io::Re
             return Ok(found);
         }
     }
-    if expected < range.end { Err(damaged(expected, &"it is missing")) } else { Ok(found) }
+    if expected < range.end {
+        Err(damaged(expected, &"it is missing"))
+    } else {
+        Ok(found)
+    }
 }
 
 fn limit(entries: Vec<(Entry, usize)>, bytes_max: usize) -> Vec<Entry> {
@@ -83,7 +95,12 @@ fn limit(entries: Vec<(Entry, usize)>, bytes_max: usize) -> Vec<Entry> {
         bytes = bytes.saturating_add(*byte_count);
         *index == 0 || bytes <= bytes_max
     };
-    entries.into_iter().enumerate().take_while(fits).map(|(_, (entry, _))| entry).collect()
+    entries
+        .into_iter()
+        .enumerate()
+        .take_while(fits)
+        .map(|(_, (entry, _))| entry)
+        .collect()
 }
 
 impl RaftLogReader<TypeConfig> for LogReader {
@@ -104,7 +121,11 @@ impl RaftLogReader<TypeConfig> for LogReader {
         self.read(start..end, usize::MAX).await
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<Entry>, io::Error> {
         self.read(start..end, READ_BYTES_MAX).await
     }
 

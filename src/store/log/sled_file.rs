@@ -45,7 +45,10 @@ fn open_unlocked(config: &sled::Config) -> io::Result<Db> {
     let deadline = Instant::now() + LOCK_PATIENCE;
     loop {
         match catch("open", || Ok(config.open()?)) {
-            Err(error) if error.to_string().contains("could not acquire lock") && Instant::now() < deadline => {
+            Err(error)
+                if error.to_string().contains("could not acquire lock")
+                    && Instant::now() < deadline =>
+            {
                 thread::sleep(LOCK_PAUSE);
             }
             opened => return opened,
@@ -58,7 +61,10 @@ impl SledFile {
     pub(crate) fn open(path: &Path) -> io::Result<SledFile> {
         fs::create_dir_all(path)?;
         remove_unfinished_snapshots(path)?;
-        let config = sled::Config::new().path(path).cache_capacity(CACHE_BYTES).flush_every_ms(Some(FLUSH_EVERY_MS));
+        let config = sled::Config::new()
+            .path(path)
+            .cache_capacity(CACHE_BYTES)
+            .flush_every_ms(Some(FLUSH_EVERY_MS));
         let db = open_unlocked(&config)?;
         let sync_file = File::options().write(true).open(path.join("db"))?;
         sync_file.sync_all()?;
@@ -102,8 +108,16 @@ impl LogFile for SledFile {
     fn pairs(&self, keys: RangeInclusive<Key>, backwards: bool) -> Pairs {
         let mut pairs = self.db.range(keys);
         Box::new(std::iter::from_fn(move || {
-            let pair = catch("read", || Ok(if backwards { pairs.next_back() } else { pairs.next() }.transpose()?));
-            pair.map(|pair| pair.map(|(key, value)| (key.to_vec(), value.to_vec()))).transpose()
+            let pair = catch("read", || {
+                Ok(if backwards {
+                    pairs.next_back()
+                } else {
+                    pairs.next()
+                }
+                .transpose()?)
+            });
+            pair.map(|pair| pair.map(|(key, value)| (key.to_vec(), value.to_vec())))
+                .transpose()
         }))
     }
 
@@ -115,7 +129,13 @@ impl LogFile for SledFile {
 /// Runs `work` and makes a panic of sled an error.
 fn catch<T>(what: &str, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
-        Err(io::Error::new(io::ErrorKind::InvalidData, format!("log: {what}: sled panicked: {}", panic_message(panic.as_ref()))))
+        Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!(
+                "log: {what}: sled panicked: {}",
+                panic_message(panic.as_ref())
+            ),
+        ))
     })
 }
 

@@ -39,7 +39,13 @@ pub(crate) struct ReadPlan {
 impl Tail {
     /// The tail of a log that was just opened: it holds no entry yet.
     pub(crate) fn new(purged: Option<LogId>, committed: Option<LogId>, vote: Option<Vote>) -> Tail {
-        Tail { last: purged, purged, committed, vote, ..Tail::default() }
+        Tail {
+            last: purged,
+            purged,
+            committed,
+            vote,
+            ..Tail::default()
+        }
     }
 
     /// Adds the next entry. The first of an empty log may have any index; a hole later is refused.
@@ -48,7 +54,10 @@ impl Tail {
         if self.is_empty() {
             self.first = index;
         } else if index != self.next_index() {
-            return Err(format!("entry {index} does not follow entry {}", self.next_index().wrapping_sub(1)));
+            return Err(format!(
+                "entry {index} does not follow entry {}",
+                self.next_index().wrapping_sub(1)
+            ));
         }
         self.last = Some(entry.log_id);
         self.held.push_back((entry, byte_count));
@@ -60,7 +69,10 @@ impl Tail {
     pub(crate) fn evict(&mut self, durable: u64) {
         while self.held_bytes > KEPT_BYTES_MAX
             && self.held.len() > 1
-            && self.held.front().is_some_and(|(entry, _)| entry.log_id.index <= durable)
+            && self
+                .held
+                .front()
+                .is_some_and(|(entry, _)| entry.log_id.index <= durable)
         {
             self.pop_front();
         }
@@ -73,7 +85,10 @@ impl Tail {
             return false;
         }
         let next = keep.map_or(0, |keep| keep.index + 1);
-        while let Some((_, byte_count)) = self.held.pop_back_if(|(entry, _)| entry.log_id.index >= next) {
+        while let Some((_, byte_count)) = self
+            .held
+            .pop_back_if(|(entry, _)| entry.log_id.index >= next)
+        {
             self.held_bytes -= byte_count;
         }
         self.last = if next > self.first { keep } else { self.purged };
@@ -86,12 +101,19 @@ impl Tail {
         if self.purged.is_some_and(|purged| purged.index >= upto.index) {
             return false;
         }
-        while self.held.front().is_some_and(|(entry, _)| entry.log_id.index <= upto.index) {
+        while self
+            .held
+            .front()
+            .is_some_and(|(entry, _)| entry.log_id.index <= upto.index)
+        {
             self.pop_front();
         }
         self.first = self.first.max(upto.index + 1);
         self.purged = Some(upto);
-        self.last = self.last.filter(|last| last.index > upto.index).or(Some(upto));
+        self.last = self
+            .last
+            .filter(|last| last.index > upto.index)
+            .or(Some(upto));
         self.generation += 1;
         true
     }
@@ -99,16 +121,27 @@ impl Tail {
     /// Where the entries of `range` are that the log holds.
     pub(crate) fn plan(&self, range: Range<u64>) -> ReadPlan {
         if self.is_empty() {
-            return ReadPlan { on_disk: 0..0, in_memory: Vec::new(), generation: self.generation };
+            return ReadPlan {
+                on_disk: 0..0,
+                in_memory: Vec::new(),
+                generation: self.generation,
+            };
         }
         let start = range.start.max(self.first);
         let end = range.end.min(self.next_index());
-        let held_from = self.held.front().map_or(self.next_index(), |(entry, _)| entry.log_id.index);
+        let held_from = self
+            .held
+            .front()
+            .map_or(self.next_index(), |(entry, _)| entry.log_id.index);
         let on_disk = start..end.min(held_from).max(start);
         let skip = usize::try_from(start.max(held_from) - held_from).unwrap_or(usize::MAX);
         let count = usize::try_from(end.saturating_sub(start.max(held_from))).unwrap_or(usize::MAX);
         let in_memory = self.held.iter().skip(skip).take(count).cloned().collect();
-        ReadPlan { on_disk, in_memory, generation: self.generation }
+        ReadPlan {
+            on_disk,
+            in_memory,
+            generation: self.generation,
+        }
     }
 
     /// See [`ReadPlan::generation`].

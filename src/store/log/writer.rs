@@ -108,16 +108,27 @@ impl Writer {
 
     /// Runs until the queue is closed or the disk fails.
     pub(crate) async fn run(mut self) {
-        let reason = match AssertUnwindSafe(self.write_until_closed()).catch_unwind().await {
+        let reason = match AssertUnwindSafe(self.write_until_closed())
+            .catch_unwind()
+            .await
+        {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(error.to_string()),
-            Err(panic) => Some(format!("the log's writer panicked: {}", panic_message(panic.as_ref()))),
+            Err(panic) => Some(format!(
+                "the log's writer panicked: {}",
+                panic_message(panic.as_ref())
+            )),
         };
         match reason {
             None => info!("log closed"),
             Some(reason) => self.fail(&reason).await,
         }
-        let Writer { shared, database, files, .. } = self;
+        let Writer {
+            shared,
+            database,
+            files,
+            ..
+        } = self;
         shared.forget_database();
         drop(database);
         drop(files.lock);
@@ -125,10 +136,15 @@ impl Writer {
     }
 
     async fn fail(&mut self, reason: &str) {
-        error!(reason, "log failed: the Raft part of this process has stopped permanently");
+        error!(
+            reason,
+            "log failed: the Raft part of this process has stopped permanently"
+        );
         self.shared.fail(reason);
         self.shared.queue.close();
-        self.waiters.drain(..).for_each(|waiter| waiter.complete(Err(io::Error::other(reason.to_owned()))));
+        self.waiters
+            .drain(..)
+            .for_each(|waiter| waiter.complete(Err(io::Error::other(reason.to_owned()))));
         self.jobs.drain(..).for_each(|job| job.fail(reason));
         while let Taken::Jobs(jobs) = self.shared.queue.take(None).await {
             jobs.into_iter().for_each(|job| job.fail(reason));
@@ -160,13 +176,21 @@ impl Writer {
 
     async fn begin(&mut self, job: Job) -> io::Result<()> {
         match job {
-            Job::Append { entries, waiter, permit } => {
+            Job::Append {
+                entries,
+                waiter,
+                permit,
+            } => {
                 self.waiters.push(waiter);
                 for entry in &entries {
                     self.append(entry)?;
                 }
                 drop(permit);
-                if self.batch_bytes >= BATCH_BYTES_MAX { self.commit().await } else { Ok(()) }
+                if self.batch_bytes >= BATCH_BYTES_MAX {
+                    self.commit().await
+                } else {
+                    Ok(())
+                }
             }
             Job::Committed(committed) => {
                 crash_point("committed-queued");
@@ -202,7 +226,8 @@ impl Writer {
             Some(log_id) => self.batch.insert(key, encode_log_id(key, log_id)?),
             None => self.batch.remove(key),
         }
-        self.committed_due.get_or_insert_with(|| Instant::now() + COMMITTED_DELAY);
+        self.committed_due
+            .get_or_insert_with(|| Instant::now() + COMMITTED_DELAY);
         Ok(())
     }
 
@@ -215,10 +240,18 @@ impl Writer {
         self.database.apply(std::mem::take(&mut self.batch))?;
         crash_point("append-applied");
         #[cfg(test)]
-        self.shared.syncs_held.subscribe().wait_for(|is_held| !is_held).await.map_err(io::Error::other)?;
+        self.shared
+            .syncs_held
+            .subscribe()
+            .wait_for(|is_held| !is_held)
+            .await
+            .map_err(io::Error::other)?;
         self.database.sync().await?;
         crash_point("append-synced");
-        self.shared.metrics.log_sync_duration.observe(started.elapsed().as_secs_f64());
+        self.shared
+            .metrics
+            .log_sync_duration
+            .observe(started.elapsed().as_secs_f64());
         self.write_mark()?;
         crash_point("append-marked");
         self.advisor.add_log_bytes(self.batch_bytes as u64);
@@ -227,16 +260,22 @@ impl Writer {
         if let Some(last) = self.last {
             self.shared.tail().evict(last.index);
         }
-        self.waiters.drain(..).for_each(|waiter| waiter.complete(Ok(())));
+        self.waiters
+            .drain(..)
+            .for_each(|waiter| waiter.complete(Ok(())));
         Ok(())
     }
 
     fn write_mark(&mut self) -> io::Result<()> {
-        let mark = DiskMark { last: self.last.map(DiskLogId::from), purged: self.purged.map(DiskLogId::from) };
+        let mark = DiskMark {
+            last: self.last.map(DiskLogId::from),
+            purged: self.purged.map(DiskLogId::from),
+        };
         if mark != self.mark {
             self.files.mark.write(&mark)?;
             self.mark = mark;
-            self.mark_due.get_or_insert_with(|| Instant::now() + MARK_DELAY);
+            self.mark_due
+                .get_or_insert_with(|| Instant::now() + MARK_DELAY);
         }
         Ok(())
     }
@@ -251,7 +290,9 @@ impl Writer {
         self.files.vote.write_twice(&DiskVote::from(vote))?;
         crash_point("vote-synced");
         self.shared.tail().set_vote(*vote);
-        self.waiters.drain(..).for_each(|waiter| waiter.complete(Ok(())));
+        self.waiters
+            .drain(..)
+            .for_each(|waiter| waiter.complete(Ok(())));
         Ok(())
     }
 
@@ -266,7 +307,9 @@ impl Writer {
             crash_point("truncate-half");
         }
         self.database.sync().await?;
-        self.waiters.drain(..).for_each(|waiter| waiter.complete(Ok(())));
+        self.waiters
+            .drain(..)
+            .for_each(|waiter| waiter.complete(Ok(())));
         Ok(())
     }
 
@@ -274,7 +317,10 @@ impl Writer {
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.put_log_id(PURGED, Some(upto))?;
         self.purged = Some(upto);
-        self.last = self.last.filter(|last| last.index > upto.index).or(Some(upto));
+        self.last = self
+            .last
+            .filter(|last| last.index > upto.index)
+            .or(Some(upto));
         self.commit().await?;
         crash_point("purge-noted");
         self.removing_upto = Some(upto.index);
@@ -291,7 +337,10 @@ impl Writer {
     /// are none. A crash must not leave a part of an entry at the end of the log: that is damage to the next start.
     fn remove_from_end(&self, first: u64) -> io::Result<bool> {
         let mut keys = self.database.keys(first..=u64::MAX, REMOVED_KEYS, true)?;
-        let (newest, oldest) = (keys.first().and_then(|key| index_of(key)), keys.last().and_then(|key| index_of(key)));
+        let (newest, oldest) = (
+            keys.first().and_then(|key| index_of(key)),
+            keys.last().and_then(|key| index_of(key)),
+        );
         if let (Some(newest), Some(oldest)) = (newest, oldest)
             && keys.len() == REMOVED_KEYS
         {
@@ -329,7 +378,10 @@ impl Writer {
         }
         if self.disk_bytes_due <= now {
             self.disk_bytes_due = now + DISK_BYTES_INTERVAL;
-            self.shared.metrics.log_disk_bytes.set(i64::try_from(self.database.disk_bytes()?).unwrap_or(i64::MAX));
+            self.shared
+                .metrics
+                .log_disk_bytes
+                .set(i64::try_from(self.database.disk_bytes()?).unwrap_or(i64::MAX));
         }
         Ok(())
     }

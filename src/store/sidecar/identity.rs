@@ -68,7 +68,11 @@ impl IdentityFile {
     pub fn write(&mut self, identity: Identity) -> io::Result<()> {
         match &self.identity {
             Some(present) if *present == identity => return Ok(()),
-            Some(present) => return Err(io::Error::other(format!("the data directory is already {present:?}"))),
+            Some(present) => {
+                return Err(io::Error::other(format!(
+                    "the data directory is already {present:?}"
+                )));
+            }
             None => {}
         }
         let disk = DiskIdentity {

@@ -33,12 +33,18 @@ impl DirectoryLock {
     /// Takes the lock; `None` where another process has it. Blocks a moment: a child process of the one that had it before holds the
     /// descriptor until its exec.
     pub(crate) fn take(directory: &Path) -> io::Result<Option<DirectoryLock>> {
-        let file = File::options().create(true).truncate(false).write(true).open(directory.join("lock"))?;
+        let file = File::options()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .open(directory.join("lock"))?;
         let deadline = Instant::now() + LOCK_PATIENCE;
         loop {
             match file.try_lock() {
                 Ok(()) => return Ok(Some(DirectoryLock { _file: file })),
-                Err(TryLockError::WouldBlock) if Instant::now() < deadline => thread::sleep(LOCK_PAUSE),
+                Err(TryLockError::WouldBlock) if Instant::now() < deadline => {
+                    thread::sleep(LOCK_PAUSE)
+                }
                 Err(TryLockError::WouldBlock) => return Ok(None),
                 Err(TryLockError::Error(error)) => return Err(error),
             }

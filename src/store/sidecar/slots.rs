@@ -42,24 +42,42 @@ impl<T: Serialize + DeserializeOwned> Slots<T> {
         for slot in 0..2 {
             match read(&file, slot, context)? {
                 Slot::Empty => {}
-                Slot::Damaged => tracing::warn!(path = %path.display(), slot, "one of the two copies in this file is damaged"),
+                Slot::Damaged => {
+                    tracing::warn!(path = %path.display(), slot, "one of the two copies in this file is damaged")
+                }
                 Slot::Good(sequence, value) => {
-                    if newest.as_ref().is_none_or(|(present, _)| *present < sequence) {
+                    if newest
+                        .as_ref()
+                        .is_none_or(|(present, _)| *present < sequence)
+                    {
                         newest = Some((sequence, value));
                     }
                 }
             }
         }
-        let (sequence, value) = newest
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("{}: both slots are damaged", path.display())))?;
-        Ok((Slots { file, context, sequence, value: PhantomData }, value))
+        let (sequence, value) = newest.ok_or_else(|| {
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("{}: both slots are damaged", path.display()),
+            )
+        })?;
+        Ok((
+            Slots {
+                file,
+                context,
+                sequence,
+                value: PhantomData,
+            },
+            value,
+        ))
     }
 
     /// Overwrites the older slot. Survives the process, and a power cut only after [`Slots::sync`]. Blocks.
     pub(crate) fn write(&mut self, value: &T) -> io::Result<()> {
         let sequence = self.sequence + 1;
         let page = encode(self.context, sequence, Some(value))?;
-        self.file.write_all_at(&page, sequence % 2 * SLOT_BYTES as u64)?;
+        self.file
+            .write_all_at(&page, sequence % 2 * SLOT_BYTES as u64)?;
         self.sequence = sequence;
         Ok(())
     }
@@ -97,7 +115,9 @@ fn create<T: Serialize>(path: &Path, context: &[u8]) -> io::Result<()> {
 /// A whole slot.
 fn encode<T: Serialize>(context: &[u8], sequence: u64, value: Option<&T>) -> io::Result<Vec<u8>> {
     let sealed = seal(VERSION, context, &(sequence, value))?;
-    let length = u16::try_from(sealed.len()).ok().filter(|&length| usize::from(length) + LENGTH_BYTES <= SLOT_BYTES);
+    let length = u16::try_from(sealed.len())
+        .ok()
+        .filter(|&length| usize::from(length) + LENGTH_BYTES <= SLOT_BYTES);
     let length = length.ok_or_else(|| io::Error::other("a value larger than its slot"))?;
     let mut page = length.to_le_bytes().to_vec();
     page.extend_from_slice(&sealed);
@@ -120,7 +140,10 @@ fn read<T: DeserializeOwned>(file: &File, slot: u64, context: &[u8]) -> io::Resu
     let mut buffer = [0; SLOT_BYTES];
     let start = slot * SLOT_BYTES as u64;
     while page.len() < SLOT_BYTES {
-        let count = file.read_at(&mut buffer[..SLOT_BYTES - page.len()], start + page.len() as u64)?;
+        let count = file.read_at(
+            &mut buffer[..SLOT_BYTES - page.len()],
+            start + page.len() as u64,
+        )?;
         if count == 0 {
             break;
         }
@@ -129,13 +152,19 @@ fn read<T: DeserializeOwned>(file: &File, slot: u64, context: &[u8]) -> io::Resu
     if page.len() == SLOT_BYTES && page.iter().all(|&byte| byte == 0) {
         return Ok(Slot::Empty);
     }
-    let Some((length, rest)) = page.split_first_chunk::<LENGTH_BYTES>() else { return Ok(Slot::Damaged) };
+    let Some((length, rest)) = page.split_first_chunk::<LENGTH_BYTES>() else {
+        return Ok(Slot::Damaged);
+    };
     let length = usize::from(u16::from_le_bytes(*length));
-    let sealed = rest.get(..length).filter(|sealed| sealed.len() > SEAL_BYTES);
-    Ok(match sealed.and_then(|sealed| unseal(VERSION, context, sealed).ok()) {
-        Some((sequence, value)) => Slot::Good(sequence, value),
-        None => Slot::Damaged,
-    })
+    let sealed = rest
+        .get(..length)
+        .filter(|sealed| sealed.len() > SEAL_BYTES);
+    Ok(
+        match sealed.and_then(|sealed| unseal(VERSION, context, sealed).ok()) {
+            Some((sequence, value)) => Slot::Good(sequence, value),
+            None => Slot::Damaged,
+        },
+    )
 }
 
 #[cfg(test)]
@@ -154,7 +183,10 @@ mod tests {
         slots.sync().unwrap();
         // The seventh write went to the second page; half of it is torn away, then all of it.
         for torn_from in [7, 0] {
-            slots.file.write_all_at(&[0xee; 64], SLOT_BYTES as u64 + torn_from).unwrap();
+            slots
+                .file
+                .write_all_at(&[0xee; 64], SLOT_BYTES as u64 + torn_from)
+                .unwrap();
             let (mut again, value) = Slots::<u64>::open(&path, b"vote").unwrap();
             assert_eq!(value, Some(6));
             again.write(&7).unwrap();
@@ -175,7 +207,11 @@ mod tests {
             let mut damaged = whole.clone();
             damaged[slot * SLOT_BYTES + 6] ^= 1;
             fs::write(&path, damaged).unwrap();
-            assert_eq!(Slots::<u64>::open(&path, b"vote").unwrap().1, Some(5), "slot {slot}");
+            assert_eq!(
+                Slots::<u64>::open(&path, b"vote").unwrap().1,
+                Some(5),
+                "slot {slot}"
+            );
         }
     }
 

@@ -77,13 +77,22 @@ impl SnapshotFile {
             last_log_id: header.last_log_id.map(LogId::from),
             last_membership: StoredMembership::try_from(header.membership)?,
         };
-        Ok(SnapshotFile { path: Arc::from(path), file, meta: Arc::new(meta), byte_count, _temporary: None })
+        Ok(SnapshotFile {
+            path: Arc::from(path),
+            file,
+            meta: Arc::new(meta),
+            byte_count,
+            _temporary: None,
+        })
     }
 
     /// Opens a temporary file, which is removed when nobody uses it any more and it was not installed. Blocks.
     pub(super) fn open_temporary(path: &Path) -> io::Result<SnapshotFile> {
         let file = SnapshotFile::open(path)?;
-        Ok(SnapshotFile { _temporary: Some(Arc::new(Temporary(path.to_path_buf()))), ..file })
+        Ok(SnapshotFile {
+            _temporary: Some(Arc::new(Temporary(path.to_path_buf()))),
+            ..file
+        })
     }
 
     /// Reads all of it and checks every chunk; what is in them is checked when it is loaded. Blocks.
@@ -136,8 +145,12 @@ impl SnapshotFile {
     pub(crate) fn load(&self) -> io::Result<State> {
         let mut reader = ChunkReader::new(&self.file, self.byte_count)?;
         reader.next()?.ok_or_else(|| invalid("no header"))?;
-        let mut chunks =
-            std::iter::from_fn(move || reader.next().and_then(|body| body.map(|body| records(&body)).transpose()).transpose());
+        let mut chunks = std::iter::from_fn(move || {
+            reader
+                .next()
+                .and_then(|body| body.map(|body| records(&body)).transpose())
+                .transpose()
+        });
         if self.byte_count < PARALLEL_BYTES_MIN {
             return build(chunks);
         }
@@ -153,9 +166,13 @@ impl SnapshotFile {
 fn records(mut body: &[u8]) -> io::Result<Vec<DigestedRecord>> {
     let mut records = Vec::new();
     while !body.is_empty() {
-        let (length, rest) = body.split_first_chunk::<4>().ok_or_else(|| invalid("a record is cut short"))?;
+        let (length, rest) = body
+            .split_first_chunk::<4>()
+            .ok_or_else(|| invalid("a record is cut short"))?;
         let length = u32::from_le_bytes(*length) as usize;
-        let (record, rest) = rest.split_at_checked(length).ok_or_else(|| invalid("a record is cut short"))?;
+        let (record, rest) = rest
+            .split_at_checked(length)
+            .ok_or_else(|| invalid("a record is cut short"))?;
         records.push(DigestedRecord::from(decode_body::<StateRecord>(record)?));
         body = rest;
     }
@@ -167,10 +184,14 @@ fn build(chunks: impl Iterator<Item = io::Result<Vec<DigestedRecord>>>) -> io::R
     let mut builder = StateBuilder::new();
     for records in chunks {
         for record in records? {
-            builder.add(record).map_err(|error| invalid(&error.to_string()))?;
+            builder
+                .add(record)
+                .map_err(|error| invalid(&error.to_string()))?;
         }
     }
-    builder.finish().map_err(|error| invalid(&error.to_string()))
+    builder
+        .finish()
+        .map_err(|error| invalid(&error.to_string()))
 }
 
 /// Writes a snapshot of `state` to `path`, which must not exist, and syncs the file. Blocks.
@@ -180,7 +201,10 @@ pub(crate) fn write(path: &Path, meta: &SnapshotMeta, state: &State) -> io::Resu
 
 /// Writes a snapshot of `state` to `output`, and gives that back. Blocks.
 pub(crate) fn write_to<W: Write>(output: W, meta: &SnapshotMeta, state: &State) -> io::Result<W> {
-    let mut writer = ChunkWriter { output: BufWriter::with_capacity(CHUNK_BYTES, output), number: 0 };
+    let mut writer = ChunkWriter {
+        output: BufWriter::with_capacity(CHUNK_BYTES, output),
+        number: 0,
+    };
     writer.output.write_all(&MAGIC)?;
     let header = DiskHeader {
         last_log_id: meta.last_log_id.map(DiskLogId::from),
@@ -193,7 +217,8 @@ pub(crate) fn write_to<W: Write>(output: W, meta: &SnapshotMeta, state: &State) 
         let start = body.len();
         body.extend_from_slice(&[0; 4]);
         encode_into(&record, &mut body)?;
-        let length = u32::try_from(body.len() - start - 4).map_err(|_| invalid("a record of over 4 GiB"))?;
+        let length =
+            u32::try_from(body.len() - start - 4).map_err(|_| invalid("a record of over 4 GiB"))?;
         body[start..start + 4].copy_from_slice(&length.to_le_bytes());
         if body.len() >= CHUNK_BYTES {
             writer.write(&mut body)?;
@@ -203,7 +228,10 @@ pub(crate) fn write_to<W: Write>(output: W, meta: &SnapshotMeta, state: &State) 
         writer.write(&mut body)?;
     }
     writer.write(&mut body)?;
-    writer.output.into_inner().map_err(io::IntoInnerError::into_error)
+    writer
+        .output
+        .into_inner()
+        .map_err(io::IntoInnerError::into_error)
 }
 
 struct ChunkWriter<W: Write> {
@@ -216,7 +244,8 @@ impl<W: Write> ChunkWriter<W> {
     fn write(&mut self, body: &mut Vec<u8>) -> io::Result<()> {
         let length = u32::try_from(body.len()).map_err(|_| invalid("a chunk of over 4 GiB"))?;
         self.output.write_all(&length.to_le_bytes())?;
-        self.output.write_all(&checksum(self.number, body).to_le_bytes())?;
+        self.output
+            .write_all(&checksum(self.number, body).to_le_bytes())?;
         self.output.write_all(body)?;
         self.number += 1;
         body.clear();
@@ -233,14 +262,28 @@ struct ChunkReader {
 
 impl ChunkReader {
     fn new(file: &Arc<File>, byte_count: u64) -> io::Result<ChunkReader> {
-        let input = BufReader::with_capacity(CHUNK_BYTES, PositionedReader { file: Arc::clone(file), offset: 0 });
-        let mut reader = ChunkReader { input, number: 0, bytes_left: byte_count };
+        let input = BufReader::with_capacity(
+            CHUNK_BYTES,
+            PositionedReader {
+                file: Arc::clone(file),
+                offset: 0,
+            },
+        );
+        let mut reader = ChunkReader {
+            input,
+            number: 0,
+            bytes_left: byte_count,
+        };
         let magic = reader.read::<8>()?;
         if magic[..7] != MAGIC[..7] {
             return Err(invalid("not a snapshot"));
         }
         if magic[7] != MAGIC[7] {
-            return Err(CodecError::Version { found: magic[7], known: MAGIC[7] }.into());
+            return Err(CodecError::Version {
+                found: magic[7],
+                known: MAGIC[7],
+            }
+            .into());
         }
         Ok(reader)
     }
@@ -273,7 +316,10 @@ impl ChunkReader {
     }
 
     fn take(&mut self, count: u64) -> io::Result<()> {
-        self.bytes_left = self.bytes_left.checked_sub(count).ok_or_else(|| invalid("cut short"))?;
+        self.bytes_left = self
+            .bytes_left
+            .checked_sub(count)
+            .ok_or_else(|| invalid("cut short"))?;
         Ok(())
     }
 }
@@ -302,6 +348,8 @@ fn invalid(reason: &str) -> io::Error {
 
 /// The file name of the snapshot that covers up to `log_id`. Names sort as log ids do.
 pub(crate) fn name(log_id: Option<LogId>) -> PathBuf {
-    let (index, term, node_id) = log_id.map_or((0, 0, 0), |id| (id.index + 1, id.leader_id.term, id.leader_id.node_id));
+    let (index, term, node_id) = log_id.map_or((0, 0, 0), |id| {
+        (id.index + 1, id.leader_id.term, id.leader_id.node_id)
+    });
     PathBuf::from(format!("{index:020}-{term:020}-{node_id:020}.snapshot"))
 }

@@ -22,7 +22,9 @@ pub struct IncomingSnapshot {
 #[derive(Debug, Error)]
 pub enum ReceiveError {
     /// What arrived is not what was sent.
-    #[error("received {found_bytes} bytes with crc32c {found_crc:08x}, the sender says {expected_bytes} and {expected_crc:08x}")]
+    #[error(
+        "received {found_bytes} bytes with crc32c {found_crc:08x}, the sender says {expected_bytes} and {expected_crc:08x}"
+    )]
     Differs {
         /// How many bytes arrived.
         found_bytes: u64,
@@ -41,7 +43,12 @@ pub enum ReceiveError {
 impl IncomingSnapshot {
     pub(super) fn create(path: PathBuf) -> io::Result<IncomingSnapshot> {
         let file = File::create_new(&path)?;
-        Ok(IncomingSnapshot { file, path: Some(path), byte_count: 0, crc: 0 })
+        Ok(IncomingSnapshot {
+            file,
+            path: Some(path),
+            byte_count: 0,
+            crc: 0,
+        })
     }
 
     /// How many bytes have arrived: the offset of the next chunk.
@@ -59,13 +66,25 @@ impl IncomingSnapshot {
 
     /// Compares the whole with what the sender says, syncs it and checks every chunk, for the sender's own file may be damaged. The
     /// file is removed with the last use of what this gives, unless it is installed. Blocks on the disk.
-    pub fn finish(mut self, expected_bytes: u64, expected_crc: u32) -> Result<SnapshotFile, ReceiveError> {
+    pub fn finish(
+        mut self,
+        expected_bytes: u64,
+        expected_crc: u32,
+    ) -> Result<SnapshotFile, ReceiveError> {
         if (self.byte_count, self.crc) != (expected_bytes, expected_crc) {
             let (found_bytes, found_crc) = (self.byte_count, self.crc);
-            return Err(ReceiveError::Differs { found_bytes, expected_bytes, found_crc, expected_crc });
+            return Err(ReceiveError::Differs {
+                found_bytes,
+                expected_bytes,
+                found_crc,
+                expected_crc,
+            });
         }
         self.file.sync_all()?;
-        let path = self.path.as_ref().ok_or_else(|| io::Error::other("finished twice"))?;
+        let path = self
+            .path
+            .as_ref()
+            .ok_or_else(|| io::Error::other("finished twice"))?;
         let snapshot = SnapshotFile::open_temporary(path)?;
         self.path = None;
         snapshot.check()?;

@@ -82,7 +82,11 @@ impl SnapshotDirectory {
     /// A crash between the rename of a new snapshot and the removal of the oldest leaves that one. Where a snapshot is damaged, all stay.
     fn remove_left_over(&self, found: &[PathBuf]) -> io::Result<()> {
         let kept = self.kept();
-        let newest_are_kept = found.iter().rev().zip(kept.iter().rev()).all(|(path, kept)| path == kept.path());
+        let newest_are_kept = found
+            .iter()
+            .rev()
+            .zip(kept.iter().rev())
+            .all(|(path, kept)| path == kept.path());
         if newest_are_kept {
             let left_over = found.len().saturating_sub(kept.len());
             found[..left_over].iter().try_for_each(fs::remove_file)?;
@@ -98,7 +102,9 @@ impl SnapshotDirectory {
     /// The one before the newest.
     pub fn previous(&self) -> Option<SnapshotFile> {
         let kept = self.kept();
-        kept.len().checked_sub(2).and_then(|index| kept.get(index).cloned())
+        kept.len()
+            .checked_sub(2)
+            .and_then(|index| kept.get(index).cloned())
     }
 
     /// Begins to receive a snapshot from a peer, into a temporary file. Blocks on the disk.
@@ -116,12 +122,23 @@ impl SnapshotDirectory {
 
     /// Checks a received snapshot in full and keeps it as the newest. One that is kept already is only read: openraft installs the
     /// newest again at every start. Blocks until it is durable.
-    pub(crate) fn install(&self, meta: &SnapshotMeta, snapshot: &SnapshotFile) -> io::Result<State> {
+    pub(crate) fn install(
+        &self,
+        meta: &SnapshotMeta,
+        snapshot: &SnapshotFile,
+    ) -> io::Result<State> {
         if snapshot.meta() != meta {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "snapshot: its header does not cover what its sender says"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "snapshot: its header does not cover what its sender says",
+            ));
         }
         let state = snapshot.load()?;
-        if !self.kept().iter().any(|kept| kept.path() == snapshot.path()) {
+        if !self
+            .kept()
+            .iter()
+            .any(|kept| kept.path() == snapshot.path())
+        {
             let temporary = self.temporary_path();
             if snapshot.path().parent() == Some(&self.shared.path) {
                 fs::rename(snapshot.path(), &temporary)?;
@@ -155,11 +172,16 @@ impl SnapshotDirectory {
 
     fn temporary_path(&self) -> PathBuf {
         let number = self.shared.next_temporary.fetch_add(1, Ordering::Relaxed);
-        self.shared.path.join(format!("{number}.{TEMPORARY_SUFFIX}"))
+        self.shared
+            .path
+            .join(format!("{number}.{TEMPORARY_SUFFIX}"))
     }
 
     fn kept(&self) -> std::sync::MutexGuard<'_, Vec<SnapshotFile>> {
-        self.shared.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared
+            .kept
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -189,6 +211,15 @@ fn load_newest(directory: &Path, paths: &[PathBuf]) -> Result<Loaded, AllDamaged
     if newest.is_none() && !reasons.is_empty() {
         return Err(AllDamaged { reasons });
     }
-    let shared = Shared { path: directory.to_path_buf(), kept: Mutex::new(kept), next_temporary: AtomicU64::new(0) };
-    Ok(Loaded { directory: SnapshotDirectory { shared: Arc::new(shared) }, newest })
+    let shared = Shared {
+        path: directory.to_path_buf(),
+        kept: Mutex::new(kept),
+        next_temporary: AtomicU64::new(0),
+    };
+    Ok(Loaded {
+        directory: SnapshotDirectory {
+            shared: Arc::new(shared),
+        },
+        newest,
+    })
 }

@@ -8,9 +8,19 @@ fn state() -> State {
     let mut state = State::default();
     for number in 0..300 {
         let key = ResourceKey::new(Kind::Route, Name::new(&format!("r{number}")).unwrap());
-        let operations = vec![Operation::Put { key, spec: Bytes::from(format!("{{\"n\":\"{}\"}}", "x".repeat(2_500))) }];
-        let body = CommandBody::Transaction(Transaction { operations, ..Transaction::default() });
-        state.apply(&Command { proposed_at: Timestamp(number), actor: "test".to_owned(), body });
+        let operations = vec![Operation::Put {
+            key,
+            spec: Bytes::from(format!("{{\"n\":\"{}\"}}", "x".repeat(2_500))),
+        }];
+        let body = CommandBody::Transaction(Transaction {
+            operations,
+            ..Transaction::default()
+        });
+        state.apply(&Command {
+            proposed_at: Timestamp(number),
+            actor: "test".to_owned(),
+            body,
+        });
     }
     state
 }
@@ -20,7 +30,10 @@ fn restore(backup: &Path, dir: &Path) -> Result<ClusterId, BackupError> {
 }
 
 fn names(dir: &Path) -> Vec<String> {
-    fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
+    fs::read_dir(dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+        .collect()
 }
 
 #[tokio::test]
@@ -35,10 +48,20 @@ async fn a_backup_begins_a_new_cluster_in_an_empty_directory() {
     assert_ne!(missing, empty, "two clusters");
     let mut opened = open(options(&data)).unwrap();
     let applied = opened.applied.borrow().clone();
-    assert_eq!((applied.state.digest(), applied.state.revision()), (state.digest(), state.revision()));
+    assert_eq!(
+        (applied.state.digest(), applied.state.revision()),
+        (state.digest(), state.revision())
+    );
     assert_eq!(applied.state.history().count(), state.history().count());
     let identity = opened.identity.get().unwrap().clone();
-    assert_eq!((identity.cluster_id, identity.node_id, identity.cluster_name.as_str()), (missing, 1, "test"));
+    assert_eq!(
+        (
+            identity.cluster_id,
+            identity.node_id,
+            identity.cluster_name.as_str()
+        ),
+        (missing, 1, "test")
+    );
     let membership = applied.membership.membership();
     assert_eq!(membership.voter_ids().collect::<Vec<_>>(), [1]);
     assert_eq!(membership.get_node(&1).unwrap().peer_address, "h:1");
@@ -46,11 +69,17 @@ async fn a_backup_begins_a_new_cluster_in_an_empty_directory() {
     close(opened).await;
 
     // What is there stays there, whatever it is.
-    assert!(matches!(restore(&file, &data), Err(BackupError::NotEmpty { .. })));
+    assert!(matches!(
+        restore(&file, &data),
+        Err(BackupError::NotEmpty { .. })
+    ));
     let other = parent.path().join("other");
     fs::create_dir(&other).unwrap();
     fs::write(other.join("notes"), "mine").unwrap();
-    assert!(matches!(restore(&file, &other), Err(BackupError::NotEmpty { .. })));
+    assert!(matches!(
+        restore(&file, &other),
+        Err(BackupError::NotEmpty { .. })
+    ));
     assert_eq!(names(&other), ["notes"]);
     // What a restore that was killed left behind is made anew.
     let again = parent.path().join("again");
@@ -69,13 +98,24 @@ async fn of_many_restores_into_one_directory_one_succeeds_and_it_is_whole() {
     for round in 0..5 {
         let dir = parent.path().join(format!("data{round}"));
         let outcomes: Vec<_> = std::thread::scope(|scope| {
-            let started: Vec<_> = (0..6).map(|_| scope.spawn(|| restore(&file, &dir))).collect();
-            started.into_iter().map(|thread| thread.join().unwrap()).collect()
+            let started: Vec<_> = (0..6)
+                .map(|_| scope.spawn(|| restore(&file, &dir)))
+                .collect();
+            started
+                .into_iter()
+                .map(|thread| thread.join().unwrap())
+                .collect()
         });
-        let restored: Vec<_> = outcomes.iter().filter_map(|outcome| outcome.as_ref().ok()).collect();
+        let restored: Vec<_> = outcomes
+            .iter()
+            .filter_map(|outcome| outcome.as_ref().ok())
+            .collect();
         assert_eq!(restored.len(), 1, "{outcomes:?}");
         let opened = open(options(&dir)).unwrap();
-        assert_eq!(opened.identity.get().map(|identity| &identity.cluster_id), Some(restored[0]));
+        assert_eq!(
+            opened.identity.get().map(|identity| &identity.cluster_id),
+            Some(restored[0])
+        );
         assert_eq!(opened.applied.borrow().state.len(), 300);
         close(opened).await;
     }
@@ -93,7 +133,10 @@ fn a_restore_that_fails_leaves_the_directory_as_it_was() {
     fs::create_dir(dir.join("vote")).unwrap();
     restore(&file, &dir).unwrap();
     fs::write(&missing, "a file").unwrap();
-    assert!(matches!(restore(&file, &missing), Err(BackupError::File { .. })));
+    assert!(matches!(
+        restore(&file, &missing),
+        Err(BackupError::File { .. })
+    ));
     assert_eq!(fs::read(&missing).unwrap(), b"a file");
 }
 
@@ -106,10 +149,16 @@ fn a_backup_that_is_cut_short_or_changed_is_refused() {
     let refused = |bytes: &[u8]| {
         fs::write(&file, bytes).unwrap();
         let error = restore(&file, &dir).unwrap_err();
-        assert!(matches!(error, BackupError::Backup { .. }) && !dir.exists(), "{error}");
+        assert!(
+            matches!(error, BackupError::Backup { .. }) && !dir.exists(),
+            "{error}"
+        );
     };
     let step = whole.len() / 97;
-    (0..whole.len()).step_by(step).chain([whole.len() - 8, whole.len() - 1]).for_each(|length| refused(&whole[..length]));
+    (0..whole.len())
+        .step_by(step)
+        .chain([whole.len() - 8, whole.len() - 1])
+        .for_each(|length| refused(&whole[..length]));
     for place in (0..whole.len()).step_by(step) {
         let mut changed = whole.clone();
         changed[place] ^= 1;
@@ -117,5 +166,8 @@ fn a_backup_that_is_cut_short_or_changed_is_refused() {
     }
     refused(&[whole.as_slice(), b"more"].concat());
     refused(b"kind: Route\n");
-    assert!(matches!(restore(&parent.path().join("none"), &dir), Err(BackupError::Backup { .. })));
+    assert!(matches!(
+        restore(&parent.path().join("none"), &dir),
+        Err(BackupError::Backup { .. })
+    ));
 }

@@ -25,7 +25,11 @@ pub(super) struct Age {
 
 impl Age {
     pub(super) fn of(rule: &CompiledRule) -> Age {
-        Age { created: rule.created_revision, name: rule.route.clone(), kind: rule.kind() }
+        Age {
+            created: rule.created_revision,
+            name: rule.route.clone(),
+            kind: rule.kind(),
+        }
     }
 }
 
@@ -38,13 +42,17 @@ pub(super) struct Attachment {
 
 impl Attachment {
     pub(super) fn of(rule: &CompiledRule, listener: &str) -> Attachment {
-        Attachment { age: Age::of(rule), listener: SmolStr::new(listener) }
+        Attachment {
+            age: Age::of(rule),
+            listener: SmolStr::new(listener),
+        }
     }
 
     /// All of a route. None where it has no rule.
     pub(super) fn all_of(route: &CompiledRoute) -> impl Iterator<Item = Attachment> {
         let rule = route.rules.first();
-        rule.into_iter().flat_map(|rule| listeners_of(rule).map(|listener| Attachment::of(rule, listener)))
+        rule.into_iter()
+            .flat_map(|rule| listeners_of(rule).map(|listener| Attachment::of(rule, listener)))
     }
 }
 
@@ -57,8 +65,14 @@ pub(super) struct Claim {
 
 impl Claim {
     pub(super) fn all_of(route: &Arc<CompiledRoute>) -> impl Iterator<Item = Claim> {
-        let count = route.rules.first().map_or(0, |rule| rule.scope.hostnames.len());
-        (0..count).map(|index| Claim { route: Arc::clone(route), host_index: index as u16 })
+        let count = route
+            .rules
+            .first()
+            .map_or(0, |rule| rule.scope.hostnames.len());
+        (0..count).map(|index| Claim {
+            route: Arc::clone(route),
+            host_index: index as u16,
+        })
     }
 
     pub(super) fn rule(&self) -> &CompiledRule {
@@ -121,9 +135,8 @@ impl Comparable<Claim> for ClaimBound<'_> {
     fn compare(&self, claim: &Claim) -> Ordering {
         match *self {
             ClaimBound::Before(host) => from_the_end(host, claim.host()).then(Ordering::Less),
-            ClaimBound::At(host, age) => {
-                from_the_end(host, claim.host()).then_with(|| (age.created, &age.name, age.kind).cmp(&claim.rank()))
-            }
+            ClaimBound::At(host, age) => from_the_end(host, claim.host())
+                .then_with(|| (age.created, &age.name, age.kind).cmp(&claim.rank())),
             ClaimBound::After(host) => from_the_end(host, claim.host()).then(Ordering::Greater),
             ClaimBound::AfterEnding(ending) if claim.host().ends_with(ending) => Ordering::Greater,
             ClaimBound::AfterEnding(ending) => from_the_end(ending, claim.host()),
@@ -162,7 +175,10 @@ pub(super) fn overlapping<'t, B>(
     visit: &mut impl FnMut(&'t Claim) -> ControlFlow<B>,
 ) -> ControlFlow<B> {
     if pattern == HostPattern::Any {
-        return claims.iter().filter(|claim| ages.hold(claim)).try_for_each(visit);
+        return claims
+            .iter()
+            .filter(|claim| ages.hold(claim))
+            .try_for_each(visit);
     }
     of_host(claims, ANY_HOST, ages).try_for_each(&mut *visit)?;
     for (_, suffix) in suffixes(pattern.text()) {
@@ -172,15 +188,31 @@ pub(super) fn overlapping<'t, B>(
         return of_host(claims, host, ages).try_for_each(visit);
     }
     let ending = format!(".{}", pattern.text());
-    let under = (Bound::Included(ClaimBound::Before(&ending)), Bound::Excluded(ClaimBound::AfterEnding(&ending)));
-    claims.range(under).filter(|claim| ages.hold(claim)).try_for_each(visit)
+    let under = (
+        Bound::Included(ClaimBound::Before(&ending)),
+        Bound::Excluded(ClaimBound::AfterEnding(&ending)),
+    );
+    claims
+        .range(under)
+        .filter(|claim| ages.hold(claim))
+        .try_for_each(visit)
 }
 
 /// The claims of one hostname and of some ages.
-fn of_host<'t>(claims: &'t OrdSet<Claim>, host: &str, ages: Ages<'_>) -> impl Iterator<Item = &'t Claim> {
+fn of_host<'t>(
+    claims: &'t OrdSet<Claim>,
+    host: &str,
+    ages: Ages<'_>,
+) -> impl Iterator<Item = &'t Claim> {
     let range = match ages {
-        Ages::Before(age) => (Bound::Included(ClaimBound::Before(host)), Bound::Excluded(ClaimBound::At(host, age))),
-        Ages::After(age) => (Bound::Excluded(ClaimBound::At(host, age)), Bound::Excluded(ClaimBound::After(host))),
+        Ages::Before(age) => (
+            Bound::Included(ClaimBound::Before(host)),
+            Bound::Excluded(ClaimBound::At(host, age)),
+        ),
+        Ages::After(age) => (
+            Bound::Excluded(ClaimBound::At(host, age)),
+            Bound::Excluded(ClaimBound::After(host)),
+        ),
     };
     claims.range(range)
 }

@@ -100,12 +100,18 @@ impl RouteConflicts {
         route: &Arc<CompiledRoute>,
         others: impl Iterator<Item = &'a Arc<CompiledRoute>>,
     ) -> Vec<Verdict> {
-        let rule = route.rules.first().filter(|rule| self.is_open || rule.kind() == Kind::GrpcRoute);
-        let Some(rule) = rule else { return vec![Verdict::Serves(Arc::clone(route))] };
+        let rule = route
+            .rules
+            .first()
+            .filter(|rule| self.is_open || rule.kind() == Kind::GrpcRoute);
+        let Some(rule) = rule else {
+            return vec![Verdict::Serves(Arc::clone(route))];
+        };
         if !self.is_open {
             self.is_open = true;
             for other in others {
-                Attachment::all_of(other).for_each(|attachment| self.claim(other, &attachment.listener));
+                Attachment::all_of(other)
+                    .for_each(|attachment| self.claim(other, &attachment.listener));
             }
         }
         let touched = Touched::from([(Age::of(rule), (Arc::clone(route), Extent::Absent))]);
@@ -130,7 +136,9 @@ impl RouteConflicts {
             doubtful.extend(self.release(&attachment, &mut touched));
         }
         let own = extent.serves().then(|| Verdict::Ceases(Arc::clone(route)));
-        own.into_iter().chain(self.settle(doubtful, touched)).collect()
+        own.into_iter()
+            .chain(self.settle(doubtful, touched))
+            .collect()
     }
 
     /// Puts `new` in the place of `old`, which claims the same. Whether it serves.
@@ -189,15 +197,24 @@ impl RouteConflicts {
 
     /// The routes that wait somewhere, the oldest first.
     pub(super) fn waiting(&self) -> impl Iterator<Item = &Arc<CompiledRoute>> {
-        self.waiting.values().map(|waiting| &waiting.route).dedup_by(|one, other| one.key == other.key)
+        self.waiting
+            .values()
+            .map(|waiting| &waiting.route)
+            .dedup_by(|one, other| one.key == other.key)
     }
 
     /// The routes that wait where they did not in `before`, the oldest first. Costs what differs, where one came from the other.
-    pub(super) fn waiting_unlike<'t>(&'t self, before: &'t RouteConflicts) -> impl Iterator<Item = &'t Arc<CompiledRoute>> {
-        let routes = before.waiting.diff(&self.waiting).filter_map(|difference| match difference {
-            DiffItem::Add(_, waiting) => Some(&waiting.route),
-            DiffItem::Update { .. } | DiffItem::Remove(..) => None,
-        });
+    pub(super) fn waiting_unlike<'t>(
+        &'t self,
+        before: &'t RouteConflicts,
+    ) -> impl Iterator<Item = &'t Arc<CompiledRoute>> {
+        let routes = before
+            .waiting
+            .diff(&self.waiting)
+            .filter_map(|difference| match difference {
+                DiffItem::Add(_, waiting) => Some(&waiting.route),
+                DiffItem::Update { .. } | DiffItem::Remove(..) => None,
+            });
         routes.dedup_by(|one, other| one.key == other.key)
     }
 
@@ -215,18 +232,30 @@ impl RouteConflicts {
                 EVERY_LISTENER => "on a listener that both share".to_owned(),
                 listener => format!("on listener {listener:?}"),
             };
-            reasons.push(format!("{blocker} is older, or first by name, and has hostname {:?} {place}", claim.host()));
+            reasons.push(format!(
+                "{blocker} is older, or first by name, and has hostname {:?} {place}",
+                claim.host()
+            ));
         }
-        let meanwhile = if is_partial { "; it serves on its other listeners" } else { "" };
+        let meanwhile = if is_partial {
+            "; it serves on its other listeners"
+        } else {
+            ""
+        };
         let reason = "a Route and a GRPCRoute cannot both serve there";
         (!reasons.is_empty()).then(|| format!("{}: {reason}{meanwhile}", reasons.join(", and ")))
     }
 
     /// Judges attachments that neither serve nor wait, and whom that touches, from the oldest on.
-    fn settle(&mut self, mut doubtful: BTreeMap<Attachment, Arc<CompiledRoute>>, mut touched: Touched) -> Vec<Verdict> {
+    fn settle(
+        &mut self,
+        mut doubtful: BTreeMap<Attachment, Arc<CompiledRoute>>,
+        mut touched: Touched,
+    ) -> Vec<Verdict> {
         while let Some((attachment, route)) = doubtful.pop_first() {
-            if let Some(blocker) =
-                self.blocker(&route, &attachment).map(|(listener, claim)| Attachment::of(claim.rule(), listener))
+            if let Some(blocker) = self
+                .blocker(&route, &attachment)
+                .map(|(listener, claim)| Attachment::of(claim.rule(), listener))
             {
                 self.wait(attachment, route, blocker);
                 continue;
@@ -277,66 +306,104 @@ impl RouteConflicts {
 
     fn count(&mut self, before: Extent, after: Extent) {
         let is = |extent| (usize::from(before == extent), usize::from(after == extent));
-        for (count, (less, more)) in [(&mut self.idle_count, is(Extent::Nowhere)), (&mut self.partial_count, is(Extent::Partly))]
-        {
+        for (count, (less, more)) in [
+            (&mut self.idle_count, is(Extent::Nowhere)),
+            (&mut self.partial_count, is(Extent::Partly)),
+        ] {
             *count = *count + more - less;
         }
     }
 
     /// The first claim that stands in the way of an attachment of a route, and the listener of its own.
-    fn blocker<'t>(&'t self, route: &CompiledRoute, attachment: &Attachment) -> Option<(&'t SmolStr, &'t Claim)> {
+    fn blocker<'t>(
+        &'t self,
+        route: &CompiledRoute,
+        attachment: &Attachment,
+    ) -> Option<(&'t SmolStr, &'t Claim)> {
         let rule = route.rules.first()?;
         let sets: Vec<_> = self.rivals(rule.kind(), &attachment.listener).collect();
         rule.scope.hostnames.iter().find_map(|host| {
             let pattern = HostPattern::parse(host);
             let ages = Ages::Before(&attachment.age);
             sets.iter().find_map(|(listener, claims)| {
-                let claim = overlapping(claims, pattern, ages, &mut ControlFlow::Break).break_value()?;
+                let claim =
+                    overlapping(claims, pattern, ages, &mut ControlFlow::Break).break_value()?;
                 Some((*listener, claim))
             })
         })
     }
 
     /// The attachments that serve, and that one of a route stands in the way of.
-    fn losers(&self, route: &CompiledRoute, attachment: &Attachment) -> BTreeMap<Attachment, Arc<CompiledRoute>> {
+    fn losers(
+        &self,
+        route: &CompiledRoute,
+        attachment: &Attachment,
+    ) -> BTreeMap<Attachment, Arc<CompiledRoute>> {
         let mut losers = BTreeMap::new();
-        let Some(rule) = route.rules.first() else { return losers };
+        let Some(rule) = route.rules.first() else {
+            return losers;
+        };
         for (listener, claims) in self.rivals(rule.kind(), &attachment.listener) {
             for host in &rule.scope.hostnames {
                 let ages = Ages::After(&attachment.age);
-                let _: ControlFlow<()> = overlapping(claims, HostPattern::parse(host), ages, &mut |claim| {
-                    losers.insert(Attachment::of(claim.rule(), listener), Arc::clone(&claim.route));
-                    ControlFlow::Continue(())
-                });
+                let _: ControlFlow<()> =
+                    overlapping(claims, HostPattern::parse(host), ages, &mut |claim| {
+                        losers.insert(
+                            Attachment::of(claim.rule(), listener),
+                            Arc::clone(&claim.route),
+                        );
+                        ControlFlow::Continue(())
+                    });
             }
         }
         losers
     }
 
     /// The claims of the other kind that a route of `kind` meets on `listener`.
-    fn rivals(&self, kind: Kind, listener: &str) -> impl Iterator<Item = (&SmolStr, &OrdSet<Claim>)> {
-        let other = if kind == Kind::GrpcRoute { Kind::Route } else { Kind::GrpcRoute };
+    fn rivals(
+        &self,
+        kind: Kind,
+        listener: &str,
+    ) -> impl Iterator<Item = (&SmolStr, &OrdSet<Claim>)> {
+        let other = if kind == Kind::GrpcRoute {
+            Kind::Route
+        } else {
+            Kind::GrpcRoute
+        };
         let every = (listener == EVERY_LISTENER).then(|| self.claims[place_of(other)].iter());
         let some = (listener != EVERY_LISTENER).then(|| self.sets(other, listener));
-        every.into_iter().flatten().chain(some.into_iter().flatten())
+        every
+            .into_iter()
+            .flatten()
+            .chain(some.into_iter().flatten())
     }
 
     /// The claims of a kind on this listener.
     fn sets(&self, kind: Kind, listener: &str) -> impl Iterator<Item = (&SmolStr, &OrdSet<Claim>)> {
         let claims = &self.claims[place_of(kind)];
-        [EVERY_LISTENER, listener].into_iter().filter_map(|listener| claims.get_key_value(listener))
+        [EVERY_LISTENER, listener]
+            .into_iter()
+            .filter_map(|listener| claims.get_key_value(listener))
     }
 
     fn claim(&mut self, route: &Arc<CompiledRoute>, listener: &str) {
-        let Some(rule) = route.rules.first() else { return };
-        let claims = self.claims[place_of(rule.kind())].entry(SmolStr::new(listener)).or_default();
+        let Some(rule) = route.rules.first() else {
+            return;
+        };
+        let claims = self.claims[place_of(rule.kind())]
+            .entry(SmolStr::new(listener))
+            .or_default();
         claims.extend(Claim::all_of(route));
     }
 
     fn withdraw(&mut self, route: &Arc<CompiledRoute>, listener: &str) {
-        let Some(rule) = route.rules.first() else { return };
+        let Some(rule) = route.rules.first() else {
+            return;
+        };
         let sets = &mut self.claims[place_of(rule.kind())];
-        let Some(claims) = sets.get_mut(listener) else { return };
+        let Some(claims) = sets.get_mut(listener) else {
+            return;
+        };
         Claim::all_of(route).for_each(|claim| drop(claims.remove(&claim)));
         if claims.is_empty() {
             sets.remove(listener);
@@ -344,12 +411,17 @@ impl RouteConflicts {
     }
 
     fn wait(&mut self, attachment: Attachment, route: Arc<CompiledRoute>, blocker: Attachment) {
-        self.blocked.entry(blocker.clone()).or_default().insert(attachment.clone());
+        self.blocked
+            .entry(blocker.clone())
+            .or_default()
+            .insert(attachment.clone());
         self.waiting.insert(attachment, Waiting { route, blocker });
     }
 
     fn unblock(&mut self, blocker: &Attachment, attachment: &Attachment) {
-        let Some(blocked) = self.blocked.get_mut(blocker) else { return };
+        let Some(blocked) = self.blocked.get_mut(blocker) else {
+            return;
+        };
         blocked.remove(attachment);
         if blocked.is_empty() {
             self.blocked.remove(blocker);
@@ -357,11 +429,17 @@ impl RouteConflicts {
     }
 
     /// The attachments that waited for this one, which neither serve nor wait from now on.
-    fn release(&mut self, blocker: &Attachment, touched: &mut Touched) -> Vec<(Attachment, Arc<CompiledRoute>)> {
+    fn release(
+        &mut self,
+        blocker: &Attachment,
+        touched: &mut Touched,
+    ) -> Vec<(Attachment, Arc<CompiledRoute>)> {
         let blocked = self.blocked.remove(blocker).unwrap_or_default();
         let mut released = Vec::with_capacity(blocked.len());
         for attachment in blocked {
-            let Some(waiting) = self.waiting.get(&attachment) else { continue };
+            let Some(waiting) = self.waiting.get(&attachment) else {
+                continue;
+            };
             let route = Arc::clone(&waiting.route);
             self.touch(&attachment.age, &route, touched);
             self.waiting.remove(&attachment);
@@ -373,7 +451,9 @@ impl RouteConflicts {
     /// The routes that wait, each with a listener on which it does.
     #[cfg(test)]
     pub(super) fn waiting_attachments(&self) -> impl Iterator<Item = (ResourceKey, String)> {
-        self.waiting.iter().map(|(attachment, waiting)| (waiting.route.key.clone(), attachment.listener.to_string()))
+        self.waiting.iter().map(|(attachment, waiting)| {
+            (waiting.route.key.clone(), attachment.listener.to_string())
+        })
     }
 
     /// Whether nothing is left.

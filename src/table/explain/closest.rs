@@ -30,17 +30,25 @@ impl Snapshot {
     /// Candidates of these hosts, which all have another path. Looks at no more than [`CLOSEST_SCANNED_MAX`] routes.
     pub(crate) fn closest(&self, patterns: &[HostPattern<'_>], path: &str) -> Closest {
         if patterns.is_empty() {
-            return Closest { candidates: Vec::new(), truncated: false };
+            return Closest {
+                candidates: Vec::new(),
+                truncated: false,
+            };
         }
         let routes = self.routes.values().take(CLOSEST_SCANNED_MAX);
         let serving = routes.filter(|route| self.contest.serves(route));
         let candidates = serving.flat_map(|route| route.candidates());
-        let same_host = candidates.filter(|candidate| patterns.contains(&HostPattern::parse(candidate.host())));
-        let mut candidates: Vec<Candidate> =
-            same_host.k_smallest_by(CLOSEST_MAX + 1, |one, other| by_distance(path, one, other)).collect();
+        let same_host =
+            candidates.filter(|candidate| patterns.contains(&HostPattern::parse(candidate.host())));
+        let mut candidates: Vec<Candidate> = same_host
+            .k_smallest_by(CLOSEST_MAX + 1, |one, other| by_distance(path, one, other))
+            .collect();
         let truncated = candidates.len() > CLOSEST_MAX || self.routes.len() > CLOSEST_SCANNED_MAX;
         candidates.truncate(CLOSEST_MAX);
-        Closest { candidates, truncated }
+        Closest {
+            candidates,
+            truncated,
+        }
     }
 
     /// "Did you mean" for a host that no route names; `patterns` are those that it matches.
@@ -48,25 +56,46 @@ impl Snapshot {
         if patterns.iter().any(|pattern| *pattern != HostPattern::Any) {
             return String::new();
         }
-        let serving = self.routes.values().take(CLOSEST_SCANNED_MAX).filter(|route| self.contest.serves(route));
-        let hosts = serving.filter_map(|route| route.rules.first()).flat_map(|rule| &rule.scope.hostnames);
-        suggestion(host, hosts.map(|host| host.as_str()).filter(|host| !host.starts_with('*')).unique())
+        let serving = self
+            .routes
+            .values()
+            .take(CLOSEST_SCANNED_MAX)
+            .filter(|route| self.contest.serves(route));
+        let hosts = serving
+            .filter_map(|route| route.rules.first())
+            .flat_map(|rule| &rule.scope.hostnames);
+        suggestion(
+            host,
+            hosts
+                .map(|host| host.as_str())
+                .filter(|host| !host.starts_with('*'))
+                .unique(),
+        )
     }
 
     /// Says why no rule answers `request`, which none does. `other_path` is what [`Snapshot::closest`] found.
-    pub(crate) fn why_unmatched(&self, request: &RequestView<'_>, has_host: bool, other_path: Option<&Candidate>) -> String {
+    pub(crate) fn why_unmatched(
+        &self,
+        request: &RequestView<'_>,
+        has_host: bool,
+        other_path: Option<&Candidate>,
+    ) -> String {
         if !has_host {
             return format!("no route has host {:?}", request.host);
         }
         let mut closest: Option<(&Candidate, Failure<'_>)> = None;
-        let _: ControlFlow<()> = self.index.walk(request.host, request.path, &mut |candidate| {
-            let failure = self.failure(candidate, request);
-            let is_closer = |failure: &Failure<'_>| closest.is_none_or(|(_, held)| held.condition() < failure.condition());
-            if let Some(failure) = failure.filter(is_closer) {
-                closest = Some((candidate, failure));
-            }
-            ControlFlow::Continue(())
-        });
+        let _: ControlFlow<()> = self
+            .index
+            .walk(request.host, request.path, &mut |candidate| {
+                let failure = self.failure(candidate, request);
+                let is_closer = |failure: &Failure<'_>| {
+                    closest.is_none_or(|(_, held)| held.condition() < failure.condition())
+                };
+                if let Some(failure) = failure.filter(is_closer) {
+                    closest = Some((candidate, failure));
+                }
+                ControlFlow::Continue(())
+            });
         match (closest, other_path) {
             (Some((candidate, failure)), _) => conditions_text(candidate, failure, request),
             (None, None) => format!("host matched, no path matched {:?}", request.path),
@@ -84,19 +113,31 @@ impl Snapshot {
 fn by_distance(path: &str, one: &Candidate, other: &Candidate) -> Ordering {
     let shared = |candidate: &Candidate| {
         let bytes = path.bytes().zip(candidate.route_match().path.value.bytes());
-        bytes.take_while(|(asked, expected)| asked == expected).count()
+        bytes
+            .take_while(|(asked, expected)| asked == expected)
+            .count()
     };
     shared(other).cmp(&shared(one)).then_with(|| one.cmp(other))
 }
 
 /// `host matched, path matched /orders, method differs: route orders, rule 0: asks for GET, the request has POST`
-fn conditions_text(candidate: &Candidate, failure: Failure<'_>, request: &RequestView<'_>) -> String {
+fn conditions_text(
+    candidate: &Candidate,
+    failure: Failure<'_>,
+    request: &RequestView<'_>,
+) -> String {
     let conditions = candidate.route_match();
     let condition = failure.condition();
-    let method = conditions.method.as_ref().filter(|_| condition > Condition::Method);
+    let method = conditions
+        .method
+        .as_ref()
+        .filter(|_| condition > Condition::Method);
     let headers = !conditions.headers.is_empty() && condition > Condition::Header;
     let held = [
-        Some(format!("host matched, path matched {}", conditions.path.value)),
+        Some(format!(
+            "host matched, path matched {}",
+            conditions.path.value
+        )),
         method.map(|method| format!("method matched {method}")),
         headers.then(|| "headers matched".to_owned()),
     ];
@@ -112,10 +153,21 @@ fn conditions_text(candidate: &Candidate, failure: Failure<'_>, request: &Reques
         Failure::Query(query) => format!("query parameter {} is missing or differs", query.name),
     };
     let held = held.into_iter().flatten().join(", ");
-    format!("{held}, {failed}: {}: {}", rule_text(candidate), failure_text(failure, request))
+    format!(
+        "{held}, {failed}: {}: {}",
+        rule_text(candidate),
+        failure_text(failure, request)
+    )
 }
 
 fn rule_text(candidate: &Candidate) -> String {
-    let kind = if candidate.rule.is_grpc { "GRPCRoute" } else { "route" };
-    format!("{kind} {}, rule {}", candidate.rule.route, candidate.rule.rule_index)
+    let kind = if candidate.rule.is_grpc {
+        "GRPCRoute"
+    } else {
+        "route"
+    };
+    format!(
+        "{kind} {}, rule {}",
+        candidate.rule.route, candidate.rule.rule_index
+    )
 }

@@ -38,12 +38,19 @@ pub enum Others<'a> {
 impl Snapshot {
     /// Whether [`Snapshot::waiting_after`] has to look at every route for this: the table's first gRPC routes.
     pub fn opens_contest(&self, written: &[RouteOutline]) -> bool {
-        !self.contest.is_open() && written.iter().any(|outline| outline.key.kind == Kind::GrpcRoute)
+        !self.contest.is_open()
+            && written
+                .iter()
+                .any(|outline| outline.key.kind == Kind::GrpcRoute)
     }
 
     /// The routes that would wait for others, and why, once `written` are made or replaced: those of `written` in their order, then those that
     /// serve where they would not then.
-    pub fn waiting_after(&self, written: &[RouteOutline], others: Others<'_>) -> Vec<(ResourceKey, String)> {
+    pub fn waiting_after(
+        &self,
+        written: &[RouteOutline],
+        others: Others<'_>,
+    ) -> Vec<(ResourceKey, String)> {
         if !self.contest.is_open() && !self.opens_contest(written) {
             return Vec::new();
         }
@@ -53,7 +60,11 @@ impl Snapshot {
                 let mut contest = self.contest.clone();
                 let gone = removed.iter().filter_map(|key| self.routes.get(key));
                 gone.for_each(|route| drop(contest.leave(route)));
-                let touched: BTreeSet<&ResourceKey> = written.iter().map(|outline| &outline.key).chain(removed).collect();
+                let touched: BTreeSet<&ResourceKey> = written
+                    .iter()
+                    .map(|outline| &outline.key)
+                    .chain(removed)
+                    .collect();
                 self.judged(contest, written, &|key| !touched.contains(key))
             }
         }
@@ -70,8 +81,15 @@ impl Snapshot {
         before: &'t Snapshot,
         is_written: impl Fn(&ResourceKey) -> bool + 't,
     ) -> impl Iterator<Item = &'t ResourceKey> {
-        let new: BTreeSet<&ResourceKey> = self.contest.waiting_unlike(&before.contest).map(|route| &route.key).collect();
-        self.contest.waiting().map(|route| &route.key).filter(move |key| is_written(key) || new.contains(key))
+        let new: BTreeSet<&ResourceKey> = self
+            .contest
+            .waiting_unlike(&before.contest)
+            .map(|route| &route.key)
+            .collect();
+        self.contest
+            .waiting()
+            .map(|route| &route.key)
+            .filter(move |key| is_written(key) || new.contains(key))
     }
 
     /// Why a route waits, if it does.
@@ -101,28 +119,51 @@ impl Snapshot {
             judged.push(new);
         }
         for (index, route) in entering.iter().enumerate() {
-            let untouched = self.routes.values().filter(|route| is_untouched(&route.key));
+            let untouched = self
+                .routes
+                .values()
+                .filter(|route| is_untouched(&route.key));
             contest.enter(route, untouched.chain(&entering[..index]));
         }
         let of_written = judged.iter().filter(|route| contest.waits(route));
-        let displaced = contest.waiting_unlike(&self.contest).filter(|route| is_untouched(&route.key));
+        let displaced = contest
+            .waiting_unlike(&self.contest)
+            .filter(|route| is_untouched(&route.key));
         let waiting = of_written.chain(displaced);
-        waiting.filter_map(|route| Some((route.key.clone(), contest.reason(route)?))).collect()
+        waiting
+            .filter_map(|route| Some((route.key.clone(), contest.reason(route)?)))
+            .collect()
     }
 
     /// The route that an outline stands for, in the place of `old` where there is one.
-    fn outlined(&self, outline: &RouteOutline, old: Option<&Arc<CompiledRoute>>) -> Arc<CompiledRoute> {
+    fn outlined(
+        &self,
+        outline: &RouteOutline,
+        old: Option<&Arc<CompiledRoute>>,
+    ) -> Arc<CompiledRoute> {
         let (hostnames, listeners) = (outline.hostnames.clone(), outline.listeners.clone());
         self.as_written(
             &outline.key,
-            RouteSpec { hostnames, listeners, rules: vec![Rule::default()], ..RouteSpec::default() },
+            RouteSpec {
+                hostnames,
+                listeners,
+                rules: vec![Rule::default()],
+                ..RouteSpec::default()
+            },
             old,
         )
     }
 
     /// A route as the next revision would have it.
-    pub(super) fn as_written(&self, key: &ResourceKey, spec: RouteSpec, old: Option<&Arc<CompiledRoute>>) -> Arc<CompiledRoute> {
-        let created = old.and_then(|old| old.rules.first()).map(|rule| rule.created_revision);
+    pub(super) fn as_written(
+        &self,
+        key: &ResourceKey,
+        spec: RouteSpec,
+        old: Option<&Arc<CompiledRoute>>,
+    ) -> Arc<CompiledRoute> {
+        let created = old
+            .and_then(|old| old.rules.first())
+            .map(|rule| rule.created_revision);
         let revision = self.revision.next();
         let resource = Resource {
             key: key.clone(),

@@ -83,37 +83,58 @@ impl Snapshot {
         let mut candidates = Vec::new();
         let mut outcome = None;
         let mut truncated = false;
-        let announced = if request.method == Method::OPTIONS { self.preflight_winner(request) } else { None };
-        let _: ControlFlow<()> = self.index.walk(request.host, request.path, &mut |candidate| {
-            truncated = candidates.len() == CANDIDATES_MAX;
-            if truncated && outcome.is_some() {
-                return ControlFlow::Break(());
-            }
-            let failure = self.failure(candidate, request).filter(|_| announced != Some(candidate));
-            let is_taken = outcome.is_some() || announced.is_some_and(|winner| winner != candidate);
-            let passed_over = passed_over(failure, request, is_taken);
-            let answers = passed_over.is_none();
-            let report = report(candidate, passed_over);
-            if answers {
-                outcome = Some(report.clone());
-            }
-            if !truncated {
-                candidates.push(report);
-            }
-            ControlFlow::Continue(())
-        });
+        let announced = if request.method == Method::OPTIONS {
+            self.preflight_winner(request)
+        } else {
+            None
+        };
+        let _: ControlFlow<()> = self
+            .index
+            .walk(request.host, request.path, &mut |candidate| {
+                truncated = candidates.len() == CANDIDATES_MAX;
+                if truncated && outcome.is_some() {
+                    return ControlFlow::Break(());
+                }
+                let failure = self
+                    .failure(candidate, request)
+                    .filter(|_| announced != Some(candidate));
+                let is_taken =
+                    outcome.is_some() || announced.is_some_and(|winner| winner != candidate);
+                let passed_over = passed_over(failure, request, is_taken);
+                let answers = passed_over.is_none();
+                let report = report(candidate, passed_over);
+                if answers {
+                    outcome = Some(report.clone());
+                }
+                if !truncated {
+                    candidates.push(report);
+                }
+                ControlFlow::Continue(())
+            });
         let patterns = self.host_levels(request.host);
         let mut other_path = None;
         if candidates.is_empty() {
             let closest = self.closest(&patterns, request.path);
-            candidates = closest.candidates.iter().map(|candidate| report_other_path(candidate, request.path)).collect();
+            candidates = closest
+                .candidates
+                .iter()
+                .map(|candidate| report_other_path(candidate, request.path))
+                .collect();
             (truncated, other_path) = (closest.truncated, closest.candidates.into_iter().next());
         }
         let unmatched = outcome.is_none().then(|| {
-            self.why_unmatched(request, !patterns.is_empty(), other_path.as_ref()) + &self.suggested_host(request.host, &patterns)
+            self.why_unmatched(request, !patterns.is_empty(), other_path.as_ref())
+                + &self.suggested_host(request.host, &patterns)
         });
         let host_levels = patterns.into_iter().map(host_text).collect();
-        Explanation { revision: self.revision, outcome, candidates, truncated, unmatched, host_levels }
+        Explanation {
+            revision: self.revision,
+            outcome,
+            candidates,
+            truncated,
+            unmatched,
+            host_levels,
+        }
     }
 
     fn host_levels<'r>(&self, host: &'r str) -> Vec<HostPattern<'r>> {
@@ -126,22 +147,41 @@ impl Snapshot {
     }
 }
 
-fn passed_over(failure: Option<Failure<'_>>, request: &RequestView<'_>, answered: bool) -> Option<PassedOver> {
+fn passed_over(
+    failure: Option<Failure<'_>>,
+    request: &RequestView<'_>,
+    answered: bool,
+) -> Option<PassedOver> {
     let Some(failure) = failure else {
         let detail = "an earlier candidate handles the request".to_owned();
-        return answered.then_some(PassedOver { condition: Condition::Precedence, detail });
+        return answered.then_some(PassedOver {
+            condition: Condition::Precedence,
+            detail,
+        });
     };
-    Some(PassedOver { condition: failure.condition(), detail: failure_text(failure, request) })
+    Some(PassedOver {
+        condition: failure.condition(),
+        detail: failure_text(failure, request),
+    })
 }
 
 /// What was asked for and what was found.
 pub(super) fn failure_text(failure: Failure<'_>, request: &RequestView<'_>) -> String {
     match failure {
         Failure::Waits => {
-            format!("waits on listener {:?} until the routes of the other kind before it are gone", request.listener)
+            format!(
+                "waits on listener {:?} until the routes of the other kind before it are gone",
+                request.listener
+            )
         }
-        Failure::Listener(names) => format!("bound to {}, the request came by {:?}", names.join(", "), request.listener),
-        Failure::NotGrpc => "requires a gRPC request: POST with content-type application/grpc".to_owned(),
+        Failure::Listener(names) => format!(
+            "bound to {}, the request came by {:?}",
+            names.join(", "),
+            request.listener
+        ),
+        Failure::NotGrpc => {
+            "requires a gRPC request: POST with content-type application/grpc".to_owned()
+        }
         Failure::Method(method) => format!("requires {method}, the request has {}", request.method),
         Failure::Header(header) => format!("requires header {}: {}", header.name, header.value),
         Failure::Query(query) => format!("requires query parameter {}={}", query.name, query.value),
@@ -150,7 +190,13 @@ pub(super) fn failure_text(failure: Failure<'_>, request: &RequestView<'_>) -> S
 
 fn report_other_path(candidate: &Candidate, path: &str) -> CandidateReport {
     let detail = format!("path {path:?} does not match {}", path_text(candidate));
-    report(candidate, Some(PassedOver { condition: Condition::Path, detail }))
+    report(
+        candidate,
+        Some(PassedOver {
+            condition: Condition::Path,
+            detail,
+        }),
+    )
 }
 
 fn report(candidate: &Candidate, passed_over: Option<PassedOver>) -> CandidateReport {
@@ -159,7 +205,11 @@ fn report(candidate: &Candidate, passed_over: Option<PassedOver>) -> CandidateRe
         kind: rule.kind().as_str(),
         route: rule.route.as_str().to_owned(),
         rule: rule.rule_index as usize,
-        rule_name: rule.rule.name.as_deref().map(|name| name.as_str().to_owned()),
+        rule_name: rule
+            .rule
+            .name
+            .as_deref()
+            .map(|name| name.as_str().to_owned()),
         match_index: usize::from(candidate.match_index),
         host: candidate.host().to_owned(),
         path: path_text(candidate),

@@ -95,7 +95,9 @@ impl Bucket {
     pub(crate) fn remove(&mut self, candidate: &Candidate) -> bool {
         match self {
             Bucket::One(present) => return present.candidate == *candidate,
-            Bucket::Few(list) => Arc::make_mut(list).retain(|present| present.candidate != *candidate),
+            Bucket::Few(list) => {
+                Arc::make_mut(list).retain(|present| present.candidate != *candidate)
+            }
             Bucket::Many(set) => {
                 set.remove(candidate);
             }
@@ -107,7 +109,9 @@ impl Bucket {
     /// Puts a candidate in the place of the one that is equal in order, if that is here.
     pub(crate) fn replace(&mut self, candidate: &Candidate) {
         match self {
-            Bucket::One(present) if present.candidate == *candidate => present.candidate = candidate.clone(),
+            Bucket::One(present) if present.candidate == *candidate => {
+                present.candidate = candidate.clone()
+            }
             Bucket::One(_) => {}
             Bucket::Few(list) => {
                 if let Ok(at) = list.binary_search_by(|present| present.candidate.cmp(candidate)) {
@@ -116,7 +120,10 @@ impl Bucket {
             }
             Bucket::Many(set) => {
                 if let Some(host) = set.get(candidate).map(|present| present.host) {
-                    set.insert(Placed { candidate: candidate.clone(), host });
+                    set.insert(Placed {
+                        candidate: candidate.clone(),
+                        host,
+                    });
                 }
             }
         }
@@ -126,14 +133,20 @@ impl Bucket {
     pub(crate) fn find(&self, candidate: &Candidate) -> Option<&Candidate> {
         let found = match self {
             Bucket::One(present) => Some(present).filter(|present| present.candidate == *candidate),
-            Bucket::Few(list) => list.binary_search_by(|present| present.candidate.cmp(candidate)).ok().map(|at| &list[at]),
+            Bucket::Few(list) => list
+                .binary_search_by(|present| present.candidate.cmp(candidate))
+                .ok()
+                .map(|at| &list[at]),
             Bucket::Many(set) => set.get(candidate),
         };
         found.map(|placed| &placed.candidate)
     }
 
     /// Visits the candidates in order.
-    pub(crate) fn walk<'t, B>(&'t self, visit: &mut impl FnMut(&'t Placed) -> ControlFlow<B>) -> ControlFlow<B> {
+    pub(crate) fn walk<'t, B>(
+        &'t self,
+        visit: &mut impl FnMut(&'t Placed) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
         match self {
             Bucket::One(placed) => visit(placed),
             Bucket::Few(list) => list.iter().try_for_each(visit),
@@ -147,13 +160,16 @@ impl Bucket {
             Bucket::Few(list) => (list.as_slice(), None),
             Bucket::Many(set) => ([].as_slice(), Some(set)),
         };
-        list.iter().chain(set.into_iter().flat_map(|set| set.iter()))
+        list.iter()
+            .chain(set.into_iter().flat_map(|set| set.iter()))
     }
 
     fn shrink(&mut self) {
         match self {
             Bucket::Few(list) if list.len() == 1 => *self = Bucket::One(list[0].clone()),
-            Bucket::Many(set) if set.len() <= FEW_MAX / 2 => *self = Bucket::Few(Arc::new(set.iter().cloned().collect())),
+            Bucket::Many(set) if set.len() <= FEW_MAX / 2 => {
+                *self = Bucket::Few(Arc::new(set.iter().cloned().collect()))
+            }
             Bucket::One(_) | Bucket::Few(_) | Bucket::Many(_) => {}
         }
     }
@@ -180,7 +196,10 @@ pub(crate) fn insert_into(place: &mut Option<Bucket>, placed: Placed) {
 
 /// Takes out of the bucket in `place`, and the bucket with its last candidate.
 pub(crate) fn remove_from(place: &mut Option<Bucket>, candidate: &Candidate) {
-    if place.as_mut().is_some_and(|bucket| bucket.remove(candidate)) {
+    if place
+        .as_mut()
+        .is_some_and(|bucket| bucket.remove(candidate))
+    {
         *place = None;
     }
 }

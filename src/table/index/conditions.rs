@@ -40,9 +40,16 @@ pub fn is_grpc(method: &Method, headers: &HeaderMap) -> bool {
     if method != Method::POST {
         return false;
     }
-    let Some(value) = headers.get(CONTENT_TYPE) else { return false };
-    let Some((start, rest)) = value.as_bytes().split_at_checked(TYPE.len()) else { return false };
-    start.eq_ignore_ascii_case(TYPE) && rest.first().is_none_or(|next| matches!(next, b'+' | b';' | b' '))
+    let Some(value) = headers.get(CONTENT_TYPE) else {
+        return false;
+    };
+    let Some((start, rest)) = value.as_bytes().split_at_checked(TYPE.len()) else {
+        return false;
+    };
+    start.eq_ignore_ascii_case(TYPE)
+        && rest
+            .first()
+            .is_none_or(|next| matches!(next, b'+' | b';' | b' '))
 }
 
 /// What a candidate can fail on, in the order in which it is asked.
@@ -91,20 +98,35 @@ impl Failure<'_> {
 
 /// The first condition that fails, in the order listener, gRPC, method, headers, query. Allocates for expressions alone, where a
 /// field is repeated or a parameter has escapes.
-pub(crate) fn first_failure<'t>(candidate: &'t Candidate, request: &RequestView<'_>) -> Option<Failure<'t>> {
+pub(crate) fn first_failure<'t>(
+    candidate: &'t Candidate,
+    request: &RequestView<'_>,
+) -> Option<Failure<'t>> {
     if !candidate.takes_all
         && let Some(failure) = scope_failure(&candidate.rule, request)
     {
         return Some(failure);
     }
     let conditions = candidate.route_match();
-    if let Some(method) = conditions.method.as_ref().filter(|method| *method != request.method) {
+    if let Some(method) = conditions
+        .method
+        .as_ref()
+        .filter(|method| *method != request.method)
+    {
         return Some(Failure::Method(method));
     }
-    if let Some(header) = conditions.headers.iter().find(|header| !header_holds(header, request.headers)) {
+    if let Some(header) = conditions
+        .headers
+        .iter()
+        .find(|header| !header_holds(header, request.headers))
+    {
         return Some(Failure::Header(header));
     }
-    conditions.query_params.iter().find(|query| !query_holds(query, request.query)).map(Failure::Query)
+    conditions
+        .query_params
+        .iter()
+        .find(|query| !query_holds(query, request.query))
+        .map(Failure::Query)
 }
 
 fn scope_failure<'t>(rule: &'t CompiledRule, request: &RequestView<'_>) -> Option<Failure<'t>> {
@@ -117,9 +139,18 @@ fn scope_failure<'t>(rule: &'t CompiledRule, request: &RequestView<'_>) -> Optio
 
 /// Compares the values joined with commas (RFC 9110 5.3); those of `Cookie`, which HTTP/2 brings in pieces, with semicolons (RFC 9113 8.2.3).
 pub(crate) fn header_holds(expected: &HeaderMatch, headers: &http::HeaderMap) -> bool {
-    let between: &[u8] = if expected.name == http::header::COOKIE { b"; " } else { b"," };
-    let mut values = headers.get_all(&expected.name).iter().map(http::HeaderValue::as_bytes);
-    let Some(first) = values.next() else { return false };
+    let between: &[u8] = if expected.name == http::header::COOKIE {
+        b"; "
+    } else {
+        b","
+    };
+    let mut values = headers
+        .get_all(&expected.name)
+        .iter()
+        .map(http::HeaderValue::as_bytes);
+    let Some(first) = values.next() else {
+        return false;
+    };
     match &expected.value {
         ValueMatch::Exact(text) => is_joined(text.as_bytes(), first, values, between),
         ValueMatch::RegularExpression(pattern) => match values.next() {
@@ -133,10 +164,22 @@ pub(crate) fn header_holds(expected: &HeaderMatch, headers: &http::HeaderMap) ->
 }
 
 /// Whether `text` is `first` and the others with `between` between them, without joining them.
-fn is_joined<'v>(text: &[u8], first: &[u8], others: impl Iterator<Item = &'v [u8]>, between: &[u8]) -> bool {
-    let Some(mut rest) = text.strip_prefix(first) else { return false };
+fn is_joined<'v>(
+    text: &[u8],
+    first: &[u8],
+    others: impl Iterator<Item = &'v [u8]>,
+    between: &[u8],
+) -> bool {
+    let Some(mut rest) = text.strip_prefix(first) else {
+        return false;
+    };
     for value in others {
-        let Some(after) = rest.strip_prefix(between).and_then(|rest| rest.strip_prefix(value)) else { return false };
+        let Some(after) = rest
+            .strip_prefix(between)
+            .and_then(|rest| rest.strip_prefix(value))
+        else {
+            return false;
+        };
         rest = after;
     }
     rest.is_empty()
@@ -144,16 +187,25 @@ fn is_joined<'v>(text: &[u8], first: &[u8], others: impl Iterator<Item = &'v [u8
 
 /// Returns true if all conditions on query parameters hold.
 pub(crate) fn queries_hold(conditions: &RouteMatch, query: Option<&str>) -> bool {
-    conditions.query_params.iter().all(|expected| query_holds(expected, query))
+    conditions
+        .query_params
+        .iter()
+        .all(|expected| query_holds(expected, query))
 }
 
 /// The first parameter of that name decides. `+` stands for itself: only forms make it a space.
 fn query_holds(expected: &QueryMatch, query: Option<&str>) -> bool {
-    let parameters = query.unwrap_or_default().split('&').filter(|parameter| !parameter.is_empty());
-    let mut pairs = parameters.map(|parameter| parameter.split_once('=').unwrap_or((parameter, "")));
+    let parameters = query
+        .unwrap_or_default()
+        .split('&')
+        .filter(|parameter| !parameter.is_empty());
+    let mut pairs =
+        parameters.map(|parameter| parameter.split_once('=').unwrap_or((parameter, "")));
     let first = pairs.find(|(name, _)| percent_decode_str(name).eq(expected.name.bytes()));
     first.is_some_and(|(_, value)| match &expected.value {
         ValueMatch::Exact(text) => percent_decode_str(value).eq(text.bytes()),
-        ValueMatch::RegularExpression(pattern) => pattern.matches(&Cow::from(percent_decode_str(value))),
+        ValueMatch::RegularExpression(pattern) => {
+            pattern.matches(&Cow::from(percent_decode_str(value)))
+        }
     })
 }

@@ -17,14 +17,20 @@ pub(crate) struct KindDepth {
 
 impl KindDepth {
     pub(crate) fn new(kind: PathMatchType, depth: usize) -> KindDepth {
-        KindDepth { kind, depth: narrow(depth) }
+        KindDepth {
+            kind,
+            depth: narrow(depth),
+        }
     }
 }
 
 /// Of what stands for none.
 impl Default for KindDepth {
     fn default() -> KindDepth {
-        KindDepth { kind: PathMatchType::Exact, depth: 0 }
+        KindDepth {
+            kind: PathMatchType::Exact,
+            depth: 0,
+        }
     }
 }
 
@@ -53,7 +59,9 @@ impl<K: Ord + Copy + Default> Counts<K> {
     }
 
     pub(crate) fn remove(&mut self, of: K) {
-        let found = self.find(of).expect("a pattern is counted before it is removed");
+        let found = self
+            .find(of)
+            .expect("a pattern is counted before it is removed");
         found.count -= 1;
         if found.count == 0 {
             self.change(|_| {});
@@ -108,11 +116,18 @@ impl KindCounts {
         let others = if self.others.is_empty() {
             &[]
         } else {
-            let from = self.others.partition_point(|present| present.of.kind < kind);
-            let to = self.others.partition_point(|present| present.of.kind <= kind);
+            let from = self
+                .others
+                .partition_point(|present| present.of.kind < kind);
+            let to = self
+                .others
+                .partition_point(|present| present.of.kind <= kind);
             &self.others[from..to]
         };
-        greatest.into_iter().chain(others.iter().rev().map(|present| present.of)).map(|of| usize::from(of.depth))
+        greatest
+            .into_iter()
+            .chain(others.iter().rev().map(|present| present.of))
+            .map(|of| usize::from(of.depth))
     }
 }
 
@@ -129,8 +144,16 @@ mod tests {
     fn each_kind_has_its_depths_deepest_first() {
         use PathMatchType::{Exact, PathPrefix, PathTemplate, RegularExpression};
         let mut counts = KindCounts::default();
-        let all = [(PathPrefix, 1), (PathTemplate, 3), (PathPrefix, 4), (Exact, 0), (PathTemplate, 1), (PathPrefix, 4)];
-        all.iter().for_each(|(kind, depth)| counts.add(KindDepth::new(*kind, *depth)));
+        let all = [
+            (PathPrefix, 1),
+            (PathTemplate, 3),
+            (PathPrefix, 4),
+            (Exact, 0),
+            (PathTemplate, 1),
+            (PathPrefix, 4),
+        ];
+        all.iter()
+            .for_each(|(kind, depth)| counts.add(KindDepth::new(*kind, *depth)));
         let depths = |counts: &KindCounts, kind| counts.deepest_first(kind).collect::<Vec<_>>();
         assert_eq!(depths(&counts, PathPrefix), [4, 1]);
         assert_eq!(depths(&counts, PathTemplate), [3, 1]);
@@ -140,9 +163,14 @@ mod tests {
         assert_eq!(depths(&counts, PathPrefix), [4, 1]);
         counts.remove(KindDepth::new(PathPrefix, 4));
         assert_eq!(depths(&counts, PathPrefix), [1]);
-        [(PathPrefix, 1), (PathTemplate, 3), (Exact, 0), (PathTemplate, 1)]
-            .iter()
-            .for_each(|(kind, depth)| counts.remove(KindDepth::new(*kind, *depth)));
+        [
+            (PathPrefix, 1),
+            (PathTemplate, 3),
+            (Exact, 0),
+            (PathTemplate, 1),
+        ]
+        .iter()
+        .for_each(|(kind, depth)| counts.remove(KindDepth::new(*kind, *depth)));
         assert!(counts.is_empty() && counts == KindCounts::default());
     }
 }

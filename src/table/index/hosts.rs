@@ -28,12 +28,18 @@ pub(crate) struct Host {
 impl Host {
     fn new(id: HostId, pattern: HostPattern<'_>) -> Host {
         let is_wildcard = matches!(pattern, HostPattern::Wildcard(_));
-        Host { id, is_wildcard, text: SmolStr::new(pattern.text()), depths: KindCounts::default() }
+        Host {
+            id,
+            is_wildcard,
+            text: SmolStr::new(pattern.text()),
+            depths: KindCounts::default(),
+        }
     }
 
     /// Whether it is this pattern, which is not that of every host.
     fn is(&self, pattern: HostPattern<'_>) -> bool {
-        self.is_wildcard == matches!(pattern, HostPattern::Wildcard(_)) && *self.text == *pattern.text()
+        self.is_wildcard == matches!(pattern, HostPattern::Wildcard(_))
+            && *self.text == *pattern.text()
     }
 
     fn is_empty(&self) -> bool {
@@ -74,7 +80,12 @@ pub(crate) struct Hosts {
 impl Default for Hosts {
     fn default() -> Hosts {
         let any = Arc::new(Host::new(HostId(0), HostPattern::Any));
-        Hosts { named: HashTrie::default(), wildcard_labels: DepthCounts::default(), last_id: any.id, any }
+        Hosts {
+            named: HashTrie::default(),
+            wildcard_labels: DepthCounts::default(),
+            last_id: any.id,
+            any,
+        }
     }
 }
 
@@ -103,18 +114,31 @@ impl Hosts {
             return ControlFlow::Continue(());
         }
         let pattern = HostPattern::Any;
-        visit(Level { pattern, hash: pattern.hash(), host: &self.any })
+        visit(Level {
+            pattern,
+            hash: pattern.hash(),
+            host: &self.any,
+        })
     }
 
     /// The level of a pattern that is not that of every host.
     fn level<'r>(&self, pattern: HostPattern<'r>) -> Option<Level<'_, 'r>> {
         let hash = pattern.hash();
         let host = self.named.get(hash, |host| host.is(pattern))?;
-        Some(Level { pattern, hash, host })
+        Some(Level {
+            pattern,
+            hash,
+            host,
+        })
     }
 
     /// Counts a candidate that comes under a pattern with this hash.
-    pub(crate) fn count(&mut self, pattern: HostPattern<'_>, hash: u64, place: &IndexPosition<'_>) -> HostId {
+    pub(crate) fn count(
+        &mut self,
+        pattern: HostPattern<'_>,
+        hash: u64,
+        place: &IndexPosition<'_>,
+    ) -> HostId {
         if let HostPattern::Any = pattern {
             Arc::make_mut(&mut self.any).count(place);
             return self.any.id;
@@ -134,7 +158,12 @@ impl Hosts {
     }
 
     /// Takes the count of a candidate back.
-    pub(crate) fn discount(&mut self, pattern: HostPattern<'_>, hash: u64, place: &IndexPosition<'_>) {
+    pub(crate) fn discount(
+        &mut self,
+        pattern: HostPattern<'_>,
+        hash: u64,
+        place: &IndexPosition<'_>,
+    ) {
         if let HostPattern::Any = pattern {
             return Arc::make_mut(&mut self.any).discount(place);
         }

@@ -69,8 +69,13 @@ impl<'a> HostPattern<'a> {
 /// The suffixes of `host` that a wildcard can have, with their numbers of labels, longest first: `a.b.c` gives `b.c`, `c`.
 pub(crate) fn suffixes(host: &str) -> impl Iterator<Item = (usize, &str)> {
     let labels = label_count(host);
-    let dots = host.bytes().enumerate().filter(|(_, byte)| *byte == b'.').zip(1..);
-    dots.filter(|((at, _), _)| *at > 0).map(move |((at, _), dot)| (labels - dot, &host[at + 1..]))
+    let dots = host
+        .bytes()
+        .enumerate()
+        .filter(|(_, byte)| *byte == b'.')
+        .zip(1..);
+    dots.filter(|((at, _), _)| *at > 0)
+        .map(move |((at, _), dot)| (labels - dot, &host[at + 1..]))
 }
 
 /// The number of labels.
@@ -117,25 +122,42 @@ const WORD_BYTES: usize = 8;
 impl<'p> Slashes<'p> {
     fn of(path: &'p [u8]) -> Slashes<'p> {
         let (words, rest) = path[..path.len().min(MARKED_BYTES)].as_chunks::<WORD_BYTES>();
-        let words = words.iter().zip((0..).step_by(WORD_BYTES)).map(|(word, at)| slashes_of(*word) << at);
+        let words = words
+            .iter()
+            .zip((0..).step_by(WORD_BYTES))
+            .map(|(word, at)| slashes_of(*word) << at);
         let first = words.fold(0, |all, those| all | those);
         let last = match path.last_chunk::<WORD_BYTES>() {
             _ if rest.is_empty() => 0,
             // It overlaps the last whole word.
             Some(word) => slashes_of(*word) << (path.len() - WORD_BYTES),
-            None => rest.iter().zip(0..).map(|(byte, at)| u64::from(*byte == b'/') << at).sum(),
+            None => rest
+                .iter()
+                .zip(0..)
+                .map(|(byte, at)| u64::from(*byte == b'/') << at)
+                .sum(),
         };
-        Slashes { path, first: first | last }
+        Slashes {
+            path,
+            first: first | last,
+        }
     }
 
     /// The place of the first slash from `from` on, or the path's end.
     fn next_from(&self, from: usize) -> usize {
-        let marked = if from < MARKED_BYTES { self.first >> from } else { 0 };
+        let marked = if from < MARKED_BYTES {
+            self.first >> from
+        } else {
+            0
+        };
         if marked != 0 {
             return from + marked.trailing_zeros() as usize;
         }
         let unmarked = from.max(MARKED_BYTES).min(self.path.len());
-        self.path[unmarked..].iter().position(|byte| *byte == b'/').map_or(self.path.len(), |at| unmarked + at)
+        self.path[unmarked..]
+            .iter()
+            .position(|byte| *byte == b'/')
+            .map_or(self.path.len(), |at| unmarked + at)
     }
 }
 
@@ -170,14 +192,24 @@ impl Prefixes {
     /// Those of at most `depth_max` elements. `*` has only the empty one.
     pub(crate) fn new(path: &str, depth_max: usize) -> Prefixes {
         let mut hasher = HASH.build_hasher();
-        let mut prefixes = Prefixes { inline: [Prefix::default(); INLINE_DEPTHS], spilled: Vec::new(), count: 0 };
-        prefixes.push(Prefix { end: 0, hash: hasher.finish() });
+        let mut prefixes = Prefixes {
+            inline: [Prefix::default(); INLINE_DEPTHS],
+            spilled: Vec::new(),
+            count: 0,
+        };
+        prefixes.push(Prefix {
+            end: 0,
+            hash: hasher.finish(),
+        });
         let slashes = Slashes::of(path.as_bytes());
         let mut start = 0;
         while prefixes.count <= depth_max && path.as_bytes().get(start) == Some(&b'/') {
             let end = slashes.next_from(start + 1);
             hasher.write(&path.as_bytes()[start..end]);
-            prefixes.push(Prefix { end, hash: hasher.finish() });
+            prefixes.push(Prefix {
+                end,
+                hash: hasher.finish(),
+            });
             start = end;
         }
         prefixes
@@ -188,7 +220,10 @@ impl Prefixes {
         if depth >= self.count {
             return None;
         }
-        self.inline.get(depth).or_else(|| self.spilled.get(depth - INLINE_DEPTHS)).copied()
+        self.inline
+            .get(depth)
+            .or_else(|| self.spilled.get(depth - INLINE_DEPTHS))
+            .copied()
     }
 
     fn last(&self) -> Prefix {
@@ -215,18 +250,44 @@ mod tests {
         let mut rng = Rng::with_seed(3);
         for _ in 0..3_000 {
             let length = rng.usize(..100);
-            let path: String =
-                (0..length).map(|at| if at == 0 || rng.u8(..4) == 0 { '/' } else { rng.char('.'..='o') }).collect();
-            let ends = path.bytes().enumerate().skip(1).filter(|(_, byte)| *byte == b'/').map(|(at, _)| at);
-            let ends: Vec<usize> = [0].into_iter().chain(ends).chain((length > 0).then_some(length)).collect();
+            let path: String = (0..length)
+                .map(|at| {
+                    if at == 0 || rng.u8(..4) == 0 {
+                        '/'
+                    } else {
+                        rng.char('.'..='o')
+                    }
+                })
+                .collect();
+            let ends = path
+                .bytes()
+                .enumerate()
+                .skip(1)
+                .filter(|(_, byte)| *byte == b'/')
+                .map(|(at, _)| at);
+            let ends: Vec<usize> = [0]
+                .into_iter()
+                .chain(ends)
+                .chain((length > 0).then_some(length))
+                .collect();
             let prefixes = Prefixes::new(&path, usize::MAX);
-            let found: Vec<usize> = (0..).map_while(|depth| prefixes.get(depth)).map(|prefix| prefix.end).collect();
+            let found: Vec<usize> = (0..)
+                .map_while(|depth| prefixes.get(depth))
+                .map(|prefix| prefix.end)
+                .collect();
             assert_eq!(found, ends, "{path}");
             for (depth, end) in ends.iter().enumerate() {
-                assert_eq!(prefix_hash(&path[..*end]), prefixes.get(depth).unwrap().hash, "{path} {depth}");
+                assert_eq!(
+                    prefix_hash(&path[..*end]),
+                    prefixes.get(depth).unwrap().hash,
+                    "{path} {depth}"
+                );
             }
         }
         assert_eq!(Prefixes::new("*", usize::MAX).last().end, 0);
-        assert_eq!(Prefixes::new("/a/b/c", 2).get(3).map(|prefix| prefix.end), None);
+        assert_eq!(
+            Prefixes::new("/a/b/c", 2).get(3).map(|prefix| prefix.end),
+            None
+        );
     }
 }

@@ -42,13 +42,24 @@ impl IndexPosition<'_> {
                 (prefix_hash(prefix), depth(prefix))
             }
             PathMatchType::RegularExpression => {
-                let prefix = candidate.route_match().path.pattern.as_deref().map_or("", leading_elements);
+                let prefix = candidate
+                    .route_match()
+                    .path
+                    .pattern
+                    .as_deref()
+                    .map_or("", leading_elements);
                 (prefix_hash(prefix), depth(prefix))
             }
         };
         let host = HostPattern::parse(candidate.host());
         let host_hash = host.hash();
-        IndexPosition { kind, depth, host, host_hash, key: key(host_hash, hash) }
+        IndexPosition {
+            kind,
+            depth,
+            host,
+            host_hash,
+            key: key(host_hash, hash),
+        }
     }
 }
 
@@ -87,7 +98,8 @@ impl Index {
     /// The index of these candidates: what adding them one by one makes, in less time.
     pub(super) fn of(candidates: impl Iterator<Item = Candidate>) -> Index {
         let mut index = Index::default();
-        let (mut exact, mut prefixes, mut templates, mut expressions) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let (mut exact, mut prefixes, mut templates, mut expressions) =
+            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for candidate in candidates {
             let place = IndexPosition::of(&candidate);
             let list = match place.kind {
@@ -125,7 +137,9 @@ impl Index {
         self.hosts.discount(place.host, place.host_hash, &place);
         match self.buckets_mut(place.kind) {
             Some(buckets) => take(buckets, place.key, |bucket| bucket.remove(candidate)),
-            None => take(&mut self.templates, place.key, |shard| shard.remove(candidate)),
+            None => take(&mut self.templates, place.key, |shard| {
+                shard.remove(candidate)
+            }),
         }
     }
 
@@ -134,9 +148,14 @@ impl Index {
         let IndexPosition { kind, key, .. } = IndexPosition::of(candidate);
         let bucket = match self.buckets_mut(kind) {
             Some(buckets) => buckets.get_mut(key, any),
-            None => self.templates.get_mut(key, any).and_then(|shard| shard.bucket_mut(template_tail(candidate))),
+            None => self
+                .templates
+                .get_mut(key, any)
+                .and_then(|shard| shard.bucket_mut(template_tail(candidate))),
         };
-        bucket.into_iter().for_each(|bucket| bucket.replace(candidate));
+        bucket
+            .into_iter()
+            .for_each(|bucket| bucket.replace(candidate));
     }
 
     /// The candidate of the same place in the order, if it is in it.
@@ -145,15 +164,29 @@ impl Index {
     }
 
     /// The candidates that share a position with `candidate`, in order of precedence.
-    pub(super) fn neighbours(&self, candidate: &Candidate) -> impl Iterator<Item = &Candidate> + use<'_> {
-        self.bucket(candidate).into_iter().flat_map(Bucket::iter).map(|placed| &placed.candidate)
+    pub(super) fn neighbours(
+        &self,
+        candidate: &Candidate,
+    ) -> impl Iterator<Item = &Candidate> + use<'_> {
+        self.bucket(candidate)
+            .into_iter()
+            .flat_map(Bucket::iter)
+            .map(|placed| &placed.candidate)
     }
 
     /// Returns true if a request for `host` can meet an exact path, a template or an expression.
     pub(super) fn has_more_than_prefixes(&self, host: &str) -> bool {
-        let kinds = [PathMatchType::Exact, PathMatchType::PathTemplate, PathMatchType::RegularExpression];
+        let kinds = [
+            PathMatchType::Exact,
+            PathMatchType::PathTemplate,
+            PathMatchType::RegularExpression,
+        ];
         let found = self.hosts.levels(host, &mut |level| {
-            if kinds.iter().any(|kind| level.host.depths.has(*kind)) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if kinds.iter().any(|kind| level.host.depths.has(*kind)) {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
         });
         found.is_break()
     }
@@ -164,7 +197,10 @@ impl Index {
             PathMatchType::Exact => self.exact.get(place.key, any),
             PathMatchType::PathPrefix => self.prefixes.get(place.key, any),
             PathMatchType::RegularExpression => self.expressions.get(place.key, any),
-            PathMatchType::PathTemplate => self.templates.get(place.key, any)?.bucket(template_tail(candidate)),
+            PathMatchType::PathTemplate => self
+                .templates
+                .get(place.key, any)?
+                .bucket(template_tail(candidate)),
         }
     }
 
@@ -195,7 +231,13 @@ impl Index {
     }
 }
 
-fn add<V: Counted>(trie: &mut HashTrie<V>, key: u64, placed: Placed, make: fn(Placed) -> V, add: fn(&mut V, Placed)) {
+fn add<V: Counted>(
+    trie: &mut HashTrie<V>,
+    key: u64,
+    placed: Placed,
+    make: fn(Placed) -> V,
+    add: fn(&mut V, Placed),
+) {
     match trie.get_mut(key, any) {
         Some(value) => add(value, placed),
         None => trie.insert(key, make(placed)),
@@ -210,7 +252,11 @@ fn take<V: Counted>(trie: &mut HashTrie<V>, key: u64, remove: impl Fn(&mut V) ->
 }
 
 /// Puts candidates together that have one key: the first makes a value, the others are added to it.
-fn gathered<V>(mut placed: Vec<(u64, Placed)>, make: fn(Placed) -> V, add: fn(&mut V, Placed)) -> HashTrie<V> {
+fn gathered<V>(
+    mut placed: Vec<(u64, Placed)>,
+    make: fn(Placed) -> V,
+    add: fn(&mut V, Placed),
+) -> HashTrie<V> {
     placed.sort_unstable_by_key(|(key, _)| *key);
     let mut values: Vec<(u64, V)> = Vec::with_capacity(placed.len());
     for (key, placed) in placed {

@@ -54,5 +54,9 @@ impl Routes {
 /// The two kinds of routes may share a name.
 fn hash(key: &ResourceKey) -> u64 {
     let hash = text_hash(key.name.as_str());
-    if key.kind == Kind::GrpcRoute { !hash } else { hash }
+    if key.kind == Kind::GrpcRoute {
+        !hash
+    } else {
+        hash
+    }
 }

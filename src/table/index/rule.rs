@@ -71,13 +71,21 @@ impl Eq for UsualCounter {}
 impl CompiledRule {
     /// The kind of its route.
     pub fn kind(&self) -> Kind {
-        if self.is_grpc { Kind::GrpcRoute } else { Kind::Route }
+        if self.is_grpc {
+            Kind::GrpcRoute
+        } else {
+            Kind::Route
+        }
     }
 
     /// Why this node cannot serve it: the route's document does not compile here. Such a rule has no filters and no backends and is
     /// answered with 500.
     pub fn unservable(&self) -> Option<&str> {
-        if self.is_unservable { self.scope.unservable.as_deref() } else { None }
+        if self.is_unservable {
+            self.scope.unservable.as_deref()
+        } else {
+            None
+        }
     }
 }
 
@@ -103,14 +111,20 @@ pub(crate) struct CompiledRoute {
 impl CompiledRoute {
     /// The listeners that it is bound to, each with its own key; none means all.
     pub(crate) fn bindings(&self) -> impl Iterator<Item = (&str, ResourceKey)> {
-        let listeners = self.rules.first().into_iter().flat_map(|rule| &rule.scope.listeners);
+        let listeners = self
+            .rules
+            .first()
+            .into_iter()
+            .flat_map(|rule| &rule.scope.listeners);
         listeners.map(|listener| (listener.as_ref(), self.key.clone()))
     }
 
     /// Whether it stands for the same hostnames and listeners, with the same age, and is served or not as the other is.
     pub(crate) fn claims_same(&self, other: &CompiledRoute) -> bool {
         match (self.rules.first(), other.rules.first()) {
-            (Some(one), Some(other)) => one.created_revision == other.created_revision && one.scope == other.scope,
+            (Some(one), Some(other)) => {
+                one.created_revision == other.created_revision && one.scope == other.scope
+            }
             (None, None) => true,
             _ => false,
         }
@@ -118,20 +132,31 @@ impl CompiledRoute {
 
     /// Takes over what `old`, which claims the same, shares among its rules: a route that changes leaves less behind.
     pub(crate) fn share_scope(&mut self, old: &CompiledRoute) {
-        let Some(scope) = old.rules.first().map(|rule| &rule.scope) else { return };
+        let Some(scope) = old.rules.first().map(|rule| &rule.scope) else {
+            return;
+        };
         // It was compiled a moment ago, and nobody else has its rules.
-        self.rules.iter_mut().filter_map(Arc::get_mut).for_each(|rule| rule.scope = Arc::clone(scope));
+        self.rules
+            .iter_mut()
+            .filter_map(Arc::get_mut)
+            .for_each(|rule| rule.scope = Arc::clone(scope));
     }
 
     /// Whether its candidates stand under the same patterns as those of `other`, which claims the same, and are equal to them in order.
     pub(crate) fn stands_as(&self, other: &CompiledRoute) -> bool {
-        let same = |one: Candidate, other: Candidate| one == other && one.pattern() == other.pattern();
-        self.candidates().zip_longest(other.candidates()).all(|pair| pair.both().is_some_and(|(one, other)| same(one, other)))
+        let same =
+            |one: Candidate, other: Candidate| one == other && one.pattern() == other.pattern();
+        self.candidates()
+            .zip_longest(other.candidates())
+            .all(|pair| pair.both().is_some_and(|(one, other)| same(one, other)))
     }
 
     /// Regular expressions in it.
     pub(crate) fn pattern_count(&self) -> usize {
-        self.rules.iter().map(|rule| rule.rule.pattern_count()).sum()
+        self.rules
+            .iter()
+            .map(|rule| rule.rule.pattern_count())
+            .sum()
     }
 
     /// One candidate for each hostname and match.
@@ -167,12 +192,16 @@ pub struct Service {
 impl Service {
     /// Where requests go.
     pub fn endpoints(&self) -> &[Endpoint] {
-        self.all_endpoints.as_deref().unwrap_or(&self.spec.endpoints)
+        self.all_endpoints
+            .as_deref()
+            .unwrap_or(&self.spec.endpoints)
     }
 
     /// Whether `address` is one of [`held`](Service::held).
     pub fn is_held(&self, address: &str) -> bool {
-        self.held.binary_search_by(|held| held.as_str().cmp(address)).is_ok()
+        self.held
+            .binary_search_by(|held| held.as_str().cmp(address))
+            .is_ok()
     }
 }
 
@@ -216,14 +245,21 @@ impl Candidate {
     pub(crate) fn pattern(&self) -> (PathMatchType, &str) {
         let path = &self.route_match().path;
         match path.match_type {
-            PathMatchType::PathPrefix => (path.match_type, path.value.strip_suffix('/').unwrap_or(&path.value)),
+            PathMatchType::PathPrefix => (
+                path.match_type,
+                path.value.strip_suffix('/').unwrap_or(&path.value),
+            ),
             other => (other, &path.value),
         }
     }
 
     /// Whether its path condition holds, where that is an expression; the index tells for all others.
     pub(crate) fn pattern_holds(&self, path: &str) -> bool {
-        self.route_match().path.pattern.as_ref().is_none_or(|pattern| pattern.matches(path.as_bytes()))
+        self.route_match()
+            .path
+            .pattern
+            .as_ref()
+            .is_none_or(|pattern| pattern.matches(path.as_bytes()))
     }
 
     fn rank(&self) -> impl Ord + '_ {
@@ -231,7 +267,13 @@ impl Candidate {
         (
             // Expressions are asked together, the longer first, of calls the one with the longer service; under every other path there is one
             // pattern only.
-            Reverse(conditions.path.pattern.as_ref().map_or((0, 0), |pattern| pattern.lengths())),
+            Reverse(
+                conditions
+                    .path
+                    .pattern
+                    .as_ref()
+                    .map_or((0, 0), |pattern| pattern.lengths()),
+            ),
             self.rule.guessed,
             Reverse(conditions.method.is_some()),
             Reverse(conditions.headers.len()),
@@ -274,6 +316,10 @@ mod tests {
     #[test]
     fn a_rule_with_its_counts_fits_256_bytes() {
         let counts = 2 * size_of::<usize>();
-        assert!(size_of::<CompiledRule>() + counts <= 256, "{}", size_of::<CompiledRule>());
+        assert!(
+            size_of::<CompiledRule>() + counts <= 256,
+            "{}",
+            size_of::<CompiledRule>()
+        );
     }
 }

@@ -22,13 +22,17 @@ use super::trie::Counted;
 /// The literal elements that a template begins with: `/a` of `/a/{id}/b`.
 pub(crate) fn literal_prefix(template: &str) -> &str {
     // A brace begins an element.
-    &template[..template.find('{').map_or(template.len(), |at| at.saturating_sub(1))]
+    &template[..template
+        .find('{')
+        .map_or(template.len(), |at| at.saturating_sub(1))]
 }
 
 /// What follows `literal`, the beginning of a path, in a template whose literal prefix it is.
 fn tail_under<'c>(template: &'c str, literal: &str) -> Option<&'c str> {
     // Faster than to look for the first parameter, which only a path with a brace makes necessary.
-    let tail = template.strip_prefix(literal).filter(|tail| tail.is_empty() || tail.starts_with("/{"))?;
+    let tail = template
+        .strip_prefix(literal)
+        .filter(|tail| tail.is_empty() || tail.starts_with("/{"))?;
     (!literal.contains('{') || literal_prefix(template) == literal).then_some(tail)
 }
 
@@ -74,10 +78,16 @@ impl Shard {
     /// Adds a candidate.
     pub(crate) fn insert(&mut self, placed: Placed) {
         match self {
-            Shard::One(bucket) if is_same(tail_of(bucket), template_tail(&placed.candidate)) => bucket.insert(placed),
+            Shard::One(bucket) if is_same(tail_of(bucket), template_tail(&placed.candidate)) => {
+                bucket.insert(placed)
+            }
             Shard::One(bucket) => {
                 let mut node = Node::default();
-                bucket.iter().cloned().chain([placed]).for_each(|placed| node.add(placed));
+                bucket
+                    .iter()
+                    .cloned()
+                    .chain([placed])
+                    .for_each(|placed| node.add(placed));
                 *self = Shard::Many(Arc::new(node));
             }
             Shard::Many(node) => Arc::make_mut(node).add(placed),
@@ -145,14 +155,19 @@ pub(crate) fn template_tail(candidate: &Candidate) -> &str {
 }
 
 fn tail_of(bucket: &Bucket) -> &str {
-    bucket.iter().next().map_or("", |placed| template_tail(&placed.candidate))
+    bucket
+        .iter()
+        .next()
+        .map_or("", |placed| template_tail(&placed.candidate))
 }
 
 /// Whether two ends of templates differ in nothing but names.
 fn is_same(one: &str, other: &str) -> bool {
     match (split_template(one), split_template(other)) {
         (None, None) => true,
-        (Some((one, one_next)), Some((other, other_next))) => one == other && is_same(one_next, other_next),
+        (Some((one, one_next)), Some((other, other_next))) => {
+            one == other && is_same(one_next, other_next)
+        }
         _ => false,
     }
 }
@@ -161,7 +176,9 @@ fn is_same(one: &str, other: &str) -> bool {
 pub(crate) fn fits(template: &str, path: &str) -> bool {
     let (mut template, mut path) = (template.as_bytes(), path.as_bytes());
     while let [b'/', element @ ..] = template {
-        let [b'/', value @ ..] = path else { return false };
+        let [b'/', value @ ..] = path else {
+            return false;
+        };
         let (template_length, path_length) = (length(element), length(value));
         match element {
             [b'{', b'*', ..] => return !value.is_empty(),
@@ -177,7 +194,9 @@ pub(crate) fn fits(template: &str, path: &str) -> bool {
 
 /// Bytes up to the next slash. Elements are short: a loop takes half the time of a search.
 fn length(text: &[u8]) -> usize {
-    text.iter().position(|byte| *byte == b'/').unwrap_or(text.len())
+    text.iter()
+        .position(|byte| *byte == b'/')
+        .unwrap_or(text.len())
 }
 
 /// A node: what may come next, and the templates that end here.
@@ -191,7 +210,12 @@ pub(crate) struct Node {
 
 impl Default for Node {
     fn default() -> Node {
-        Node { literals: text_map(), parameter: None, rest: None, end: None }
+        Node {
+            literals: text_map(),
+            parameter: None,
+            rest: None,
+            end: None,
+        }
     }
 }
 
@@ -223,17 +247,28 @@ impl Node {
             None => bucket::remove_from(&mut self.end, candidate),
             Some((Element::Rest, _)) => bucket::remove_from(&mut self.rest, candidate),
             Some((Element::Parameter, next)) => {
-                if self.parameter.as_mut().is_some_and(|child| Arc::make_mut(child).remove(next, candidate)) {
+                if self
+                    .parameter
+                    .as_mut()
+                    .is_some_and(|child| Arc::make_mut(child).remove(next, candidate))
+                {
                     self.parameter = None;
                 }
             }
             Some((Element::Literal(text), next)) => {
-                if self.literals.get_mut(text).is_some_and(|child| Arc::make_mut(child).remove(next, candidate)) {
+                if self
+                    .literals
+                    .get_mut(text)
+                    .is_some_and(|child| Arc::make_mut(child).remove(next, candidate))
+                {
                     self.literals.remove(text);
                 }
             }
         }
-        self.literals.is_empty() && self.parameter.is_none() && self.rest.is_none() && self.end.is_none()
+        self.literals.is_empty()
+            && self.parameter.is_none()
+            && self.rest.is_none()
+            && self.end.is_none()
     }
 
     /// What stands where a template that goes on with `tail` ends.
@@ -251,16 +286,28 @@ impl Node {
         match split_template(tail) {
             None => self.end.as_mut(),
             Some((Element::Rest, _)) => self.rest.as_mut(),
-            Some((Element::Parameter, next)) => Arc::make_mut(self.parameter.as_mut()?).bucket_mut(next),
-            Some((Element::Literal(text), next)) => Arc::make_mut(self.literals.get_mut(text)?).bucket_mut(next),
+            Some((Element::Parameter, next)) => {
+                Arc::make_mut(self.parameter.as_mut()?).bucket_mut(next)
+            }
+            Some((Element::Literal(text), next)) => {
+                Arc::make_mut(self.literals.get_mut(text)?).bucket_mut(next)
+            }
         }
     }
 
     /// Visits the candidates whose template matches `tail`, best first.
-    fn walk<'t, B>(&'t self, tail: &str, visit: &mut impl FnMut(&'t Placed) -> ControlFlow<B>) -> ControlFlow<B> {
+    fn walk<'t, B>(
+        &'t self,
+        tail: &str,
+        visit: &mut impl FnMut(&'t Placed) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
         let Some((element, next)) = split(tail) else {
             // A tail that is neither at its end nor starts with a slash is that of `*`, which no template matches.
-            return if tail.is_empty() { visit_all(self.end.as_ref(), visit) } else { ControlFlow::Continue(()) };
+            return if tail.is_empty() {
+                visit_all(self.end.as_ref(), visit)
+            } else {
+                ControlFlow::Continue(())
+            };
         };
         if let Some(child) = self.literals.get(element) {
             child.walk(next, visit)?;
@@ -272,12 +319,21 @@ impl Node {
     }
 }
 
-fn visit_all<'t, B>(bucket: Option<&'t Bucket>, visit: &mut impl FnMut(&'t Placed) -> ControlFlow<B>) -> ControlFlow<B> {
-    bucket.into_iter().flat_map(Bucket::iter).try_for_each(visit)
+fn visit_all<'t, B>(
+    bucket: Option<&'t Bucket>,
+    visit: &mut impl FnMut(&'t Placed) -> ControlFlow<B>,
+) -> ControlFlow<B> {
+    bucket
+        .into_iter()
+        .flat_map(Bucket::iter)
+        .try_for_each(visit)
 }
 
 /// Names and values of the parameters of `template` in `path`, which it matches.
-pub(crate) fn captures<'a>(template: &'a str, path: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
+pub(crate) fn captures<'a>(
+    template: &'a str,
+    path: &'a str,
+) -> impl Iterator<Item = (&'a str, &'a str)> {
     let mut template = template;
     let mut path = path;
     std::iter::from_fn(move || {
@@ -286,7 +342,12 @@ pub(crate) fn captures<'a>(template: &'a str, path: &'a str) -> impl Iterator<It
             let (value, path_next) = split(path)?;
             let whole = &path[1..];
             (template, path) = (template_next, path_next);
-            let Some(name) = text.strip_prefix('{').map(|name| name.trim_end_matches('}')) else { continue };
+            let Some(name) = text
+                .strip_prefix('{')
+                .map(|name| name.trim_end_matches('}'))
+            else {
+                continue;
+            };
             return Some(match name.strip_prefix('*') {
                 Some(name) => (name, whole),
                 None => (name, value),

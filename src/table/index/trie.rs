@@ -61,7 +61,10 @@ pub(crate) struct HashTrie<V> {
 
 impl<V> Default for HashTrie<V> {
     fn default() -> HashTrie<V> {
-        HashTrie { root: Node::Leaf(Arc::default()), len: 0 }
+        HashTrie {
+            root: Node::Leaf(Arc::default()),
+            len: 0,
+        }
     }
 }
 
@@ -70,7 +73,12 @@ impl<V> Default for HashTrie<V> {
 fn first_of<V>(slots: &[Slot<V>], hash: u64, rest: u64) -> usize {
     let guess = ((rest >> u32::BITS) * slots.len() as u64) >> u32::BITS;
     let (before, after) = slots.split_at(guess as usize);
-    match before.iter().rev().take_while(|slot| slot.hash >= hash).count() {
+    match before
+        .iter()
+        .rev()
+        .take_while(|slot| slot.hash >= hash)
+        .count()
+    {
         0 => before.len() + after.iter().take_while(|slot| slot.hash < hash).count(),
         back => before.len() - back,
     }
@@ -102,7 +110,9 @@ impl<V> HashTrie<V> {
                     node = &children[rest as usize % FAN];
                 }
                 Node::Leaf(slots) => {
-                    let same = slots[first_of(slots, hash, rest)..].iter().take_while(|slot| slot.hash == hash);
+                    let same = slots[first_of(slots, hash, rest)..]
+                        .iter()
+                        .take_while(|slot| slot.hash == hash);
                     return same.map(|slot| &slot.value).find(|value| is_meant(value));
                 }
             }
@@ -129,8 +139,14 @@ impl<V> HashTrie<V> {
     /// All at once: values with their hashes, sorted by hash. Nothing is copied.
     pub(crate) fn from_sorted(values: Vec<(u64, V)>) -> HashTrie<V> {
         let len = values.len();
-        let slots: Vec<Slot<V>> = values.into_iter().map(|(hash, value)| Slot { hash, value }).collect();
-        HashTrie { root: Node::build(&mut slots.into_iter(), len, 0), len }
+        let slots: Vec<Slot<V>> = values
+            .into_iter()
+            .map(|(hash, value)| Slot { hash, value })
+            .collect();
+        HashTrie {
+            root: Node::build(&mut slots.into_iter(), len, 0),
+            len,
+        }
     }
 }
 
@@ -151,7 +167,9 @@ impl<V: Counted> HashTrie<V> {
                     return own_slots(slots)
                         .iter_mut()
                         .map(|slot| (slot.hash, &mut slot.value))
-                        .find_map(|(found, value)| (found == hash && is_meant(value)).then_some(value));
+                        .find_map(|(found, value)| {
+                            (found == hash && is_meant(value)).then_some(value)
+                        });
                 }
             }
         }
@@ -180,7 +198,8 @@ impl<V> Node<V> {
         }
         let mut left = count;
         Node::Branch(Arc::new(std::array::from_fn(|place| {
-            let count = slots.as_slice()[..left].partition_point(|slot| digit(slot.hash, depth) <= place);
+            let count =
+                slots.as_slice()[..left].partition_point(|slot| digit(slot.hash, depth) <= place);
             left -= count;
             Node::build(slots, count, depth + 1)
         })))
@@ -215,12 +234,19 @@ fn own_children<V: Counted>(children: &mut Arc<[Node<V>; FAN]>) -> &mut [Node<V>
 impl<V: Counted> Node<V> {
     fn insert(&mut self, slot: Slot<V>, depth: u32) {
         match self {
-            Node::Branch(children) => own_children(children)[digit(slot.hash, depth)].insert(slot, depth + 1),
+            Node::Branch(children) => {
+                own_children(children)[digit(slot.hash, depth)].insert(slot, depth + 1)
+            }
             Node::Leaf(slots) => {
                 touch(slots.iter().map(|slot| &slot.value));
                 let is_full = slots.len() >= LEAF_MAX && depth < DEPTH_MAX;
-                let (before, after) = slots.split_at(slots.partition_point(|present| present.hash <= slot.hash));
-                let all = before.iter().cloned().chain([slot]).chain(after.iter().cloned());
+                let (before, after) =
+                    slots.split_at(slots.partition_point(|present| present.hash <= slot.hash));
+                let all = before
+                    .iter()
+                    .cloned()
+                    .chain([slot])
+                    .chain(after.iter().cloned());
                 if !is_full {
                     *slots = all.collect();
                     return;
@@ -236,9 +262,16 @@ impl<V: Counted> Node<V> {
     fn remove(&mut self, hash: u64, is_meant: &impl Fn(&V) -> bool, depth: u32) {
         match self {
             Node::Leaf(slots) => {
-                if let Some(at) = slots.iter().position(|slot| slot.hash == hash && is_meant(&slot.value)) {
+                if let Some(at) = slots
+                    .iter()
+                    .position(|slot| slot.hash == hash && is_meant(&slot.value))
+                {
                     touch(slots.iter().map(|slot| &slot.value));
-                    *slots = slots[..at].iter().chain(&slots[at + 1..]).cloned().collect();
+                    *slots = slots[..at]
+                        .iter()
+                        .chain(&slots[at + 1..])
+                        .cloned()
+                        .collect();
                 }
             }
             Node::Branch(children) => {
@@ -249,7 +282,10 @@ impl<V: Counted> Node<V> {
                     Node::Branch(_) => None,
                 });
                 // Half of what would be split again, so that a slot that comes and goes does not build and fold the branch each time.
-                if lengths.sum::<Option<usize>>().is_some_and(|count| count <= LEAF_MAX / 2) {
+                if lengths
+                    .sum::<Option<usize>>()
+                    .is_some_and(|count| count <= LEAF_MAX / 2)
+                {
                     *self = Node::Leaf(children.iter().flat_map(Node::slots).cloned().collect());
                 }
             }
@@ -289,10 +325,16 @@ mod tests {
     }
 
     fn assert_same(trie: &HashTrie<u32>, expected: &BTreeMap<u32, u64>) {
-        assert_eq!((trie.len(), trie.is_empty()), (expected.len(), expected.is_empty()));
+        assert_eq!(
+            (trie.len(), trie.is_empty()),
+            (expected.len(), expected.is_empty())
+        );
         for (value, hash) in expected {
             assert_eq!(trie.get(*hash, |found| found == value), Some(value));
-            assert_eq!(trie.get(hash.wrapping_add(7_000), |found| found == value), None);
+            assert_eq!(
+                trie.get(hash.wrapping_add(7_000), |found| found == value),
+                None
+            );
         }
         let mut values: Vec<u32> = trie.values().copied().collect();
         values.sort_unstable();
@@ -306,7 +348,10 @@ mod tests {
         let mut kept = Vec::new();
         for number in 0..6_000 {
             if rng.u8(..3) == 0
-                && let Some((value, hash)) = expected.iter().nth(rng.usize(..expected.len().max(1))).map(|(v, h)| (*v, *h))
+                && let Some((value, hash)) = expected
+                    .iter()
+                    .nth(rng.usize(..expected.len().max(1)))
+                    .map(|(v, h)| (*v, *h))
             {
                 assert_eq!(trie.remove(hash, |found| *found == value), Some(value));
                 assert_eq!(trie.remove(hash, |found| *found == value), None);
@@ -321,21 +366,31 @@ mod tests {
             }
         }
         kept.push((trie.clone(), expected.clone()));
-        kept.iter().for_each(|(trie, expected)| assert_same(trie, expected));
+        kept.iter()
+            .for_each(|(trie, expected)| assert_same(trie, expected));
         for (value, hash) in &expected {
             assert_eq!(trie.remove(*hash, |found| found == value), Some(*value));
         }
         assert!(trie.is_empty() && trie.values().next().is_none());
-        assert!(matches!(trie.root, Node::Leaf(_)), "branches are left: {trie:?}");
-        kept.iter().for_each(|(trie, expected)| assert_same(trie, expected));
+        assert!(
+            matches!(trie.root, Node::Leaf(_)),
+            "branches are left: {trie:?}"
+        );
+        kept.iter()
+            .for_each(|(trie, expected)| assert_same(trie, expected));
     }
 
     #[test]
     fn one_that_is_made_at_once_equals_one_of_changes() {
         let mut rng = Rng::with_seed(2);
         for count in [0, 1, LEAF_MAX, LEAF_MAX + 1, 5_000] {
-            let expected: BTreeMap<u32, u64> = (0..count as u32).map(|value| (value, hash(&mut rng))).collect();
-            let mut sorted: Vec<(u64, u32)> = expected.iter().map(|(value, hash)| (*hash, *value)).collect();
+            let expected: BTreeMap<u32, u64> = (0..count as u32)
+                .map(|value| (value, hash(&mut rng)))
+                .collect();
+            let mut sorted: Vec<(u64, u32)> = expected
+                .iter()
+                .map(|(value, hash)| (*hash, *value))
+                .collect();
             sorted.sort_unstable();
             assert_same(&HashTrie::from_sorted(sorted), &expected);
         }

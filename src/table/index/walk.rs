@@ -31,7 +31,8 @@ impl Hashes<'_> {
     }
 
     fn prefixes(&mut self) -> &Prefixes {
-        self.prefixes.get_or_insert_with(|| Prefixes::new(self.path, self.depth_max))
+        self.prefixes
+            .get_or_insert_with(|| Prefixes::new(self.path, self.depth_max))
     }
 }
 
@@ -43,8 +44,15 @@ impl Index {
         path: &str,
         visit: &mut impl FnMut(&'t Candidate) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
-        let mut hashes = Hashes { path, depth_max: self.depths.max(), whole: None, prefixes: None };
-        self.hosts.levels(host, &mut |level| self.walk_level(level, &mut hashes, visit))
+        let mut hashes = Hashes {
+            path,
+            depth_max: self.depths.max(),
+            whole: None,
+            prefixes: None,
+        };
+        self.hosts.levels(host, &mut |level| {
+            self.walk_level(level, &mut hashes, visit)
+        })
     }
 
     fn walk_level<'t, B>(
@@ -60,8 +68,12 @@ impl Index {
             visit_those(bucket, &level, path, visit)?;
         }
         for depth in level.host.depths.deepest_first(PathMatchType::PathTemplate) {
-            let Some(prefix) = hashes.prefixes().get(depth) else { continue };
-            let Some(shard) = self.templates.get(key(level.hash, prefix.hash), |_| true) else { continue };
+            let Some(prefix) = hashes.prefixes().get(depth) else {
+                continue;
+            };
+            let Some(shard) = self.templates.get(key(level.hash, prefix.hash), |_| true) else {
+                continue;
+            };
             let (literal, tail) = path.split_at(prefix.end);
             shard.walk(literal, tail, &mut |placed| match level.holds(placed) {
                 true => visit(&placed.candidate),
@@ -70,8 +82,12 @@ impl Index {
         }
         self.walk_expressions(level, hashes, visit)?;
         for depth in level.host.depths.deepest_first(PathMatchType::PathPrefix) {
-            let Some(prefix) = hashes.prefixes().get(depth) else { continue };
-            let Some(bucket) = self.prefixes.get(key(level.hash, prefix.hash), |_| true) else { continue };
+            let Some(prefix) = hashes.prefixes().get(depth) else {
+                continue;
+            };
+            let Some(bucket) = self.prefixes.get(key(level.hash, prefix.hash), |_| true) else {
+                continue;
+            };
             visit_those(bucket, &level, &path[..prefix.end], visit)?;
         }
         ControlFlow::Continue(())
@@ -89,10 +105,20 @@ impl Index {
         }
         let path = hashes.path;
         let prefixes = hashes.prefixes();
-        let depths = level.host.depths.deepest_first(PathMatchType::RegularExpression);
-        let keys = depths.filter_map(|depth| prefixes.get(depth)).map(|prefix| key(level.hash, prefix.hash));
-        let buckets = keys.filter_map(|key| self.expressions.get(key, |_| true)).map(Bucket::iter);
-        let of_level = buckets.kmerge().filter(|placed| level.holds(placed)).map(|placed| &placed.candidate);
+        let depths = level
+            .host
+            .depths
+            .deepest_first(PathMatchType::RegularExpression);
+        let keys = depths
+            .filter_map(|depth| prefixes.get(depth))
+            .map(|prefix| key(level.hash, prefix.hash));
+        let buckets = keys
+            .filter_map(|key| self.expressions.get(key, |_| true))
+            .map(Bucket::iter);
+        let of_level = buckets
+            .kmerge()
+            .filter(|placed| level.holds(placed))
+            .map(|placed| &placed.candidate);
         let mut fitting = of_level.filter(|candidate| candidate.pattern_holds(path));
         fitting.try_for_each(&mut *visit)
     }

@@ -23,7 +23,11 @@ fn rule(text: &str) -> Value {
         _ if path.contains('{') => "PathTemplate",
         _ => "PathPrefix",
     };
-    let filters = if text.starts_with('+') { json!([{"type": "Policy", "policy": {"name": "login"}}]) } else { json!([]) };
+    let filters = if text.starts_with('+') {
+        json!([{"type": "Policy", "policy": {"name": "login"}}])
+    } else {
+        json!([])
+    };
     let path = json!({"type": match_type, "value": path.trim_start_matches(['=', '~'])});
     json!({"matches": [{"path": path}], "filters": filters, "backendRefs": [{"name": "s"}]})
 }
@@ -35,7 +39,13 @@ fn login() -> Value {
 fn table(rules: &str) -> Arc<Snapshot> {
     let rules: Vec<Value> = rules.split(' ').map(rule).collect();
     let mut state = State::default();
-    apply(&mut state, vec![put(Kind::Policy, "login", &login()), put(Kind::Route, "r", &json!({"rules": rules}))]);
+    apply(
+        &mut state,
+        vec![
+            put(Kind::Policy, "login", &login()),
+            put(Kind::Route, "r", &json!({"rules": rules})),
+        ],
+    );
     let table = Snapshot::build(&state);
     assert_eq!(table.not_compiled().next(), None);
     Arc::new(table)
@@ -44,7 +54,14 @@ fn table(rules: &str) -> Arc<Snapshot> {
 /// Returns the matched rule, and whether the request is refused as ambiguous.
 fn route(table: &Arc<Snapshot>, host: &str, path: &str) -> Option<(Matched, bool)> {
     let headers = HeaderMap::new();
-    let request = RequestView { listener: "l", host, path, query: None, method: &Method::GET, headers: &headers };
+    let request = RequestView {
+        listener: "l",
+        host,
+        path,
+        query: None,
+        method: &Method::GET,
+        headers: &headers,
+    };
     let matched = table.find(&request)?;
     let is_refused = matched.bypass(&request).is_some();
     Some((matched, is_refused))
@@ -68,16 +85,44 @@ fn other_spellings_of_a_guarded_path_are_refused() {
             "/public/..;/admin /public/..%2Fx /public/..;/PUBLIC /public//..;/x",
             "/public/A//b;c /public/a/..;/b //public",
         ),
-        ("+/ /Public =/login ~/static/.*", "/static/..;/x", "/Public/X /login /static/ /static/A;b"),
+        (
+            "+/ /Public =/login ~/static/.*",
+            "/static/..;/x",
+            "/Public/X /login /static/ /static/A;b",
+        ),
         ("/ +=/admin", "/admin/ /Admin/ /admin;x", "/admin/x"),
         ("/ +=/Admin/", "/admin /Admin", "/Admin/"),
-        ("/ +/users/{id}/keys", "/users/1/keys/ /Users/1/KEYS /users//1/keys", "/users/A /users/A/keys"),
-        ("/ +~/admin/.* +~/Ops/[A-Z]+", "/admin /ADMIN/x /ops/a /Ops/a", "/ops/1"),
-        ("/ +=/jobs:cancel +=/a%40b +/%C3%A4", "/jobs%3Acancel /a@b /%C3%84", "/jobs%3Alist"),
-        ("/ +/admin /admin/public", "//admin/PUBLIC", "//admin/public /admin/public/X"),
+        (
+            "/ +/users/{id}/keys",
+            "/users/1/keys/ /Users/1/KEYS /users//1/keys",
+            "/users/A /users/A/keys",
+        ),
+        (
+            "/ +~/admin/.* +~/Ops/[A-Z]+",
+            "/admin /ADMIN/x /ops/a /Ops/a",
+            "/ops/1",
+        ),
+        (
+            "/ +=/jobs:cancel +=/a%40b +/%C3%A4",
+            "/jobs%3Acancel /a@b /%C3%84",
+            "/jobs%3Alist",
+        ),
+        (
+            "/ +/admin /admin/public",
+            "//admin/PUBLIC",
+            "//admin/public /admin/public/X",
+        ),
         // A rule that names the spelling keeps it, but not the paths of a more specific guard.
-        ("/ +/admin /ADMIN /admin;v=1 +/admin/keys", "/Admin /ADMIN/keys /admin;v=2", "/ADMIN/x /admin;v=1/x"),
-        ("+/ =/admin/ +=/admin ~/a;v=[0-9]/.*", "/a;v=1/..;/x", "/admin/ /a;v=1/x"),
+        (
+            "/ +/admin /ADMIN /admin;v=1 +/admin/keys",
+            "/Admin /ADMIN/keys /admin;v=2",
+            "/ADMIN/x /admin;v=1/x",
+        ),
+        (
+            "+/ =/admin/ +=/admin ~/a;v=[0-9]/.*",
+            "/a;v=1/..;/x",
+            "/admin/ /a;v=1/x",
+        ),
     ];
     for (rules, refused, passed) in cases {
         let table = table(rules);
@@ -98,27 +143,59 @@ fn guards_count_wherever_they_are_attached_and_follow_changes() {
         let before = state.clone();
         apply(&mut state, operations);
         table = Arc::new(table.updated(&before, &state));
-        let results = [&table, &Arc::new(Snapshot::build(&state))].map(|table| is_refused(table, "a", "/admin"));
+        let results = [&table, &Arc::new(Snapshot::build(&state))]
+            .map(|table| is_refused(table, "a", "/admin"));
         assert_eq!(results[0], results[1]);
         assert!(!route(&table, "b", "/").unwrap().0.is_on_guarded_host("b"));
         results[0]
     };
-    let admin = |rule: Value| put(Kind::Route, "admin", &json!({"hostnames": ["a"], "rules": [rule]}));
+    let admin = |rule: Value| {
+        put(
+            Kind::Route,
+            "admin",
+            &json!({"hostnames": ["a"], "rules": [rule]}),
+        )
+    };
     let mut to_inner = rule("/Admin");
     to_inner["backendRefs"] = json!([{"name": "inner"}]);
     let open = put(Kind::Route, "open", &json!({"rules": [rule("/")]}));
-    assert!(!change(vec![open, admin(to_inner.clone()), put(Kind::Policy, "login", &login())]));
-    assert!(change(vec![put(Kind::Service, "inner", &json!({"policies": ["login"]}))]));
-    assert!(!change(vec![put(Kind::Policy, "login", &json!({"securityHeaders": {}}))]), "no guard");
+    assert!(!change(vec![
+        open,
+        admin(to_inner.clone()),
+        put(Kind::Policy, "login", &login())
+    ]));
+    assert!(change(vec![put(
+        Kind::Service,
+        "inner",
+        &json!({"policies": ["login"]})
+    )]));
+    assert!(
+        !change(vec![put(
+            Kind::Policy,
+            "login",
+            &json!({"securityHeaders": {}})
+        )]),
+        "no guard"
+    );
     let key = ResourceKey::new(Kind::Policy, Name::new("login").unwrap());
-    assert!(change(vec![Operation::Delete { key }]), "a missing policy fails closed");
+    assert!(
+        change(vec![Operation::Delete { key }]),
+        "a missing policy fails closed"
+    );
     assert!(!change(vec![put(Kind::Service, "inner", &json!({}))]));
-    assert!(change(vec![admin(rule("+/Admin")), put(Kind::Policy, "login", &login())]));
+    assert!(change(vec![
+        admin(rule("+/Admin")),
+        put(Kind::Policy, "login", &login())
+    ]));
     assert!(!change(vec![admin(rule("/Admin"))]));
 
     let mut exempt = rule("/");
     exempt["filters"] = json!([{"type": "Policy", "policy": {"name": "login", "enabled": false}}]);
-    assert!(!change(vec![put(Kind::Route, "exempt", &json!({"hostnames": ["a"], "rules": [exempt]}))]));
+    assert!(!change(vec![put(
+        Kind::Route,
+        "exempt",
+        &json!({"hostnames": ["a"], "rules": [exempt]})
+    )]));
     let mut everywhere = login();
     everywhere["listeners"] = json!(["*"]);
     assert!(change(vec![put(Kind::Policy, "login", &everywhere)]));
@@ -133,7 +210,13 @@ fn neither_a_rewrite_nor_head_leads_past_a_guard() {
     only_get["matches"][0]["method"] = json!("GET");
     let mut state = State::default();
     let rules = json!({"rules": [rewriting, only_get, rule("/")]});
-    apply(&mut state, vec![put(Kind::Policy, "login", &login()), put(Kind::Route, "r", &rules)]);
+    apply(
+        &mut state,
+        vec![
+            put(Kind::Policy, "login", &login()),
+            put(Kind::Route, "r", &rules),
+        ],
+    );
     let table = Arc::new(Snapshot::build(&state));
     let headers = HeaderMap::new();
     for (method, path, expected) in [
@@ -144,21 +227,38 @@ fn neither_a_rewrite_nor_head_leads_past_a_guard() {
         (Method::HEAD, "/other", false),
         (Method::POST, "/admin", false),
     ] {
-        let request = RequestView { listener: "l", host: "a", path, query: None, method: &method, headers: &headers };
-        assert_eq!(table.find(&request).unwrap().bypass(&request).is_some(), expected, "{method} {path}");
+        let request = RequestView {
+            listener: "l",
+            host: "a",
+            path,
+            query: None,
+            method: &method,
+            headers: &headers,
+        };
+        assert_eq!(
+            table.find(&request).unwrap().bypass(&request).is_some(),
+            expected,
+            "{method} {path}"
+        );
     }
 }
 
 /// Reads a path like a backend with the habits whose bits are set, independently of `folding`.
 fn as_backend_reads(path: &str, habits: u8) -> String {
     let has = |bit: u8| habits & (1 << bit) != 0;
-    let without_parameters = |path: &str| path.split('/').map(|element| element.split(';').next().unwrap()).join("/");
+    let without_parameters = |path: &str| {
+        path.split('/')
+            .map(|element| element.split(';').next().unwrap())
+            .join("/")
+    };
     let mut path = path.to_owned();
     if has(0) {
         path = without_parameters(&path);
     }
     if has(1) {
-        path = percent_encoding::percent_decode_str(&path).decode_utf8_lossy().into_owned();
+        path = percent_encoding::percent_decode_str(&path)
+            .decode_utf8_lossy()
+            .into_owned();
     }
     if has(2) {
         path = without_parameters(&path);
@@ -177,26 +277,36 @@ fn as_backend_reads(path: &str, habits: u8) -> String {
 
 #[test]
 fn no_random_path_reaches_a_guarded_path_without_its_guard() {
-    const ELEMENTS: [&str; 14] = ["a", "b", "A", "B", "c:d", "c%3Ad", "", "a;x", ";", "..;", ".;x", "..%3B", "..%2Fa", "b%2F"];
+    const ELEMENTS: [&str; 14] = [
+        "a", "b", "A", "B", "c:d", "c%3Ad", "", "a;x", ";", "..;", ".;x", "..%3B", "..%2Fa", "b%2F",
+    ];
     let mut refusals = 0;
     for seed in 0..60 {
         let mut rng = Rng::with_seed(seed);
         let random_rule = |rng: &mut Rng| {
-            let path: String =
-                (0..rng.usize(1..3)).map(|_| format!("/{}", rng.choice(["a", "b", "B", "c:d"]).unwrap())).collect();
+            let path: String = (0..rng.usize(1..3))
+                .map(|_| format!("/{}", rng.choice(["a", "b", "B", "c:d"]).unwrap()))
+                .collect();
             match rng.u8(..4) {
                 0 => format!("={path}"),
                 1 => format!("{path}/{{id}}"),
                 _ => path,
             }
         };
-        let paths: Vec<String> = (0..5).map(|_| random_rule(&mut rng)).chain(["/".to_owned()]).collect();
+        let paths: Vec<String> = (0..5)
+            .map(|_| random_rule(&mut rng))
+            .chain(["/".to_owned()])
+            .collect();
         let distinct = paths.into_iter().unique_by(|path| path.to_lowercase());
-        let rules = distinct.map(|path| if rng.bool() { format!("+{path}") } else { path }).join(" ");
+        let rules = distinct
+            .map(|path| if rng.bool() { format!("+{path}") } else { path })
+            .join(" ");
         let written = table(&rules);
         let caseless = table(&rules.to_lowercase());
         for _ in 0..100 {
-            let path: String = (0..rng.usize(1..5)).map(|_| format!("/{}", rng.choice(ELEMENTS).unwrap())).collect();
+            let path: String = (0..rng.usize(1..5))
+                .map(|_| format!("/{}", rng.choice(ELEMENTS).unwrap()))
+                .collect();
             let (matched, is_refused) = route(&written, "a", &path).unwrap();
             refusals += usize::from(is_refused);
             if is_refused || matched.has_policies() {
@@ -206,7 +316,10 @@ fn no_random_path_reaches_a_guarded_path_without_its_guard() {
                 let read = as_backend_reads(&path, habits);
                 for (table, read) in [(&written, read.clone()), (&caseless, read.to_lowercase())] {
                     let is_guarded = route(table, "a", &read).unwrap().0.has_policies();
-                    assert!(!is_guarded, "seed {seed}, rules {rules}: {path} reaches {read}");
+                    assert!(
+                        !is_guarded,
+                        "seed {seed}, rules {rules}: {path} reaches {read}"
+                    );
                 }
             }
         }

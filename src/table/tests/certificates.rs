@@ -27,25 +27,40 @@ struct Made {
 fn made(hosts: &[&str]) -> Made {
     let key = KeyPair::generate().unwrap();
     let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
-    let certificate = CertificateParams::new(hosts).unwrap().self_signed(&key).unwrap();
-    Made { chain: certificate.pem(), key: key.serialize_pem() }
+    let certificate = CertificateParams::new(hosts)
+        .unwrap()
+        .self_signed(&key)
+        .unwrap();
+    Made {
+        chain: certificate.pem(),
+        key: key.serialize_pem(),
+    }
 }
 
 /// The document as it is stored.
 fn document(ring: &Keyring, resource: &str, made: &Made, is_default: bool) -> Value {
     let name = name(resource);
-    let place = SecretLocation { kind: Kind::Certificate, name: &name, field: "privateKey" };
+    let place = SecretLocation {
+        kind: Kind::Certificate,
+        name: &name,
+        field: "privateKey",
+    };
     let sealed = ring.seal(place, &made.key, None).unwrap();
     json!({"certificate": made.chain, "privateKey": sealed.document(), "default": is_default})
 }
 
 fn put_certificate(resource: &str, document: &Value) -> Operation {
     let key = ResourceKey::new(Kind::Certificate, name(resource));
-    Operation::Put { key, spec: canonical(document).unwrap() }
+    Operation::Put {
+        key,
+        spec: canonical(document).unwrap(),
+    }
 }
 
 fn delete(resource: &str) -> Operation {
-    Operation::Delete { key: ResourceKey::new(Kind::Certificate, name(resource)) }
+    Operation::Delete {
+        key: ResourceKey::new(Kind::Certificate, name(resource)),
+    }
 }
 
 fn with_keys(bytes: &[u8]) -> (Arc<Keyring>, Snapshot) {
@@ -54,7 +69,9 @@ fn with_keys(bytes: &[u8]) -> (Arc<Keyring>, Snapshot) {
 }
 
 fn chosen<'a>(snapshot: &'a Snapshot, sni: Option<&str>) -> Option<&'a str> {
-    snapshot.certificate_for(sni).map(|certificate| certificate.name.as_str())
+    snapshot
+        .certificate_for(sni)
+        .map(|certificate| certificate.name.as_str())
 }
 
 #[test]
@@ -66,11 +83,25 @@ fn the_server_name_chooses() {
         ("wild", &["*.example.com", "*.b.example.com"], false),
         ("z-old-default", &["old.example.org"], true),
         ("a-new-default", &["new.example.org"], true),
-        ("a-younger-twin", &["shop.example.com", "*.example.com"], false),
-        ("odd", &["*", "x*.example.net", "*x.example.net", "localhost"], false),
+        (
+            "a-younger-twin",
+            &["shop.example.com", "*.example.com"],
+            false,
+        ),
+        (
+            "odd",
+            &["*", "x*.example.net", "*x.example.net", "localhost"],
+            false,
+        ),
     ];
     for (resource, hosts, is_default) in rows {
-        apply(&mut state, vec![put_certificate(resource, &document(&ring, resource, &made(hosts), is_default))]);
+        apply(
+            &mut state,
+            vec![put_certificate(
+                resource,
+                &document(&ring, resource, &made(hosts), is_default),
+            )],
+        );
     }
     let snapshot = empty.rebuilt(&state);
     assert_eq!(snapshot.not_compiled().collect::<Vec<_>>(), []);
@@ -101,9 +132,15 @@ fn the_server_name_chooses() {
     let before = state.clone();
     apply(&mut state, vec![delete("exact"), delete("z-old-default")]);
     let snapshot = snapshot.updated(&before, &state);
-    assert_eq!(chosen(&snapshot, Some("shop.example.com")), Some("a-younger-twin"));
     assert_eq!(
-        (chosen(&snapshot, None), chosen(&snapshot, Some("old.example.org"))),
+        chosen(&snapshot, Some("shop.example.com")),
+        Some("a-younger-twin")
+    );
+    assert_eq!(
+        (
+            chosen(&snapshot, None),
+            chosen(&snapshot, Some("old.example.org"))
+        ),
         (Some("a-new-default"), Some("a-new-default"))
     );
     let before = state.clone();
@@ -122,39 +159,82 @@ fn what_does_not_compile_says_why_and_serves_nobody() {
         document[field] = value;
         document
     };
-    let swapped = document(&ring, "c", &Made { chain: good.chain.clone(), key: other.key.clone() }, false);
+    let swapped = document(
+        &ring,
+        "c",
+        &Made {
+            chain: good.chain.clone(),
+            key: other.key.clone(),
+        },
+        false,
+    );
     let foreign = document(&Keyring::of_bytes(&[9]), "c", &good, false);
     let id = Keyring::of_bytes(&[9]).key_ids().next().unwrap().to_owned();
     for (document, reason) in [
-        (with("certificate", json!(other.chain)), "/privateKey: it is not the key of the certificate".to_owned()),
-        (with("certificate", json!("x")), "/certificate: it contains no certificate".to_owned()),
-        (with("privateKey", json!(good.key)), "/privateKey: it is not sealed".to_owned()),
-        (with("privateKey", json!({"secretDigest": "x"})), "/privateKey: it is not sealed".to_owned()),
+        (
+            with("certificate", json!(other.chain)),
+            "/privateKey: it is not the key of the certificate".to_owned(),
+        ),
+        (
+            with("certificate", json!("x")),
+            "/certificate: it contains no certificate".to_owned(),
+        ),
+        (
+            with("privateKey", json!(good.key)),
+            "/privateKey: it is not sealed".to_owned(),
+        ),
+        (
+            with("privateKey", json!({"secretDigest": "x"})),
+            "/privateKey: it is not sealed".to_owned(),
+        ),
         (with("later", json!(1)), "/later: unknown field".to_owned()),
-        (swapped, "/privateKey: it is not the key of the certificate".to_owned()),
-        (foreign, format!("/privateKey: it is sealed with the key {id}, which this node does not have")),
-        (self::document(&ring, "d", &good, false), "/privateKey: it is not what the key".to_owned()),
+        (
+            swapped,
+            "/privateKey: it is not the key of the certificate".to_owned(),
+        ),
+        (
+            foreign,
+            format!("/privateKey: it is sealed with the key {id}, which this node does not have"),
+        ),
+        (
+            self::document(&ring, "d", &good, false),
+            "/privateKey: it is not what the key".to_owned(),
+        ),
     ] {
         let mut state = State::default();
         apply(&mut state, vec![put_certificate("c", &document)]);
         let snapshot = empty.rebuilt(&state);
-        let told = snapshot.reason_not_compiled(&ResourceKey::new(Kind::Certificate, name("c"))).unwrap_or_default();
+        let told = snapshot
+            .reason_not_compiled(&ResourceKey::new(Kind::Certificate, name("c")))
+            .unwrap_or_default();
         assert!(told.starts_with(&reason), "{told}, not {reason}");
         assert!(!told.contains(&good.key[40..60]), "{told}");
-        assert_eq!((chosen(&snapshot, Some("a.com")), snapshot.counts().not_compiled), (None, 1));
+        assert_eq!(
+            (
+                chosen(&snapshot, Some("a.com")),
+                snapshot.counts().not_compiled
+            ),
+            (None, 1)
+        );
         assert_eq!(snapshot.check(&state, None, 10), Ok(None));
     }
 }
 
 #[test]
 fn chains_and_keys_are_read_or_the_field_is_named() {
-    let (leaf, other) = (made(&["b.com", "A.com", "*.a.com", "b.com"]), made(&["o.com"]));
+    let (leaf, other) = (
+        made(&["b.com", "A.com", "*.a.com", "b.com"]),
+        made(&["o.com"]),
+    );
     let chain = Chain::read(&format!("text before\n{}{}", leaf.chain, other.chain)).unwrap();
     assert_eq!(chain.hosts, ["*.a.com", "a.com", "b.com"]);
     assert!(chain.not_before < chain.not_after);
     assert_eq!(chain.with_key(leaf.key.as_bytes()).unwrap().cert.len(), 2);
     let broken = leaf.chain.replace("END", "ENT");
-    let foreign = format!("{}{}", leaf.chain, "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n");
+    let foreign = format!(
+        "{}{}",
+        leaf.chain, "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+    );
     for (pem, words) in [
         (String::new(), "no certificate"),
         (leaf.key.clone(), "no certificate"),
@@ -163,33 +243,62 @@ fn chains_and_keys_are_read_or_the_field_is_named() {
         (leaf.chain.repeat(11), "more than 10"),
     ] {
         let error = Chain::read(&pem).unwrap_err();
-        assert!(error.to_string().contains(words) && error.field() == "certificate", "{error}");
+        assert!(
+            error.to_string().contains(words) && error.field() == "certificate",
+            "{error}"
+        );
     }
     let (key, chain_of) = (&leaf.key, |more: &str| format!("{}{more}", leaf.chain));
     for (pem, label) in [
         (chain_of(key), "`PRIVATE KEY`"),
         (format!("{key}{}", leaf.chain), "`PRIVATE KEY`"),
         (chain_of(key).replace("--\n--", "----"), "`PRIVATE KEY`"),
-        (chain_of(&key.replace("PRIVATE", "ENCRYPTED PRIVATE")), "`ENCRYPTED PRIVATE KEY`"),
+        (
+            chain_of(&key.replace("PRIVATE", "ENCRYPTED PRIVATE")),
+            "`ENCRYPTED PRIVATE KEY`",
+        ),
         (chain_of("-----BEGIN DH PARAMETERS"), "`DH PARAMETERS`"),
         (chain_of(&key.replace("-----", "----")), "`PRIVATE KEY`"),
-        (chain_of(&key.replace("PRIVATE KEY-----", "PRIVATE KEY--")), "`PRIVATE KEY`"),
-        (chain_of(&format!("-----BEGIN {}-----", "X".repeat(50))), &*format!("`{}`", "X".repeat(40))),
+        (
+            chain_of(&key.replace("PRIVATE KEY-----", "PRIVATE KEY--")),
+            "`PRIVATE KEY`",
+        ),
+        (
+            chain_of(&format!("-----BEGIN {}-----", "X".repeat(50))),
+            &*format!("`{}`", "X".repeat(40)),
+        ),
     ] {
         let error = Chain::admit(&pem).unwrap_err();
-        assert!(error.to_string().contains(label) && error.field() == "certificate", "{error}");
+        assert!(
+            error.to_string().contains(label) && error.field() == "certificate",
+            "{error}"
+        );
     }
-    assert_eq!(Chain::admit(&format!("text before\n{}{}", leaf.chain, other.chain)).as_ref(), Ok(&chain));
+    assert_eq!(
+        Chain::admit(&format!("text before\n{}{}", leaf.chain, other.chain)).as_ref(),
+        Ok(&chain)
+    );
     let p521 = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VuBCIEIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA\n-----END PRIVATE KEY-----\n";
     for (key, words, field) in [
         ("", "no private key", "privateKey"),
         (leaf.chain.as_str(), "no private key", "privateKey"),
         (p521, "cannot be used", "privateKey"),
-        (made(&[]).key.as_str(), "not the key of the certificate", "privateKey"),
-        (other.key.as_str(), "certificate 2 of the chain: the leaf must come first", "certificate"),
+        (
+            made(&[]).key.as_str(),
+            "not the key of the certificate",
+            "privateKey",
+        ),
+        (
+            other.key.as_str(),
+            "certificate 2 of the chain: the leaf must come first",
+            "certificate",
+        ),
     ] {
         let error = chain.with_key(key.as_bytes()).unwrap_err();
-        assert!(error.to_string().contains(words) && error.field() == field, "{error}");
+        assert!(
+            error.to_string().contains(words) && error.field() == field,
+            "{error}"
+        );
     }
 }
 
@@ -197,27 +306,58 @@ fn chains_and_keys_are_read_or_the_field_is_named() {
 fn a_chain_is_whole_however_its_files_were_joined() {
     let (leaf, issuer) = (made(&["a.com"]), made(&["ca"]));
     let (first, second) = (leaf.chain.trim_end(), issuer.chain.trim_end());
-    for chain in [format!("{first}{second}"), format!("\u{feff}{first}\n\u{feff}{second}"), format!("{first}\r{second}")] {
+    for chain in [
+        format!("{first}{second}"),
+        format!("\u{feff}{first}\n\u{feff}{second}"),
+        format!("{first}\r{second}"),
+    ] {
         let read = Chain::admit(&chain).unwrap();
         let key = format!("\u{feff}{}", leaf.key.replace('\n', "\r"));
-        assert_eq!(read.with_key(key.as_bytes()).unwrap().cert.len(), 2, "{chain}");
+        assert_eq!(
+            read.with_key(key.as_bytes()).unwrap().cert.len(),
+            2,
+            "{chain}"
+        );
     }
     for (chain, words) in [
-        (format!("{first}\n{}", &second[..200]), "the block is truncated"),
-        (second.replace("CERTIFICATE", "TRUSTED CERTIFICATE"), "`openssl x509 -in FILE` writes it"),
+        (
+            format!("{first}\n{}", &second[..200]),
+            "the block is truncated",
+        ),
+        (
+            second.replace("CERTIFICATE", "TRUSTED CERTIFICATE"),
+            "`openssl x509 -in FILE` writes it",
+        ),
     ] {
         let error = Chain::admit(&chain).unwrap_err().to_string();
-        assert!(error.contains("it is not PEM: line ") && error.contains(words), "{error}");
+        assert!(
+            error.contains("it is not PEM: line ") && error.contains(words),
+            "{error}"
+        );
     }
 
     // An earlier version took the leaf alone, and what it served is served.
     let (ring, empty) = with_keys(&[1]);
-    for chain in [format!("{first}{}", &second[..200]), format!("{first}{}", second.repeat(12)), format!(" {second}\n{first}")] {
-        let stored = document(&ring, "c", &Made { chain, key: leaf.key.clone() }, false);
+    for chain in [
+        format!("{first}{}", &second[..200]),
+        format!("{first}{}", second.repeat(12)),
+        format!(" {second}\n{first}"),
+    ] {
+        let stored = document(
+            &ring,
+            "c",
+            &Made {
+                chain,
+                key: leaf.key.clone(),
+            },
+            false,
+        );
         let mut state = State::default();
         apply(&mut state, vec![put_certificate("c", &stored)]);
         let snapshot = empty.rebuilt(&state);
-        let served = snapshot.certificate_for(Some("a.com")).unwrap_or_else(|| panic!("{stored}"));
+        let served = snapshot
+            .certificate_for(Some("a.com"))
+            .unwrap_or_else(|| panic!("{stored}"));
         assert_eq!(served.key.cert.len(), 1);
     }
 }
@@ -228,17 +368,39 @@ fn a_change_costs_no_connection_its_certificate_and_the_rest_is_shared() {
     let mut state = State::default();
     for resource in ["a", "b"] {
         let host = format!("{resource}.com");
-        apply(&mut state, vec![put_certificate(resource, &document(&ring, resource, &made(&[&host]), false))]);
+        apply(
+            &mut state,
+            vec![put_certificate(
+                resource,
+                &document(&ring, resource, &made(&[&host]), false),
+            )],
+        );
     }
     let first = empty.rebuilt(&state);
     let held = Arc::clone(first.certificate_for(Some("a.com")).unwrap());
     let before = state.clone();
-    apply(&mut state, vec![put_certificate("a", &document(&ring, "a", &made(&["a.com"]), false))]);
+    apply(
+        &mut state,
+        vec![put_certificate(
+            "a",
+            &document(&ring, "a", &made(&["a.com"]), false),
+        )],
+    );
     let second = first.updated(&before, &state);
     let fresh = second.certificate_for(Some("a.com")).unwrap();
-    assert!(fresh.key.cert != held.key.cert && fresh.created_revision == held.created_revision && fresh.revision > held.revision);
-    assert!(Arc::ptr_eq(first.certificate(&name("b")).unwrap(), second.certificate(&name("b")).unwrap()));
-    let changes: Vec<_> = second.certificate_changes(&first).map(|(_, after)| after.unwrap().name.as_str()).collect();
+    assert!(
+        fresh.key.cert != held.key.cert
+            && fresh.created_revision == held.created_revision
+            && fresh.revision > held.revision
+    );
+    assert!(Arc::ptr_eq(
+        first.certificate(&name("b")).unwrap(),
+        second.certificate(&name("b")).unwrap()
+    ));
+    let changes: Vec<_> = second
+        .certificate_changes(&first)
+        .map(|(_, after)| after.unwrap().name.as_str())
+        .collect();
     assert_eq!(changes, ["a"]);
     assert_eq!(second.certificate_changes(&second).count(), 0);
 }
@@ -247,11 +409,23 @@ fn a_change_costs_no_connection_its_certificate_and_the_rest_is_shared() {
 fn a_table_of_changes_is_that_of_the_state() {
     let (ring, empty) = with_keys(&[1]);
     let resources = ["a", "b", "c", "d"];
-    let hosts: [&[&str]; 5] = [&["x.com"], &["x.com", "*.x.com"], &["*.x.com", "y.com"], &[], &["y.com"]];
+    let hosts: [&[&str]; 5] = [
+        &["x.com"],
+        &["x.com", "*.x.com"],
+        &["*.x.com", "y.com"],
+        &[],
+        &["y.com"],
+    ];
     let mut documents: Vec<Vec<Value>> = Vec::new();
     for resource in resources {
-        let of_hosts = hosts.iter().enumerate().map(|(index, hosts)| document(&ring, resource, &made(hosts), index % 2 == 0));
-        let unread = [json!({}), document(&Keyring::of_bytes(&[9]), resource, &made(&["x.com"]), true)];
+        let of_hosts = hosts
+            .iter()
+            .enumerate()
+            .map(|(index, hosts)| document(&ring, resource, &made(hosts), index % 2 == 0));
+        let unread = [
+            json!({}),
+            document(&Keyring::of_bytes(&[9]), resource, &made(&["x.com"]), true),
+        ];
         documents.push(of_hosts.chain(unread).collect());
     }
     let mut unlike = 0;
@@ -266,20 +440,36 @@ fn a_table_of_changes_is_that_of_the_state() {
                 let key = ResourceKey::new(Kind::Certificate, name(resources[index]));
                 let operation = match state.get(&key).is_some() && rng.u8(..3) == 0 {
                     true => delete(resources[index]),
-                    false => put_certificate(resources[index], &documents[index][rng.usize(..documents[index].len())]),
+                    false => put_certificate(
+                        resources[index],
+                        &documents[index][rng.usize(..documents[index].len())],
+                    ),
                 };
                 apply(&mut state, vec![operation]);
             }
             apply(
                 &mut state,
-                vec![put(Kind::Service, "s", &json!({"endpoints": [], "connectTimeout": format!("{}ms", rng.u16(1..))}))],
+                vec![put(
+                    Kind::Service,
+                    "s",
+                    &json!({"endpoints": [], "connectTimeout": format!("{}ms", rng.u16(1..))}),
+                )],
             );
             snapshot = snapshot.updated(&before, &state);
             let scratch = empty.rebuilt(&state);
             assert_eq!(snapshot.counts(), scratch.counts(), "seed {seed}");
-            assert!(snapshot.not_compiled().eq(scratch.not_compiled()), "seed {seed}");
+            assert!(
+                snapshot.not_compiled().eq(scratch.not_compiled()),
+                "seed {seed}"
+            );
             let choices = |table: &Snapshot| {
-                let asked = [None, Some("x.com"), Some("a.x.com"), Some("y.com"), Some("a.y.com")];
+                let asked = [
+                    None,
+                    Some("x.com"),
+                    Some("a.x.com"),
+                    Some("y.com"),
+                    Some("a.y.com"),
+                ];
                 asked.map(|sni| chosen(table, sni).map(str::to_owned))
             };
             assert_eq!(choices(&snapshot), choices(&scratch), "seed {seed}");
@@ -294,17 +484,47 @@ fn a_table_of_changes_is_that_of_the_state() {
 fn a_certificate_that_is_not_what_it_was_made_of_is_found() {
     let (ring, empty) = with_keys(&[1]);
     let mut state = State::default();
-    apply(&mut state, vec![put_certificate("a", &document(&ring, "a", &made(&["a.com", "*.a.com"]), true))]);
+    apply(
+        &mut state,
+        vec![put_certificate(
+            "a",
+            &document(&ring, "a", &made(&["a.com", "*.a.com"]), true),
+        )],
+    );
     let good = empty.rebuilt(&state);
     assert_eq!(good.check(&state, None, 10), Ok(None));
-    assert!(empty.check(&state, None, 10).unwrap_err().contains("the certificate is missing"));
+    assert!(
+        empty
+            .check(&state, None, 10)
+            .unwrap_err()
+            .contains("the certificate is missing")
+    );
     let mut later = state.clone();
-    apply(&mut later, vec![put_certificate("a", &document(&ring, "a", &made(&["a.com"]), true))]);
-    assert!(good.check(&later, None, 10).unwrap_err().contains("another one"));
-    assert!(good.check(&State::default(), None, 10).unwrap_err().contains("stands for 1 resources, and there are 0"));
+    apply(
+        &mut later,
+        vec![put_certificate(
+            "a",
+            &document(&ring, "a", &made(&["a.com"]), true),
+        )],
+    );
+    assert!(
+        good.check(&later, None, 10)
+            .unwrap_err()
+            .contains("another one")
+    );
+    assert!(
+        good.check(&State::default(), None, 10)
+            .unwrap_err()
+            .contains("stands for 1 resources, and there are 0")
+    );
     let mut damaged = good.clone();
     damaged.certificates.damage("a.com");
-    assert!(damaged.check(&state, None, 10).unwrap_err().contains("does not lead to it"));
+    assert!(
+        damaged
+            .check(&state, None, 10)
+            .unwrap_err()
+            .contains("does not lead to it")
+    );
     // A later kind of document stays what it is.
     let unread = put_certificate("a", &json!({"later": 1}));
     apply(&mut later, vec![unread]);
@@ -315,27 +535,53 @@ fn a_certificate_that_is_not_what_it_was_made_of_is_found() {
 fn damaged_certificates_and_keys_are_refused_and_never_a_panic() {
     let good = made(&["a.com", "*.b.com"]);
     let (chain, key) = (Chain::read(&good.chain).unwrap(), good.key.as_bytes());
-    let der = |pem: &str| STANDARD.decode(pem.lines().filter(|line| !line.starts_with('-')).collect::<String>()).unwrap();
-    let pem = |label: &str, der: &[u8]| format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(der));
+    let der = |pem: &str| {
+        STANDARD
+            .decode(
+                pem.lines()
+                    .filter(|line| !line.starts_with('-'))
+                    .collect::<String>(),
+            )
+            .unwrap()
+    };
+    let pem = |label: &str, der: &[u8]| {
+        format!(
+            "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
+            STANDARD.encode(der)
+        )
+    };
     let (mut read, mut usable) = (0, 0);
     let certificate = der(&good.chain);
     for (index, bit) in (0..certificate.len()).flat_map(|index| [(index, 1), (index, 0x80)]) {
         let mut changed = certificate.clone();
         changed[index] ^= bit;
         // Whatever comes of it serves nobody else's hosts without a key that is its own.
-        let Ok(changed) = Chain::read(&pem("CERTIFICATE", &changed)) else { continue };
+        let Ok(changed) = Chain::read(&pem("CERTIFICATE", &changed)) else {
+            continue;
+        };
         read += 1;
         usable += usize::from(changed.with_key(key).is_ok());
     }
-    assert!(read > usable && usable > 0, "{read} read, {usable} with the key");
+    assert!(
+        read > usable && usable > 0,
+        "{read} read, {usable} with the key"
+    );
     for length in 0..certificate.len() {
-        assert!(Chain::read(&pem("CERTIFICATE", &certificate[..length])).is_err(), "{length} bytes");
+        assert!(
+            Chain::read(&pem("CERTIFICATE", &certificate[..length])).is_err(),
+            "{length} bytes"
+        );
     }
     let private = der(&good.key);
     for (index, bit) in (0..private.len()).flat_map(|index| [(index, 1), (index, 0x80)]) {
         let mut changed = private.clone();
         changed[index] ^= bit;
         // The scalar and the public key are checked against each other.
-        assert!(chain.with_key(pem("PRIVATE KEY", &changed).as_bytes()).is_err(), "byte {index}");
+        assert!(
+            chain
+                .with_key(pem("PRIVATE KEY", &changed).as_bytes())
+                .is_err(),
+            "byte {index}"
+        );
     }
 }

@@ -19,7 +19,10 @@ use super::compile::compile_route;
 use super::index::conditions::RequestView;
 use super::index::rule::CompiledRoute;
 use super::snapshot::Snapshot;
-use crate::model::spec::{HeaderMatch, PathMatch, PathMatchType, Pattern, QueryMatch, RouteMatch, RouteSpec, Rule, ValueMatch};
+use crate::model::spec::{
+    HeaderMatch, PathMatch, PathMatchType, Pattern, QueryMatch, RouteMatch, RouteSpec, Rule,
+    ValueMatch,
+};
 use crate::model::{Kind, Name, Resource, ResourceKey, Revision, Timestamp};
 
 /// A route of a test, before it is compiled.
@@ -33,7 +36,11 @@ struct TestRoute {
 
 impl TestRoute {
     fn kind(&self) -> Kind {
-        if self.is_grpc { Kind::GrpcRoute } else { Kind::Route }
+        if self.is_grpc {
+            Kind::GrpcRoute
+        } else {
+            Kind::Route
+        }
     }
 
     fn key(&self) -> ResourceKey {
@@ -66,14 +73,21 @@ impl TestRequest {
 
     fn add_header(&mut self, name: &str, value: &str) {
         let name = HeaderName::from_bytes(name.as_bytes()).unwrap();
-        self.headers.append(name, HeaderValue::from_str(value).unwrap());
+        self.headers
+            .append(name, HeaderValue::from_str(value).unwrap());
     }
 }
 
 fn compiled(route: &TestRoute) -> Arc<CompiledRoute> {
     let revision = Revision(route.created);
     let spec = Bytes::from_static(b"{}");
-    let resource = Resource { key: route.key(), created_revision: revision, revision, updated_at: Timestamp(0), spec };
+    let resource = Resource {
+        key: route.key(),
+        created_revision: revision,
+        revision,
+        updated_at: Timestamp(0),
+        spec,
+    };
     Arc::new(compile_route(&resource, route.spec.clone()))
 }
 
@@ -91,7 +105,9 @@ fn snapshot_of(routes: &[TestRoute]) -> Arc<Snapshot> {
 /// `~` before an expression, the text itself otherwise.
 fn value_match(text: &str) -> ValueMatch {
     match text.strip_prefix('~') {
-        Some(expression) => ValueMatch::RegularExpression(Arc::new(Pattern::new(expression).unwrap())),
+        Some(expression) => {
+            ValueMatch::RegularExpression(Arc::new(Pattern::new(expression).unwrap()))
+        }
         None => ValueMatch::Exact(text.to_owned()),
     }
 }
@@ -99,23 +115,42 @@ fn value_match(text: &str) -> ValueMatch {
 /// `route/rule/match`, or `404`.
 fn answer(snapshot: &Arc<Snapshot>, request: &TestRequest) -> String {
     match snapshot.find(&request.view()) {
-        Some(found) => format!("{}/{}/{}", found.rule.route, found.rule.rule_index, found.match_index),
+        Some(found) => format!(
+            "{}/{}/{}",
+            found.rule.route, found.rule.rule_index, found.match_index
+        ),
         None => "404".to_owned(),
     }
 }
 
 fn path_match(match_type: PathMatchType, value: &str) -> RouteMatch {
-    let pattern = (match_type == PathMatchType::RegularExpression).then(|| Arc::new(Pattern::new(value).unwrap()));
-    let path = PathMatch { match_type, value: value.into(), pattern };
-    RouteMatch { path, method: None, headers: Box::default(), query_params: Box::default() }
+    let pattern = (match_type == PathMatchType::RegularExpression)
+        .then(|| Arc::new(Pattern::new(value).unwrap()));
+    let path = PathMatch {
+        match_type,
+        value: value.into(),
+        pattern,
+    };
+    RouteMatch {
+        path,
+        method: None,
+        headers: Box::default(),
+        query_params: Box::default(),
+    }
 }
 
 fn header_match(name: &str, value: &str) -> HeaderMatch {
-    HeaderMatch { name: HeaderName::from_bytes(name.as_bytes()).unwrap(), value: value_match(value) }
+    HeaderMatch {
+        name: HeaderName::from_bytes(name.as_bytes()).unwrap(),
+        value: value_match(value),
+    }
 }
 
 fn query_match(name: &str, value: &str) -> QueryMatch {
-    QueryMatch { name: name.to_owned(), value: value_match(value) }
+    QueryMatch {
+        name: name.to_owned(),
+        value: value_match(value),
+    }
 }
 
 /// Adds a condition to a list.
@@ -124,5 +159,8 @@ fn push<T>(list: &mut Box<[T]>, item: T) {
 }
 
 fn rule_of(matches: Vec<RouteMatch>) -> Rule {
-    Rule { matches: matches.into(), ..Rule::default() }
+    Rule {
+        matches: matches.into(),
+        ..Rule::default()
+    }
 }

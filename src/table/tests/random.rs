@@ -8,18 +8,36 @@ use http::{HeaderMap, Method};
 
 use super::seeds::seeds;
 use super::{
-    PathMatchType, RouteMatch, RouteSpec, Snapshot, TestRequest, TestRoute, add, answer, header_match, path_match, push,
-    query_match, reference, rule_of, snapshot_of,
+    PathMatchType, RouteMatch, RouteSpec, Snapshot, TestRequest, TestRoute, add, answer,
+    header_match, path_match, push, query_match, reference, rule_of, snapshot_of,
 };
 use crate::model::spec::{PathMatch, Pattern};
 use crate::model::template::{Segment, Template};
 use crate::table::index::shard::{captures, literal_prefix};
 
 const HOSTS: [&str; 6] = ["com", "a.com", "b.a.com", "c.b.a.com", "d.com", "x.y.a.com"];
-const PATTERNS: [&str; 7] = ["a.com", "b.a.com", "*.a.com", "*.b.a.com", "*.com", "d.com", "c.b.a.com"];
+const PATTERNS: [&str; 7] = [
+    "a.com",
+    "b.a.com",
+    "*.a.com",
+    "*.b.a.com",
+    "*.com",
+    "d.com",
+    "c.b.a.com",
+];
 const ELEMENTS: [&str; 4] = ["a", "b", "c", "ab"];
-const EXPRESSIONS: [&str; 10] =
-    ["/a/.*", "/(a|b)(/.*)?", "/a/b|/ab", "/[abc]+", ".*", "/a/b/[^/]+", "/.", "/a(/c)*/?", "^/b/.+$", "/a/b/c?"];
+const EXPRESSIONS: [&str; 10] = [
+    "/a/.*",
+    "/(a|b)(/.*)?",
+    "/a/b|/ab",
+    "/[abc]+",
+    ".*",
+    "/a/b/[^/]+",
+    "/.",
+    "/a(/c)*/?",
+    "^/b/.+$",
+    "/a/b/c?",
+];
 /// Expressions of services and methods.
 const NAMES: [&str; 6] = ["", "a", "[ab]", "a.*", ".*", "b|ab"];
 static METHODS: [Method; 3] = [Method::GET, Method::POST, Method::PUT];
@@ -33,16 +51,29 @@ fn pick<'a, T: ?Sized>(rng: &mut Rng, list: &[&'a T]) -> &'a T {
 }
 
 fn random_literals(rng: &mut Rng, count: usize) -> String {
-    (0..count).map(|_| format!("/{}", pick(rng, &ELEMENTS))).collect()
+    (0..count)
+        .map(|_| format!("/{}", pick(rng, &ELEMENTS)))
+        .collect()
 }
 
 fn random_path_match(rng: &mut Rng) -> RouteMatch {
     let count = rng.usize(..4);
     match rng.u8(..4) {
-        0 => path_match(PathMatchType::Exact, &format!("{}{}", random_literals(rng, count.max(1)), pick(rng, &["", "", "/"]))),
+        0 => path_match(
+            PathMatchType::Exact,
+            &format!(
+                "{}{}",
+                random_literals(rng, count.max(1)),
+                pick(rng, &["", "", "/"])
+            ),
+        ),
         1 => path_match(
             PathMatchType::PathPrefix,
-            &format!("{}{}", random_literals(rng, count), if count == 0 { "/" } else { "" }),
+            &format!(
+                "{}{}",
+                random_literals(rng, count),
+                if count == 0 { "/" } else { "" }
+            ),
         ),
         2 => path_match(PathMatchType::RegularExpression, pick(rng, &EXPRESSIONS)),
         _ => path_match(PathMatchType::PathTemplate, &random_template(rng)),
@@ -75,10 +106,16 @@ fn random_match(rng: &mut Rng) -> RouteMatch {
     }
     for name in ["x", "y"] {
         if rng.u8(..4) == 0 {
-            push(&mut conditions.headers, header_match(name, pick(rng, &["1", "2", "1,2", "~1.*", "~[12]"])));
+            push(
+                &mut conditions.headers,
+                header_match(name, pick(rng, &["1", "2", "1,2", "~1.*", "~[12]"])),
+            );
         }
         if rng.u8(..4) == 0 {
-            push(&mut conditions.query_params, query_match(name, pick(rng, &["1", "2", "~[12]?"])));
+            push(
+                &mut conditions.query_params,
+                query_match(name, pick(rng, &["1", "2", "~[12]?"])),
+            );
         }
     }
     conditions
@@ -86,15 +123,21 @@ fn random_match(rng: &mut Rng) -> RouteMatch {
 
 /// What expressions of a service and a method become; an empty one is not given.
 fn call_match(service: &str, method: &str) -> RouteMatch {
-    let [service, method] =
-        [service, method].map(|text| Some(text).filter(|text| !text.is_empty()).map(|text| Pattern::new(text).unwrap()));
+    let [service, method] = [service, method].map(|text| {
+        Some(text)
+            .filter(|text| !text.is_empty())
+            .map(|text| Pattern::new(text).unwrap())
+    });
     let pattern = Pattern::of_call(service.as_ref(), method.as_ref());
     let path = PathMatch {
         match_type: PathMatchType::RegularExpression,
         value: pattern.text().into(),
         pattern: Some(Arc::new(pattern)),
     };
-    RouteMatch { path, ..path_match(PathMatchType::PathPrefix, "/") }
+    RouteMatch {
+        path,
+        ..path_match(PathMatchType::PathPrefix, "/")
+    }
 }
 
 /// The paths that services and methods of the same alphabet become.
@@ -103,12 +146,21 @@ fn random_grpc_match(rng: &mut Rng) -> RouteMatch {
     let mut conditions = match rng.u8(..5) {
         0 => path_match(PathMatchType::Exact, &format!("/{service}/{method}")),
         3 => call_match(pick(rng, &NAMES), pick(rng, &NAMES)),
-        1 => path_match(PathMatchType::PathTemplate, &format!("/{service}/{{method}}")),
-        2 => path_match(PathMatchType::PathTemplate, &format!("/{{service}}/{method}")),
+        1 => path_match(
+            PathMatchType::PathTemplate,
+            &format!("/{service}/{{method}}"),
+        ),
+        2 => path_match(
+            PathMatchType::PathTemplate,
+            &format!("/{{service}}/{method}"),
+        ),
         _ => path_match(PathMatchType::PathPrefix, "/"),
     };
     if rng.u8(..3) == 0 {
-        push(&mut conditions.headers, header_match("x", pick(rng, &["1", "2"])));
+        push(
+            &mut conditions.headers,
+            header_match("x", pick(rng, &["1", "2"])),
+        );
     }
     conditions
 }
@@ -127,22 +179,40 @@ fn random_route(rng: &mut Rng, name: &str, created: u64) -> TestRoute {
         }
     }
     for _ in 0..rng.usize(1..4) {
-        let of_kind = if is_grpc { random_grpc_match } else { random_match };
+        let of_kind = if is_grpc {
+            random_grpc_match
+        } else {
+            random_match
+        };
         let matches = (0..rng.usize(1..4)).map(|_| of_kind(rng)).collect();
         spec.rules.push(rule_of(matches));
     }
-    TestRoute { name: name.to_owned(), created, is_grpc, spec }
+    TestRoute {
+        name: name.to_owned(),
+        created,
+        is_grpc,
+        spec,
+    }
 }
 
 fn random_request(rng: &mut Rng) -> TestRequest {
     let count = rng.usize(..5);
     let mut path = random_literals(rng, count);
-    path.push_str(pick(rng, if count == 0 { &["/", "//", "*"] } else { &["", "", "", "/", "//a"] }));
+    path.push_str(pick(
+        rng,
+        if count == 0 {
+            &["/", "//", "*"]
+        } else {
+            &["", "", "", "/", "//a"]
+        },
+    ));
     let mut request = TestRequest {
         listener: pick(rng, &LISTENERS).to_owned(),
         host: pick(rng, &HOSTS).to_owned(),
         path,
-        query: rng.bool().then(|| pick(rng, &["x=1", "y=2", "x=2&y=1&x=1", "%78=%31&y=1", "x"]).to_owned()),
+        query: rng
+            .bool()
+            .then(|| pick(rng, &["x=1", "y=2", "x=2&y=1&x=1", "%78=%31&y=1", "x"]).to_owned()),
         method: METHODS[rng.usize(..3)].clone(),
         headers: HeaderMap::new(),
     };
@@ -155,22 +225,48 @@ fn random_request(rng: &mut Rng) -> TestRequest {
     }
     if rng.u8(..3) == 0 {
         request.method = Method::POST;
-        request.add_header("content-type", pick(rng, &["application/grpc", "application/grpc+proto", "application/grpc-web"]));
+        request.add_header(
+            "content-type",
+            pick(
+                rng,
+                &[
+                    "application/grpc",
+                    "application/grpc+proto",
+                    "application/grpc-web",
+                ],
+            ),
+        );
     }
     request
 }
 
 /// What the table says must be what the reference says: the answer, and every candidate in order with whether it holds.
 fn assert_same(snapshot: &Arc<Snapshot>, routes: &[TestRoute], request: &TestRequest, seed: u64) {
-    assert_eq!(answer(snapshot, request), reference::answer(routes, request), "seed {seed}: {request:?}");
+    assert_eq!(
+        answer(snapshot, request),
+        reference::answer(routes, request),
+        "seed {seed}: {request:?}"
+    );
     let (_, waiting) = reference::judged(routes);
     let told: BTreeSet<_> = snapshot.waiting().map(|(key, _)| key).collect();
-    assert_eq!(told, waiting.iter().map(|(route, _)| route.key()).collect(), "seed {seed}");
+    assert_eq!(
+        told,
+        waiting.iter().map(|(route, _)| route.key()).collect(),
+        "seed {seed}"
+    );
     let expected = reference::candidates(routes, request);
     let explained = snapshot.explain(&request.view());
     if expected.is_empty() {
-        let closest = explained.candidates.iter().filter_map(|candidate| candidate.passed_over.as_ref());
-        assert!(closest.clone().all(|over| over.condition == crate::table::Condition::Path), "seed {seed}");
+        let closest = explained
+            .candidates
+            .iter()
+            .filter_map(|candidate| candidate.passed_over.as_ref());
+        assert!(
+            closest
+                .clone()
+                .all(|over| over.condition == crate::table::Condition::Path),
+            "seed {seed}"
+        );
         return assert_eq!(closest.count(), explained.candidates.len(), "seed {seed}");
     }
     let found: Vec<(String, bool)> = explained
@@ -179,13 +275,25 @@ fn assert_same(snapshot: &Arc<Snapshot>, routes: &[TestRoute], request: &TestReq
         .map(|candidate| {
             let condition = candidate.passed_over.as_ref().map(|over| over.condition);
             let holds = matches!(condition, None | Some(crate::table::Condition::Precedence));
-            (format!("{}/{}/{}", candidate.route, candidate.rule, candidate.match_index), holds)
+            (
+                format!(
+                    "{}/{}/{}",
+                    candidate.route, candidate.rule, candidate.match_index
+                ),
+                holds,
+            )
         })
         .collect();
     let shown = expected.len().min(crate::table::CANDIDATES_MAX);
     assert_eq!(found, expected[..shown], "seed {seed}: {request:?}");
-    let outcome = explained.outcome.map(|c| format!("{}/{}/{}", c.route, c.rule, c.match_index));
-    assert_eq!(outcome.unwrap_or_else(|| "404".to_owned()), answer(snapshot, request), "seed {seed}");
+    let outcome = explained
+        .outcome
+        .map(|c| format!("{}/{}/{}", c.route, c.rule, c.match_index));
+    assert_eq!(
+        outcome.unwrap_or_else(|| "404".to_owned()),
+        answer(snapshot, request),
+        "seed {seed}"
+    );
 }
 
 #[test]
@@ -217,7 +325,9 @@ fn a_table_of_changes_answers_as_one_from_scratch_and_leaves_no_residue() {
             let name = format!("r{}", rng.usize(..30));
             let created = rng.u64(..step + 1);
             let route = random_route(&mut rng, &name, created);
-            let present = routes.iter().position(|present| present.key() == route.key());
+            let present = routes
+                .iter()
+                .position(|present| present.key() == route.key());
             if let Some(at) = present {
                 routes.swap_remove(at);
                 snapshot.remove(&route.key());
@@ -235,18 +345,40 @@ fn a_table_of_changes_answers_as_one_from_scratch_and_leaves_no_residue() {
         for (snapshot, routes) in &kept {
             let scratch = snapshot_of(routes);
             assert_eq!(snapshot.counts(), scratch.counts());
-            assert_eq!(snapshot.pattern_count(), routes.iter().map(|route| route.spec.pattern_count()).sum::<usize>());
+            assert_eq!(
+                snapshot.pattern_count(),
+                routes
+                    .iter()
+                    .map(|route| route.spec.pattern_count())
+                    .sum::<usize>()
+            );
             for _ in 0..40 {
                 let request = random_request(&mut rng);
                 assert_same(snapshot, routes, &request, seed);
-                assert_eq!(snapshot.explain(&request.view()).outcome, scratch.explain(&request.view()).outcome);
+                assert_eq!(
+                    snapshot.explain(&request.view()).outcome,
+                    scratch.explain(&request.view()).outcome
+                );
                 assert!(snapshot.waiting().eq(scratch.waiting()), "seed {seed}");
             }
         }
-        routes.iter().for_each(|route| snapshot.remove(&route.key()));
-        assert!(snapshot.index.is_empty(), "seed {seed}: {:?}", snapshot.index);
-        assert!(snapshot.contest.is_empty(), "seed {seed}: {:?}", snapshot.contest);
-        assert!(snapshot.routes.is_empty() && snapshot.pattern_count() == 0, "seed {seed}");
+        routes
+            .iter()
+            .for_each(|route| snapshot.remove(&route.key()));
+        assert!(
+            snapshot.index.is_empty(),
+            "seed {seed}: {:?}",
+            snapshot.index
+        );
+        assert!(
+            snapshot.contest.is_empty(),
+            "seed {seed}: {:?}",
+            snapshot.contest
+        );
+        assert!(
+            snapshot.routes.is_empty() && snapshot.pattern_count() == 0,
+            "seed {seed}"
+        );
         assert_eq!(snapshot.bound_elsewhere(&[]).next(), None, "seed {seed}");
     }
 }
@@ -255,12 +387,18 @@ fn a_table_of_changes_answers_as_one_from_scratch_and_leaves_no_residue() {
 fn many_candidates_of_one_pattern_keep_their_order() {
     let route = |index: u64| {
         let mut conditions = path_match(PathMatchType::PathPrefix, "/");
-        push(&mut conditions.headers, header_match("x", &index.to_string()));
+        push(
+            &mut conditions.headers,
+            header_match("x", &index.to_string()),
+        );
         TestRoute {
             name: format!("r{index}"),
             created: 1000 - index,
             is_grpc: false,
-            spec: RouteSpec { rules: vec![rule_of(vec![conditions])], ..RouteSpec::default() },
+            spec: RouteSpec {
+                rules: vec![rule_of(vec![conditions])],
+                ..RouteSpec::default()
+            },
         }
     };
     let mut routes: Vec<TestRoute> = (0..100).map(route).collect();
@@ -289,9 +427,23 @@ fn the_first_template_is_the_one_that_matchit_finds() {
         let mut routes = Vec::new();
         for index in 0..rng.usize(1..12) {
             let (name, template) = (format!("r{index}"), random_template(&mut rng));
-            if router.insert(template.clone(), format!("{name}/0/0")).is_ok() {
-                let rules = vec![rule_of(vec![path_match(PathMatchType::PathTemplate, &template)])];
-                routes.push(TestRoute { name, created: 1, is_grpc: false, spec: RouteSpec { rules, ..RouteSpec::default() } });
+            if router
+                .insert(template.clone(), format!("{name}/0/0"))
+                .is_ok()
+            {
+                let rules = vec![rule_of(vec![path_match(
+                    PathMatchType::PathTemplate,
+                    &template,
+                )])];
+                routes.push(TestRoute {
+                    name,
+                    created: 1,
+                    is_grpc: false,
+                    spec: RouteSpec {
+                        rules,
+                        ..RouteSpec::default()
+                    },
+                });
             }
         }
         let snapshot = snapshot_of(&routes);
@@ -299,9 +451,16 @@ fn the_first_template_is_the_one_that_matchit_finds() {
             let mut request = random_request(&mut rng);
             let count = rng.usize(1..5);
             request.path = random_literals(&mut rng, count);
-            let expected = router.at(&request.path).map_or_else(|_| "404".to_owned(), |found| found.value.clone());
+            let expected = router
+                .at(&request.path)
+                .map_or_else(|_| "404".to_owned(), |found| found.value.clone());
             compared += usize::from(expected != "404");
-            assert_eq!(answer(&snapshot, &request), expected, "seed {seed}: {} in {routes:?}", request.path);
+            assert_eq!(
+                answer(&snapshot, &request),
+                expected,
+                "seed {seed}: {} in {routes:?}",
+                request.path
+            );
         }
     }
     assert!(compared > 1000, "only {compared} requests had an answer");
@@ -315,9 +474,18 @@ fn captures_have_the_names_that_the_model_reads() {
         let text = random_template(&mut rng);
         let template = Template::parse(&text).unwrap();
         let names: Vec<&str> = template.parameters().collect();
-        let found: Vec<&str> = captures(&text, "/1/2/3/4/5/6").map(|(name, _)| name).collect();
+        let found: Vec<&str> = captures(&text, "/1/2/3/4/5/6")
+            .map(|(name, _)| name)
+            .collect();
         assert_eq!(found, names, "{text}");
-        let literals = template.segments().iter().take_while(|segment| matches!(segment, Segment::Literal(_)));
-        assert_eq!(literals.count(), literal_prefix(&text).matches('/').count(), "{text}");
+        let literals = template
+            .segments()
+            .iter()
+            .take_while(|segment| matches!(segment, Segment::Literal(_)));
+        assert_eq!(
+            literals.count(),
+            literal_prefix(&text).matches('/').count(),
+            "{text}"
+        );
     }
 }

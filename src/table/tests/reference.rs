@@ -14,19 +14,46 @@ pub(super) fn candidates(routes: &[TestRoute], request: &TestRequest) -> Vec<(St
     let mut found = Vec::new();
     let (serving, _) = judged(routes);
     let serves_on = |route: &TestRoute, listener: &str| {
-        serving.iter().any(|(other, on)| other.key() == route.key() && (on.is_empty() || *on == listener))
+        serving
+            .iter()
+            .any(|(other, on)| other.key() == route.key() && (on.is_empty() || *on == listener))
     };
-    for route in routes.iter().filter(|route| serving.iter().any(|(other, _)| other.key() == route.key())) {
+    for route in routes
+        .iter()
+        .filter(|route| serving.iter().any(|(other, _)| other.key() == route.key()))
+    {
         for (rule_index, rule) in route.spec.rules.iter().enumerate() {
             for (match_index, conditions) in rule.matches.iter().enumerate() {
-                let Some(path) = path_rank(conditions, &request.path, route.is_grpc) else { continue };
+                let Some(path) = path_rank(conditions, &request.path, route.is_grpc) else {
+                    continue;
+                };
                 for host in host_ranks(&route.spec.hostnames, &request.host) {
-                    let count = (Reverse(conditions.headers.len()), Reverse(conditions.query_params.len()));
-                    let last = (route.created, route.name.clone(), route.is_grpc, rule_index, match_index);
-                    let rank = (host, path.clone(), Reverse(conditions.method.is_some()), count, last);
+                    let count = (
+                        Reverse(conditions.headers.len()),
+                        Reverse(conditions.query_params.len()),
+                    );
+                    let last = (
+                        route.created,
+                        route.name.clone(),
+                        route.is_grpc,
+                        rule_index,
+                        match_index,
+                    );
+                    let rank = (
+                        host,
+                        path.clone(),
+                        Reverse(conditions.method.is_some()),
+                        count,
+                        last,
+                    );
                     let is_asked = !route.is_grpc || is_grpc(request);
-                    let holds = serves_on(route, &request.listener) && is_asked && holds(conditions, request);
-                    found.push((rank, (format!("{}/{rule_index}/{match_index}", route.name), holds)));
+                    let holds = serves_on(route, &request.listener)
+                        && is_asked
+                        && holds(conditions, request);
+                    found.push((
+                        rank,
+                        (format!("{}/{rule_index}/{match_index}", route.name), holds),
+                    ));
                 }
             }
         }
@@ -37,7 +64,9 @@ pub(super) fn candidates(routes: &[TestRoute], request: &TestRequest) -> Vec<(St
 
 /// `route/rule/match`, or `404`.
 pub(super) fn answer(routes: &[TestRoute], request: &TestRequest) -> String {
-    let fitting = candidates(routes, request).into_iter().find(|(_, holds)| *holds);
+    let fitting = candidates(routes, request)
+        .into_iter()
+        .find(|(_, holds)| *holds);
     fitting.map_or_else(|| "404".to_owned(), |(name, _)| name)
 }
 
@@ -49,7 +78,8 @@ type Attachment<'a> = (&'a TestRoute, &'a str);
 pub(super) fn judged(routes: &[TestRoute]) -> (Vec<Attachment<'_>>, Vec<Attachment<'_>>) {
     let mut in_order: Vec<&TestRoute> = routes.iter().collect();
     in_order.sort_by_key(|route| (route.created, &route.name, route.is_grpc));
-    let (mut serving, mut waiting): (Vec<Attachment<'_>>, Vec<Attachment<'_>>) = (Vec::new(), Vec::new());
+    let (mut serving, mut waiting): (Vec<Attachment<'_>>, Vec<Attachment<'_>>) =
+        (Vec::new(), Vec::new());
     for route in in_order {
         let listeners = match &*route.spec.listeners {
             [] => vec![""],
@@ -60,7 +90,11 @@ pub(super) fn judged(routes: &[TestRoute]) -> (Vec<Attachment<'_>>, Vec<Attachme
                 let meet = on.is_empty() || listener.is_empty() || *on == listener;
                 meet && other.is_grpc != route.is_grpc && share_a_host(other, route)
             });
-            if is_blocked { waiting.push((route, listener)) } else { serving.push((route, listener)) }
+            if is_blocked {
+                waiting.push((route, listener))
+            } else {
+                serving.push((route, listener))
+            }
         }
     }
     (serving, waiting)
@@ -68,7 +102,9 @@ pub(super) fn judged(routes: &[TestRoute]) -> (Vec<Attachment<'_>>, Vec<Attachme
 
 fn share_a_host(one: &TestRoute, other: &TestRoute) -> bool {
     let (hosts, others) = (&one.spec.hostnames, &other.spec.hostnames);
-    hosts.is_empty() || others.is_empty() || hosts.iter().any(|a| others.iter().any(|b| intersect(a, b)))
+    hosts.is_empty()
+        || others.is_empty()
+        || hosts.iter().any(|a| others.iter().any(|b| intersect(a, b)))
 }
 
 /// Whether some host matches both.
@@ -82,8 +118,13 @@ fn intersect(one: &str, other: &str) -> bool {
 }
 
 fn is_grpc(request: &TestRequest) -> bool {
-    let content_type = request.headers.get("content-type").map_or("", |value| value.to_str().unwrap());
-    let is_type = ["application/grpc+", "application/grpc;"].iter().any(|start| content_type.starts_with(start));
+    let content_type = request
+        .headers
+        .get("content-type")
+        .map_or("", |value| value.to_str().unwrap());
+    let is_type = ["application/grpc+", "application/grpc;"]
+        .iter()
+        .any(|start| content_type.starts_with(start));
     request.method == http::Method::POST && (is_type || content_type == "application/grpc")
 }
 
@@ -93,10 +134,13 @@ fn host_ranks(hostnames: &[String], host: &str) -> Vec<HostRank> {
     if hostnames.is_empty() {
         return vec![(2, Reverse(0))];
     }
-    let ranks = hostnames.iter().filter_map(|pattern| match pattern.strip_prefix('*') {
-        None => (pattern == host).then_some((0, Reverse(0))),
-        Some(suffix) => (host.ends_with(suffix) && host.len() > suffix.len()).then_some((1, Reverse(suffix.len()))),
-    });
+    let ranks = hostnames
+        .iter()
+        .filter_map(|pattern| match pattern.strip_prefix('*') {
+            None => (pattern == host).then_some((0, Reverse(0))),
+            Some(suffix) => (host.ends_with(suffix) && host.len() > suffix.len())
+                .then_some((1, Reverse(suffix.len()))),
+        });
     ranks.collect()
 }
 
@@ -115,9 +159,19 @@ fn path_rank(conditions: &RouteMatch, path: &str, is_grpc: bool) -> Option<PathR
         }
         PathMatchType::RegularExpression => {
             // Of a call: `/(?:service)/(?:method)`, neither of which is empty or has a slash.
-            let is_call = path.split('/').skip(1).filter(|name| !name.is_empty()).count() == 2 && path.matches('/').count() == 2;
+            let is_call = path
+                .split('/')
+                .skip(1)
+                .filter(|name| !name.is_empty())
+                .count()
+                == 2
+                && path.matches('/').count() == 2;
             let fits = whole_matches(value, path) && (!is_grpc || is_call);
-            let lengths = if is_grpc { call_lengths(value) } else { (value.len(), 0) };
+            let lengths = if is_grpc {
+                call_lengths(value)
+            } else {
+                (value.len(), 0)
+            };
             fits.then_some((kind, Vec::new(), Reverse(lengths)))
         }
         PathMatchType::PathPrefix => {
@@ -130,8 +184,16 @@ fn path_rank(conditions: &RouteMatch, path: &str, is_grpc: bool) -> Option<PathR
 
 /// The characters of the service and of the method of `/SERVICE/METHOD`, where `(?:...)` stands for an expression and anything else for none.
 fn call_lengths(value: &str) -> (usize, usize) {
-    let of = |part: &str| part.strip_prefix("(?:").and_then(|part| part.strip_suffix(')')).map_or(0, str::len);
-    let cut = if value.starts_with("/(?:") { value.find(")/").map(|at| at + 1) } else { value.rfind("]+/").map(|at| at + 2) };
+    let of = |part: &str| {
+        part.strip_prefix("(?:")
+            .and_then(|part| part.strip_suffix(')'))
+            .map_or(0, str::len)
+    };
+    let cut = if value.starts_with("/(?:") {
+        value.find(")/").map(|at| at + 1)
+    } else {
+        value.rfind("]+/").map(|at| at + 2)
+    };
     cut.map_or((0, 0), |cut| (of(&value[1..cut]), of(&value[cut + 1..])))
 }
 
@@ -173,20 +235,35 @@ fn whole_matches(expression: &str, text: &str) -> bool {
     }
     COMPILED.with_borrow_mut(|compiled| {
         let compile = || Regex::new(&format!(r"\A(?:{expression})\z")).unwrap();
-        compiled.entry(expression.to_owned()).or_insert_with(compile).is_match(text)
+        compiled
+            .entry(expression.to_owned())
+            .or_insert_with(compile)
+            .is_match(text)
     })
 }
 
 fn holds(conditions: &RouteMatch, request: &TestRequest) -> bool {
-    let method = conditions.method.as_ref().is_none_or(|method| *method == request.method);
+    let method = conditions
+        .method
+        .as_ref()
+        .is_none_or(|method| *method == request.method);
     let headers = conditions.headers.iter().all(|header| {
-        let values: Vec<&str> = request.headers.get_all(&header.name).iter().map(|value| value.to_str().unwrap()).collect();
+        let values: Vec<&str> = request
+            .headers
+            .get_all(&header.name)
+            .iter()
+            .map(|value| value.to_str().unwrap())
+            .collect();
         let between = if header.name == "cookie" { "; " } else { "," };
         !values.is_empty() && value_holds(&header.value, &values.join(between))
     });
     let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
     let query = conditions.query_params.iter().all(|expected| {
-        let pairs = request.query.iter().flat_map(|query| query.split('&')).filter(|pair| !pair.is_empty());
+        let pairs = request
+            .query
+            .iter()
+            .flat_map(|query| query.split('&'))
+            .filter(|pair| !pair.is_empty());
         let mut pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
         pairs
             .find(|(name, _)| decode(name) == expected.name)

@@ -19,8 +19,8 @@ use http::{HeaderMap, Method};
 use serde_json::json;
 
 use super::{
-    PathMatchType, RouteMatch, RouteSpec, TestRequest, TestRoute, header_match, path_match, push, query_match, rule_of,
-    snapshot_of,
+    PathMatchType, RouteMatch, RouteSpec, TestRequest, TestRoute, header_match, path_match, push,
+    query_match, rule_of, snapshot_of,
 };
 use crate::model::spec::parse_grpc_route;
 
@@ -41,9 +41,16 @@ pub(super) fn run(script: &str) -> usize {
         } else if let Some(text) = line.strip_prefix("grpc ") {
             routes.push(parse_route(text, true));
         } else if let Some(names) = line.strip_prefix("waiting") {
-            let found: Vec<String> = snapshot_of(&routes).waiting().map(|(key, _)| key.name.to_string()).collect();
+            let found: Vec<String> = snapshot_of(&routes)
+                .waiting()
+                .map(|(key, _)| key.name.to_string())
+                .collect();
             if found != names.split_whitespace().collect::<Vec<_>>() {
-                failures.push(format!("line {}: {line}\n    found {}", number + 1, found.join(" ")));
+                failures.push(format!(
+                    "line {}: {line}\n    found {}",
+                    number + 1,
+                    found.join(" ")
+                ));
             }
         } else {
             requests += 1;
@@ -64,9 +71,17 @@ pub(super) fn run(script: &str) -> usize {
 fn run_request(routes: &[TestRoute], text: &str) -> String {
     let snapshot = snapshot_of(routes);
     let request = parse_request(text);
-    let Some(found) = snapshot.find(&request.view()) else { return "404".to_owned() };
-    let mut text = format!("{}/{}/{}", found.rule.route, found.rule.rule_index, found.match_index);
-    found.captures().iter().for_each(|(name, value)| text.push_str(&format!(" {name}={value}")));
+    let Some(found) = snapshot.find(&request.view()) else {
+        return "404".to_owned();
+    };
+    let mut text = format!(
+        "{}/{}/{}",
+        found.rule.route, found.rule.rule_index, found.match_index
+    );
+    found
+        .captures()
+        .iter()
+        .for_each(|(name, value)| text.push_str(&format!(" {name}={value}")));
     text
 }
 
@@ -90,7 +105,14 @@ fn parse_request(text: &str) -> TestRequest {
         None => (target, None),
     };
     let listener = "default".to_owned();
-    let mut request = TestRequest { listener, host, path: path.to_owned(), query, method, headers: HeaderMap::new() };
+    let mut request = TestRequest {
+        listener,
+        host,
+        path: path.to_owned(),
+        query,
+        method,
+        headers: HeaderMap::new(),
+    };
     for word in words {
         match (word.strip_prefix("via="), word.split_once(':')) {
             (Some(listener), _) => request.listener = listener.to_owned(),
@@ -104,7 +126,11 @@ fn parse_request(text: &str) -> TestRequest {
 fn parse_route(text: &str, is_grpc: bool) -> TestRoute {
     let (head, rules) = text.split_once(": ").expect("a route line has a colon");
     let mut words = head.split_whitespace();
-    let (name, created) = words.next().unwrap().split_once('@').expect("a route has a revision");
+    let (name, created) = words
+        .next()
+        .unwrap()
+        .split_once('@')
+        .expect("a route has a revision");
     let mut spec = RouteSpec::default();
     for word in words {
         let (field, list) = word.split_once('=').unwrap();
@@ -116,14 +142,24 @@ fn parse_route(text: &str, is_grpc: bool) -> TestRoute {
         }
     }
     let parse_match = if is_grpc { parse_call } else { parse_match };
-    spec.rules = rules.split(" ; ").map(|rule| rule_of(rule.split(" | ").map(parse_match).collect())).collect();
-    TestRoute { name: name.to_owned(), created: created.parse().unwrap(), is_grpc, spec }
+    spec.rules = rules
+        .split(" ; ")
+        .map(|rule| rule_of(rule.split(" | ").map(parse_match).collect()))
+        .collect();
+    TestRoute {
+        name: name.to_owned(),
+        created: created.parse().unwrap(),
+        is_grpc,
+        spec,
+    }
 }
 
 fn parse_call(text: &str) -> RouteMatch {
     let mut words = text.split_whitespace();
     let call = words.next().unwrap();
-    let (kind, call) = call.strip_prefix('~').map_or(("Exact", call), |call| ("RegularExpression", call));
+    let (kind, call) = call
+        .strip_prefix('~')
+        .map_or(("Exact", call), |call| ("RegularExpression", call));
     let (service, method) = call.split_once('/').expect("a call has a slash");
     let mut names = serde_json::Map::new();
     for (field, name) in [("service", service), ("method", method)] {
@@ -133,7 +169,9 @@ fn parse_call(text: &str) -> RouteMatch {
     }
     let headers = words.map(|word| {
         let (name, value) = word.split_once(':')?;
-        let (kind, value) = value.strip_prefix('~').map_or(("Exact", value), |text| ("RegularExpression", text));
+        let (kind, value) = value
+            .strip_prefix('~')
+            .map_or(("Exact", value), |text| ("RegularExpression", text));
         Some(json!({"type": kind, "name": name, "value": value}))
     });
     let mut found = json!({"headers": headers.collect::<Option<Vec<_>>>().expect("NAME:VALUE")});
@@ -141,7 +179,8 @@ fn parse_call(text: &str) -> RouteMatch {
         names.insert("type".to_owned(), kind.into());
         found["method"] = names.into();
     }
-    let parsed = parse_grpc_route(&json!({"rules": [{"matches": [found]}]})).expect("a good gRPC match");
+    let parsed =
+        parse_grpc_route(&json!({"rules": [{"matches": [found]}]})).expect("a good gRPC match");
     parsed.spec.rules[0].matches[0].clone()
 }
 
@@ -156,7 +195,10 @@ fn parse_match(text: &str) -> RouteMatch {
     };
     let mut conditions = path_match(match_type, words.next().unwrap());
     for word in words {
-        if let Some((name, value)) = word.strip_prefix('?').and_then(|query| query.split_once('=')) {
+        if let Some((name, value)) = word
+            .strip_prefix('?')
+            .and_then(|query| query.split_once('='))
+        {
             push(&mut conditions.query_params, query_match(name, value));
         } else if let Some((name, value)) = word.split_once(':') {
             push(&mut conditions.headers, header_match(name, value));

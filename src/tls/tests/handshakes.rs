@@ -55,20 +55,33 @@ async fn peers_know_each_other_by_ca_host_and_node() {
 
     // A wrong node at that address.
     let (_, connected) = meet(Arc::clone(&one), &two, "127.0.0.1", Some(3)).await;
-    assert!(connected.unwrap_err().to_string().contains("is for node 1, and node 3 was expected"));
+    assert!(
+        connected
+            .unwrap_err()
+            .to_string()
+            .contains("is for node 1, and node 3 was expected")
+    );
 
     // A host that the certificate does not name. Brackets around an address of IPv6 are none of it.
     for host in ["127.0.0.2", "gate.example", "[::1]", "::1"] {
         let (accepted, connected) = meet(Arc::clone(&one), &two, host, Some(1)).await;
         let refused = connected.unwrap_err();
-        assert!(refused.reason() == "certificate" && refused.to_string().contains("not valid for name"), "{host}: {refused}");
+        assert!(
+            refused.reason() == "certificate" && refused.to_string().contains("not valid for name"),
+            "{host}: {refused}"
+        );
         assert_eq!(accepted.unwrap_err().reason(), "alert", "{host}");
     }
 
     // Another CA, from either side; each says whose certificate it was.
     let stranger = other.peer(2);
     let (accepted, connected) = meet(Arc::clone(&one), &stranger, "127.0.0.1", Some(1)).await;
-    assert!(connected.unwrap_err().to_string().contains("is not signed by the CA that this side knows"));
+    assert!(
+        connected
+            .unwrap_err()
+            .to_string()
+            .contains("is not signed by the CA that this side knows")
+    );
     assert_eq!(accepted.unwrap_err().reason(), "alert");
 
     // It knows the cluster's CA, and has no certificate of it: the connecting side would be done before it is refused.
@@ -76,13 +89,29 @@ async fn peers_know_each_other_by_ca_host_and_node() {
     files.ca = pki.path("ca.pem");
     let half = PeerTls::load(files, "test").unwrap();
     let (accepted, connected) = meet(Arc::clone(&one), &half, "127.0.0.1", Some(1)).await;
-    assert!(accepted.unwrap_err().to_string().contains("is not signed by the CA that this side knows"));
-    assert!(matches!(connected, Err(HandshakeError::Alert(_) | HandshakeError::Broken(_))), "{connected:?}");
+    assert!(
+        accepted
+            .unwrap_err()
+            .to_string()
+            .contains("is not signed by the CA that this side knows")
+    );
+    assert!(
+        matches!(
+            connected,
+            Err(HandshakeError::Alert(_) | HandshakeError::Broken(_))
+        ),
+        "{connected:?}"
+    );
 
     // A node of another cluster under the same CA.
     let blue = PeerTls::load(pki.node("blue", 2, &["127.0.0.1"]), "blue").unwrap();
     let (accepted, connected) = meet(one, &blue, "127.0.0.1", Some(1)).await;
-    assert!(accepted.unwrap_err().to_string().contains("is for raftgate://blue/node/2"));
+    assert!(
+        accepted
+            .unwrap_err()
+            .to_string()
+            .contains("is for raftgate://blue/node/2")
+    );
     assert!(connected.is_err());
 }
 
@@ -96,7 +125,9 @@ async fn a_caller_of_the_admin_api_is_no_peer() {
     let calling = tokio::spawn(async move {
         let stream = TcpStream::connect(address).await.unwrap();
         let name = "127.0.0.1".try_into().unwrap();
-        let mut stream = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
+        let mut stream = tokio_rustls::TlsConnector::from(Arc::new(config))
+            .connect(name, stream)
+            .await?;
         stream.read_u8().await
     });
     let (stream, _) = listener.accept().await.unwrap();
@@ -117,7 +148,9 @@ async fn what_is_no_handshake_is_told_apart() {
         (b"\x16\x03", Duration::from_millis(50), "deadline"),
     ] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut calling = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut calling = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
         let (stream, _) = listener.accept().await.unwrap();
         calling.write_all(bytes).await.unwrap();
         let refused = one.accept(stream, limit).await.unwrap_err();
@@ -127,16 +160,27 @@ async fn what_is_no_handshake_is_told_apart() {
     let address = listener.local_addr().unwrap();
     drop(TcpStream::connect(address).await.unwrap());
     let (stream, _) = listener.accept().await.unwrap();
-    assert_eq!(one.accept(stream, LONG).await.unwrap_err().reason(), "broken");
+    assert_eq!(
+        one.accept(stream, LONG).await.unwrap_err().reason(),
+        "broken"
+    );
 
     // One that answers in clear text, and one that says nothing.
-    for (bytes, limit, expected) in
-        [(&b"\x00\x00\x00\x04\x00\x00\x00\x00\x00"[..], LONG, "clear_text"), (b"", Duration::from_millis(50), "deadline")]
-    {
+    for (bytes, limit, expected) in [
+        (
+            &b"\x00\x00\x00\x04\x00\x00\x00\x00\x00"[..],
+            LONG,
+            "clear_text",
+        ),
+        (b"", Duration::from_millis(50), "deadline"),
+    ] {
         let stream = TcpStream::connect(address).await.unwrap();
         let (mut called, _) = listener.accept().await.unwrap();
         called.write_all(bytes).await.unwrap();
-        let refused = one.connect(stream, "127.0.0.1", None, limit).await.unwrap_err();
+        let refused = one
+            .connect(stream, "127.0.0.1", None, limit)
+            .await
+            .unwrap_err();
         assert_eq!(refused.reason(), expected, "{bytes:?}: {refused}");
     }
 }
@@ -144,16 +188,33 @@ async fn what_is_no_handshake_is_told_apart() {
 #[tokio::test]
 async fn an_expired_certificate_is_refused_and_so_said() {
     let pki = Pki::new();
-    let files = pki.sign("node2", super::Subject::Node { cluster: "test", id: 2, hosts: &["127.0.0.1".to_owned()] }, 0);
+    let files = pki.sign(
+        "node2",
+        super::Subject::Node {
+            cluster: "test",
+            id: 2,
+            hosts: &["127.0.0.1".to_owned()],
+        },
+        0,
+    );
     let expired = PeerTls::load(files, "test").unwrap();
     // It ends with the second in which it was made.
-    let ends = UNIX_EPOCH + Duration::from_secs(u64::try_from(expired.validity().ends_at).unwrap() + 1);
+    let ends =
+        UNIX_EPOCH + Duration::from_secs(u64::try_from(expired.validity().ends_at).unwrap() + 1);
     while SystemTime::now() <= ends {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    assert!(expired.validity().concern(SystemTime::now()).is_some_and(|concern| concern.contains("expired at")));
+    assert!(
+        expired
+            .validity()
+            .concern(SystemTime::now())
+            .is_some_and(|concern| concern.contains("expired at"))
+    );
     let (accepted, connected) = meet(Arc::new(pki.peer(1)), &expired, "127.0.0.1", None).await;
     let refused = accepted.unwrap_err();
-    assert!(refused.reason() == "certificate" && refused.to_string().contains("has expired"), "{refused}");
+    assert!(
+        refused.reason() == "certificate" && refused.to_string().contains("has expired"),
+        "{refused}"
+    );
     assert!(connected.is_err());
 }

@@ -20,7 +20,10 @@ impl Pki {
         let directory = tempfile::tempdir().unwrap();
         let issued = Authority::create(30).unwrap();
         write(directory.path(), "ca", &issued);
-        Pki { authority: Authority::load(&issued.certificate, &issued.key).unwrap(), directory }
+        Pki {
+            authority: Authority::load(&issued.certificate, &issued.key).unwrap(),
+            directory,
+        }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -30,7 +33,15 @@ impl Pki {
     /// Makes the certificate of a node, in the place of one that was there.
     pub(crate) fn node(&self, cluster: &str, id: NodeId, hosts: &[&str]) -> PeerFiles {
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
-        self.sign(&format!("node{id}"), Subject::Node { cluster, id, hosts: &hosts }, 30)
+        self.sign(
+            &format!("node{id}"),
+            Subject::Node {
+                cluster,
+                id,
+                hosts: &hosts,
+            },
+            30,
+        )
     }
 
     /// Makes the certificate of a caller, and gives it in the place of a node's.
@@ -39,8 +50,16 @@ impl Pki {
     }
 
     fn sign(&self, file: &str, subject: Subject<'_>, days: u32) -> PeerFiles {
-        let (cert, key) = write(self.directory.path(), file, &self.authority.issue(subject, days).unwrap());
-        PeerFiles { ca: self.path("ca.pem"), cert, key }
+        let (cert, key) = write(
+            self.directory.path(),
+            file,
+            &self.authority.issue(subject, days).unwrap(),
+        );
+        PeerFiles {
+            ca: self.path("ca.pem"),
+            cert,
+            key,
+        }
     }
 
     /// A node of the cluster `test` on 127.0.0.1.
@@ -51,18 +70,31 @@ impl Pki {
     /// The admin API of a node on 127.0.0.1, which asks for certificates of this CA.
     pub(crate) fn admin(&self) -> AdminFiles {
         let PeerFiles { ca, cert, key } = self.node("test", 1, &["127.0.0.1", "localhost"]);
-        AdminFiles { cert, key, client_ca: Some(ca) }
+        AdminFiles {
+            cert,
+            key,
+            client_ca: Some(ca),
+        }
     }
 
     /// A client that knows this CA, and shows a certificate for `name`.
     pub(crate) fn client(&self, name: Option<&str>) -> ClientFiles {
-        let identity = name.map(|name| self.caller(name)).map(|files| (files.cert, files.key));
-        ClientFiles { ca: Some(self.path("ca.pem")), system: false, identity }
+        let identity = name
+            .map(|name| self.caller(name))
+            .map(|files| (files.cert, files.key));
+        ClientFiles {
+            ca: Some(self.path("ca.pem")),
+            system: false,
+            identity,
+        }
     }
 }
 
 fn write(dir: &Path, name: &str, issued: &Issued) -> (PathBuf, PathBuf) {
-    let (cert, key) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}-key.pem")));
+    let (cert, key) = (
+        dir.join(format!("{name}.pem")),
+        dir.join(format!("{name}-key.pem")),
+    );
     fs::write(&cert, &issued.certificate).unwrap();
     fs::write(&key, &*issued.key).unwrap();
     (cert, key)

@@ -64,9 +64,21 @@ pub struct CopyWatch(Option<Rc<Shared>>);
 
 /// A new copy of a body of this length.
 pub(crate) fn tap(length: SizeHint) -> (Tap, BodyCopy, CopyWatch) {
-    let buffer = Buffer { bytes: BytesMut::new(), trailers: None, end: End::Open, reader: None };
-    let shared = Rc::new(Shared { buffer: RefCell::new(buffer), has_lagged: Notify::new() });
-    let copy = BodyCopy { shared: Rc::clone(&shared), progress: BodyProgress::new(), left: length };
+    let buffer = Buffer {
+        bytes: BytesMut::new(),
+        trailers: None,
+        end: End::Open,
+        reader: None,
+    };
+    let shared = Rc::new(Shared {
+        buffer: RefCell::new(buffer),
+        has_lagged: Notify::new(),
+    });
+    let copy = BodyCopy {
+        shared: Rc::clone(&shared),
+        progress: BodyProgress::new(),
+        left: length,
+    };
     (Tap(Rc::clone(&shared)), copy, CopyWatch(Some(shared)))
 }
 
@@ -127,7 +139,10 @@ impl BodyCopy {
         Rc::clone(&self.progress)
     }
 
-    pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    pub(crate) fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let mut buffer = self.shared.buffer.borrow_mut();
         let (state, polled) = match buffer.end {
             End::CutOff => (BodyState::Broken, Some(Err(BodyError::CutOff))),
@@ -136,9 +151,22 @@ impl BodyCopy {
                 let bytes = buffer.bytes.split().freeze();
                 self.left = less(self.left, bytes.len() as u64);
                 let is_last = end == End::Complete && buffer.trailers.is_none();
-                (if is_last { BodyState::Complete } else { BodyState::Started }, Some(Ok(Frame::data(bytes))))
+                (
+                    if is_last {
+                        BodyState::Complete
+                    } else {
+                        BodyState::Started
+                    },
+                    Some(Ok(Frame::data(bytes))),
+                )
             }
-            End::Complete => (BodyState::Complete, buffer.trailers.take().map(|trailers| Ok(Frame::trailers(trailers)))),
+            End::Complete => (
+                BodyState::Complete,
+                buffer
+                    .trailers
+                    .take()
+                    .map(|trailers| Ok(Frame::trailers(trailers))),
+            ),
             End::Open => {
                 buffer.reader = Some(cx.waker().clone());
                 self.progress.set(BodyState::Awaited);

@@ -70,7 +70,10 @@ impl Remainder {
         while let Some(Ok(_)) = poll_fn(|cx| self.poll_frame(cx)).await {}
     }
 
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
+    fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
         match Rc::get_mut(&mut self.0) {
             Some(source) => source.received.get_mut().poll_frame(cx),
             None => {
@@ -99,7 +102,9 @@ impl fmt::Debug for GoAhead {
 
 impl fmt::Debug for StreamBody {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("StreamBody").field("source", &self.source).finish_non_exhaustive()
+        f.debug_struct("StreamBody")
+            .field("source", &self.source)
+            .finish_non_exhaustive()
     }
 }
 
@@ -112,8 +117,15 @@ impl StreamBody {
         go_ahead: Option<GoAhead>,
         are_malformed: Box<dyn Fn() -> bool>,
     ) -> StreamBody {
-        let source = Source { received: RefCell::new(Received::new(receiving, fields)), heir: RefCell::default() };
-        StreamBody { source: Rc::new(source), go_ahead, are_malformed }
+        let source = Source {
+            received: RefCell::new(Received::new(receiving, fields)),
+            heir: RefCell::default(),
+        };
+        StreamBody {
+            source: Rc::new(source),
+            go_ahead,
+            are_malformed,
+        }
     }
 
     /// What will be left of it.
@@ -121,16 +133,25 @@ impl StreamBody {
         Remainder(Rc::clone(&self.source))
     }
 
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
+    fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
         if let Some(GoAhead(ask)) = self.go_ahead.take() {
             ask();
         }
         // As a head would be, or as the frames showed.
         let are_refused = |trailers: &HeaderMap| is_malformed(trailers) || (self.are_malformed)();
-        self.source.received.borrow_mut().poll_frame(cx).map(|polled| match polled {
-            Some(Ok(frame)) if frame.trailers_ref().is_some_and(are_refused) => Some(Err(Reason::PROTOCOL_ERROR.into())),
-            polled => polled,
-        })
+        self.source
+            .received
+            .borrow_mut()
+            .poll_frame(cx)
+            .map(|polled| match polled {
+                Some(Ok(frame)) if frame.trailers_ref().is_some_and(are_refused) => {
+                    Some(Err(Reason::PROTOCOL_ERROR.into()))
+                }
+                polled => polled,
+            })
     }
 }
 
@@ -146,10 +167,15 @@ impl Body for ClientBody {
     type Data = Bytes;
     type Error = ClientBodyError;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ClientBodyError>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ClientBodyError>>> {
         match self.get_mut() {
             ClientBody::Empty => Poll::Ready(None),
-            ClientBody::Http1(incoming) => Pin::new(incoming).poll_frame(cx).map_err(ClientBodyError::Http1),
+            ClientBody::Http1(incoming) => Pin::new(incoming)
+                .poll_frame(cx)
+                .map_err(ClientBodyError::Http1),
             ClientBody::Http2(stream) => stream.poll_frame(cx).map_err(ClientBodyError::Http2),
         }
     }

@@ -20,6 +20,9 @@ pub(crate) struct ContinueTimeout {
 impl ContinueTimeout {
     /// Ready once the body may go out all the same.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.timer.get_or_insert_with(|| Box::pin(sleep(WAIT_MAX))).as_mut().poll(cx)
+        self.timer
+            .get_or_insert_with(|| Box::pin(sleep(WAIT_MAX)))
+            .as_mut()
+            .poll(cx)
     }
 }

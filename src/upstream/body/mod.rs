@@ -146,13 +146,24 @@ pub struct Stream {
 
 impl RequestBody {
     /// Wraps what a client sends; at most `bytes_max` bytes of it pass, and these trailers.
-    pub fn new(incoming: ClientBody, trailers: impl FnOnce() -> Trailers, bytes_max: Option<u64>) -> RequestBody {
+    pub fn new(
+        incoming: ClientBody,
+        trailers: impl FnOnce() -> Trailers,
+        bytes_max: Option<u64>,
+    ) -> RequestBody {
         if incoming.is_end_stream() {
             return RequestBody::Empty;
         }
         let allowed = bytes_max.map(|limit| (limit, limit));
         let (progress, trailers) = (BodyProgress::new(), trailers());
-        RequestBody::Stream(Box::new(Stream { incoming, trailers, progress, allowed, taps: Vec::new(), hold: None }))
+        RequestBody::Stream(Box::new(Stream {
+            incoming,
+            trailers,
+            progress,
+            allowed,
+            taps: Vec::new(),
+            hold: None,
+        }))
     }
 
     /// Lets it wait for [`go_ahead`](RequestBody::go_ahead), or for a second; whether there is something to send, and it did not begin.
@@ -214,7 +225,9 @@ impl RequestBody {
         match self {
             RequestBody::Empty => Some(RequestBody::Empty),
             RequestBody::Stream(_) | RequestBody::Copy(_) => None,
-            RequestBody::Replay(replay) => replay.again().map(|again| RequestBody::Replay(Box::new(again))),
+            RequestBody::Replay(replay) => replay
+                .again()
+                .map(|again| RequestBody::Replay(Box::new(again))),
         }
     }
 
@@ -294,7 +307,10 @@ impl Stream {
         self.incoming.size_hint()
     }
 
-    pub(super) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    pub(super) fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         if let Some(hold) = &mut self.hold {
             ready!(hold.poll(cx));
             self.hold = None;
@@ -321,7 +337,8 @@ impl Stream {
             }
         };
         self.progress.set(BodyState::Started);
-        self.progress.count(frame.data_ref().map_or(0, Buf::remaining));
+        self.progress
+            .count(frame.data_ref().map_or(0, Buf::remaining));
         if let (Some((left, limit)), Some(data)) = (self.allowed.as_mut(), frame.data_ref()) {
             let Some(rest) = left.checked_sub(data.remaining() as u64) else {
                 self.progress.set(BodyState::TooLarge);
@@ -339,7 +356,11 @@ impl Stream {
 
     fn complete(&self) {
         self.progress.set(BodyState::Complete);
-        self.progress.completed_at.set(self.progress.completed_at().or_else(|| Some(Instant::now())));
+        self.progress.completed_at.set(
+            self.progress
+                .completed_at()
+                .or_else(|| Some(Instant::now())),
+        );
         self.taps.iter().for_each(Tap::complete);
     }
 }
@@ -348,7 +369,10 @@ impl Body for RequestBody {
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         match self.get_mut() {
             RequestBody::Empty => Poll::Ready(None),
             RequestBody::Stream(stream) => stream.poll_frame(cx),

@@ -41,7 +41,10 @@ struct Kept {
 
 impl Kept {
     fn new(bytes_max: usize) -> Kept {
-        Kept { bytes: Vec::new(), bytes_max }
+        Kept {
+            bytes: Vec::new(),
+            bytes_max,
+        }
     }
 
     /// Adds to it where there is room. All of the body has this `length` at least.
@@ -50,7 +53,8 @@ impl Kept {
         let has_room = own <= self.bytes_max && all <= all_max(own);
         if has_room {
             if self.bytes.is_empty() {
-                self.bytes.reserve_exact(length.min(self.bytes_max).max(data.len()));
+                self.bytes
+                    .reserve_exact(length.min(self.bytes_max).max(data.len()));
             }
             // Copied, so that many small pieces take no more room than their bytes.
             self.bytes.extend_from_slice(data);
@@ -62,7 +66,11 @@ impl Kept {
 
 /// Bytes that a worker may keep of all requests where one of them has so many. Half of the room is for short bodies alone.
 fn all_max(own: usize) -> usize {
-    if own > SHORT_BYTES_MAX { KEPT_BYTES_OF_WORKER_MAX / 2 } else { KEPT_BYTES_OF_WORKER_MAX }
+    if own > SHORT_BYTES_MAX {
+        KEPT_BYTES_OF_WORKER_MAX / 2
+    } else {
+        KEPT_BYTES_OF_WORKER_MAX
+    }
 }
 
 impl Drop for Kept {
@@ -98,21 +106,43 @@ pub struct Replay {
 
 impl Replay {
     pub(crate) fn new(stream: Box<Stream>, keep: Keep) -> Replay {
-        let bytes_max = if keep == Keep::Short { SHORT_BYTES_MAX } else { LONG_BYTES_MAX };
+        let bytes_max = if keep == Keep::Short {
+            SHORT_BYTES_MAX
+        } else {
+            LONG_BYTES_MAX
+        };
         let is_too_long = keep != Keep::Beginning && stream.size_hint().lower() > bytes_max as u64;
-        let source = Source { stream, kept: Kept::new(bytes_max), trailers: None, is_too_long, is_cut: false };
+        let source = Source {
+            stream,
+            kept: Kept::new(bytes_max),
+            trailers: None,
+            is_too_long,
+            is_cut: false,
+        };
         Replay::of(Rc::new(RefCell::new(source)))
     }
 
     fn of(source: Rc<RefCell<Source>>) -> Replay {
-        Replay { source, progress: BodyProgress::new(), sent: 0, are_trailers_sent: false, is_answered: false }
+        Replay {
+            source,
+            progress: BodyProgress::new(),
+            sent: 0,
+            are_trailers_sent: false,
+            is_answered: false,
+        }
     }
 
     /// Whether it may be longer than what is kept, or than there is room for. One of unknown length may.
     pub(crate) fn may_outgrow(&self) -> bool {
         let source = self.source.borrow();
-        let upper = source.stream.size_hint().upper().and_then(|upper| usize::try_from(upper).ok());
-        upper.is_none_or(|upper| upper > source.kept.bytes_max || KEPT_BYTES.get() + upper > all_max(upper))
+        let upper = source
+            .stream
+            .size_hint()
+            .upper()
+            .and_then(|upper| usize::try_from(upper).ok());
+        upper.is_none_or(|upper| {
+            upper > source.kept.bytes_max || KEPT_BYTES.get() + upper > all_max(upper)
+        })
     }
 
     pub(crate) fn again(&self) -> Option<Replay> {
@@ -121,7 +151,11 @@ impl Replay {
 
     pub(crate) fn is_whole(&self) -> bool {
         let source = self.source.borrow();
-        !source.is_cut && !matches!(source.stream.state(), BodyState::Broken | BodyState::TooLarge)
+        !source.is_cut
+            && !matches!(
+                source.stream.state(),
+                BodyState::Broken | BodyState::TooLarge
+            )
     }
 
     pub(crate) fn progress(&self) -> Rc<BodyProgress> {
@@ -145,14 +179,26 @@ impl Replay {
         self.is_answered = true;
     }
 
-    pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    pub(crate) fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let is_last_try = self.is_answered && Rc::strong_count(&self.source) == 1;
         let mut source = self.source.borrow_mut();
-        if let Some(rest) = source.kept.bytes.get(self.sent..).filter(|rest| !rest.is_empty()) {
+        if let Some(rest) = source
+            .kept
+            .bytes
+            .get(self.sent..)
+            .filter(|rest| !rest.is_empty())
+        {
             let rest = Bytes::copy_from_slice(rest);
             self.sent += rest.len();
             let is_last = source.stream.state() == BodyState::Complete && source.trailers.is_none();
-            self.progress.set(if is_last { BodyState::Complete } else { BodyState::Started });
+            self.progress.set(if is_last {
+                BodyState::Complete
+            } else {
+                BodyState::Started
+            });
             return Poll::Ready(Some(Ok(Frame::data(rest))));
         }
         if source.stream.state() == BodyState::Complete {
@@ -176,7 +222,9 @@ impl Replay {
     pub(crate) fn is_end_stream(&self) -> bool {
         let source = self.source.borrow();
         let are_trailers_through = source.trailers.is_none() || self.are_trailers_sent;
-        source.stream.state() == BodyState::Complete && self.sent >= source.kept.bytes.len() && are_trailers_through
+        source.stream.state() == BodyState::Complete
+            && self.sent >= source.kept.bytes.len()
+            && are_trailers_through
     }
 
     pub(crate) fn size_hint(&self) -> SizeHint {
@@ -204,7 +252,9 @@ impl Source {
         if let Some(trailers) = frame.trailers_ref() {
             self.trailers = Some(trailers.clone());
         }
-        let Some(data) = frame.data_ref().filter(|_| !self.is_cut) else { return 0 };
+        let Some(data) = frame.data_ref().filter(|_| !self.is_cut) else {
+            return 0;
+        };
         let left = usize::try_from(self.stream.size_hint().lower()).unwrap_or(usize::MAX);
         if self.is_too_long || !self.kept.keep(data, data.len().saturating_add(left)) {
             self.cut();
@@ -229,11 +279,17 @@ mod tests {
         let half = KEPT_BYTES_OF_WORKER_MAX / 2;
         let long = fill(half, LONG_BYTES_MAX);
         let mut next = Kept::new(LONG_BYTES_MAX);
-        assert!(!next.keep(&[0; SHORT_BYTES_MAX + 1], 0), "the other half is for short ones");
+        assert!(
+            !next.keep(&[0; SHORT_BYTES_MAX + 1], 0),
+            "the other half is for short ones"
+        );
         let mut short = fill(half, SHORT_BYTES_MAX);
         assert!(!next.keep(b"x", 0));
         short.pop();
-        assert!(next.keep(&[0; SHORT_BYTES_MAX], 0) && !next.keep(b"x", 0), "one takes the room of the other, and no more");
+        assert!(
+            next.keep(&[0; SHORT_BYTES_MAX], 0) && !next.keep(b"x", 0),
+            "one takes the room of the other, and no more"
+        );
         drop((short, long, next));
         assert_eq!(KEPT_BYTES.get(), 0);
     }

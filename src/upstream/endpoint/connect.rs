@@ -19,12 +19,18 @@ use crate::upstream::overload::Slot;
 use crate::upstream::tls::{Secured, TlsError, TlsProblem};
 
 /// A connection, with TLS or without.
-pub(in crate::upstream) trait ByteStream: AsyncRead + AsyncWrite + Unpin {}
+pub(in crate::upstream) trait ByteStream:
+    AsyncRead + AsyncWrite + Unpin
+{
+}
 
 impl<T: AsyncRead + AsyncWrite + Unpin> ByteStream for T {}
 
 impl Endpoint {
-    pub(in crate::upstream) async fn open_http1(&self, slot: Option<Slot>) -> Result<Box<Http1>, SendFailure> {
+    pub(in crate::upstream) async fn open_http1(
+        &self,
+        slot: Option<Slot>,
+    ) -> Result<Box<Http1>, SendFailure> {
         let stream = self.connect().await?;
         let wire = match &self.tls {
             None => Wire::Clear(stream),
@@ -33,23 +39,47 @@ impl Endpoint {
         Ok(Http1::new(wire, slot))
     }
 
-    pub(in crate::upstream) async fn begin_http2(&self, slot: Option<Slot>) -> Result<http2::Begun, SendFailure> {
+    pub(in crate::upstream) async fn begin_http2(
+        &self,
+        slot: Option<Slot>,
+    ) -> Result<http2::Begun, SendFailure> {
         let stream = self.connect().await?;
         let begun = match &self.tls {
-            None => http2::handshake(CountedStream { stream, _slot: slot }).await,
-            Some(tls) => http2::handshake(CountedStream { stream: self.secure(tls, stream).await?, _slot: slot }).await,
+            None => {
+                http2::handshake(CountedStream {
+                    stream,
+                    _slot: slot,
+                })
+                .await
+            }
+            Some(tls) => {
+                http2::handshake(CountedStream {
+                    stream: self.secure(tls, stream).await?,
+                    _slot: slot,
+                })
+                .await
+            }
         };
         begun.map_err(|error| match error {
-            HandshakeError::Failed { source, read: Some(read) } => match TlsProblem::behind(&read) {
+            HandshakeError::Failed {
+                source,
+                read: Some(read),
+            } => match TlsProblem::behind(&read) {
                 Some(problem) => self.not_secured(problem, Some(read)),
                 None => self.terminated(ExchangeError::Http2(source)),
             },
-            HandshakeError::Failed { source, read: None } => self.terminated(ExchangeError::Http2(source)),
+            HandshakeError::Failed { source, read: None } => {
+                self.terminated(ExchangeError::Http2(source))
+            }
             HandshakeError::Ended => self.not_connected(io::ErrorKind::UnexpectedEof.into()),
         })
     }
 
-    async fn secure(&self, tls: &Secured, stream: TcpStream) -> Result<TlsStream<TcpStream>, SendFailure> {
+    async fn secure(
+        &self,
+        tls: &Secured,
+        stream: TcpStream,
+    ) -> Result<TlsStream<TcpStream>, SendFailure> {
         tls.handshake(stream).await.map_err(|error| match error {
             TlsError::Tls(problem, source) => self.not_secured(problem, source),
             TlsError::Io(source) => self.not_connected(source),
@@ -57,7 +87,9 @@ impl Endpoint {
     }
 
     /// A connection over which nothing was said yet but, if the service uses it, TLS. For who speaks HTTP himself.
-    pub(in crate::upstream) async fn open_stream(&self) -> Result<Box<dyn ByteStream>, SendFailure> {
+    pub(in crate::upstream) async fn open_stream(
+        &self,
+    ) -> Result<Box<dyn ByteStream>, SendFailure> {
         let stream = self.connect().await?;
         Ok(match &self.tls {
             None => Box::new(stream),
@@ -72,17 +104,31 @@ impl Endpoint {
             Target::Name(name, port) => self.connect_by_name(name, *port).await?,
         };
         let stream = stream.map_err(|source| self.not_connected(source))?;
-        stream.set_nodelay(true).map_err(|source| self.not_connected(source))?;
+        stream
+            .set_nodelay(true)
+            .map_err(|source| self.not_connected(source))?;
         Ok(stream)
     }
 
-    pub(crate) fn not_secured(&self, problem: TlsProblem, source: Option<io::Error>) -> SendFailure {
-        SendFailure::Tls { address: self.label.clone(), problem, source }
+    pub(crate) fn not_secured(
+        &self,
+        problem: TlsProblem,
+        source: Option<io::Error>,
+    ) -> SendFailure {
+        SendFailure::Tls {
+            address: self.label.clone(),
+            problem,
+            source,
+        }
     }
 
     /// A connection. Where the files that the process may open are all but used up, one that stands idle is closed for it.
     async fn connect_to(&self, address: SocketAddr) -> io::Result<TcpStream> {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+        let socket = if address.is_ipv4() {
+            TcpSocket::new_v4()?
+        } else {
+            TcpSocket::new_v6()?
+        };
         if descriptors::is_kept(&socket) && !self.budget.close_oldest() {
             return Err(io::ErrorKind::QuotaExceeded.into());
         }
@@ -94,8 +140,15 @@ impl Endpoint {
         Ok(stream)
     }
 
-    async fn connect_by_name(&self, name: &HostName, port: u16) -> Result<io::Result<TcpStream>, SendFailure> {
-        let unresolved = |source| SendFailure::Resolve { address: self.label.clone(), source };
+    async fn connect_by_name(
+        &self,
+        name: &HostName,
+        port: u16,
+    ) -> Result<io::Result<TcpStream>, SendFailure> {
+        let unresolved = |source| SendFailure::Resolve {
+            address: self.label.clone(),
+            source,
+        };
         let addresses = name.resolved().await.map_err(unresolved)?;
         let mut last = io::Error::new(io::ErrorKind::NotFound, "no address");
         // As the system does: IPv6 first (RFC 6724).

@@ -49,10 +49,18 @@ impl Connection {
                 Either::Left(answer_of_http1(connection, Rc::clone(endpoint), inform))
             }
             Channel::Http2(slot) => {
-                let scheme = if endpoint.is_secured() { Scheme::HTTPS } else { Scheme::HTTP };
+                let scheme = if endpoint.is_secured() {
+                    Scheme::HTTPS
+                } else {
+                    Scheme::HTTP
+                };
                 let begun = Exchange::begin(slot, *request, scheme);
                 // Boxed: each request over HTTP/1.1 would hold it as well.
-                Either::Right(Box::pin(answer_of_http2(begun, Rc::clone(endpoint), inform)))
+                Either::Right(Box::pin(answer_of_http2(
+                    begun,
+                    Rc::clone(endpoint),
+                    inform,
+                )))
             }
         }
     }
@@ -66,7 +74,13 @@ async fn answer_of_http2(
 ) -> Result<Response<UpstreamBody>, SendError> {
     let exchange = match begun {
         Ok(exchange) => exchange,
-        Err(unsent) => return Err(endpoint.failed(ExchangeError::Http2(unsent.source), unsent.request.map(Box::new), true)),
+        Err(unsent) => {
+            return Err(endpoint.failed(
+                ExchangeError::Http2(unsent.source),
+                unsent.request.map(Box::new),
+                true,
+            ));
+        }
     };
     exchange
         .head(inform)
@@ -102,7 +116,10 @@ async fn answer_of_http1(
             let is_unsent = connection.is_unsent();
             let request = connection.take_request();
             let is_reused = connection.is_reused();
-            Err(SendError { is_reused, ..endpoint.failed(ExchangeError::Http1(error), request, is_unsent) })
+            Err(SendError {
+                is_reused,
+                ..endpoint.failed(ExchangeError::Http1(error), request, is_unsent)
+            })
         }
     }
 }
@@ -111,13 +128,17 @@ async fn answer_of_http1(
 impl Connection {
     /// Ends an exchange that never began.
     pub(crate) fn give_back(self, endpoint: &Rc<Endpoint>) {
-        let Channel::Http1(connection) = self.0 else { return };
+        let Channel::Http1(connection) = self.0 else {
+            return;
+        };
         endpoint.keep(connection);
     }
 
     /// Waits until the other side has closed or said something.
     pub(crate) async fn gone(&mut self) {
-        let Channel::Http1(connection) = &mut self.0 else { return };
+        let Channel::Http1(connection) = &mut self.0 else {
+            return;
+        };
         while connection.listen() == crate::upstream::http1::Heard::Nothing {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }

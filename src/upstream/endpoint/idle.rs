@@ -32,7 +32,12 @@ impl Default for IdleBudget {
 impl IdleBudget {
     /// With so many for each endpoint.
     pub(crate) fn new(per_endpoint: usize) -> IdleBudget {
-        IdleBudget { per_endpoint, count: Cell::new(0), endpoints: RefCell::default(), now: Cell::new(None) }
+        IdleBudget {
+            per_endpoint,
+            count: Cell::new(0),
+            endpoints: RefCell::default(),
+            now: Cell::new(None),
+        }
     }
 
     pub(crate) fn register(&self, endpoint: &Rc<Endpoint>) {
@@ -41,7 +46,9 @@ impl IdleBudget {
 
     pub(crate) fn sweep(&self, now: Instant) {
         self.now.set(Some(now));
-        self.endpoints.borrow_mut().retain(|endpoint| endpoint.strong_count() > 0);
+        self.endpoints
+            .borrow_mut()
+            .retain(|endpoint| endpoint.strong_count() > 0);
     }
 
     /// The time, as the last sweep had it.
@@ -70,8 +77,13 @@ impl IdleBudget {
     /// Closes the one that is idle for longest, if there is one. A scan, but only at a bound.
     pub(crate) fn close_oldest(&self) -> bool {
         let endpoints = self.endpoints.borrow();
-        let oldest = endpoints.iter().filter_map(Weak::upgrade).filter_map(|endpoint| endpoint.oldest().map(|at| (at, endpoint)));
+        let oldest = endpoints
+            .iter()
+            .filter_map(Weak::upgrade)
+            .filter_map(|endpoint| endpoint.oldest().map(|at| (at, endpoint)));
         let found = oldest.min_by_key(|(at, _)| *at);
-        found.inspect(|(_, endpoint)| endpoint.close_oldest()).is_some()
+        found
+            .inspect(|(_, endpoint)| endpoint.close_oldest())
+            .is_some()
     }
 }

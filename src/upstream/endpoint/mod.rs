@@ -176,7 +176,9 @@ impl Endpoint {
 
     /// Whether somebody waits for another connection of the service to close.
     fn is_crowded(&self) -> bool {
-        self.load.as_ref().is_some_and(|load| load.wants_connections())
+        self.load
+            .as_ref()
+            .is_some_and(|load| load.wants_connections())
     }
 
     /// Closes what is idle, if somebody waits for it.
@@ -233,10 +235,16 @@ impl Endpoint {
         spawn_local(async move {
             match endpoint.protocol {
                 Protocol::Http1 | Protocol::Https => {
-                    let opened = endpoint.noted(connect_timeout, |slot| endpoint.open_http1(slot)).await;
-                    opened.into_iter().for_each(|connection| endpoint.keep(connection));
+                    let opened = endpoint
+                        .noted(connect_timeout, |slot| endpoint.open_http1(slot))
+                        .await;
+                    opened
+                        .into_iter()
+                        .for_each(|connection| endpoint.keep(connection));
                 }
-                Protocol::H2c | Protocol::H2 => drop(Rc::clone(&endpoint).open_http2(connect_timeout).await),
+                Protocol::H2c | Protocol::H2 => {
+                    drop(Rc::clone(&endpoint).open_http2(connect_timeout).await)
+                }
             }
             endpoint.is_probed.set(false);
         });
@@ -244,7 +252,11 @@ impl Endpoint {
 
     /// A connection that takes a request at once: one that is kept, or comes back meanwhile, as far as `reuse` allows, or a new one, opened within
     /// `connect_timeout`.
-    pub async fn connection(self: &Rc<Self>, connect_timeout: Duration, reuse: Reuse) -> Result<Connection, SendFailure> {
+    pub async fn connection(
+        self: &Rc<Self>,
+        connect_timeout: Duration,
+        reuse: Reuse,
+    ) -> Result<Connection, SendFailure> {
         if !self.protocol.carries_grpc()
             && reuse == Reuse::Any
             && let Some(kept) = self.take_idle()
@@ -255,20 +267,32 @@ impl Endpoint {
         Box::pin(self.open(connect_timeout, reuse)).await
     }
 
-    async fn open(self: &Rc<Self>, connect_timeout: Duration, reuse: Reuse) -> Result<Connection, SendFailure> {
+    async fn open(
+        self: &Rc<Self>,
+        connect_timeout: Duration,
+        reuse: Reuse,
+    ) -> Result<Connection, SendFailure> {
         Ok(Connection(match self.protocol {
-            Protocol::Http1 | Protocol::Https if reuse == Reuse::Any => Channel::Http1(self.wait(connect_timeout).await?),
+            Protocol::Http1 | Protocol::Https if reuse == Reuse::Any => {
+                Channel::Http1(self.wait(connect_timeout).await?)
+            }
             Protocol::Http1 | Protocol::Https => {
                 // It takes the place of one that stands idle, or there would be more and more of them.
                 self.close_oldest();
-                Channel::Http1(self.noted(connect_timeout, |slot| self.open_http1(slot)).await?)
+                Channel::Http1(
+                    self.noted(connect_timeout, |slot| self.open_http1(slot))
+                        .await?,
+                )
             }
             Protocol::H2c | Protocol::H2 => {
                 let open = || Rc::clone(self).open_http2(connect_timeout);
-                let slot = timeout(connect_timeout, self.shared.slot(reuse == Reuse::No, open)).await;
+                let slot =
+                    timeout(connect_timeout, self.shared.slot(reuse == Reuse::No, open)).await;
                 let slot = slot.unwrap_or_else(|_| {
                     if self.is_crowded() {
-                        return Err(SendFailure::ConnectionLimit { address: self.label.clone() });
+                        return Err(SendFailure::ConnectionLimit {
+                            address: self.label.clone(),
+                        });
                     }
                     self.give_up(connect_timeout);
                     Err(self.not_in_time())
@@ -282,7 +306,10 @@ impl Endpoint {
     /// their connections, and the system asks again a second later. Nobody is to wait for that as long as others get through.
     async fn wait(self: &Rc<Self>, connect_timeout: Duration) -> Result<Box<Http1>, SendFailure> {
         let mut place = self.waiting.wait();
-        let mut opening = self.spare.take(connect_timeout).unwrap_or_else(|| self.begin_opening(connect_timeout));
+        let mut opening = self
+            .spare
+            .take(connect_timeout)
+            .unwrap_or_else(|| self.begin_opening(connect_timeout));
         let failure = tokio::select! {
             biased;
             Ok(connection) = &mut place.handed => {
@@ -309,17 +336,25 @@ impl Endpoint {
         let (number, endpoint) = (self.spare.number(), Rc::clone(self));
         let (told, opened) = oneshot::channel();
         let task = spawn_local(async move {
-            let opened = endpoint.noted(connect_timeout, |slot| endpoint.open_http1(slot)).await;
+            let opened = endpoint
+                .noted(connect_timeout, |slot| endpoint.open_http1(slot))
+                .await;
             match endpoint.spare.remove(number) {
-                true => opened.into_iter().for_each(|connection| endpoint.keep(connection)),
+                true => opened
+                    .into_iter()
+                    .for_each(|connection| endpoint.keep(connection)),
                 false => drop(told.send(opened)),
             }
         });
         Opening::new(number, opened, task)
     }
 
-    async fn open_http2(self: Rc<Self>, connect_timeout: Duration) -> Result<http2::Begun, SendFailure> {
-        self.noted(connect_timeout, |slot| self.begin_http2(slot)).await
+    async fn open_http2(
+        self: Rc<Self>,
+        connect_timeout: Duration,
+    ) -> Result<http2::Begun, SendFailure> {
+        self.noted(connect_timeout, |slot| self.begin_http2(slot))
+            .await
     }
 
     /// What `open` gives, if it does in time; counted, and noted in the endpoint's health. It begins once the service may have another connection.
@@ -332,11 +367,15 @@ impl Endpoint {
             None => None,
             Some(load) => {
                 let slot = load.connection(connect_timeout).await;
-                Some(slot.ok_or_else(|| SendFailure::ConnectionLimit { address: self.label.clone() })?)
+                Some(slot.ok_or_else(|| SendFailure::ConnectionLimit {
+                    address: self.label.clone(),
+                })?)
             }
         };
         let begun = Instant::now();
-        let opened = timeout(connect_timeout, open(slot)).await.unwrap_or_else(|_| Err(self.not_in_time()));
+        let opened = timeout(connect_timeout, open(slot))
+            .await
+            .unwrap_or_else(|_| Err(self.not_in_time()));
         match self.counted(&opened) {
             Ok(_) => {
                 if self.health.note_opened(Instant::now()) {
@@ -356,7 +395,10 @@ impl Endpoint {
     }
 
     /// Counts a connection that was opened or not.
-    pub(super) fn counted<'t, T>(&self, opened: &'t Result<T, SendFailure>) -> &'t Result<T, SendFailure> {
+    pub(super) fn counted<'t, T>(
+        &self,
+        opened: &'t Result<T, SendFailure>,
+    ) -> &'t Result<T, SendFailure> {
         if opened.is_ok() {
             self.connects.opened.inc()
         } else {
@@ -369,7 +411,9 @@ impl Endpoint {
     pub(super) fn sweep(&self, now: Instant) {
         let mut idle = self.idle.borrow_mut();
         let before = idle.len();
-        idle.retain_mut(|(since, connection)| now.duration_since(*since) < IDLE_MAX && connection.listen() == Heard::Nothing);
+        idle.retain_mut(|(since, connection)| {
+            now.duration_since(*since) < IDLE_MAX && connection.listen() == Heard::Nothing
+        });
         self.budget.remove(before - idle.len());
         self.shared.sweep(now, IDLE_MAX);
     }
@@ -417,9 +461,11 @@ impl Endpoint {
             yield_now().await;
             match connection.listen() {
                 Heard::Nothing if endpoint.is_distrusted() => connection.spare_port(),
-                Heard::Nothing => {
-                    endpoint.waiting.hand_over(connection).into_iter().for_each(|unneeded| endpoint.set_aside(unneeded))
-                }
+                Heard::Nothing => endpoint
+                    .waiting
+                    .hand_over(connection)
+                    .into_iter()
+                    .for_each(|unneeded| endpoint.set_aside(unneeded)),
                 Heard::Bytes => endpoint.distrust(),
                 Heard::End => {}
             }
@@ -437,7 +483,9 @@ impl Endpoint {
     }
 
     fn is_distrusted(&self) -> bool {
-        self.distrusted_since.get().is_some_and(|since| self.budget.now().saturating_duration_since(since) < DISTRUST)
+        self.distrusted_since
+            .get()
+            .is_some_and(|since| self.budget.now().saturating_duration_since(since) < DISTRUST)
     }
 
     fn set_aside(&self, connection: Box<Http1>) {
@@ -451,7 +499,9 @@ impl Endpoint {
             self.close_oldest();
         }
         self.budget.add();
-        self.idle.borrow_mut().push_back((self.budget.now(), connection));
+        self.idle
+            .borrow_mut()
+            .push_back((self.budget.now(), connection));
     }
 
     /// Since when its oldest one stands idle.
@@ -469,12 +519,25 @@ impl Endpoint {
     }
 
     /// A failure of an exchange, whose request is `is_unsent` if no byte of it can have gone out.
-    pub(super) fn failed(&self, source: ExchangeError, request: Option<Box<Request<RequestBody>>>, is_unsent: bool) -> SendError {
+    pub(super) fn failed(
+        &self,
+        source: ExchangeError,
+        request: Option<Box<Request<RequestBody>>>,
+        is_unsent: bool,
+    ) -> SendError {
         let failure = match source.is_malformed() {
-            true => SendFailure::Protocol { address: self.label.clone(), source },
+            true => SendFailure::Protocol {
+                address: self.label.clone(),
+                source,
+            },
             false => self.terminated(source),
         };
-        SendError { failure: Box::new(failure), request, is_unsent, is_reused: false }
+        SendError {
+            failure: Box::new(failure),
+            request,
+            is_unsent,
+            is_reused: false,
+        }
     }
 
     /// A connection that ended. Over TLS 1.3 the gateway's own side of the handshake is done before the endpoint judges it (RFC 8446 4.4),
@@ -482,7 +545,10 @@ impl Endpoint {
     pub(super) fn terminated(&self, source: ExchangeError) -> SendFailure {
         match TlsProblem::behind(&source) {
             Some(problem) => self.not_secured(problem, Some(io::Error::other(source))),
-            None => SendFailure::Terminated { address: self.label.clone(), source },
+            None => SendFailure::Terminated {
+                address: self.label.clone(),
+                source,
+            },
         }
     }
 }

@@ -34,8 +34,17 @@ pub(crate) struct Opening {
 
 impl Opening {
     /// One that began just now. `task` opens it and tells `opened`, unless it is nobody's by then ([`Spare::remove`]).
-    pub(crate) fn new(number: u64, opened: oneshot::Receiver<Opened>, task: JoinHandle<()>) -> Opening {
-        Opening { number, begun: Instant::now(), opened, _task: AbortOnDropHandle::new(task) }
+    pub(crate) fn new(
+        number: u64,
+        opened: oneshot::Receiver<Opened>,
+        task: JoinHandle<()>,
+    ) -> Opening {
+        Opening {
+            number,
+            begun: Instant::now(),
+            opened,
+            _task: AbortOnDropHandle::new(task),
+        }
     }
 }
 
@@ -80,7 +89,10 @@ mod tests {
 
     #[test]
     fn a_connection_that_is_no_more_needed_is_taken_over_or_given_up() {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build()
+            .unwrap();
         tokio::task::LocalSet::new().block_on(&runtime, async {
             let spare = Spare::default();
             let mut ends = Vec::new();
@@ -94,9 +106,15 @@ mod tests {
                 spare.add(Opening::new(spare.number(), opened, task));
                 ends.push(end);
             }
-            assert!(spare.take(Duration::ZERO).is_none(), "one that has no time left");
+            assert!(
+                spare.take(Duration::ZERO).is_none(),
+                "one that has no time left"
+            );
             assert!(ends.remove(0).await.is_err(), "the oldest is given up");
-            assert_eq!((spare.remove(0), spare.remove(1), spare.remove(1)), (false, true, false));
+            assert_eq!(
+                (spare.remove(0), spare.remove(1), spare.remove(1)),
+                (false, true, false)
+            );
         });
     }
 }

@@ -33,9 +33,16 @@ enum Source {
 
 impl UpstreamBody {
     /// What follows a head that came over `connection`, or the connection itself where the head says so (101).
-    pub(crate) fn of_http1(mut connection: Box<Http1>, endpoint: Rc<Endpoint>, is_switched: bool) -> UpstreamBody {
+    pub(crate) fn of_http1(
+        mut connection: Box<Http1>,
+        endpoint: Rc<Endpoint>,
+        is_switched: bool,
+    ) -> UpstreamBody {
         if is_switched {
-            return UpstreamBody(Source::Http1 { connection, endpoint });
+            return UpstreamBody(Source::Http1 {
+                connection,
+                endpoint,
+            });
         }
         if connection.is_answered() {
             endpoint.take_back(connection);
@@ -46,7 +53,10 @@ impl UpstreamBody {
                 endpoint.take_back(connection);
                 UpstreamBody(Source::Whole(bytes))
             }
-            None => UpstreamBody(Source::Http1 { connection, endpoint }),
+            None => UpstreamBody(Source::Http1 {
+                connection,
+                endpoint,
+            }),
         }
     }
 
@@ -59,13 +69,19 @@ impl UpstreamBody {
     pub fn into_switched(self) -> Result<Switched, UpstreamBody> {
         match self.0 {
             Source::Http1 { connection, .. } => Ok(connection.into_switched()),
-            source @ (Source::Done | Source::Whole(_) | Source::Http2(_) | Source::Broken(_)) => Err(UpstreamBody(source)),
+            source @ (Source::Done | Source::Whole(_) | Source::Http2(_) | Source::Broken(_)) => {
+                Err(UpstreamBody(source))
+            }
         }
     }
 
     /// Gives the connection back.
     fn finish(&mut self) {
-        if let Source::Http1 { connection, endpoint } = std::mem::replace(&mut self.0, Source::Done) {
+        if let Source::Http1 {
+            connection,
+            endpoint,
+        } = std::mem::replace(&mut self.0, Source::Done)
+        {
             endpoint.take_back(connection);
         }
     }
@@ -75,7 +91,10 @@ impl Body for UpstreamBody {
     type Data = Bytes;
     type Error = ExchangeError;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ExchangeError>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ExchangeError>>> {
         let (polled, is_through) = match &mut self.0 {
             Source::Done => return Poll::Ready(None),
             Source::Whole(bytes) => {
@@ -84,7 +103,10 @@ impl Body for UpstreamBody {
             }
             Source::Http1 { connection, .. } => {
                 let polled = ready!(connection.poll_frame(cx));
-                (polled.map(|polled| polled.map_err(ExchangeError::Http1)), connection.is_answered())
+                (
+                    polled.map(|polled| polled.map_err(ExchangeError::Http1)),
+                    connection.is_answered(),
+                )
             }
             Source::Broken(error) => (error.take().map(Err), true),
             Source::Http2(stream) => (ready!(stream.poll_frame(cx)), stream.is_end_stream()),

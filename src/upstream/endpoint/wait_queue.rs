@@ -15,7 +15,10 @@ pub(crate) struct WaitQueue<T> {
 
 impl<T> Default for WaitQueue<T> {
     fn default() -> WaitQueue<T> {
-        WaitQueue { places: RefCell::default(), next: Cell::new(0) }
+        WaitQueue {
+            places: RefCell::default(),
+            next: Cell::new(0),
+        }
     }
 }
 
@@ -33,7 +36,11 @@ impl<T> WaitQueue<T> {
         let (sender, handed) = oneshot::channel();
         let number = self.next.replace(self.next.get() + 1);
         self.places.borrow_mut().insert(number, sender);
-        Waiter { waiting: Rc::clone(self), number, handed }
+        Waiter {
+            waiting: Rc::clone(self),
+            number,
+            handed,
+        }
     }
 
     /// Whether nobody does.
@@ -65,10 +72,16 @@ mod tests {
         let waiting = Rc::new(WaitQueue::default());
         let [first, mut second, mut third, mut fourth] = [(); 4].map(|()| waiting.wait());
         drop(first);
-        assert_eq!((waiting.hand_over('a'), second.handed.try_recv()), (None, Ok('a')));
+        assert_eq!(
+            (waiting.hand_over('a'), second.handed.try_recv()),
+            (None, Ok('a'))
+        );
         // It takes nothing any more, and has not given its place up.
         third.handed.close();
-        assert_eq!((waiting.hand_over('b'), fourth.handed.try_recv()), (None, Ok('b')));
+        assert_eq!(
+            (waiting.hand_over('b'), fourth.handed.try_recv()),
+            (None, Ok('b'))
+        );
         assert!(waiting.is_empty());
         assert_eq!(waiting.hand_over('c'), Some('c'));
     }

@@ -41,7 +41,11 @@ pub(super) enum Part {
 
 impl Chunks {
     pub(super) fn new() -> Chunks {
-        Chunks { place: ParserState::Chunks(ChunkFrame::new(Sizes::Padded)), trailers: Vec::new(), flaw: None }
+        Chunks {
+            place: ParserState::Chunks(ChunkFrame::new(Sizes::Padded)),
+            trailers: Vec::new(),
+            flaw: None,
+        }
     }
 
     /// Whether the end came, and nothing of it is left to be told.
@@ -73,9 +77,10 @@ impl Chunks {
         while let Some(&byte) = input.get(at).filter(|_| self.flaw.is_none()) {
             let passed = match &mut self.place {
                 ParserState::Chunks(frame) if frame.is_at_data() => break,
-                ParserState::Chunks(frame) => {
-                    frame.pass(byte).map_err(told).map(|()| frame.is_over().then_some(ParserState::Trailers))
-                }
+                ParserState::Chunks(frame) => frame
+                    .pass(byte)
+                    .map_err(told)
+                    .map(|()| frame.is_over().then_some(ParserState::Trailers)),
                 ParserState::Trailers => self.trailer(byte).map(Some),
                 ParserState::Done => break,
             };
@@ -101,7 +106,11 @@ impl Chunks {
             self.trailers = Vec::new();
             return Ok(ParserState::Done);
         }
-        Ok(if self.trailers.ends_with(b"\r\n\r\n") { ParserState::Done } else { ParserState::Trailers })
+        Ok(if self.trailers.ends_with(b"\r\n\r\n") {
+            ParserState::Done
+        } else {
+            ParserState::Trailers
+        })
     }
 
     fn take_trailers(&mut self) -> Result<Option<HeaderMap>, Http1Error> {
@@ -110,13 +119,16 @@ impl Chunks {
         }
         let text = std::mem::take(&mut self.trailers);
         let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
-        let httparse::Status::Complete((_, fields)) = httparse::parse_headers(&text, &mut fields)? else {
+        let httparse::Status::Complete((_, fields)) = httparse::parse_headers(&text, &mut fields)?
+        else {
             return Err(Http1Error::Flaw("the response's trailers do not end"));
         };
         let mut trailers = HeaderMap::with_capacity(fields.len());
         for field in fields {
-            let name = HeaderName::from_bytes(field.name.as_bytes()).map_err(|_| httparse::Error::HeaderName)?;
-            let value = HeaderValue::from_bytes(field.value).map_err(|_| httparse::Error::HeaderValue)?;
+            let name = HeaderName::from_bytes(field.name.as_bytes())
+                .map_err(|_| httparse::Error::HeaderName)?;
+            let value =
+                HeaderValue::from_bytes(field.value).map_err(|_| httparse::Error::HeaderValue)?;
             trailers.append(name, value);
         }
         Ok(Some(trailers))

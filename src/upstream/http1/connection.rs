@@ -84,7 +84,12 @@ impl Http1 {
             if self.switching.is_some() {
                 return self.poll_switching();
             }
-            let Http1 { outgoing, incoming, wire, .. } = self;
+            let Http1 {
+                outgoing,
+                incoming,
+                wire,
+                ..
+            } = self;
             let mut is_asked = false;
             let is_to_head = outgoing.is_to_head();
             let on_interim = |interim: Response<()>| match interim.status() {
@@ -94,9 +99,12 @@ impl Http1 {
             let head = incoming.take_head(|| outgoing.take_room(), is_to_head, on_interim)?;
             if let Some(head) = head {
                 (self.content, self.is_kept) = (head.content, head.is_kept);
-                if head.response.status() == StatusCode::SWITCHING_PROTOCOLS && !outgoing.is_done() {
+                if head.response.status() == StatusCode::SWITCHING_PROTOCOLS && !outgoing.is_done()
+                {
                     if !outgoing.has_content() {
-                        return Poll::Ready(Err(Http1Error::Flaw("the protocol changed before the request was through")));
+                        return Poll::Ready(Err(Http1Error::Flaw(
+                            "the protocol changed before the request was through",
+                        )));
                     }
                     // What the backend said instead of 100.
                     outgoing.go_ahead();
@@ -112,7 +120,9 @@ impl Http1 {
             match ready!(incoming.poll_head(cx, wire)) {
                 Ok(0) => return Poll::Ready(Err(incoming.end_of_head())),
                 Ok(_) => {}
-                Err(_) if !incoming.is_empty() => return Poll::Ready(Err(Http1Error::HeadTruncated)),
+                Err(_) if !incoming.is_empty() => {
+                    return Poll::Ready(Err(Http1Error::HeadTruncated));
+                }
                 Err(error) => return Poll::Ready(Err(error)),
             }
         }
@@ -121,7 +131,9 @@ impl Http1 {
     /// The response of 101, once the content of the request is sent: a client cannot change the protocol in the middle of it (RFC 9110 7.8).
     fn poll_switching(&mut self) -> Poll<Result<Response<()>, Http1Error>> {
         if self.write_error.is_some() {
-            return Poll::Ready(Err(Http1Error::Flaw("the backend switched protocols before it had read the whole request")));
+            return Poll::Ready(Err(Http1Error::Flaw(
+                "the backend switched protocols before it had read the whole request",
+            )));
         }
         match self.switching.take_if(|_| self.outgoing.is_done()) {
             Some(response) => Poll::Ready(Ok(*response)),
@@ -156,12 +168,17 @@ impl Http1 {
     }
 
     /// The next frame of the answer's body.
-    pub(in crate::upstream) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Http1Error>>> {
+    pub(in crate::upstream) fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Http1Error>>> {
         loop {
             self.send(cx)?;
             match self.content.next(&mut self.incoming.input)? {
                 Piece::Data(data) => return Poll::Ready(Some(Ok(Frame::data(data)))),
-                Piece::Trailers(trailers) => return Poll::Ready(Some(Ok(Frame::trailers(trailers)))),
+                Piece::Trailers(trailers) => {
+                    return Poll::Ready(Some(Ok(Frame::trailers(trailers))));
+                }
                 Piece::End => return Poll::Ready(None),
                 Piece::Starved => {}
             }
@@ -169,7 +186,9 @@ impl Http1 {
             if ready!(self.incoming.poll_body(cx, &mut self.wire, left))? == 0 {
                 // The system tells of a reset once, and whoever reads after that finds an end like any other.
                 if self.write_error == Some(io::ErrorKind::ConnectionReset) {
-                    return Poll::Ready(Some(Err(io::Error::from(io::ErrorKind::ConnectionReset).into())));
+                    return Poll::Ready(Some(Err(
+                        io::Error::from(io::ErrorKind::ConnectionReset).into()
+                    )));
                 }
                 self.content.end()?;
             }
@@ -230,7 +249,10 @@ impl Http1 {
     pub(in crate::upstream) fn into_switched(mut self: Box<Self>) -> Switched {
         let early = std::mem::take(&mut self.incoming.input);
         self.is_switched = true;
-        Switched { early, connection: self }
+        Switched {
+            early,
+            connection: self,
+        }
     }
 }
 
@@ -253,7 +275,11 @@ pub struct Switched {
 }
 
 impl AsyncRead for Switched {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         if self.early.is_empty() {
             return Pin::new(&mut self.connection.wire).poll_read(cx, buffer);
         }
@@ -265,7 +291,11 @@ impl AsyncRead for Switched {
 }
 
 impl AsyncWrite for Switched {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.connection.wire).poll_write(cx, bytes)
     }
 

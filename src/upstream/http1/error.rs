@@ -41,7 +41,10 @@ pub enum Http1Error {
 impl Http1Error {
     /// Whether the head of an answer is over its bound.
     pub(in crate::upstream) fn is_head_size(&self) -> bool {
-        matches!(self, Http1Error::HeadSize(_) | Http1Error::Head(httparse::Error::TooManyHeaders))
+        matches!(
+            self,
+            Http1Error::HeadSize(_) | Http1Error::Head(httparse::Error::TooManyHeaders)
+        )
     }
 
     /// Whether only a part of the head of an answer came.
@@ -51,6 +54,12 @@ impl Http1Error {
 
     /// Whether the backend said something that is not HTTP, or not all of it.
     pub(in crate::upstream) fn is_malformed(&self) -> bool {
-        matches!(self, Http1Error::Head(_) | Http1Error::HeadSize(_) | Http1Error::Flaw(_) | Http1Error::HeadTruncated)
+        matches!(
+            self,
+            Http1Error::Head(_)
+                | Http1Error::HeadSize(_)
+                | Http1Error::Flaw(_)
+                | Http1Error::HeadTruncated
+        )
     }
 }

@@ -25,7 +25,11 @@ pub(super) struct Said {
 
 impl Said {
     /// Takes in one field.
-    pub(super) fn read(&mut self, name: &HeaderName, value: &HeaderValue) -> Result<(), Http1Error> {
+    pub(super) fn read(
+        &mut self,
+        name: &HeaderName,
+        value: &HeaderValue,
+    ) -> Result<(), Http1Error> {
         match *name {
             CONNECTION => {
                 self.closes |= lists(value, b"close");
@@ -44,7 +48,9 @@ impl Said {
     /// A length may be said more than once, if it is the same (RFC 9110 8.6).
     fn read_length(&mut self, value: &HeaderValue) -> Result<(), Http1Error> {
         for digits in value.as_bytes().split(|byte| *byte == b',') {
-            let length = number(digits.trim_ascii()).ok_or(Http1Error::Flaw("the response's Content-Length is not a number"))?;
+            let length = number(digits.trim_ascii()).ok_or(Http1Error::Flaw(
+                "the response's Content-Length is not a number",
+            ))?;
             match self.length.replace(length) {
                 None => {}
                 Some(before) if before == length => self.is_length_repeated = true,
@@ -79,15 +85,23 @@ impl Said {
         }
         if status == StatusCode::NO_CONTENT {
             // It has none whatever it says; but who says so may send one (RFC 9110 8.6, RFC 9112 6.1).
-            return Ok((Content::Done, is_kept && !has_coding && self.length.is_none_or(|length| length == 0)));
+            return Ok((
+                Content::Done,
+                is_kept && !has_coding && self.length.is_none_or(|length| length == 0),
+            ));
         }
         match self.length {
             length if has_coding => {
                 if version != Version::HTTP_11 || self.codings > 1 || !self.is_chunked {
-                    return Err(Http1Error::Flaw("the response's Transfer-Encoding is not a single chunked"));
+                    return Err(Http1Error::Flaw(
+                        "the response's Transfer-Encoding is not a single chunked",
+                    ));
                 }
                 // Somebody may have been meant to read it by its length.
-                Ok((Content::Chunks(Box::new(Chunks::new())), is_kept && length.is_none()))
+                Ok((
+                    Content::Chunks(Box::new(Chunks::new())),
+                    is_kept && length.is_none(),
+                ))
             }
             Some(0) => Ok((Content::Done, is_kept)),
             Some(length) => Ok((Content::Length(length), is_kept)),
@@ -97,7 +111,10 @@ impl Said {
 }
 
 fn lists(value: &HeaderValue, token: &[u8]) -> bool {
-    value.as_bytes().split(|byte| *byte == b',').any(|listed| listed.trim_ascii().eq_ignore_ascii_case(token))
+    value
+        .as_bytes()
+        .split(|byte| *byte == b',')
+        .any(|listed| listed.trim_ascii().eq_ignore_ascii_case(token))
 }
 
 /// The number that these digits are.
@@ -107,7 +124,10 @@ pub(super) fn number(digits: &[u8]) -> Option<u64> {
     }
     let append = |number: u64, digit: &u8| {
         let digit = digit.is_ascii_digit().then(|| u64::from(digit - b'0'))?;
-        number.checked_mul(10)?.checked_add(digit).filter(|number| *number <= LENGTH_MAX)
+        number
+            .checked_mul(10)?
+            .checked_add(digit)
+            .filter(|number| *number <= LENGTH_MAX)
     };
     digits.iter().try_fold(0, append)
 }
@@ -145,7 +165,8 @@ impl Content {
             Content::Done => Ok(Piece::End),
             Content::Length(_) | Content::UntilClose if input.is_empty() => Ok(Piece::Starved),
             Content::Length(left) => {
-                let count = usize::try_from(*left).map_or(input.len(), |left| left.min(input.len()));
+                let count =
+                    usize::try_from(*left).map_or(input.len(), |left| left.min(input.len()));
                 *left -= count as u64;
                 if *left == 0 {
                     *self = Content::Done;

@@ -17,13 +17,17 @@ pub(super) const HEAD_BYTES_MAX: usize = 80 * 1024;
 /// Fields of an answer's head, and of its trailers.
 pub(super) const FIELDS_MAX: usize = 100;
 /// What an answer over [`HEAD_BYTES_MAX`] is called.
-pub(super) const TOO_LARGE: Http1Error = Http1Error::HeadSize("the response headers are over 80 KiB");
+pub(super) const TOO_LARGE: Http1Error =
+    Http1Error::HeadSize("the response headers are over 80 KiB");
 /// What a field of a request takes on average.
 const FIELD_BYTES: usize = 48;
 
 /// Writes the head of a request whose body is sent as `form` says. What the fields say of that is not taken over.
 pub(super) fn write<B>(out: &mut Vec<u8>, request: &Request<B>, form: &Form) {
-    let target = request.uri().path_and_query().map_or("/", PathAndQuery::as_str);
+    let target = request
+        .uri()
+        .path_and_query()
+        .map_or("/", PathAndQuery::as_str);
     out.reserve(64 + target.len() + request.headers().len() * FIELD_BYTES);
     out.extend_from_slice(request.method().as_str().as_bytes());
     out.push(b' ');
@@ -124,16 +128,29 @@ pub(super) fn parse(
             return Ok(None);
         }
     };
-    let status = parsed.code.and_then(|code| StatusCode::from_u16(code).ok()).ok_or(httparse::Error::Status)?;
-    let version = if parsed.version == Some(1) { Version::HTTP_11 } else { Version::HTTP_10 };
+    let status = parsed
+        .code
+        .and_then(|code| StatusCode::from_u16(code).ok())
+        .ok_or(httparse::Error::Status)?;
+    let version = if parsed.version == Some(1) {
+        Version::HTTP_11
+    } else {
+        Version::HTTP_10
+    };
     // A request is kept until its own answer comes.
-    let mut headers = if is_interim(status) { HeaderMap::new() } else { room() };
+    let mut headers = if is_interim(status) {
+        HeaderMap::new()
+    } else {
+        room()
+    };
     headers.reserve(parsed.headers.len());
     let mut said = Said::default();
     for field in &*parsed.headers {
-        let name = HeaderName::from_bytes(field.name.as_bytes()).map_err(|_| httparse::Error::HeaderName)?;
+        let name = HeaderName::from_bytes(field.name.as_bytes())
+            .map_err(|_| httparse::Error::HeaderName)?;
         // A slice of what was read, not a copy.
-        let value = HeaderValue::from_maybe_shared(bytes.slice_ref(field.value)).map_err(|_| httparse::Error::HeaderValue)?;
+        let value = HeaderValue::from_maybe_shared(bytes.slice_ref(field.value))
+            .map_err(|_| httparse::Error::HeaderValue)?;
         said.read(&name, &value)?;
         headers.append(name, value);
     }
@@ -142,14 +159,23 @@ pub(super) fn parse(
     *response.status_mut() = status;
     *response.version_mut() = version;
     *response.headers_mut() = headers;
-    Ok(Some(Head { response, content, is_kept, rest: bytes.slice(length..) }))
+    Ok(Some(Head {
+        response,
+        content,
+        is_kept,
+        rest: bytes.slice(length..),
+    }))
 }
 
 /// The parser takes a folded header (RFC 9112 5.2) for an invalid name.
 #[cold]
 fn malformed(error: httparse::Error, bytes: &[u8]) -> Http1Error {
-    let mut lines = bytes.split(|byte| *byte == b'\n').take_while(|line| !matches!(line, [] | [b'\r']));
-    match error == httparse::Error::HeaderName && lines.any(|line| matches!(line, [b' ' | b'\t', ..])) {
+    let mut lines = bytes
+        .split(|byte| *byte == b'\n')
+        .take_while(|line| !matches!(line, [] | [b'\r']));
+    match error == httparse::Error::HeaderName
+        && lines.any(|line| matches!(line, [b' ' | b'\t', ..]))
+    {
         true => Http1Error::Flaw("a response header is folded over several lines"),
         false => Http1Error::Head(error),
     }

@@ -47,7 +47,14 @@ pub(super) struct Incoming {
 impl Incoming {
     pub(super) fn new() -> Incoming {
         let (buffer, input) = (BytesMut::new(), Bytes::new());
-        Incoming { buffer, searched: 0, input, room: ROOM_MIN, is_lent: false, interim: Interim::default() }
+        Incoming {
+            buffer,
+            searched: 0,
+            input,
+            room: ROOM_MIN,
+            is_lent: false,
+            interim: Interim::default(),
+        }
     }
 
     /// Whether nothing was read that nobody took.
@@ -117,23 +124,39 @@ impl Incoming {
     }
 
     /// Reads more of a head.
-    pub(super) fn poll_head(&mut self, cx: &mut Context<'_>, wire: &mut Wire) -> Poll<Result<usize, Http1Error>> {
+    pub(super) fn poll_head(
+        &mut self,
+        cx: &mut Context<'_>,
+        wire: &mut Wire,
+    ) -> Poll<Result<usize, Http1Error>> {
         // Room is made once there is something to read: who waits for a slow backend holds no buffer.
         ready!(wire.poll_readable(cx))?;
         match self.buffer.capacity() {
             0 => self.buffer = BytesMut::with_capacity(self.room),
-            _ => self.buffer.reserve(self.room.min(HEAD_BYTES_MAX - self.buffer.len())),
+            _ => self
+                .buffer
+                .reserve(self.room.min(HEAD_BYTES_MAX - self.buffer.len())),
         }
         self.poll_read(cx, wire)
     }
 
     /// Reads more of a body, of which `left` bytes are still to come at least.
-    pub(super) fn poll_body(&mut self, cx: &mut Context<'_>, wire: &mut Wire, left: u64) -> Poll<Result<usize, Http1Error>> {
+    pub(super) fn poll_body(
+        &mut self,
+        cx: &mut Context<'_>,
+        wire: &mut Wire,
+        left: u64,
+    ) -> Poll<Result<usize, Http1Error>> {
         ready!(wire.poll_readable(cx))?;
-        let most = if self.is_lent { ROOM_MAX } else { self.room.max(ROOM_OF_SLOW) };
+        let most = if self.is_lent {
+            ROOM_MAX
+        } else {
+            self.room.max(ROOM_OF_SLOW)
+        };
         self.make_room(match left {
             0 => self.room,
-            left => usize::try_from(left.saturating_add(BEYOND_BYTES)).map_or(most, |room| room.min(most)),
+            left => usize::try_from(left.saturating_add(BEYOND_BYTES))
+                .map_or(most, |room| room.min(most)),
         });
         let count = ready!(self.poll_read(cx, wire))?;
         self.input = self.buffer.split().freeze();
@@ -156,7 +179,11 @@ impl Incoming {
         }
     }
 
-    fn poll_read(&mut self, cx: &mut Context<'_>, wire: &mut Wire) -> Poll<Result<usize, Http1Error>> {
+    fn poll_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        wire: &mut Wire,
+    ) -> Poll<Result<usize, Http1Error>> {
         let count = ready!(poll_read_buf(Pin::new(wire), cx, &mut self.buffer))?;
         if count >= self.room {
             self.room = (self.room * 2).min(ROOM_MAX);

@@ -130,7 +130,12 @@ impl Outgoing {
 
     /// The answer begins: an empty map, with the room that the fields of the request took.
     pub(super) fn take_room(&mut self) -> HeaderMap {
-        let mut headers = self.request.take().map_or_else(HeaderMap::new, |mut request| std::mem::take(request.headers_mut()));
+        let mut headers = self
+            .request
+            .take()
+            .map_or_else(HeaderMap::new, |mut request| {
+                std::mem::take(request.headers_mut())
+            });
         headers.clear();
         if self.stage == Stage::Done {
             self.body = RequestBody::Empty;
@@ -154,7 +159,11 @@ impl Outgoing {
     }
 
     /// Sends what can be sent; ready once all of it is out.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, wire: &mut Wire) -> Poll<Result<(), Http1Error>> {
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        wire: &mut Wire,
+    ) -> Poll<Result<(), Http1Error>> {
         if self.stage == Stage::Done {
             return Poll::Ready(Ok(()));
         }
@@ -183,7 +192,10 @@ impl Outgoing {
         if self.stage == Stage::Head {
             ready!(self.poll_begin(cx))?;
         }
-        while self.stage == Stage::Body && self.data.is_empty() && self.before.len() - self.sent < GATHERED_BYTES_MAX {
+        while self.stage == Stage::Body
+            && self.data.is_empty()
+            && self.before.len() - self.sent < GATHERED_BYTES_MAX
+        {
             let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
             self.take(frame)?;
         }
@@ -192,7 +204,9 @@ impl Outgoing {
 
     /// Writes the head, and the first piece of the body if it is at hand.
     fn poll_begin(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Http1Error>> {
-        let Some(request) = &self.request else { return Poll::Ready(Ok(())) };
+        let Some(request) = &self.request else {
+            return Poll::Ready(Ok(()));
+        };
         if self.body.is_end_stream() {
             head::write(&mut self.before, request, &Form::Nothing);
             self.stage = Stage::Last;
@@ -224,7 +238,11 @@ impl Outgoing {
             None => self.finish(None),
             Some(Ok(data)) => {
                 self.push(data)?;
-                if self.body.is_end_stream() { self.finish(None) } else { Ok(()) }
+                if self.body.is_end_stream() {
+                    self.finish(None)
+                } else {
+                    Ok(())
+                }
             }
             Some(Err(frame)) => self.finish(frame.into_trailers().ok()),
         }
@@ -237,11 +255,14 @@ impl Outgoing {
         let after: &[u8] = match &mut self.form {
             Form::Nothing => return Err(Http1Error::BodyLength),
             Form::Length(left) => {
-                *left = left.checked_sub(data.len() as u64).ok_or(Http1Error::BodyLength)?;
+                *left = left
+                    .checked_sub(data.len() as u64)
+                    .ok_or(Http1Error::BodyLength)?;
                 b""
             }
             Form::Chunks(_) => {
-                self.before.extend_from_slice(format!("{:X}\r\n", data.len()).as_bytes());
+                self.before
+                    .extend_from_slice(format!("{:X}\r\n", data.len()).as_bytes());
                 b"\r\n"
             }
         };
@@ -263,7 +284,11 @@ impl Outgoing {
             Form::Chunks(_) if !self.data.is_empty() => self.after = b"\r\n0\r\n\r\n",
             Form::Chunks(announced) => {
                 self.before.extend_from_slice(b"0\r\n");
-                for (name, value) in trailers.iter().flatten().filter(|(name, _)| announced.contains(name)) {
+                for (name, value) in trailers
+                    .iter()
+                    .flatten()
+                    .filter(|(name, _)| announced.contains(name))
+                {
                     head::write_field(&mut self.before, name, value);
                 }
                 self.before.extend_from_slice(b"\r\n");
@@ -276,7 +301,11 @@ impl Outgoing {
         self.sent < self.before.len() || !self.data.is_empty() || !self.after.is_empty()
     }
 
-    fn poll_write(&mut self, cx: &mut Context<'_>, wire: &mut Wire) -> Poll<Result<(), Http1Error>> {
+    fn poll_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        wire: &mut Wire,
+    ) -> Poll<Result<(), Http1Error>> {
         // TLS takes bytes before it knows whether they go out.
         self.is_exposed |= wire.takes_early();
         let wire = Pin::new(wire);
@@ -284,7 +313,11 @@ impl Outgoing {
         let polled = match self.data.is_empty() && self.after.is_empty() {
             true => wire.poll_write(cx, before),
             false => {
-                let slices = [IoSlice::new(before), IoSlice::new(&self.data), IoSlice::new(self.after)];
+                let slices = [
+                    IoSlice::new(before),
+                    IoSlice::new(&self.data),
+                    IoSlice::new(self.after),
+                ];
                 wire.poll_write_vectored(cx, &slices)
             }
         };
@@ -310,7 +343,11 @@ impl Outgoing {
         self.after = &self.after[count - of_data..];
     }
 
-    fn poll_flush(&mut self, cx: &mut Context<'_>, wire: &mut Wire) -> Poll<Result<(), Http1Error>> {
+    fn poll_flush(
+        &mut self,
+        cx: &mut Context<'_>,
+        wire: &mut Wire,
+    ) -> Poll<Result<(), Http1Error>> {
         if self.is_unflushed {
             ready!(Pin::new(wire).poll_flush(cx))?;
             self.is_unflushed = false;

@@ -58,7 +58,9 @@ impl Wire {
             Wire::Clear(socket) => socket.try_read(&mut byte),
             Wire::Secured(stream) => {
                 let mut buffer = ReadBuf::new(&mut byte);
-                match Pin::new(stream).poll_read(&mut Context::from_waker(Waker::noop()), &mut buffer) {
+                match Pin::new(stream)
+                    .poll_read(&mut Context::from_waker(Waker::noop()), &mut buffer)
+                {
                     Poll::Pending => return Heard::Nothing,
                     Poll::Ready(read) => read.map(|()| buffer.filled().len()),
                 }
@@ -95,7 +97,11 @@ impl Wire {
 }
 
 impl AsyncRead for Wire {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Wire::Clear(socket) => Pin::new(socket).poll_read(cx, buffer),
             Wire::Secured(stream) => Pin::new(stream).poll_read(cx, buffer),
@@ -104,14 +110,22 @@ impl AsyncRead for Wire {
 }
 
 impl AsyncWrite for Wire {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Wire::Clear(socket) => Pin::new(socket).poll_write(cx, bytes),
             Wire::Secured(stream) => Pin::new(stream).poll_write(cx, bytes),
         }
     }
 
-    fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, slices: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Wire::Clear(socket) => Pin::new(socket).poll_write_vectored(cx, slices),
             Wire::Secured(stream) => Pin::new(stream).poll_write_vectored(cx, slices),

@@ -84,7 +84,10 @@ impl Begun {
 
     /// Whether the endpoint reads what it is sent. Where it does not, what is given up stays in h2 until it does, and so nothing more is given.
     pub(super) fn is_read(&self) -> bool {
-        self.state.backed_up_since.get().is_none_or(|since| since.elapsed() < BACKED_UP_MAX)
+        self.state
+            .backed_up_since
+            .get()
+            .is_none_or(|since| since.elapsed() < BACKED_UP_MAX)
     }
 
     /// Whether it takes another request.
@@ -99,7 +102,11 @@ impl Begun {
     }
 
     fn check(&self) -> Result<(), h2::Error> {
-        match self.sender.borrow_mut().poll_ready(&mut Context::from_waker(Waker::noop())) {
+        match self
+            .sender
+            .borrow_mut()
+            .poll_ready(&mut Context::from_waker(Waker::noop()))
+        {
             Poll::Ready(checked) => checked,
             // No request went through this sender itself, so that it waits for none.
             Poll::Pending => Ok(()),
@@ -135,13 +142,24 @@ where
     I: AsyncRead + AsyncWrite + Unpin + 'static,
 {
     let outbox = Http2Io::new(io, 0);
-    let failed = |source| HandshakeError::Failed { source, read: outbox.take_read_error() };
+    let failed = |source| HandshakeError::Failed {
+        source,
+        read: outbox.take_read_error(),
+    };
     let mut builder = Builder::new();
-    builder.enable_push(false).initial_window_size(STREAM_WINDOW_BYTES).initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-    builder.max_send_buffer_size(SEND_BUFFER_BYTES_MAX).max_header_list_size(HEADER_BYTES_MAX).initial_max_send_streams(UNKNOWN);
+    builder
+        .enable_push(false)
+        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+    builder
+        .max_send_buffer_size(SEND_BUFFER_BYTES_MAX)
+        .max_header_list_size(HEADER_BYTES_MAX)
+        .initial_max_send_streams(UNKNOWN);
     // What comes for one that is no longer known is answered with a reset, and counts for nothing: clients that go away must not end the
     // connection of others.
-    builder.max_concurrent_reset_streams(GIVEN_UP_MAX).max_local_error_reset_streams(None);
+    builder
+        .max_concurrent_reset_streams(GIVEN_UP_MAX)
+        .max_local_error_reset_streams(None);
     builder.data_frame_budget(SMALL_FRAMES_MAX);
     let (sender, mut connection) = builder.handshake(outbox.clone()).await.map_err(failed)?;
     let state = Rc::new(State {
@@ -152,7 +170,12 @@ where
     });
     let pings = connection.ping_pong();
     let (known, is_known) = oneshot::channel();
-    let driver = Driver { connection, outbox: outbox.clone(), state: Rc::clone(&state), known: Some(known) };
+    let driver = Driver {
+        connection,
+        outbox: outbox.clone(),
+        state: Rc::clone(&state),
+        known: Some(known),
+    };
     let watched = (outbox.clone(), Rc::clone(&state));
     tokio::task::spawn_local(async move {
         let (outbox, state) = watched;
@@ -164,7 +187,10 @@ where
         }
     });
     match is_known.await {
-        Ok(Ok(())) => Ok(Begun { sender: RefCell::new(sender), state }),
+        Ok(Ok(())) => Ok(Begun {
+            sender: RefCell::new(sender),
+            state,
+        }),
         Ok(Err(error)) => Err(failed(error)),
         Err(_) => Err(HandshakeError::Ended),
     }
@@ -186,7 +212,9 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Future for Driver<I> {
         let this = &mut *self;
         this.outbox.begin_turn();
         let polled = Pin::new(&mut this.connection).poll(cx);
-        this.state.streams_max.set(this.connection.max_concurrent_send_streams());
+        this.state
+            .streams_max
+            .set(this.connection.max_concurrent_send_streams());
         if this.state.streams_max.get() != UNKNOWN
             && let Some(known) = this.known.take()
         {
@@ -195,7 +223,10 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Future for Driver<I> {
         }
         let sent = this.outbox.poll_send(cx);
         let backed_up_since = this.state.backed_up_since.take();
-        this.state.backed_up_since.set(sent.is_pending().then(|| backed_up_since.unwrap_or_else(Instant::now)));
+        this.state.backed_up_since.set(
+            sent.is_pending()
+                .then(|| backed_up_since.unwrap_or_else(Instant::now)),
+        );
         let is_broken = matches!(sent, Poll::Ready(Err(_)));
         match polled {
             Poll::Pending if !is_broken => return Poll::Pending,
@@ -210,7 +241,12 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Future for Driver<I> {
 }
 
 /// Ends where an endpoint that owes an answer is silent, and stays so though it is asked.
-async fn silence<I: AsyncWrite + Unpin>(mut pings: Option<PingPong>, outbox: &Http2Io<I>, state: &State, silence_max: Duration) {
+async fn silence<I: AsyncWrite + Unpin>(
+    mut pings: Option<PingPong>,
+    outbox: &Http2Io<I>,
+    state: &State,
+    silence_max: Duration,
+) {
     // When it gave a sign of life, as long as it says nothing else.
     let mut trusted: Option<Instant> = None;
     loop {
@@ -222,8 +258,13 @@ async fn silence<I: AsyncWrite + Unpin>(mut pings: Option<PingPong>, outbox: &Ht
         }
         let is_trusted = trusted.is_some_and(|since| since.elapsed() < TRUST);
         let is_due = state.is_answer_due.get() || (state.streams.get() > 0 && !is_trusted);
-        let Some(pings) = pings.as_mut().filter(|_| is_due) else { continue };
-        if timeout(silence_max, pings.ping(Ping::opaque())).await.is_err() {
+        let Some(pings) = pings.as_mut().filter(|_| is_due) else {
+            continue;
+        };
+        if timeout(silence_max, pings.ping(Ping::opaque()))
+            .await
+            .is_err()
+        {
             return;
         }
         // The sign itself tells nothing else.
@@ -247,7 +288,10 @@ mod tests {
 
     /// Runs a test where tasks of one thread can be begun.
     async fn locally(test: impl Future<Output = ()>) {
-        LocalSet::new().run_until(timeout(SILENCE_MAX, test)).await.expect("it hangs");
+        LocalSet::new()
+            .run_until(timeout(SILENCE_MAX, test))
+            .await
+            .expect("it hangs");
     }
 
     /// An endpoint that answers after `delay`, and reads nothing in the meantime if it `is_deaf`.
@@ -300,7 +344,9 @@ mod tests {
                     sleep(SILENCE / 4).await;
                 }
             };
-            timeout(50 * SILENCE, given_up).await.expect("it is trusted for ever");
+            timeout(50 * SILENCE, given_up)
+                .await
+                .expect("it is trusted for ever");
         })
         .await;
     }
@@ -322,8 +368,19 @@ mod tests {
             let begun = begin(ours, SILENCE_MAX).await.unwrap();
             // None is in HPACK's table when the next is written.
             let long = |number| format!("{number}").repeat(1000);
-            let request = |number| Request::get("http://a.example/").header("x-long", long(number)).body(()).unwrap();
-            let ask = |number| begun.sender().unwrap().send_request(request(number), true).unwrap();
+            let request = |number| {
+                Request::get("http://a.example/")
+                    .header("x-long", long(number))
+                    .body(())
+                    .unwrap()
+            };
+            let ask = |number| {
+                begun
+                    .sender()
+                    .unwrap()
+                    .send_request(request(number), true)
+                    .unwrap()
+            };
             let asked: Vec<_> = (0..9).map(ask).collect();
             assert!(begun.is_read(), "it was given no time");
             let changes_to = async |is_read| {
@@ -331,10 +388,14 @@ mod tests {
                     sleep(Duration::from_millis(5)).await;
                 }
             };
-            timeout(10 * BACKED_UP_MAX, changes_to(false)).await.expect("it is given more");
+            timeout(10 * BACKED_UP_MAX, changes_to(false))
+                .await
+                .expect("it is given more");
             assert!(begun.is_open());
             go_on.send(()).unwrap();
-            timeout(10 * BACKED_UP_MAX, changes_to(true)).await.expect("it is given nothing for ever");
+            timeout(10 * BACKED_UP_MAX, changes_to(true))
+                .await
+                .expect("it is given nothing for ever");
             drop(asked);
         })
         .await;
@@ -344,7 +405,14 @@ mod tests {
     async fn a_connection_that_nobody_needs_any_more_is_closed() {
         locally(async {
             let (ours, theirs) = tokio::io::duplex(64 * 1024);
-            let serving = spawn_local(async move { h2::server::handshake(theirs).await.unwrap().accept().await.is_none() });
+            let serving = spawn_local(async move {
+                h2::server::handshake(theirs)
+                    .await
+                    .unwrap()
+                    .accept()
+                    .await
+                    .is_none()
+            });
             drop(begin(ours, SILENCE_MAX).await.unwrap());
             assert!(timeout(SILENCE_MAX, serving).await.unwrap().unwrap());
         })

@@ -55,7 +55,11 @@ pub(crate) struct Slot {
 
 impl Http2Pool {
     /// A free slot, and whether its connection served before. `open` makes another connection.
-    pub(super) async fn slot<F>(self: &Rc<Self>, is_fresh: bool, open: impl Fn() -> F) -> Result<(Slot, bool), SendFailure>
+    pub(super) async fn slot<F>(
+        self: &Rc<Self>,
+        is_fresh: bool,
+        open: impl Fn() -> F,
+    ) -> Result<(Slot, bool), SendFailure>
     where
         F: Future<Output = Result<Begun, SendFailure>>,
     {
@@ -91,7 +95,11 @@ impl Http2Pool {
     }
 
     fn add(self: &Rc<Self>, begun: Begun, is_reserved: bool) -> Slot {
-        let connection = Rc::new(Http2 { begun, idle_since: Cell::new(Instant::now()), is_reserved: Cell::new(is_reserved) });
+        let connection = Rc::new(Http2 {
+            begun,
+            idle_since: Cell::new(Instant::now()),
+            is_reserved: Cell::new(is_reserved),
+        });
         self.connections.borrow_mut().push(Rc::clone(&connection));
         Slot::new(connection, self)
     }
@@ -99,8 +107,8 @@ impl Http2Pool {
     /// Closes what is idle for too long, and lets go of what was closed.
     pub(super) fn sweep(&self, now: Instant, idle_max: Duration) {
         let is_kept = |connection: &Rc<Http2>| {
-            let is_idle =
-                connection.begun.streams() == 0 && now.saturating_duration_since(connection.idle_since.get()) >= idle_max;
+            let is_idle = connection.begun.streams() == 0
+                && now.saturating_duration_since(connection.idle_since.get()) >= idle_max;
             !is_idle && connection.begun.is_open()
         };
         self.connections.borrow_mut().retain(is_kept);
@@ -118,15 +126,22 @@ impl Http2Pool {
     }
 
     fn take(self: &Rc<Self>) -> Option<Slot> {
-        self.connections.borrow_mut().retain(|connection| connection.begun.is_open());
+        self.connections
+            .borrow_mut()
+            .retain(|connection| connection.begun.is_open());
         let are_shared = self.is_full();
         let has_room = |connection: &&Rc<Http2>| {
             let begun = &connection.begun;
             let is_shared = are_shared || !connection.is_reserved.get();
-            is_shared && begun.streams() < begun.streams_max().min(STREAMS_MAX as usize) && begun.is_read()
+            is_shared
+                && begun.streams() < begun.streams_max().min(STREAMS_MAX as usize)
+                && begun.is_read()
         };
         let connections = self.connections.borrow();
-        let free = connections.iter().filter(has_room).min_by_key(|connection| connection.begun.streams());
+        let free = connections
+            .iter()
+            .filter(has_room)
+            .min_by_key(|connection| connection.begun.streams());
         free.map(|connection| Slot::new(Rc::clone(connection), self))
     }
 }
@@ -152,7 +167,10 @@ impl Drop for Fresh<'_> {
 impl Slot {
     fn new(connection: Rc<Http2>, pool: &Rc<Http2Pool>) -> Slot {
         connection.begun.add_stream();
-        Slot { connection, pool: Rc::clone(pool) }
+        Slot {
+            connection,
+            pool: Rc::clone(pool),
+        }
     }
 }
 
@@ -182,10 +200,14 @@ mod tests {
         let pool = Rc::new(Http2Pool::default());
         let refuse = || async {
             yield_now().await;
-            Err(SendFailure::Refused { address: "a:1".into() })
+            Err(SendFailure::Refused {
+                address: "a:1".into(),
+            })
         };
         let asking = (0..2 * CONNECTIONS_MAX).map(|_| pool.slot(true, refuse));
-        let answers = timeout(Duration::from_millis(1), join_all(asking)).await.expect("all hear of it");
+        let answers = timeout(Duration::from_millis(1), join_all(asking))
+            .await
+            .expect("all hear of it");
         assert!(answers.iter().all(Result::is_err));
     }
 }

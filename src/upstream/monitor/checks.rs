@@ -32,9 +32,15 @@ impl Pace {
     async fn turn(&self) {
         let now = Instant::now();
         let turn = self.next.get().map_or(now, |next| next.max(now));
-        self.next.set(Some(turn + Duration::from_secs(1) / CHECKS_PER_SECOND));
+        self.next
+            .set(Some(turn + Duration::from_secs(1) / CHECKS_PER_SECOND));
         let wait = turn - now;
-        if wait > LATE && self.warned.get().is_none_or(|warned| now - warned > WARNING_INTERVAL) {
+        if wait > LATE
+            && self
+                .warned
+                .get()
+                .is_none_or(|warned| now - warned > WARNING_INTERVAL)
+        {
             self.warned.set(Some(now));
             tracing::warn!(late = ?wait, "there are more health checks than {CHECKS_PER_SECOND} a second: their intervals are longer than configured");
         }
@@ -66,7 +72,10 @@ impl FirstResults {
             failed.push(Arc::downgrade(health));
         }
         if self.has_passed.get() {
-            failed.drain(..).filter_map(|health| health.upgrade()).for_each(|health| health.await_check());
+            failed
+                .drain(..)
+                .filter_map(|health| health.upgrade())
+                .for_each(|health| health.await_check());
         }
     }
 }
@@ -90,8 +99,19 @@ impl EndpointChecks {
         first: Rc<FirstResults>,
     ) -> EndpointChecks {
         let has_result = Rc::default();
-        let task = spawn_local(run(endpoint, policy, Arc::clone(&health), pace, first, Rc::clone(&has_result)));
-        EndpointChecks { health, has_result, _task: AbortOnDropHandle::new(task) }
+        let task = spawn_local(run(
+            endpoint,
+            policy,
+            Arc::clone(&health),
+            pace,
+            first,
+            Rc::clone(&has_result),
+        ));
+        EndpointChecks {
+            health,
+            has_result,
+            _task: AbortOnDropHandle::new(task),
+        }
     }
 }
 
@@ -125,10 +145,17 @@ async fn run(
     }
 }
 
-fn note(endpoint: &Endpoint, policy: &ActiveCheck, health: &EndpointHealth, result: Result<(), String>) {
+fn note(
+    endpoint: &Endpoint,
+    policy: &ActiveCheck,
+    health: &EndpointHealth,
+    result: Result<(), String>,
+) {
     let reason = result.as_ref().err().cloned().unwrap_or_default();
     match health.note_check(policy, result) {
-        Some(true) => tracing::info!(service = %endpoint.service(), endpoint = %endpoint.label, "the endpoint is healthy"),
+        Some(true) => {
+            tracing::info!(service = %endpoint.service(), endpoint = %endpoint.label, "the endpoint is healthy")
+        }
         Some(false) => {
             tracing::warn!(service = %endpoint.service(), endpoint = %endpoint.label, reason, "the endpoint is unhealthy: it gets no requests")
         }

@@ -52,7 +52,9 @@ impl Resolvers {
         if !self.present.borrow().is_outdated() {
             return;
         }
-        tracing::info!("/etc/resolv.conf or /etc/hosts changed: host names of endpoints are looked up again");
+        tracing::info!(
+            "/etc/resolv.conf or /etc/hosts changed: host names of endpoints are looked up again"
+        );
         self.present.replace(Rc::new(Resolver::from_system()));
         self.replaced.send_replace(());
     }
@@ -62,21 +64,35 @@ impl Resolvers {
 pub(super) async fn follow(name: Weak<HostName>, names: Arc<HostNames>, resolvers: Rc<Resolvers>) {
     let mut progress = Progress::default();
     let mut replaced = resolvers.replaced.subscribe();
-    let Some(host) = name.upgrade().map(|name| name.host.clone()) else { return };
+    let Some(host) = name.upgrade().map(|name| name.host.clone()) else {
+        return;
+    };
     loop {
-        let turns = if progress.is_unanswered { &resolvers.failed_turns } else { &resolvers.turns };
+        let turns = if progress.is_unanswered {
+            &resolvers.failed_turns
+        } else {
+            &resolvers.turns
+        };
         // They are never closed.
         let turn = turns.acquire().await;
         let resolver = Rc::clone(&resolvers.present.borrow());
         let found = match resolver.look_up(&host).await {
-            Err(error) if progress.begins_system_lookup(Instant::now()) => match dns::look_up_by_system(&host).await {
-                Ok(addresses) if !addresses.is_empty() => Ok(Answer { addresses, ttl: SYSTEM_INTERVAL }),
-                Ok(_) | Err(_) => Err(error),
-            },
+            Err(error) if progress.begins_system_lookup(Instant::now()) => {
+                match dns::look_up_by_system(&host).await {
+                    Ok(addresses) if !addresses.is_empty() => Ok(Answer {
+                        addresses,
+                        ttl: SYSTEM_INTERVAL,
+                    }),
+                    Ok(_) | Err(_) => Err(error),
+                }
+            }
             found => found,
         };
         drop(turn);
-        let found = found.map(|answer| Answer { addresses: dns::routable(answer.addresses), ..answer });
+        let found = found.map(|answer| Answer {
+            addresses: dns::routable(answer.addresses),
+            ..answer
+        });
         let Some(name) = name.upgrade() else { return };
         let has_addresses = name.addresses().is_some();
         let (resolution, wait) = progress.note(found, has_addresses, Instant::now());
@@ -97,8 +113,12 @@ pub(super) async fn follow(name: Weak<HostName>, names: Arc<HostNames>, resolver
 
 fn tell(host: &str, resolution: &Resolution) {
     match resolution {
-        Resolution::Addresses(addresses) => tracing::info!(host, ?addresses, "the addresses of a host name changed"),
-        Resolution::Failed(error) => tracing::warn!(host, %error, "a host name of an endpoint has no address"),
+        Resolution::Addresses(addresses) => {
+            tracing::info!(host, ?addresses, "the addresses of a host name changed")
+        }
+        Resolution::Failed(error) => {
+            tracing::warn!(host, %error, "a host name of an endpoint has no address")
+        }
         Resolution::Pending => {}
     }
 }
@@ -118,7 +138,9 @@ struct Progress {
 impl Progress {
     /// Whether the operating system's turn has come.
     fn begins_system_lookup(&mut self, now: Instant) -> bool {
-        let is_due = self.system_asked.is_none_or(|asked| now.saturating_duration_since(asked) >= SYSTEM_INTERVAL);
+        let is_due = self
+            .system_asked
+            .is_none_or(|asked| now.saturating_duration_since(asked) >= SYSTEM_INTERVAL);
         if is_due {
             self.system_asked = Some(now);
         }
@@ -126,23 +148,40 @@ impl Progress {
     }
 
     /// What a look-up changes, and the wait before the next one.
-    fn note(&mut self, found: Result<Answer, LookupError>, has_addresses: bool, now: Instant) -> (Option<Resolution>, Duration) {
+    fn note(
+        &mut self,
+        found: Result<Answer, LookupError>,
+        has_addresses: bool,
+        now: Instant,
+    ) -> (Option<Resolution>, Duration) {
         self.is_unanswered = matches!(found, Err(LookupError::Failed(_)));
         let error = match found {
             Ok(answer) => {
                 (self.failures, self.missing_since) = (0, None);
-                let ttl = if answer.ttl.is_zero() { TTL_OF_ZERO } else { answer.ttl.clamp(TTL_MIN, TTL_MAX) };
+                let ttl = if answer.ttl.is_zero() {
+                    TTL_OF_ZERO
+                } else {
+                    answer.ttl.clamp(TTL_MIN, TTL_MAX)
+                };
                 return (Some(Resolution::Addresses(answer.addresses.into())), ttl);
             }
             Err(error) => error,
         };
-        let wait = Duration::from_secs(1).saturating_mul(2_u32.saturating_pow(self.failures)).min(RETRY_MAX);
+        let wait = Duration::from_secs(1)
+            .saturating_mul(2_u32.saturating_pow(self.failures))
+            .min(RETRY_MAX);
         self.failures = self.failures.saturating_add(1);
         let is_held = match error {
-            LookupError::NotFound => now.saturating_duration_since(*self.missing_since.get_or_insert(now)) < HOLD,
+            LookupError::NotFound => {
+                now.saturating_duration_since(*self.missing_since.get_or_insert(now)) < HOLD
+            }
             LookupError::Failed(_) => true,
         };
-        let resolution = if has_addresses && is_held { None } else { Some(Resolution::Failed(error)) };
+        let resolution = if has_addresses && is_held {
+            None
+        } else {
+            Some(Resolution::Failed(error))
+        };
         (resolution, wait)
     }
 }
@@ -160,9 +199,14 @@ mod tests {
     #[test]
     fn addresses_are_valid_for_their_ttl_within_bounds() {
         for (ttl, expected) in [(0, 5), (1, 1), (30, 30), (3600, 60)] {
-            let answer = Answer { addresses: vec![Ipv4Addr::LOCALHOST.into()], ttl: seconds(ttl) };
+            let answer = Answer {
+                addresses: vec![Ipv4Addr::LOCALHOST.into()],
+                ttl: seconds(ttl),
+            };
             let (resolution, wait) = Progress::default().note(Ok(answer), false, Instant::now());
-            assert!(matches!(resolution, Some(Resolution::Addresses(addresses)) if addresses.len() == 1));
+            assert!(
+                matches!(resolution, Some(Resolution::Addresses(addresses)) if addresses.len() == 1)
+            );
             assert_eq!(wait, seconds(expected), "{ttl}");
         }
     }
@@ -171,15 +215,28 @@ mod tests {
     fn errors_change_nothing_and_missing_names_are_held_for_a_minute() {
         let (start, mut progress) = (Instant::now(), Progress::default());
         let failed = || Err(LookupError::Failed("no answer".into()));
-        for (after, wait) in [(0, 1), (1, 2), (3, 4), (7, 8), (15, 16), (31, 30), (61, 30), (9999, 30)] {
+        for (after, wait) in [
+            (0, 1),
+            (1, 2),
+            (3, 4),
+            (7, 8),
+            (15, 16),
+            (31, 30),
+            (61, 30),
+            (9999, 30),
+        ] {
             let (resolution, next) = progress.note(failed(), true, start + seconds(after));
             assert!(resolution.is_none(), "{after}");
             assert_eq!(next, seconds(wait));
         }
-        assert!(matches!(Progress::default().note(failed(), false, start).0, Some(Resolution::Failed(_))));
+        assert!(matches!(
+            Progress::default().note(failed(), false, start).0,
+            Some(Resolution::Failed(_))
+        ));
         let mut progress = Progress::default();
         for (after, is_held) in [(0, true), (59, true), (60, false)] {
-            let (resolution, _) = progress.note(Err(LookupError::NotFound), true, start + seconds(after));
+            let (resolution, _) =
+                progress.note(Err(LookupError::NotFound), true, start + seconds(after));
             assert_eq!(resolution.is_none(), is_held, "{after}");
         }
     }
@@ -187,7 +244,9 @@ mod tests {
     #[test]
     fn the_system_is_asked_every_half_minute() {
         let (start, mut progress) = (Instant::now(), Progress::default());
-        let asked = (0..90).filter(|&after| progress.begins_system_lookup(start + seconds(after))).collect::<Vec<_>>();
+        let asked = (0..90)
+            .filter(|&after| progress.begins_system_lookup(start + seconds(after)))
+            .collect::<Vec<_>>();
         assert_eq!(asked, [0, 30, 60]);
     }
 }

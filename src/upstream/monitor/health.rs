@@ -50,7 +50,12 @@ pub enum Exclusion {
 }
 
 impl Exclusion {
-    const ALL: [Exclusion; 4] = [Exclusion::Unhealthy, Exclusion::Unreachable, Exclusion::Ejected, Exclusion::Unchecked];
+    const ALL: [Exclusion; 4] = [
+        Exclusion::Unhealthy,
+        Exclusion::Unreachable,
+        Exclusion::Ejected,
+        Exclusion::Unchecked,
+    ];
 
     fn bit(self) -> u8 {
         1 << self as u8
@@ -165,18 +170,33 @@ enum Verdict {
 
 impl EndpointHealth {
     /// Of this endpoint.
-    pub(super) fn of(service: &ServiceId, endpoint: &EndpointId, excluded: &Arc<ExcludedEndpoints>) -> Arc<EndpointHealth> {
+    pub(super) fn of(
+        service: &ServiceId,
+        endpoint: &EndpointId,
+        excluded: &Arc<ExcludedEndpoints>,
+    ) -> Arc<EndpointHealth> {
         Arc::new_cyclic(|health| {
             let (service, endpoint) = (service.clone(), endpoint.clone());
-            let owner = Owner { service, endpoint, health: Weak::clone(health), excluded: Arc::clone(excluded) };
-            EndpointHealth { owner: Some(owner), ..EndpointHealth::default() }
+            let owner = Owner {
+                service,
+                endpoint,
+                health: Weak::clone(health),
+                excluded: Arc::clone(excluded),
+            };
+            EndpointHealth {
+                owner: Some(owner),
+                ..EndpointHealth::default()
+            }
         })
     }
 
     /// Excludes the endpoint until it passes a check, unless checks have already given a verdict.
     pub(super) fn await_check(&self) {
         let mut details = self.lock();
-        details.check.verdict.get_or_insert_with(|| Verdict::Unchecked(SystemTime::now()));
+        details
+            .check
+            .verdict
+            .get_or_insert_with(|| Verdict::Unchecked(SystemTime::now()));
         self.publish(&details);
     }
 
@@ -194,11 +214,19 @@ impl EndpointHealth {
                 Some(Verdict::Unchecked(_)) => Exclusion::Unchecked.bit(),
                 Some(Verdict::Unhealthy(..)) => Exclusion::Unhealthy.bit(),
             };
-        let probe = details.unreachable.as_ref().map(|unreachable| unreachable.probe_due);
+        let probe = details
+            .unreachable
+            .as_ref()
+            .map(|unreachable| unreachable.probe_due);
         let end = details.ejected.as_ref().map(|ejected| ejected.until);
-        self.due.store(probe.into_iter().chain(end).min().map_or(0, stamp), Ordering::Relaxed);
+        self.due.store(
+            probe.into_iter().chain(end).min().map_or(0, stamp),
+            Ordering::Relaxed,
+        );
         let before = self.exclusions.swap(exclusions, Ordering::Relaxed);
-        if let Some(Owner { health, excluded, .. }) = &self.owner
+        if let Some(Owner {
+            health, excluded, ..
+        }) = &self.owner
             && (before == 0) != (exclusions == 0)
         {
             let key = Weak::as_ptr(health).addr();
@@ -217,12 +245,17 @@ impl EndpointHealth {
     /// Why they do.
     pub(in crate::upstream) fn exclusion(&self) -> Option<Exclusion> {
         let exclusions = self.exclusions.load(Ordering::Relaxed);
-        Exclusion::ALL.into_iter().find(|exclusion| exclusions & exclusion.bit() != 0)
+        Exclusion::ALL
+            .into_iter()
+            .find(|exclusion| exclusions & exclusion.bit() != 0)
     }
 
     /// When it became unreachable: of several that are, the last one worked last.
     pub(in crate::upstream) fn unreachable_since(&self) -> Option<Instant> {
-        self.lock().unreachable.as_ref().map(|unreachable| unreachable.began)
+        self.lock()
+            .unreachable
+            .as_ref()
+            .map(|unreachable| unreachable.began)
     }
 
     /// A connection was opened. True if the endpoint was unreachable.
@@ -239,7 +272,12 @@ impl EndpointHealth {
 
     /// A connection whose opening began at `begun` failed at `now`. True if the endpoint is unreachable because of it. If another one was
     /// opened since `begun`, the failure says nothing: a backend that gets many connections at once drops some of them.
-    pub(in crate::upstream) fn note_failed(&self, begun: Instant, now: Instant, reason: &dyn ToString) -> bool {
+    pub(in crate::upstream) fn note_failed(
+        &self,
+        begun: Instant,
+        now: Instant,
+        reason: &dyn ToString,
+    ) -> bool {
         if self.last_opened.load(Ordering::Relaxed) > stamp(begun) {
             return false;
         }
@@ -248,7 +286,13 @@ impl EndpointHealth {
             return false;
         }
         let (since, reason) = (SystemTime::now(), reason.to_string());
-        details.unreachable = Some(Unreachable { since, began: now, reason, failed_probes: 0, probe_due: now + PROBE_INTERVAL });
+        details.unreachable = Some(Unreachable {
+            since,
+            began: now,
+            reason,
+            failed_probes: 0,
+            probe_due: now + PROBE_INTERVAL,
+        });
         self.publish(&details);
         true
     }
@@ -261,7 +305,11 @@ impl EndpointHealth {
             return false;
         }
         let mut details = self.lock();
-        if details.ejected.as_ref().is_some_and(|ejected| ejected.until <= now) {
+        if details
+            .ejected
+            .as_ref()
+            .is_some_and(|ejected| ejected.until <= now)
+        {
             details.ejected = None;
             details.ejections.1 = Some(now);
         }
@@ -269,7 +317,8 @@ impl EndpointHealth {
             Some(unreachable) if unreachable.probe_due <= now => {
                 // The next one is due if this one does not succeed, whatever becomes of the worker that makes it.
                 unreachable.failed_probes = unreachable.failed_probes.saturating_add(1);
-                let interval = PROBE_INTERVAL.saturating_mul(2_u32.saturating_pow(unreachable.failed_probes));
+                let interval =
+                    PROBE_INTERVAL.saturating_mul(2_u32.saturating_pow(unreachable.failed_probes));
                 unreachable.probe_due = now + interval.min(PROBE_INTERVAL_MAX);
                 true
             }
@@ -288,9 +337,17 @@ impl EndpointHealth {
 
     /// A request failed. True if `policy` has the endpoint ejected for it.
     pub(in crate::upstream) fn note_error(&self, policy: &PassiveCheck, now: Instant) -> bool {
-        let errors = self.errors.fetch_add(1, Ordering::Relaxed).saturating_add(1);
+        let errors = self
+            .errors
+            .fetch_add(1, Ordering::Relaxed)
+            .saturating_add(1);
         // An endpoint that comes back is not trusted at once.
-        let is_known = || self.lock().ejections.1.is_some_and(|ended| now.saturating_duration_since(ended) < policy.eject_for);
+        let is_known = || {
+            self.lock()
+                .ejections
+                .1
+                .is_some_and(|ended| now.saturating_duration_since(ended) < policy.eject_for)
+        };
         policy.consecutive_errors > 0 && (errors >= policy.consecutive_errors || is_known())
     }
 
@@ -307,11 +364,24 @@ impl EndpointHealth {
             return None;
         }
         let (count, ended) = details.ejections;
-        let is_remembered = ended.is_some_and(|ended| now.saturating_duration_since(ended) < EJECTIONS_REMEMBERED);
-        let count = if is_remembered { count.saturating_add(1) } else { 1 };
-        let time = policy.eject_for.saturating_mul(count).min(EJECTION_MAX.max(policy.eject_for)).mul_f64(1.0 + 0.1 * random);
+        let is_remembered =
+            ended.is_some_and(|ended| now.saturating_duration_since(ended) < EJECTIONS_REMEMBERED);
+        let count = if is_remembered {
+            count.saturating_add(1)
+        } else {
+            1
+        };
+        let time = policy
+            .eject_for
+            .saturating_mul(count)
+            .min(EJECTION_MAX.max(policy.eject_for))
+            .mul_f64(1.0 + 0.1 * random);
         details.ejections = (count, None);
-        details.ejected = Some(Ejected { since: SystemTime::now(), reason: reason.to_string(), until: now + time });
+        details.ejected = Some(Ejected {
+            since: SystemTime::now(),
+            reason: reason.to_string(),
+            until: now + time,
+        });
         self.errors.store(0, Ordering::Relaxed);
         self.publish(&details);
         Some(time)
@@ -326,7 +396,11 @@ impl EndpointHealth {
     }
 
     /// An active check ended. Gives whether the endpoint is healthy, if that changed.
-    pub(in crate::upstream) fn note_check(&self, check: &ActiveCheck, result: Result<(), String>) -> Option<bool> {
+    pub(in crate::upstream) fn note_check(
+        &self,
+        check: &ActiveCheck,
+        result: Result<(), String>,
+    ) -> Option<bool> {
         let mut details = self.lock();
         let state = &mut details.check;
         let (is_contrary, needed) = match (&state.verdict, &result) {
@@ -370,15 +444,44 @@ impl EndpointHealth {
     pub(in crate::upstream) fn report(&self, now: Instant) -> Option<ExclusionReport> {
         let details = self.lock();
         let report = |exclusion, since: &SystemTime, reason: &str, until| {
-            Some(ExclusionReport { exclusion, since: *since, reason: reason.to_owned(), until })
+            Some(ExclusionReport {
+                exclusion,
+                since: *since,
+                reason: reason.to_owned(),
+                until,
+            })
         };
-        match (&details.check.verdict, &details.unreachable, &details.ejected) {
-            (Some(Verdict::Unhealthy(since, reason)), _, _) => report(Exclusion::Unhealthy, since, reason, None),
-            (_, Some(Unreachable { since, reason, .. }), _) => report(Exclusion::Unreachable, since, reason, None),
-            (_, _, Some(Ejected { since, reason, until })) if *until > now => {
-                report(Exclusion::Ejected, since, reason, Some(SystemTime::now() + (*until - now)))
+        match (
+            &details.check.verdict,
+            &details.unreachable,
+            &details.ejected,
+        ) {
+            (Some(Verdict::Unhealthy(since, reason)), _, _) => {
+                report(Exclusion::Unhealthy, since, reason, None)
             }
-            (Some(Verdict::Unchecked(since)), _, _) => report(Exclusion::Unchecked, since, "has not passed a check yet", None),
+            (_, Some(Unreachable { since, reason, .. }), _) => {
+                report(Exclusion::Unreachable, since, reason, None)
+            }
+            (
+                _,
+                _,
+                Some(Ejected {
+                    since,
+                    reason,
+                    until,
+                }),
+            ) if *until > now => report(
+                Exclusion::Ejected,
+                since,
+                reason,
+                Some(SystemTime::now() + (*until - now)),
+            ),
+            (Some(Verdict::Unchecked(since)), _, _) => report(
+                Exclusion::Unchecked,
+                since,
+                "has not passed a check yet",
+                None,
+            ),
             _ => None,
         }
     }
@@ -398,13 +501,22 @@ mod tests {
         let (health, start) = (EndpointHealth::default(), Instant::now());
         assert!(!health.is_excluded() && !health.begins_probe(start + seconds(99)));
         assert!(health.note_failed(start, start, &"refused"));
-        assert!(health.is_excluded() && !health.note_failed(start, start, &"refused"), "it is out once");
+        assert!(
+            health.is_excluded() && !health.note_failed(start, start, &"refused"),
+            "it is out once"
+        );
         assert_eq!(health.report(start).unwrap().reason, "refused");
         let mut now = start;
         for interval in [1, 2, 4, 8, 16, 30, 30] {
-            assert!(!health.begins_probe(now + seconds(interval) - Duration::from_millis(2)), "{interval}");
+            assert!(
+                !health.begins_probe(now + seconds(interval) - Duration::from_millis(2)),
+                "{interval}"
+            );
             now += seconds(interval);
-            assert!(health.begins_probe(now) && !health.begins_probe(now), "{interval}");
+            assert!(
+                health.begins_probe(now) && !health.begins_probe(now),
+                "{interval}"
+            );
             assert!(!health.note_failed(now, now + seconds(1), &"refused"));
         }
         assert!(health.note_opened(now) && !health.is_excluded() && !health.note_opened(now));
@@ -419,15 +531,30 @@ mod tests {
 
     #[test]
     fn errors_in_a_row_eject_for_longer_each_time() {
-        let (health, policy, mut now) = (EndpointHealth::default(), PassiveCheck::DEFAULT, Instant::now());
+        let (health, policy, mut now) = (
+            EndpointHealth::default(),
+            PassiveCheck::DEFAULT,
+            Instant::now(),
+        );
         for _ in 0..3 {
             assert!((0..4).all(|_| !health.note_error(&policy, now)));
             health.note_answer();
         }
-        assert!((0..4).all(|_| !health.note_error(&policy, now)) && health.note_error(&policy, now));
+        assert!(
+            (0..4).all(|_| !health.note_error(&policy, now)) && health.note_error(&policy, now)
+        );
         for times in [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 10] {
-            assert_eq!(health.eject(&policy, &"reset", now, 0.0), Some(seconds(30 * times)));
-            assert_eq!((health.eject(&policy, &"reset", now, 0.0), health.exclusion()), (None, Some(Exclusion::Ejected)));
+            assert_eq!(
+                health.eject(&policy, &"reset", now, 0.0),
+                Some(seconds(30 * times))
+            );
+            assert_eq!(
+                (
+                    health.eject(&policy, &"reset", now, 0.0),
+                    health.exclusion()
+                ),
+                (None, Some(Exclusion::Ejected))
+            );
             assert_eq!(health.report(now).unwrap().exclusion, Exclusion::Ejected);
             now += seconds(30 * times);
             assert!(!health.begins_probe(now) && !health.is_excluded());
@@ -436,7 +563,10 @@ mod tests {
         now += EJECTIONS_REMEMBERED;
         assert!(!health.note_error(&policy, now), "it is trusted again");
         assert_eq!(health.eject(&policy, &"reset", now, 1.0), Some(seconds(33)));
-        let never = PassiveCheck { consecutive_errors: 0, ..policy };
+        let never = PassiveCheck {
+            consecutive_errors: 0,
+            ..policy
+        };
         assert!((0..99).all(|_| !EndpointHealth::default().note_error(&never, now)));
     }
 
@@ -458,10 +588,35 @@ mod tests {
                 health.await_check();
             }
             assert_eq!(health.is_excluded(), is_unchecked);
-            let check = |good: bool| health.note_check(&check, if good { Ok(()) } else { Err("status 500".into()) });
-            assert_eq!((check(true), health.is_excluded()), (is_unchecked.then_some(true), false), "one success is enough");
-            assert_eq!([check(false), check(false), check(true), check(false), check(false)], [None; 5]);
-            assert_eq!((check(false), health.exclusion()), (Some(false), Some(Exclusion::Unhealthy)));
+            let check = |good: bool| {
+                health.note_check(
+                    &check,
+                    if good {
+                        Ok(())
+                    } else {
+                        Err("status 500".into())
+                    },
+                )
+            };
+            assert_eq!(
+                (check(true), health.is_excluded()),
+                (is_unchecked.then_some(true), false),
+                "one success is enough"
+            );
+            assert_eq!(
+                [
+                    check(false),
+                    check(false),
+                    check(true),
+                    check(false),
+                    check(false)
+                ],
+                [None; 5]
+            );
+            assert_eq!(
+                (check(false), health.exclusion()),
+                (Some(false), Some(Exclusion::Unhealthy))
+            );
             assert_eq!(health.report(Instant::now()).unwrap().reason, "status 500");
             assert_eq!([check(true), check(false), check(true)], [None; 3]);
             assert_eq!((check(true), health.is_excluded()), (Some(true), false));

@@ -43,10 +43,14 @@ impl HostName {
     pub(in crate::upstream) async fn resolved(&self) -> io::Result<Arc<[IpAddr]>> {
         let mut resolution = self.resolution.subscribe();
         // The sender is in `self`.
-        let known = resolution.wait_for(|resolution| !matches!(resolution, Resolution::Pending)).await;
+        let known = resolution
+            .wait_for(|resolution| !matches!(resolution, Resolution::Pending))
+            .await;
         match known.as_deref() {
             Ok(Resolution::Addresses(addresses)) => Ok(Arc::clone(addresses)),
-            Ok(Resolution::Failed(error)) => Err(io::Error::new(io::ErrorKind::NotFound, error.clone())),
+            Ok(Resolution::Failed(error)) => {
+                Err(io::Error::new(io::ErrorKind::NotFound, error.clone()))
+            }
             Ok(Resolution::Pending) | Err(_) => Err(io::ErrorKind::NotFound.into()),
         }
     }
@@ -69,7 +73,11 @@ pub(in crate::upstream) struct HostNames {
 impl HostNames {
     /// None yet. New ones are told to `new`.
     pub(super) fn new(new: mpsc::UnboundedSender<Weak<HostName>>) -> HostNames {
-        HostNames { known: Mutex::default(), changes: watch::Sender::new(0), new }
+        HostNames {
+            known: Mutex::default(),
+            changes: watch::Sender::new(0),
+            new,
+        }
     }
 
     /// The name `host`. Not for the path of a request: it locks.
@@ -78,7 +86,10 @@ impl HostNames {
         if let Some(name) = known.get(host).and_then(Weak::upgrade) {
             return name;
         }
-        let name = Arc::new(HostName { host: host.into(), resolution: watch::Sender::new(Resolution::Pending) });
+        let name = Arc::new(HostName {
+            host: host.into(),
+            resolution: watch::Sender::new(Resolution::Pending),
+        });
         if known.len() == known.capacity() {
             known.retain(|_, name| name.strong_count() > 0);
         }
@@ -128,12 +139,25 @@ mod tests {
         assert!(Arc::ptr_eq(&one, &other) && one.is_pending() && one.addresses().is_none());
         assert!(told.recv().await.unwrap().upgrade().is_some() && told.is_empty());
         let addresses: Arc<[IpAddr]> = Arc::from([Ipv4Addr::LOCALHOST.into()]);
-        assert!(names.set(&one, Resolution::Addresses(Arc::clone(&addresses))) && names.changes() == 1);
-        assert!(!names.set(&one, Resolution::Addresses(Arc::clone(&addresses))) && names.changes() == 1);
-        assert_eq!((other.resolved().await.unwrap(), other.is_pending()), (addresses, false));
+        assert!(
+            names.set(&one, Resolution::Addresses(Arc::clone(&addresses))) && names.changes() == 1
+        );
+        assert!(
+            !names.set(&one, Resolution::Addresses(Arc::clone(&addresses))) && names.changes() == 1
+        );
+        assert_eq!(
+            (other.resolved().await.unwrap(), other.is_pending()),
+            (addresses, false)
+        );
         assert!(names.set(&one, Resolution::Failed(LookupError::NotFound)));
-        assert_eq!(one.resolved().await.unwrap_err().kind(), io::ErrorKind::NotFound);
+        assert_eq!(
+            one.resolved().await.unwrap_err().kind(),
+            io::ErrorKind::NotFound
+        );
         drop((one, other));
-        assert!(names.name("a").is_pending(), "nobody had it, so it begins anew");
+        assert!(
+            names.name("a").is_pending(),
+            "nobody had it, so it begins anew"
+        );
     }
 }

@@ -70,8 +70,13 @@ impl EndpointMonitor {
         clients: Arc<TlsClients>,
         connects: CounterVec,
     ) -> io::Result<EndpointMonitor> {
-        let new_names = registry.new_names.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let new_names = new_names.ok_or_else(|| io::Error::other("the registry has a monitor already"))?;
+        let new_names = registry
+            .new_names
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take();
+        let new_names =
+            new_names.ok_or_else(|| io::Error::other("the registry has a monitor already"))?;
         let resolver = Resolver::from_system();
         if has_checks(live.load().monitored_services()) {
             registry.set_first_round(Some(Instant::now() + FIRST_ROUND_MAX));
@@ -80,7 +85,10 @@ impl EndpointMonitor {
         let (started, starting) = std::sync::mpsc::channel();
         let run = move || {
             let mut builder = tokio::runtime::Builder::new_current_thread();
-            let builder = builder.enable_io().enable_time().max_blocking_threads(SYSTEM_LOOKUPS_MAX);
+            let builder = builder
+                .enable_io()
+                .enable_time()
+                .max_blocking_threads(SYSTEM_LOOKUPS_MAX);
             let runtime = match builder.build_local(tokio::runtime::LocalOptions::default()) {
                 Ok(runtime) => runtime,
                 Err(error) => return drop(started.send(Err(error))),
@@ -106,9 +114,16 @@ impl EndpointMonitor {
             // The system's look-ups cannot be ended, and nobody waits for them.
             runtime.shutdown_background();
         };
-        let thread = std::thread::Builder::new().name("endpoints".into()).spawn(run)?;
-        starting.recv().unwrap_or_else(|_| Err(io::Error::other("the thread ended")))?;
-        Ok(EndpointMonitor { stop: Some(stop), thread: Some(thread) })
+        let thread = std::thread::Builder::new()
+            .name("endpoints".into())
+            .spawn(run)?;
+        starting
+            .recv()
+            .unwrap_or_else(|_| Err(io::Error::other("the thread ended")))?;
+        Ok(EndpointMonitor {
+            stop: Some(stop),
+            thread: Some(thread),
+        })
     }
 }
 
@@ -182,7 +197,10 @@ impl Monitor {
 
     /// Returns true if every endpoint with checks has had one.
     fn has_all_results(&self) -> bool {
-        self.services.values().flat_map(|service| service.checks.values()).all(|checks| checks.has_result.get())
+        self.services
+            .values()
+            .flat_map(|service| service.checks.values())
+            .all(|checks| checks.has_result.get())
     }
 
     /// Takes over the services of the present table.
@@ -192,15 +210,28 @@ impl Monitor {
         let known = std::mem::replace(&mut self.table, present.clone());
         for (name, service) in present.changes_since(&known) {
             match service {
-                Some(service) => self.update(service, table.client_certificate(service).ok().flatten()),
+                Some(service) => {
+                    self.update(service, table.client_certificate(service).ok().flatten())
+                }
                 None => self.forget(name),
             }
         }
         // A certificate may change without the services that show it.
-        let with_certificate = self.services.values().filter(|known| known.service.spec.client_certificate().is_some());
-        let certificate_of = |known: &MonitoredService| table.client_certificate(&known.service).ok().flatten().cloned();
+        let with_certificate = self
+            .services
+            .values()
+            .filter(|known| known.service.spec.client_certificate().is_some());
+        let certificate_of = |known: &MonitoredService| {
+            table
+                .client_certificate(&known.service)
+                .ok()
+                .flatten()
+                .cloned()
+        };
         let changed = with_certificate.filter(|known| certificate_of(known) != known.certificate);
-        let changed: Vec<_> = changed.map(|known| (Arc::clone(&known.service), certificate_of(known))).collect();
+        let changed: Vec<_> = changed
+            .map(|known| (Arc::clone(&known.service), certificate_of(known)))
+            .collect();
         for (service, certificate) in changed {
             self.update(&service, certificate.as_ref());
         }
@@ -208,8 +239,13 @@ impl Monitor {
 
     /// Takes over new addresses of host names.
     fn follow_names(&mut self) {
-        let with_names = self.services.values().filter(|known| !known.names.is_empty() && !known.checks.is_empty());
-        let with_names: Vec<_> = with_names.map(|known| (Arc::clone(&known.service), known.certificate.clone())).collect();
+        let with_names = self
+            .services
+            .values()
+            .filter(|known| !known.names.is_empty() && !known.checks.is_empty());
+        let with_names: Vec<_> = with_names
+            .map(|known| (Arc::clone(&known.service), known.certificate.clone()))
+            .collect();
         for (service, certificate) in with_names {
             self.update(&service, certificate.as_ref());
         }
@@ -217,7 +253,10 @@ impl Monitor {
 
     fn forget(&mut self, name: &Name) {
         if let Some(known) = self.services.remove(name) {
-            known.checks.values().for_each(|checks| checks.health.forget_checks());
+            known
+                .checks
+                .values()
+                .for_each(|checks| checks.health.forget_checks());
             drop(known.checks);
             self.registry.forget(&known.service.id);
         }
@@ -226,25 +265,35 @@ impl Monitor {
     /// Follows a service that is new or changed, or whose host names have other addresses.
     fn update(&mut self, service: &Arc<Service>, certificate: Option<&Arc<Certificate>>) {
         let name = &service.id.name;
-        if self
-            .services
-            .get(name)
-            .is_some_and(|known| known.service.id != service.id || service.spec.health_check().active.is_none())
-        {
+        if self.services.get(name).is_some_and(|known| {
+            known.service.id != service.id || service.spec.health_check().active.is_none()
+        }) {
             self.forget(name);
         }
         let (resolved, names) = resolve(service.endpoints(), &self.registry.names);
         let known = self.services.remove(name);
-        let is_same = known
+        let is_same = known.as_ref().is_some_and(|known| {
+            is_checked_alike(&known.service, service) && known.certificate.as_ref() == certificate
+        });
+        let first_results = known
             .as_ref()
-            .is_some_and(|known| is_checked_alike(&known.service, service) && known.certificate.as_ref() == certificate);
-        let first_results = known.as_ref().filter(|_| is_same).map(|known| Rc::clone(&known.first_results)).unwrap_or_default();
+            .filter(|_| is_same)
+            .map(|known| Rc::clone(&known.first_results))
+            .unwrap_or_default();
         let mut running = known.map(|known| known.checks).unwrap_or_default();
         let mut checks = HashMap::new();
         if let Some(policy) = &service.spec.health_check().active {
-            let client = service.spec.tls.as_ref().map(|tls| self.clients.client(service, tls, certificate));
+            let client = service
+                .spec
+                .tls
+                .as_ref()
+                .map(|tls| self.clients.client(service, tls, certificate));
             let count = |result| self.connects.with_label_values(&[name.as_str(), result]);
-            let connects = Connects { service: name.clone(), opened: count("opened"), failed: count("failed") };
+            let connects = Connects {
+                service: name.clone(),
+                opened: count("opened"),
+                failed: count("failed"),
+            };
             for endpoint in resolved {
                 let of_endpoint = match running.remove(&endpoint.id).filter(|_| is_same) {
                     Some(of_endpoint) => of_endpoint,
@@ -257,8 +306,15 @@ impl Monitor {
                             weight: endpoint.weight,
                         };
                         let protocol = service.spec.protocol;
-                        let checked =
-                            Endpoint::new(&checked, protocol, client.as_ref(), &self.budget, &connects, Arc::default(), None);
+                        let checked = Endpoint::new(
+                            &checked,
+                            protocol,
+                            client.as_ref(),
+                            &self.budget,
+                            &connects,
+                            Arc::default(),
+                            None,
+                        );
                         EndpointChecks::start(
                             checked,
                             Arc::clone(policy),
@@ -271,22 +327,34 @@ impl Monitor {
                 checks.insert(endpoint.id, of_endpoint);
             }
         }
-        let monitored =
-            MonitoredService { service: Arc::clone(service), certificate: certificate.cloned(), names, checks, first_results };
+        let monitored = MonitoredService {
+            service: Arc::clone(service),
+            certificate: certificate.cloned(),
+            names,
+            checks,
+            first_results,
+        };
         self.services.insert(name.clone(), monitored);
     }
 }
 
 fn has_checks(services: &MonitoredServices) -> bool {
     let none = MonitoredServices::default();
-    let mut all = services.changes_since(&none).filter_map(|(_, service)| service);
+    let mut all = services
+        .changes_since(&none)
+        .filter_map(|(_, service)| service);
     all.any(|service| service.spec.health_check().active.is_some())
 }
 
 /// Whether checks of both are the same requests, sent in the same way.
 fn is_checked_alike(one: &Service, other: &Service) -> bool {
-    let manner =
-        |service: &Service| (service.spec.protocol, service.spec.tls.clone(), service.spec.health_check().active.clone());
+    let manner = |service: &Service| {
+        (
+            service.spec.protocol,
+            service.spec.tls.clone(),
+            service.spec.health_check().active.clone(),
+        )
+    };
     manner(one) == manner(other)
 }
 

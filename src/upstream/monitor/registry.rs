@@ -68,22 +68,35 @@ impl EndpointRegistry {
 
     /// Returns true while a node that has just started waits for its first health checks.
     pub fn awaits_first_checks(&self) -> bool {
-        self.first_round.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|deadline| Instant::now() < deadline)
+        self.first_round
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .is_some_and(|deadline| Instant::now() < deadline)
     }
 
     pub(super) fn set_first_round(&self, deadline: Option<Instant>) {
-        *self.first_round.lock().unwrap_or_else(PoisonError::into_inner) = deadline;
+        *self
+            .first_round
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = deadline;
     }
 
     /// The health of the endpoint `id` of a service. Not for the path of a request: it locks.
-    pub(in crate::upstream) fn health(&self, service: &Service, id: &EndpointId) -> Arc<EndpointHealth> {
+    pub(in crate::upstream) fn health(
+        &self,
+        service: &Service,
+        id: &EndpointId,
+    ) -> Arc<EndpointHealth> {
         let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
         let of_service = services.entry(service.id.clone()).or_default();
         if let Some(known) = of_service.get(id).and_then(Weak::upgrade) {
             return known;
         }
         let has_healthy = service.spec.health_check().active.is_some()
-            && of_service.values().filter_map(Weak::upgrade).any(|health| health.is_checked_healthy());
+            && of_service
+                .values()
+                .filter_map(Weak::upgrade)
+                .any(|health| health.is_checked_healthy());
         let new = EndpointHealth::of(&service.id, id, &self.excluded);
         if has_healthy {
             new.await_check();
@@ -99,12 +112,15 @@ impl EndpointRegistry {
     pub(in crate::upstream) fn load(&self, service: &Service) -> Option<Arc<ServiceLoad>> {
         let policy = service.spec.overload.as_ref()?;
         let mut loads = self.loads.lock().unwrap_or_else(PoisonError::into_inner);
-        let load = loads.get(&service.id).and_then(Weak::upgrade).unwrap_or_else(|| {
-            loads.retain(|_, load| load.strong_count() > 0);
-            let new = Arc::default();
-            loads.insert(service.id.clone(), Arc::downgrade(&new));
-            new
-        });
+        let load = loads
+            .get(&service.id)
+            .and_then(Weak::upgrade)
+            .unwrap_or_else(|| {
+                loads.retain(|_, load| load.strong_count() > 0);
+                let new = Arc::default();
+                loads.insert(service.id.clone(), Arc::downgrade(&new));
+                new
+            });
         load.limit_connections(policy.limits.max_connections);
         Some(load)
     }
@@ -117,8 +133,9 @@ impl EndpointRegistry {
     /// Services whose breaker is open, and until when.
     pub fn open_breakers(&self) -> Vec<(Name, SystemTime)> {
         let loads = self.loads.lock().unwrap_or_else(PoisonError::into_inner);
-        let open =
-            |(id, load): (&ServiceId, &Weak<ServiceLoad>)| Some((id.name.clone(), system_time(load.upgrade()?.open_until()?)));
+        let open = |(id, load): (&ServiceId, &Weak<ServiceLoad>)| {
+            Some((id.name.clone(), system_time(load.upgrade()?.open_until()?)))
+        };
         let mut open: Vec<_> = loads.iter().filter_map(open).collect();
         open.sort();
         open
@@ -133,16 +150,35 @@ impl EndpointRegistry {
     /// The endpoints of a service as this node sees them, in the order of its spec.
     pub fn endpoints(&self, service: &Service) -> Vec<EndpointStatus> {
         let now = Instant::now();
-        let weights: HashMap<&str, u32> =
-            service.endpoints().iter().map(|endpoint| (endpoint.address.as_str(), endpoint.weight)).collect();
-        let of_spec: HashSet<&str> = service.spec.endpoints.iter().map(|endpoint| endpoint.address.as_str()).collect();
+        let weights: HashMap<&str, u32> = service
+            .endpoints()
+            .iter()
+            .map(|endpoint| (endpoint.address.as_str(), endpoint.weight))
+            .collect();
+        let of_spec: HashSet<&str> = service
+            .spec
+            .endpoints
+            .iter()
+            .map(|endpoint| endpoint.address.as_str())
+            .collect();
         let status = |ResolvedEndpoint { id, .. }: ResolvedEndpoint| {
             let weight = weights.get(&*id.address).copied().unwrap_or_default();
-            let exclusion = self.known_health(&service.id, &id).and_then(|health| health.report(now));
+            let exclusion = self
+                .known_health(&service.id, &id)
+                .and_then(|health| health.report(now));
             let is_registered = !of_spec.contains(&*id.address);
-            EndpointStatus { id, weight, is_registered, exclusion }
+            EndpointStatus {
+                id,
+                weight,
+                is_registered,
+                exclusion,
+            }
         };
-        resolve(service.endpoints(), &self.names).0.into_iter().map(status).collect()
+        resolve(service.endpoints(), &self.names)
+            .0
+            .into_iter()
+            .map(status)
+            .collect()
     }
 
     /// All endpoints that get no requests and are meant to, by service and address. `table` says which are.
@@ -151,15 +187,24 @@ impl EndpointRegistry {
         let mut meant: HashMap<ServiceId, HashSet<&str>> = HashMap::new();
         let mut is_meant = |service: &ServiceId, endpoint: &EndpointId| {
             let weighted = meant.entry(service.clone()).or_insert_with(|| {
-                let present = table.service(&service.name).filter(|present| present.id == *service);
+                let present = table
+                    .service(&service.name)
+                    .filter(|present| present.id == *service);
                 let endpoints = present.into_iter().flat_map(|present| present.endpoints());
-                endpoints.filter(|endpoint| endpoint.weight > 0).map(|endpoint| endpoint.address.as_str()).collect()
+                endpoints
+                    .filter(|endpoint| endpoint.weight > 0)
+                    .map(|endpoint| endpoint.address.as_str())
+                    .collect()
             });
             weighted.contains(&*endpoint.address)
         };
         let report = |health: Arc<EndpointHealth>| {
-            let Owner { service, endpoint, .. } =
-                health.owner.as_ref().filter(|owner| is_meant(&owner.service, &owner.endpoint))?;
+            let Owner {
+                service, endpoint, ..
+            } = health
+                .owner
+                .as_ref()
+                .filter(|owner| is_meant(&owner.service, &owner.endpoint))?;
             Some((service.name.clone(), endpoint.clone(), health.report(now)?))
         };
         let mut excluded: Vec<_> = self.excluded.all().into_iter().filter_map(report).collect();
@@ -170,7 +215,10 @@ impl EndpointRegistry {
     /// Forgets a service of which nobody has endpoints any more.
     pub(in crate::upstream) fn forget(&self, service: &ServiceId) {
         let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
-        if services.get(service).is_some_and(|endpoints| endpoints.values().all(|health| health.strong_count() == 0)) {
+        if services
+            .get(service)
+            .is_some_and(|endpoints| endpoints.values().all(|health| health.strong_count() == 0))
+        {
             services.remove(service);
         }
     }
@@ -193,21 +241,39 @@ mod tests {
     #[test]
     fn health_lives_as_long_as_somebody_has_it() {
         let registry = EndpointRegistry::new();
-        let spec = json!({"endpoints": [{"address": "a:1"}], "healthCheck": {"active": {"type": "TCP"}}});
+        let spec =
+            json!({"endpoints": [{"address": "a:1"}], "healthCheck": {"active": {"type": "TCP"}}});
         let service = |created| Service {
-            id: ServiceId { name: Name::new("a").unwrap(), created_revision: Revision(created) },
+            id: ServiceId {
+                name: Name::new("a").unwrap(),
+                created_revision: Revision(created),
+            },
             spec: parse_service(&spec).unwrap().spec,
             all_endpoints: None,
             held: Box::default(),
             awaits_registry: false,
         };
-        let [first, second, third] = ["a:1", "a:2", "a:3"].map(|address| EndpointId { address: address.into(), ip: None });
-        let (one, other) = (registry.health(&service(1), &first), registry.health(&service(1), &first));
-        assert!(Arc::ptr_eq(&one, &other) && !Arc::ptr_eq(&one, &registry.health(&service(1), &second)));
-        assert!(!Arc::ptr_eq(&one, &registry.health(&service(2), &first)), "made again under its name");
+        let [first, second, third] = ["a:1", "a:2", "a:3"].map(|address| EndpointId {
+            address: address.into(),
+            ip: None,
+        });
+        let (one, other) = (
+            registry.health(&service(1), &first),
+            registry.health(&service(1), &first),
+        );
+        assert!(
+            Arc::ptr_eq(&one, &other) && !Arc::ptr_eq(&one, &registry.health(&service(1), &second))
+        );
+        assert!(
+            !Arc::ptr_eq(&one, &registry.health(&service(2), &first)),
+            "made again under its name"
+        );
         // What comes to a service with a healthy endpoint waits for its first check.
         assert!(!registry.health(&service(1), &second).is_excluded());
-        one.note_check(service(1).spec.health_check().active.as_ref().unwrap(), Ok(()));
+        one.note_check(
+            service(1).spec.health_check().active.as_ref().unwrap(),
+            Ok(()),
+        );
         let unchecked = registry.health(&service(1), &third);
         assert!(unchecked.is_excluded() && registry.excluded.all().len() == 1);
         drop(unchecked);

@@ -62,7 +62,9 @@ impl Outcomes {
         let (all, failed) = &mut self.parts[0];
         *all = all.saturating_add(1);
         *failed = failed.saturating_add(u32::from(is_failure));
-        self.parts.iter().fold((0, 0), |(all, failed), part| (all + u64::from(part.0), failed + u64::from(part.1)))
+        self.parts.iter().fold((0, 0), |(all, failed), part| {
+            (all + u64::from(part.0), failed + u64::from(part.1))
+        })
     }
 }
 
@@ -72,14 +74,29 @@ impl Breaker {
         if let State::Open(until) = self.state
             && now >= until
         {
-            self.state = State::HalfOpen { in_progress: 0, streaming: 0, succeeded: 0, renew_at: now + policy.open_for };
+            self.state = State::HalfOpen {
+                in_progress: 0,
+                streaming: 0,
+                succeeded: 0,
+                renew_at: now + policy.open_for,
+            };
         }
         // A client decides how long its upload or stream lasts, and must not keep others out.
-        if let State::HalfOpen { in_progress, streaming, succeeded, renew_at } = self.state
+        if let State::HalfOpen {
+            in_progress,
+            streaming,
+            succeeded,
+            renew_at,
+        } = self.state
             && now >= renew_at
         {
             let succeeded = succeeded + streaming.min(in_progress);
-            self.state = State::HalfOpen { in_progress: 0, streaming: 0, succeeded, renew_at: now + policy.open_for };
+            self.state = State::HalfOpen {
+                in_progress: 0,
+                streaming: 0,
+                succeeded,
+                renew_at: now + policy.open_for,
+            };
             if succeeded >= policy.probes {
                 *self = Breaker::default();
             }
@@ -87,7 +104,11 @@ impl Breaker {
         match &mut self.state {
             State::Closed(_) => true,
             State::Open(_) => false,
-            State::HalfOpen { in_progress, succeeded, .. } => {
+            State::HalfOpen {
+                in_progress,
+                succeeded,
+                ..
+            } => {
                 let has_room = *in_progress + *succeeded < policy.probes;
                 *in_progress += u32::from(has_room);
                 has_room
@@ -100,14 +121,22 @@ impl Breaker {
         match &mut self.state {
             State::Closed(outcomes) => {
                 let (all, failed) = outcomes.add(is_failure, policy.window, now);
-                if is_failure && all >= u64::from(policy.min_requests) && failed * 100 >= all * u64::from(policy.error_percent) {
+                if is_failure
+                    && all >= u64::from(policy.min_requests)
+                    && failed * 100 >= all * u64::from(policy.error_percent)
+                {
                     self.open(policy, now);
                 }
             }
             // It began before that.
             State::Open(_) => {}
             State::HalfOpen { .. } if is_failure => self.open(policy, now),
-            State::HalfOpen { in_progress, streaming, succeeded, .. } => {
+            State::HalfOpen {
+                in_progress,
+                streaming,
+                succeeded,
+                ..
+            } => {
                 *streaming = streaming.saturating_sub(1);
                 *in_progress = in_progress.saturating_sub(1);
                 *succeeded += 1;
@@ -134,11 +163,18 @@ impl Breaker {
 
     /// When requests are sent again, if none is now.
     pub(super) fn open_until(&self) -> Option<Instant> {
-        if let State::Open(until) = self.state { Some(until) } else { None }
+        if let State::Open(until) = self.state {
+            Some(until)
+        } else {
+            None
+        }
     }
 
     fn open(&mut self, policy: &BreakerPolicy, now: Instant) {
-        let time = policy.open_for.saturating_mul(2_u32.saturating_pow(self.openings)).min(OPEN_MAX);
+        let time = policy
+            .open_for
+            .saturating_mul(2_u32.saturating_pow(self.openings))
+            .min(OPEN_MAX);
         self.openings = self.openings.saturating_add(1);
         self.state = State::Open(now + time);
     }
@@ -175,10 +211,22 @@ mod tests {
     #[test]
     fn it_opens_by_the_share_of_errors_in_the_window() {
         let (mut breaker, start) = (Breaker::default(), Instant::now());
-        assert_eq!(send(&mut breaker, 19, true, start), 19, "too few to say anything");
-        assert_eq!(send(&mut breaker, 9, true, start + seconds(20)), 9, "the first are forgotten");
+        assert_eq!(
+            send(&mut breaker, 19, true, start),
+            19,
+            "too few to say anything"
+        );
+        assert_eq!(
+            send(&mut breaker, 9, true, start + seconds(20)),
+            9,
+            "the first are forgotten"
+        );
         assert_eq!(send(&mut breaker, 20, false, start + seconds(21)), 20);
-        assert_eq!(send(&mut breaker, 99, true, start + seconds(22)), 11, "half of 40 failed");
+        assert_eq!(
+            send(&mut breaker, 99, true, start + seconds(22)),
+            11,
+            "half of 40 failed"
+        );
         assert_eq!(breaker.open_until(), Some(start + seconds(27)));
     }
 
@@ -187,10 +235,22 @@ mod tests {
         let mut breaker = Breaker::default();
         let start = Instant::now();
         assert_eq!(send(&mut breaker, 99, true, start), 20);
-        let admitted = |breaker: &mut Breaker, after| (0..9).filter(|_| breaker.admits(&POLICY, start + seconds(after))).count();
-        assert_eq!([5, 9, 10].map(|after| admitted(&mut breaker, after)), [3, 0, 3], "stalled uploads are replaced");
+        let admitted = |breaker: &mut Breaker, after| {
+            (0..9)
+                .filter(|_| breaker.admits(&POLICY, start + seconds(after)))
+                .count()
+        };
+        assert_eq!(
+            [5, 9, 10].map(|after| admitted(&mut breaker, after)),
+            [3, 0, 3],
+            "stalled uploads are replaced"
+        );
         (0..3).for_each(|_| breaker.note_headers());
-        assert_eq!([14, 15].map(|after| admitted(&mut breaker, after)), [0, 9], "streams close the breaker");
+        assert_eq!(
+            [14, 15].map(|after| admitted(&mut breaker, after)),
+            [0, 9],
+            "streams close the breaker"
+        );
     }
 
     #[test]
@@ -198,15 +258,34 @@ mod tests {
         let (mut breaker, mut now) = (Breaker::default(), Instant::now());
         assert_eq!(send(&mut breaker, 99, true, now), 20);
         for pause in [5, 10, 20, 40, 60, 60] {
-            assert_eq!(send(&mut breaker, 9, false, now + seconds(pause) - Duration::from_millis(1)), 0, "{pause}");
+            assert_eq!(
+                send(
+                    &mut breaker,
+                    9,
+                    false,
+                    now + seconds(pause) - Duration::from_millis(1)
+                ),
+                0,
+                "{pause}"
+            );
             now += seconds(pause);
             assert_eq!(send(&mut breaker, 9, true, now), 1, "{pause}");
         }
         now += seconds(60);
-        assert!((0..3).all(|_| breaker.admits(&POLICY, now)) && !breaker.admits(&POLICY, now), "three at a time");
+        assert!(
+            (0..3).all(|_| breaker.admits(&POLICY, now)) && !breaker.admits(&POLICY, now),
+            "three at a time"
+        );
         breaker.forget();
-        assert!(breaker.admits(&POLICY, now), "a client that went away says nothing");
+        assert!(
+            breaker.admits(&POLICY, now),
+            "a client that went away says nothing"
+        );
         (0..3).for_each(|_| breaker.note_outcome(&POLICY, false, now));
-        assert_eq!(send(&mut breaker, 19, true, now), 19, "it is as if nothing had been");
+        assert_eq!(
+            send(&mut breaker, 19, true, now),
+            19,
+            "it is as if nothing had been"
+        );
     }
 }

@@ -58,31 +58,59 @@ impl ServiceLoad {
     /// # Errors
     ///
     /// There are too many, or too many failed.
-    pub async fn admit(self: &Arc<Self>, policy: &Arc<OverloadPolicy>, patience: Duration) -> Result<Admission, Refused> {
+    pub async fn admit(
+        self: &Arc<Self>,
+        policy: &Arc<OverloadPolicy>,
+        patience: Duration,
+    ) -> Result<Admission, Refused> {
         let slot = match policy.limits.max_requests {
             None => None,
-            Some(max) => Some(self.requests.take(max, policy.limits.max_pending, patience).await.ok_or(Refused::Requests)?),
+            Some(max) => Some(
+                self.requests
+                    .take(max, policy.limits.max_pending, patience)
+                    .await
+                    .ok_or(Refused::Requests)?,
+            ),
         };
         if let Some(policy) = &policy.breaker {
-            let (mut breaker, now) = (self.breaker.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+            let (mut breaker, now) = (
+                self.breaker.lock().unwrap_or_else(PoisonError::into_inner),
+                Instant::now(),
+            );
             if !breaker.admits(policy, now) {
-                return Err(Refused::Breaker(breaker.open_until().map_or(Duration::ZERO, |until| until - now)));
+                return Err(Refused::Breaker(
+                    breaker
+                        .open_until()
+                        .map_or(Duration::ZERO, |until| until - now),
+                ));
             }
         }
         if policy.limits.retry_budget_percent.is_some() {
-            self.retries.lock().unwrap_or_else(PoisonError::into_inner).note_request(Instant::now());
+            self.retries
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .note_request(Instant::now());
         }
-        Ok(Admission { load: Arc::clone(self), policy: Arc::clone(policy), owes_outcome: policy.breaker.is_some(), _slot: slot })
+        Ok(Admission {
+            load: Arc::clone(self),
+            policy: Arc::clone(policy),
+            owes_outcome: policy.breaker.is_some(),
+            _slot: slot,
+        })
     }
 
     /// When the breaker sends requests again, if it does not now.
     pub fn open_until(&self) -> Option<Instant> {
-        self.breaker.lock().unwrap_or_else(PoisonError::into_inner).open_until()
+        self.breaker
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .open_until()
     }
 
     /// The limit of connections from now on.
     pub(super) fn limit_connections(&self, max: Option<u32>) {
-        self.connections_max.store(max.unwrap_or(0), Ordering::Relaxed);
+        self.connections_max
+            .store(max.unwrap_or(0), Ordering::Relaxed);
     }
 
     /// Room for a connection, at once or within `patience`. `None`: there was none.
@@ -103,24 +131,45 @@ impl ServiceLoad {
 impl Admission {
     /// The request ended. Whether it failed counts for the breaker; gives for how long that opens because of it.
     pub fn note_outcome(&mut self, is_failure: bool) -> Option<Duration> {
-        let policy = self.policy.breaker.as_ref().filter(|_| std::mem::take(&mut self.owes_outcome))?;
-        let (mut breaker, now) = (self.load.breaker.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let policy = self
+            .policy
+            .breaker
+            .as_ref()
+            .filter(|_| std::mem::take(&mut self.owes_outcome))?;
+        let (mut breaker, now) = (
+            self.load
+                .breaker
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner),
+            Instant::now(),
+        );
         let was_open = breaker.open_until().is_some();
         breaker.note_outcome(policy, is_failure, now);
-        breaker.open_until().filter(|_| !was_open).map(|until| until - now)
+        breaker
+            .open_until()
+            .filter(|_| !was_open)
+            .map(|until| until - now)
     }
 
     /// Ends the request without an outcome, because it says nothing about the service.
     pub fn excuse(&mut self) {
         if std::mem::take(&mut self.owes_outcome) {
-            self.load.breaker.lock().unwrap_or_else(PoisonError::into_inner).forget();
+            self.load
+                .breaker
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .forget();
         }
     }
 
     /// Notes that a response has begun whose outcome follows at its end.
     pub fn note_headers(&self) {
         if self.owes_outcome {
-            self.load.breaker.lock().unwrap_or_else(PoisonError::into_inner).note_headers();
+            self.load
+                .breaker
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .note_headers();
         }
     }
 
@@ -128,7 +177,12 @@ impl Admission {
     pub fn may_retry(&self) -> bool {
         match self.policy.limits.retry_budget_percent {
             None => true,
-            Some(percent) => self.load.retries.lock().unwrap_or_else(PoisonError::into_inner).take_retry(percent, Instant::now()),
+            Some(percent) => self
+                .load
+                .retries
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .take_retry(percent, Instant::now()),
         }
     }
 }

@@ -31,8 +31,11 @@ impl RetryBudget {
     pub(super) fn take_retry(&mut self, percent: u32, now: Instant) -> bool {
         let passed = self.turn(now).as_secs_f64() / WINDOW.as_secs_f64();
         // The part of the last window that is not ten seconds ago yet.
-        let sum = |of: fn(&Counts) -> u32| f64::from(of(&self.present)) + f64::from(of(&self.last)) * (1.0 - passed);
-        let allowed = (sum(|counts| counts.requests) * f64::from(percent) / 100.0).max(f64::from(RETRIES_MIN));
+        let sum = |of: fn(&Counts) -> u32| {
+            f64::from(of(&self.present)) + f64::from(of(&self.last)) * (1.0 - passed)
+        };
+        let allowed = (sum(|counts| counts.requests) * f64::from(percent) / 100.0)
+            .max(f64::from(RETRIES_MIN));
         let is_allowed = sum(|counts| counts.retries) + 1.0 <= allowed;
         self.present.retries = self.present.retries.saturating_add(u32::from(is_allowed));
         is_allowed
@@ -46,10 +49,18 @@ impl RetryBudget {
             return passed;
         }
         let is_next = passed < 2 * WINDOW;
-        self.last = if is_next { self.present } else { Counts::default() };
+        self.last = if is_next {
+            self.present
+        } else {
+            Counts::default()
+        };
         self.present = Counts::default();
         self.began = Some(if is_next { began + WINDOW } else { now });
-        if is_next { passed - WINDOW } else { Duration::ZERO }
+        if is_next {
+            passed - WINDOW
+        } else {
+            Duration::ZERO
+        }
     }
 }
 
@@ -60,7 +71,11 @@ mod tests {
     #[test]
     fn retries_are_a_share_of_requests_and_ten_a_second_always() {
         let (mut budget, start) = (RetryBudget::default(), Instant::now());
-        let retries = |budget: &mut RetryBudget, now| (0..9_999).take_while(|_| budget.take_retry(20, now)).count();
+        let retries = |budget: &mut RetryBudget, now| {
+            (0..9_999)
+                .take_while(|_| budget.take_retry(20, now))
+                .count()
+        };
         assert_eq!(retries(&mut budget, start), 100);
         (0..1_000).for_each(|_| budget.note_request(start));
         assert_eq!(retries(&mut budget, start), 100, "200 in all");

@@ -20,7 +20,12 @@ pub(in crate::upstream) struct Slot(Arc<Slots>);
 
 impl Slots {
     /// A slot if fewer than `max` are taken, now or within `patience`. As many as `waiting_max` may wait.
-    pub(super) async fn take(self: &Arc<Self>, max: u32, waiting_max: Option<u32>, patience: Duration) -> Option<Slot> {
+    pub(super) async fn take(
+        self: &Arc<Self>,
+        max: u32,
+        waiting_max: Option<u32>,
+        patience: Duration,
+    ) -> Option<Slot> {
         if let Some(slot) = self.try_take(max) {
             return Some(slot);
         }
@@ -40,7 +45,11 @@ impl Slots {
     }
 
     fn try_take(self: &Arc<Self>, max: u32) -> Option<Slot> {
-        let taken = self.used.fetch_update(Ordering::AcqRel, Ordering::Acquire, |used| (used < max).then(|| used + 1));
+        let taken = self
+            .used
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |used| {
+                (used < max).then(|| used + 1)
+            });
         taken.ok().map(|_| Slot(Arc::clone(self)))
     }
 
@@ -64,8 +73,11 @@ struct Waiting<'a>(&'a Slots);
 impl Waiting<'_> {
     fn begin(slots: &Slots, max: Option<u32>) -> Option<Waiting<'_>> {
         let max = max.unwrap_or(u32::MAX);
-        let counted =
-            slots.waiting.fetch_update(Ordering::AcqRel, Ordering::Acquire, |waiting| (waiting < max).then(|| waiting + 1));
+        let counted = slots
+            .waiting
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |waiting| {
+                (waiting < max).then(|| waiting + 1)
+            });
         counted.ok().map(|_| Waiting(slots))
     }
 }
@@ -86,14 +98,29 @@ mod tests {
     async fn as_many_as_may_are_served_and_wait() {
         let (slots, second) = (Arc::new(Slots::default()), Duration::from_secs(1));
         let first = slots.take(1, Some(0), second).await.unwrap();
-        assert!(slots.take(1, Some(0), second).await.is_none(), "nobody may wait");
-        assert!(slots.take(1, None, second).await.is_none(), "nothing comes free");
+        assert!(
+            slots.take(1, Some(0), second).await.is_none(),
+            "nobody may wait"
+        );
+        assert!(
+            slots.take(1, None, second).await.is_none(),
+            "nothing comes free"
+        );
         let (served, ()) = tokio::join!(slots.take(1, Some(1), second), async { drop(first) });
-        assert!(served.is_some() && slots.take(2, Some(0), second).await.is_some(), "the limit grew");
+        assert!(
+            served.is_some() && slots.take(2, Some(0), second).await.is_some(),
+            "the limit grew"
+        );
         drop(served);
         // Each who waits has his turn.
         let turns = (0..50).map(|_| async { slots.take(3, None, second).await.map(drop) });
         assert!(join_all(turns).await.iter().all(Option::is_some));
-        assert_eq!((slots.used.load(Ordering::SeqCst), slots.waiting.load(Ordering::SeqCst)), (0, 0));
+        assert_eq!(
+            (
+                slots.used.load(Ordering::SeqCst),
+                slots.waiting.load(Ordering::SeqCst)
+            ),
+            (0, 0)
+        );
     }
 }

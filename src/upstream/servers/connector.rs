@@ -39,7 +39,12 @@ pub enum Connection {
 impl Connector {
     /// To these servers. `id` is the resource that names them; `live` has the client certificate that they may ask for.
     pub fn new(servers: RegistryServers, id: ServiceId, live: Arc<Live>) -> Connector {
-        Connector { servers: Arc::new(servers), present: Arc::default(), id, live }
+        Connector {
+            servers: Arc::new(servers),
+            present: Arc::default(),
+            id,
+            live,
+        }
     }
 
     /// The server that is used, for messages and `Host`.
@@ -59,7 +64,12 @@ impl Connector {
     pub fn avoid(&self, server: &ServerAddress) {
         let present = self.present.load(Ordering::Relaxed);
         if self.servers.addresses[present % self.servers.addresses.len()] == *server {
-            let _ = self.present.compare_exchange(present, present + 1, Ordering::Relaxed, Ordering::Relaxed);
+            let _ = self.present.compare_exchange(
+                present,
+                present + 1,
+                Ordering::Relaxed,
+                Ordering::Relaxed,
+            );
         }
     }
 
@@ -70,11 +80,16 @@ impl Connector {
     /// The server cannot be reached, or TLS fails. The next try goes to another server.
     pub async fn connect(&self, above: u16, protocol: ServerProtocol) -> io::Result<Connection> {
         let server = self.server().clone();
-        let told = ServerAddress { port: server.port.saturating_add(above), ..server.clone() };
-        self.connect_to(&server, above, protocol).await.map_err(|error| {
-            self.avoid(&server);
-            io::Error::new(error.kind(), format!("{told}: {error}"))
-        })
+        let told = ServerAddress {
+            port: server.port.saturating_add(above),
+            ..server.clone()
+        };
+        self.connect_to(&server, above, protocol)
+            .await
+            .map_err(|error| {
+                self.avoid(&server);
+                io::Error::new(error.kind(), format!("{told}: {error}"))
+            })
     }
 
     /// The same to `server`, whichever one is used at present.
@@ -82,14 +97,37 @@ impl Connector {
     /// # Errors
     ///
     /// The server cannot be reached, or TLS fails.
-    pub async fn connect_to(&self, server: &ServerAddress, above: u16, protocol: ServerProtocol) -> io::Result<Connection> {
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.open(server, above, protocol)).await;
-        let hint = if server.is_tls { ", or no TLS at this port" } else { "" };
-        connected.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, format!("no connection within 3s{hint}"))))
+    pub async fn connect_to(
+        &self,
+        server: &ServerAddress,
+        above: u16,
+        protocol: ServerProtocol,
+    ) -> io::Result<Connection> {
+        let connected =
+            tokio::time::timeout(CONNECT_TIMEOUT, self.open(server, above, protocol)).await;
+        let hint = if server.is_tls {
+            ", or no TLS at this port"
+        } else {
+            ""
+        };
+        connected.unwrap_or_else(|_| {
+            Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                format!("no connection within 3s{hint}"),
+            ))
+        })
     }
 
-    async fn open(&self, server: &ServerAddress, above: u16, protocol: ServerProtocol) -> io::Result<Connection> {
-        let port = server.port.checked_add(above).ok_or_else(|| io::Error::other("the port is too high"))?;
+    async fn open(
+        &self,
+        server: &ServerAddress,
+        above: u16,
+        protocol: ServerProtocol,
+    ) -> io::Result<Connection> {
+        let port = server
+            .port
+            .checked_add(above)
+            .ok_or_else(|| io::Error::other("the port is too high"))?;
         let stream = TcpStream::connect((server.host.as_str(), port)).await?;
         stream.set_nodelay(true)?;
         if !server.is_tls {
@@ -100,18 +138,28 @@ impl Connector {
         let certificate = match &tls.client_certificate {
             None => None,
             Some(name) => {
-                let missing =
-                    || io::Error::other(format!("the certificate {:?} of /tls/clientCertificate is not there", name.as_str()));
+                let missing = || {
+                    io::Error::other(format!(
+                        "the certificate {:?} of /tls/clientCertificate is not there",
+                        name.as_str()
+                    ))
+                };
                 Some(table.certificate(name).cloned().ok_or_else(missing)?)
             }
         };
         let tls = ServerTls::new(self.id.clone(), protocol, Arc::clone(tls), certificate);
-        Ok(Connection::Tls(Box::new(tls.handshake(&server.authority(), stream).await?)))
+        Ok(Connection::Tls(Box::new(
+            tls.handshake(&server.authority(), stream).await?,
+        )))
     }
 }
 
 impl AsyncRead for Connection {
-    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Connection::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
             Connection::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
@@ -120,7 +168,11 @@ impl AsyncRead for Connection {
 }
 
 impl AsyncWrite for Connection {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Connection::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
             Connection::Tls(stream) => Pin::new(stream).poll_write(context, bytes),

@@ -16,7 +16,8 @@ use crate::upstream::tls::ServerProtocol;
 
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The `User-Agent`. Firewalls in front of some servers refuse requests without one.
-const PRODUCT: HeaderValue = HeaderValue::from_static(concat!("raftgate/", env!("CARGO_PKG_VERSION")));
+const PRODUCT: HeaderValue =
+    HeaderValue::from_static(concat!("raftgate/", env!("CARGO_PKG_VERSION")));
 /// Characters of an error response that people are shown.
 const DETAIL_CHARS_MAX: usize = 200;
 
@@ -41,17 +42,28 @@ pub struct HttpError {
 impl<'a> HttpClient<'a> {
     /// Asks the servers of `connector`.
     pub fn new(connector: &'a Connector) -> HttpClient<'a> {
-        HttpClient { connector, response_bytes_max: RESPONSE_BYTES_MAX, returns_redirects: false, connection: None }
+        HttpClient {
+            connector,
+            response_bytes_max: RESPONSE_BYTES_MAX,
+            returns_redirects: false,
+            connection: None,
+        }
     }
 
     /// The same, without reading more than `bytes` of a response.
     pub fn reading(self, bytes: usize) -> HttpClient<'a> {
-        HttpClient { response_bytes_max: bytes, ..self }
+        HttpClient {
+            response_bytes_max: bytes,
+            ..self
+        }
     }
 
     /// Makes [`HttpClient::send`] return redirects instead of treating them as errors.
     pub(crate) fn returning_redirects(self) -> HttpClient<'a> {
-        HttpClient { returns_redirects: true, ..self }
+        HttpClient {
+            returns_redirects: true,
+            ..self
+        }
     }
 
     /// Sends a request whose target is a path, and reads the whole response. After an error the next request goes to another server.
@@ -59,31 +71,58 @@ impl<'a> HttpClient<'a> {
     /// # Errors
     ///
     /// There is no response within `limit`, or none with status 200.
-    pub async fn send(&mut self, mut request: Request<Full<Bytes>>, limit: Duration) -> Result<Response<Bytes>, HttpError> {
+    pub async fn send(
+        &mut self,
+        mut request: Request<Full<Bytes>>,
+        limit: Duration,
+    ) -> Result<Response<Bytes>, HttpError> {
         let server = self.connector.server().clone();
         let fail = |status, reason: String| {
             self.connector.avoid(&server);
-            HttpError { status, message: reason }
+            HttpError {
+                status,
+                message: reason,
+            }
         };
-        let authority = HeaderValue::from_str(&host_header(&server)).map_err(|error| fail(None, error.to_string()))?;
+        let authority = HeaderValue::from_str(&host_header(&server))
+            .map_err(|error| fail(None, error.to_string()))?;
         request.headers_mut().entry(HOST).or_insert(authority);
         request.headers_mut().entry(USER_AGENT).or_insert(PRODUCT);
-        let response = timeout(limit, exchange(self.connector, self.connection.take(), request, self.response_bytes_max)).await;
-        let response = response.unwrap_or_else(|_| Err(format!("{server}: no response within {}s", limit.as_secs())));
+        let response = timeout(
+            limit,
+            exchange(
+                self.connector,
+                self.connection.take(),
+                request,
+                self.response_bytes_max,
+            ),
+        )
+        .await;
+        let response = response
+            .unwrap_or_else(|_| Err(format!("{server}: no response within {}s", limit.as_secs())));
         let (response, connection) = response.map_err(|reason| fail(None, reason))?;
         let status = response.status();
         if status == StatusCode::OK || self.returns_redirects && status.is_redirection() {
             self.connection = Some(connection);
             return Ok(response);
         }
-        Err(fail(Some(status), format!("{server} responded with {status}: {}", detail(response.body()))))
+        Err(fail(
+            Some(status),
+            format!(
+                "{server} responded with {status}: {}",
+                detail(response.body())
+            ),
+        ))
     }
 }
 
 /// Returns the server's authority without the default port, as other clients send it.
 fn host_header(server: &ServerAddress) -> String {
     let authority = server.authority();
-    authority.strip_suffix(if server.is_tls { ":443" } else { ":80" }).unwrap_or(&authority).to_owned()
+    authority
+        .strip_suffix(if server.is_tls { ":443" } else { ":80" })
+        .unwrap_or(&authority)
+        .to_owned()
 }
 
 /// The beginning of an error response, in one line.
@@ -92,7 +131,11 @@ fn detail(body: &[u8]) -> String {
     if text.trim_start().starts_with('<') {
         return "a web page; is this the right address and port?".to_owned();
     }
-    text.trim().chars().take(DETAIL_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
+    text.trim()
+        .chars()
+        .take(DETAIL_CHARS_MAX)
+        .map(|c| if c.is_control() { ' ' } else { c })
+        .collect()
 }
 
 async fn exchange(
@@ -106,15 +149,25 @@ async fn exchange(
     let mut connection = match connection.filter(|connection| !connection.is_closed()) {
         Some(connection) => connection,
         None => {
-            let stream = connector.connect(0, ServerProtocol::Http1).await.map_err(|error| error.to_string())?;
+            let stream = connector
+                .connect(0, ServerProtocol::Http1)
+                .await
+                .map_err(|error| error.to_string())?;
             let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(told)?;
             tokio::spawn(connection);
             sender
         }
     };
     connection.ready().await.map_err(told)?;
-    let (parts, body) = connection.send_request(request).await.map_err(told)?.into_parts();
-    let body = Limited::new(body, response_bytes_max).collect().await.map_err(|error| format!("{server}: {error}"))?;
+    let (parts, body) = connection
+        .send_request(request)
+        .await
+        .map_err(told)?
+        .into_parts();
+    let body = Limited::new(body, response_bytes_max)
+        .collect()
+        .await
+        .map_err(|error| format!("{server}: {error}"))?;
     Ok((Response::from_parts(parts, body.to_bytes()), connection))
 }
 
@@ -130,7 +183,14 @@ mod tests {
             (true, "a.test", 80, "a.test:80"),
             (false, "::1", 80, "[::1]"),
         ] {
-            assert_eq!(host_header(&ServerAddress { is_tls, host: host.to_owned(), port }), expected);
+            assert_eq!(
+                host_header(&ServerAddress {
+                    is_tls,
+                    host: host.to_owned(),
+                    port
+                }),
+                expected
+            );
         }
     }
 }

@@ -16,7 +16,10 @@ pub(super) struct SystemAuthorities {
 impl SystemAuthorities {
     /// Read by `load`.
     pub(super) fn new(load: fn() -> CertificateResult) -> SystemAuthorities {
-        SystemAuthorities { load, loaded: Arc::default() }
+        SystemAuthorities {
+            load,
+            loaded: Arc::default(),
+        }
     }
 
     /// All that can be used; `None` where there are none. The disk is not read on a worker's own thread.
@@ -26,7 +29,11 @@ impl SystemAuthorities {
             None => {
                 let (load, loaded) = (self.load, Arc::clone(&self.loaded));
                 // What was read stays, also where nobody waits for it any more.
-                tokio::task::spawn_blocking(move || Arc::clone(loaded.get_or_init(|| Arc::new(read(load))))).await.ok()?
+                tokio::task::spawn_blocking(move || {
+                    Arc::clone(loaded.get_or_init(|| Arc::new(read(load))))
+                })
+                .await
+                .ok()?
             }
         };
         (!loaded.is_empty()).then_some(loaded)
@@ -35,19 +42,26 @@ impl SystemAuthorities {
 
 impl fmt::Debug for SystemAuthorities {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SystemAuthorities").field("count", &self.loaded.get().map(|loaded| loaded.len())).finish_non_exhaustive()
+        f.debug_struct("SystemAuthorities")
+            .field("count", &self.loaded.get().map(|loaded| loaded.len()))
+            .finish_non_exhaustive()
     }
 }
 
 fn read(load: fn() -> CertificateResult) -> RootCertStore {
     let found = load();
     for error in &found.errors {
-        tracing::warn!(error = error as &dyn std::error::Error, "CA certificates of this machine not read");
+        tracing::warn!(
+            error = error as &dyn std::error::Error,
+            "CA certificates of this machine not read"
+        );
     }
     let mut authorities = RootCertStore::empty();
     let (count, ignored) = authorities.add_parsable_certificates(found.certs);
     match count {
-        0 => tracing::warn!("this host has no CA certificates: install them, or set tls.caCertificates in each service"),
+        0 => tracing::warn!(
+            "this host has no CA certificates: install them, or set tls.caCertificates in each service"
+        ),
         _ => tracing::info!(count, ignored, "CA certificates of this machine read"),
     }
     authorities

@@ -63,9 +63,23 @@ impl From<io::Error> for TlsError {
 }
 
 impl TlsClient {
-    pub(super) fn new(identity: Identity, provider: Arc<CryptoProvider>, system: SystemAuthorities) -> TlsClient {
-        let alpn = if identity.protocol.carries_grpc() { HTTP2 } else { HTTP1 };
-        TlsClient { identity, provider, system, alpn, config: OnceCell::new() }
+    pub(super) fn new(
+        identity: Identity,
+        provider: Arc<CryptoProvider>,
+        system: SystemAuthorities,
+    ) -> TlsClient {
+        let alpn = if identity.protocol.carries_grpc() {
+            HTTP2
+        } else {
+            HTTP1
+        };
+        TlsClient {
+            identity,
+            provider,
+            system,
+            alpn,
+            config: OnceCell::new(),
+        }
     }
 
     async fn config(&self) -> Result<&Arc<ClientConfig>, TlsError> {
@@ -73,16 +87,21 @@ impl TlsClient {
             .get_or_try_init(|| async {
                 let config = match &self.identity.tls.authorities {
                     Authorities::Unverified => self.builder(Verifier::of_none(&self.provider)),
-                    Authorities::Bundle(anchors) => self.verified(Arc::new(RootCertStore { roots: anchors.to_vec() })),
-                    Authorities::System => {
-                        self.verified(self.system.get().await.ok_or(TlsError::Tls(TlsProblem::NoAuthorities, None))?)
-                    }
+                    Authorities::Bundle(anchors) => self.verified(Arc::new(RootCertStore {
+                        roots: anchors.to_vec(),
+                    })),
+                    Authorities::System => self.verified(
+                        self.system
+                            .get()
+                            .await
+                            .ok_or(TlsError::Tls(TlsProblem::NoAuthorities, None))?,
+                    ),
                 }?;
                 let mut config = match &self.identity.certificate {
                     None => config.with_no_client_auth(),
-                    Some(certificate) => {
-                        config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&certificate.key))))
-                    }
+                    Some(certificate) => config.with_client_cert_resolver(Arc::new(
+                        SingleCertAndKey::from(Arc::clone(&certificate.key)),
+                    )),
                 };
                 config.alpn_protocols = vec![self.alpn.to_vec()];
                 Ok(Arc::new(config))
@@ -90,18 +109,28 @@ impl TlsClient {
             .await
     }
 
-    fn verified(&self, authorities: Arc<RootCertStore>) -> io::Result<ConfigBuilder<ClientConfig, WantsClientCert>> {
+    fn verified(
+        &self,
+        authorities: Arc<RootCertStore>,
+    ) -> io::Result<ConfigBuilder<ClientConfig, WantsClientCert>> {
         self.builder(Verifier::of(authorities, &self.provider).map_err(io::Error::other)?)
     }
 
-    fn builder(&self, verifier: Verifier) -> io::Result<ConfigBuilder<ClientConfig, WantsClientCert>> {
+    fn builder(
+        &self,
+        verifier: Verifier,
+    ) -> io::Result<ConfigBuilder<ClientConfig, WantsClientCert>> {
         let versions: &[_] = match self.identity.tls.version_min {
             TlsVersion::V1_2 => &[&TLS13, &TLS12],
             TlsVersion::V1_3 => &[&TLS13],
         };
         let builder = ClientConfig::builder_with_provider(Arc::clone(&self.provider));
-        let builder = builder.with_protocol_versions(versions).map_err(io::Error::other)?;
-        Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)))
+        let builder = builder
+            .with_protocol_versions(versions)
+            .map_err(io::Error::other)?;
+        Ok(builder
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier)))
     }
 }
 
@@ -120,7 +149,10 @@ impl Secured {
             Some(hostname) => hostname,
             None => host_of(address),
         };
-        Secured { client: Arc::clone(client), name: ServerName::try_from(host).ok().map(|name| name.to_owned()) }
+        Secured {
+            client: Arc::clone(client),
+            name: ServerName::try_from(host).ok().map(|name| name.to_owned()),
+        }
     }
 
     /// Whether it is under the settings of `client`.
@@ -129,11 +161,18 @@ impl Secured {
     }
 
     /// Shakes hands over `stream`. Where the service speaks HTTP/2, that is agreed on when this is done.
-    pub(in crate::upstream) async fn handshake(&self, stream: TcpStream) -> Result<TlsStream<TcpStream>, TlsError> {
-        let name = self.name.clone().ok_or(TlsError::Tls(TlsProblem::NO_NAME, None))?;
+    pub(in crate::upstream) async fn handshake(
+        &self,
+        stream: TcpStream,
+    ) -> Result<TlsStream<TcpStream>, TlsError> {
+        let name = self
+            .name
+            .clone()
+            .ok_or(TlsError::Tls(TlsProblem::NO_NAME, None))?;
         let config = Arc::clone(self.client.config().await?);
         let stream = TlsConnector::from(config).connect(name, stream).await?;
-        let is_agreed = !self.client.identity.protocol.carries_grpc() || stream.get_ref().1.alpn_protocol() == Some(HTTP2);
+        let is_agreed = !self.client.identity.protocol.carries_grpc()
+            || stream.get_ref().1.alpn_protocol() == Some(HTTP2);
         match is_agreed {
             true => Ok(stream),
             false => Err(TlsError::Tls(TlsProblem::NO_HTTP2, None)),
@@ -144,7 +183,9 @@ impl Secured {
 /// The host of `host:port`, without the brackets of an IPv6 address.
 fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
+    host.strip_prefix('[')
+        .and_then(|host| host.strip_suffix(']'))
+        .unwrap_or(host)
 }
 
 #[cfg(test)]
@@ -153,7 +194,11 @@ mod tests {
 
     #[test]
     fn hosts_of_addresses() {
-        for (address, host) in [("a.internal:443", "a.internal"), ("10.0.0.1:8443", "10.0.0.1"), ("[fe80::1]:443", "fe80::1")] {
+        for (address, host) in [
+            ("a.internal:443", "a.internal"),
+            ("10.0.0.1:8443", "10.0.0.1"),
+            ("[fe80::1]:443", "fe80::1"),
+        ] {
             assert_eq!(host_of(address), host);
         }
     }

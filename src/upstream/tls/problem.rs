@@ -38,10 +38,12 @@ fn hint(alert: AlertDescription) -> &'static str {
 
 impl TlsProblem {
     /// HTTP/2 was not agreed on.
-    pub(in crate::upstream) const NO_HTTP2: TlsProblem =
-        TlsProblem::Protocol("the endpoint did not agree on HTTP/2 (ALPN h2), which the configured protocol demands");
+    pub(in crate::upstream) const NO_HTTP2: TlsProblem = TlsProblem::Protocol(
+        "the endpoint did not agree on HTTP/2 (ALPN h2), which the configured protocol demands",
+    );
     /// The host of the endpoint is nothing that a certificate is for.
-    pub(super) const NO_NAME: TlsProblem = TlsProblem::Protocol("the endpoint's host is not a name that TLS knows");
+    pub(super) const NO_NAME: TlsProblem =
+        TlsProblem::Protocol("the endpoint's host is not a name that TLS knows");
 
     /// The problem behind an error of a connection, if TLS is what went wrong.
     pub(crate) fn behind(error: &(dyn StdError + 'static)) -> Option<TlsProblem> {
@@ -51,7 +53,10 @@ impl TlsProblem {
                 return Some(TlsProblem::of(found));
             }
             // Of an error within an `io::Error`, `source` gives the source alone.
-            next = match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+            next = match error
+                .downcast_ref::<io::Error>()
+                .and_then(io::Error::get_ref)
+            {
                 Some(inner) => Some(inner),
                 None => error.source(),
             };
@@ -64,12 +69,12 @@ impl TlsProblem {
             Error::InvalidCertificate(error) => TlsProblem::Certificate(complaint(error)),
             Error::NoCertificatesPresented => TlsProblem::Certificate("is missing"),
             Error::AlertReceived(alert) => TlsProblem::Alert(*alert),
-            Error::InvalidMessage(InvalidMessage::InvalidContentType | InvalidMessage::UnknownProtocolVersion) => {
-                TlsProblem::Protocol("the endpoint does not use TLS")
-            }
-            Error::PeerIncompatible(_) => {
-                TlsProblem::Protocol("the endpoint and the gateway have no version, cipher suite or extension of TLS in common")
-            }
+            Error::InvalidMessage(
+                InvalidMessage::InvalidContentType | InvalidMessage::UnknownProtocolVersion,
+            ) => TlsProblem::Protocol("the endpoint does not use TLS"),
+            Error::PeerIncompatible(_) => TlsProblem::Protocol(
+                "the endpoint and the gateway have no version, cipher suite or extension of TLS in common",
+            ),
             _ => TlsProblem::Protocol("the endpoint broke the rules of TLS"),
         }
     }
@@ -78,14 +83,20 @@ impl TlsProblem {
 fn complaint(error: &CertificateError) -> &'static str {
     match error {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => "has expired",
-        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => "is not valid yet",
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+            "is not valid yet"
+        }
         CertificateError::UnknownIssuer => "is of no trusted CA (tls.caCertificates)",
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             "is not for the name that is expected (tls.hostname)"
         }
-        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => "is not for servers",
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+            "is not for servers"
+        }
         CertificateError::Revoked => "is revoked",
-        error if is_of_authority(error) => "is a CA's own, and not a trusted one (tls.caCertificates)",
+        error if is_of_authority(error) => {
+            "is a CA's own, and not a trusted one (tls.caCertificates)"
+        }
         _ => "cannot be verified",
     }
 }
@@ -96,22 +107,38 @@ mod tests {
 
     #[test]
     fn the_cause_is_found_and_named() {
-        let within = |error: Error| io::Error::other(io::Error::new(io::ErrorKind::InvalidData, error));
+        let within =
+            |error: Error| io::Error::other(io::Error::new(io::ErrorKind::InvalidData, error));
         let table = [
-            (Error::InvalidCertificate(CertificateError::Expired), "the endpoint's certificate has expired"),
-            (Error::InvalidCertificate(CertificateError::BadSignature), "the endpoint's certificate cannot be verified"),
-            (Error::NoCertificatesPresented, "the endpoint's certificate is missing"),
+            (
+                Error::InvalidCertificate(CertificateError::Expired),
+                "the endpoint's certificate has expired",
+            ),
+            (
+                Error::InvalidCertificate(CertificateError::BadSignature),
+                "the endpoint's certificate cannot be verified",
+            ),
+            (
+                Error::NoCertificatesPresented,
+                "the endpoint's certificate is missing",
+            ),
             (
                 Error::AlertReceived(AlertDescription::CertificateRequired),
                 "the endpoint sent TLS alert 116 (CertificateRequired): it demands a client certificate",
             ),
-            (Error::InvalidMessage(InvalidMessage::InvalidContentType), "the endpoint does not use TLS"),
+            (
+                Error::InvalidMessage(InvalidMessage::InvalidContentType),
+                "the endpoint does not use TLS",
+            ),
             (Error::DecryptError, "the endpoint broke the rules of TLS"),
         ];
         for (error, expected) in table {
             let problem = TlsProblem::behind(&within(error)).expect("a problem");
             assert_eq!(problem.to_string(), expected);
         }
-        assert_eq!(TlsProblem::behind(&io::Error::from(io::ErrorKind::UnexpectedEof)), None);
+        assert_eq!(
+            TlsProblem::behind(&io::Error::from(io::ErrorKind::UnexpectedEof)),
+            None
+        );
     }
 }

@@ -39,8 +39,15 @@ impl TlsClients {
 
     /// With the CAs that `load` gives in place of the machine's.
     pub(super) fn with_system(load: fn() -> CertificateResult) -> TlsClients {
-        let (provider, system) = (Arc::new(rustls::crypto::ring::default_provider()), SystemAuthorities::new(load));
-        TlsClients { provider, system, known: Mutex::default() }
+        let (provider, system) = (
+            Arc::new(rustls::crypto::ring::default_provider()),
+            SystemAuthorities::new(load),
+        );
+        TlsClients {
+            provider,
+            system,
+            known: Mutex::default(),
+        }
     }
 
     /// The client of `service` under `tls`, which is its own, that shows `certificate`.
@@ -59,11 +66,18 @@ impl TlsClients {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let clients = known.by_service.entry(service.id.clone()).or_default();
         clients.retain(|client| client.strong_count() > 0);
-        let found = clients.iter().filter_map(Weak::upgrade).find(|client| client.identity == identity);
+        let found = clients
+            .iter()
+            .filter_map(Weak::upgrade)
+            .find(|client| client.identity == identity);
         if let Some(found) = found {
             return found;
         }
-        let client = Arc::new(TlsClient::new(identity, Arc::clone(&self.provider), self.system.clone()));
+        let client = Arc::new(TlsClient::new(
+            identity,
+            Arc::clone(&self.provider),
+            self.system.clone(),
+        ));
         clients.push(Arc::downgrade(&client));
         known.sweep();
         client
@@ -74,7 +88,11 @@ impl TlsClients {
 impl TlsClients {
     /// Services that are known.
     pub(super) fn service_count(&self) -> usize {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).by_service.len()
+        self.known
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .by_service
+            .len()
     }
 }
 
@@ -88,7 +106,8 @@ impl Known {
     /// Lets go of services without clients, once there are twice as many as there were.
     fn sweep(&mut self) {
         if self.by_service.len() >= SERVICES_MIN.max(2 * self.swept_at) {
-            self.by_service.retain(|_, clients| clients.iter().any(|client| client.strong_count() > 0));
+            self.by_service
+                .retain(|_, clients| clients.iter().any(|client| client.strong_count() > 0));
             self.swept_at = self.by_service.len();
         }
     }

@@ -36,9 +36,22 @@ impl ServerTls {
         certificate: Option<Arc<Certificate>>,
     ) -> ServerTls {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let http = if protocol == ServerProtocol::Http2 { Protocol::H2 } else { Protocol::Https };
-        let identity = Identity { service: id, protocol: http, tls, certificate };
-        let mut client = TlsClient::new(identity, provider, SystemAuthorities::new(load_native_certs));
+        let http = if protocol == ServerProtocol::Http2 {
+            Protocol::H2
+        } else {
+            Protocol::Https
+        };
+        let identity = Identity {
+            service: id,
+            protocol: http,
+            tls,
+            certificate,
+        };
+        let mut client = TlsClient::new(
+            identity,
+            provider,
+            SystemAuthorities::new(load_native_certs),
+        );
         if protocol == ServerProtocol::Dns {
             client.alpn = b"dot";
         }
@@ -50,10 +63,17 @@ impl ServerTls {
     /// # Errors
     ///
     /// There is no TLS, or the server is not who it should be.
-    pub(crate) async fn handshake(&self, address: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        Secured::new(&self.0, address).handshake(stream).await.map_err(|error| match error {
-            TlsError::Io(error) => error,
-            TlsError::Tls(problem, _) => io::Error::other(problem.to_string()),
-        })
+    pub(crate) async fn handshake(
+        &self,
+        address: &str,
+        stream: TcpStream,
+    ) -> io::Result<TlsStream<TcpStream>> {
+        Secured::new(&self.0, address)
+            .handshake(stream)
+            .await
+            .map_err(|error| match error {
+                TlsError::Io(error) => error,
+                TlsError::Tls(problem, _) => io::Error::other(problem.to_string()),
+            })
     }
 }

@@ -23,8 +23,17 @@ static MACHINE: LazyLock<CertifiedKey<rcgen::KeyPair>> =
 static LOADS: AtomicUsize = AtomicUsize::new(0);
 
 fn service(name: &str, created: u64, spec: Value) -> Service {
-    let id = ServiceId { name: Name::new(name).unwrap(), created_revision: Revision(created) };
-    Service { id, spec: parse_service(&spec).unwrap().spec, all_endpoints: None, held: Box::default(), awaits_registry: false }
+    let id = ServiceId {
+        name: Name::new(name).unwrap(),
+        created_revision: Revision(created),
+    };
+    Service {
+        id,
+        spec: parse_service(&spec).unwrap().spec,
+        all_endpoints: None,
+        held: Box::default(),
+        awaits_registry: false,
+    }
 }
 
 fn client(clients: &TlsClients, service: &Service) -> Arc<TlsClient> {
@@ -43,12 +52,21 @@ fn a_client_is_shared_by_what_is_the_same() {
     let clients = TlsClients::with_system(CertificateResult::default);
     let https = |fields: Value| {
         let mut spec = json!({"protocol": "https"});
-        spec.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+        spec.as_object_mut()
+            .unwrap()
+            .extend(fields.as_object().unwrap().clone());
         spec
     };
     let first = client(&clients, &service("s", 1, https(json!({}))));
     // Another worker, and another revision with other endpoints.
-    let same = client(&clients, &service("s", 1, https(json!({"endpoints": [{"address": "a:1"}], "tls": {}}))));
+    let same = client(
+        &clients,
+        &service(
+            "s",
+            1,
+            https(json!({"endpoints": [{"address": "a:1"}], "tls": {}})),
+        ),
+    );
     assert!(Arc::ptr_eq(&first, &same));
     let others = [
         service("s", 1, https(json!({"tls": {"minVersion": "1.3"}}))),
@@ -65,7 +83,10 @@ fn a_client_is_shared_by_what_is_the_same() {
     drop((first, same, others));
     assert!(gone.upgrade().is_none());
     for number in 0..1000 {
-        client(&clients, &service(&format!("s{number}"), 1, https(json!({}))));
+        client(
+            &clients,
+            &service(&format!("s{number}"), 1, https(json!({}))),
+        );
     }
     assert!(clients.service_count() <= 32, "{}", clients.service_count());
 }
@@ -74,14 +95,28 @@ fn a_client_is_shared_by_what_is_the_same() {
 async fn the_machines_cas_are_read_once_and_vouch() {
     let key = PrivateKeyDer::try_from(MACHINE.signing_key.serialize_der()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
-    let config = builder.with_no_client_auth().with_single_cert(vec![MACHINE.cert.der().clone()], key).unwrap();
-    let (acceptor, listener) = (TlsAcceptor::from(Arc::new(config)), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let builder = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap();
+    let config = builder
+        .with_no_client_auth()
+        .with_single_cert(vec![MACHINE.cert.der().clone()], key)
+        .unwrap();
+    let (acceptor, listener) = (
+        TlsAcceptor::from(Arc::new(config)),
+        TcpListener::bind("127.0.0.1:0").await.unwrap(),
+    );
     let address = listener.local_addr().unwrap();
     let clients = TlsClients::with_system(loaded);
-    for (number, hostname) in ["orders.internal", "other.internal", "orders.internal"].into_iter().enumerate() {
+    for (number, hostname) in ["orders.internal", "other.internal", "orders.internal"]
+        .into_iter()
+        .enumerate()
+    {
         let spec = json!({"protocol": "https", "tls": {"hostname": hostname}});
-        let secured = Secured::new(&client(&clients, &service("s", number as u64, spec)), &address.to_string());
+        let secured = Secured::new(
+            &client(&clients, &service("s", number as u64, spec)),
+            &address.to_string(),
+        );
         let accept = async {
             let accepted = acceptor.accept(listener.accept().await.unwrap().0).await;
             accepted.is_ok()
@@ -91,7 +126,11 @@ async fn the_machines_cas_are_read_once_and_vouch() {
             secured.handshake(stream).await.is_ok()
         };
         let is_right = hostname == "orders.internal";
-        assert_eq!(tokio::join!(connect, accept), (is_right, is_right), "{hostname}");
+        assert_eq!(
+            tokio::join!(connect, accept),
+            (is_right, is_right),
+            "{hostname}"
+        );
     }
     assert_eq!(LOADS.load(Ordering::SeqCst), 1);
 }
@@ -101,7 +140,16 @@ async fn a_machine_without_cas_is_named() {
     let clients = TlsClients::with_system(CertificateResult::default);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let secured = Secured::new(&client(&clients, &service("s", 1, json!({"protocol": "h2"}))), &address.to_string());
-    let error = secured.handshake(TcpStream::connect(address).await.unwrap()).await.err();
-    assert!(matches!(error, Some(TlsError::Tls(TlsProblem::NoAuthorities, None))), "{error:?}");
+    let secured = Secured::new(
+        &client(&clients, &service("s", 1, json!({"protocol": "h2"}))),
+        &address.to_string(),
+    );
+    let error = secured
+        .handshake(TcpStream::connect(address).await.unwrap())
+        .await
+        .err();
+    assert!(
+        matches!(error, Some(TlsError::Tls(TlsProblem::NoAuthorities, None))),
+        "{error:?}"
+    );
 }

@@ -7,7 +7,9 @@ use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, RootCertStore, SignatureScheme};
+use rustls::{
+    CertificateError, DigitallySignedStruct, Error, OtherError, RootCertStore, SignatureScheme,
+};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 /// Verifies what an endpoint shows. That it has the certificate's key is verified in any case.
@@ -29,14 +31,31 @@ struct Trusted {
 impl Verifier {
     /// Takes any certificate.
     pub(super) fn of_none(provider: &Arc<CryptoProvider>) -> Verifier {
-        Verifier { provider: Arc::clone(provider), trusted: None }
+        Verifier {
+            provider: Arc::clone(provider),
+            trusted: None,
+        }
     }
 
     /// Trusts `authorities`, of which there is at least one.
-    pub(super) fn of(authorities: Arc<RootCertStore>, provider: &Arc<CryptoProvider>) -> Result<Verifier, Error> {
-        let builder = WebPkiServerVerifier::builder_with_provider(Arc::clone(&authorities), Arc::clone(provider));
-        let chains = builder.build().map_err(|error| Error::General(error.to_string()))?;
-        Ok(Verifier { provider: Arc::clone(provider), trusted: Some(Trusted { authorities, chains }) })
+    pub(super) fn of(
+        authorities: Arc<RootCertStore>,
+        provider: &Arc<CryptoProvider>,
+    ) -> Result<Verifier, Error> {
+        let builder = WebPkiServerVerifier::builder_with_provider(
+            Arc::clone(&authorities),
+            Arc::clone(provider),
+        );
+        let chains = builder
+            .build()
+            .map_err(|error| Error::General(error.to_string()))?;
+        Ok(Verifier {
+            provider: Arc::clone(provider),
+            trusted: Some(Trusted {
+                authorities,
+                chains,
+            }),
+        })
     }
 }
 
@@ -44,7 +63,8 @@ impl Trusted {
     /// Whether `certificate` is one of them itself.
     fn holds(&self, certificate: &CertificateDer<'_>) -> bool {
         let mut alone = RootCertStore::empty();
-        alone.add(certificate.clone().into_owned()).is_ok() && self.authorities.roots.contains(&alone.roots[0])
+        alone.add(certificate.clone().into_owned()).is_ok()
+            && self.authorities.roots.contains(&alone.roots[0])
     }
 }
 
@@ -59,8 +79,13 @@ fn is_without_issuer(error: &CertificateError) -> bool {
 }
 
 /// What is asked of a certificate beside who signed it.
-fn check_own(certificate: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime) -> Result<(), Error> {
-    let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
+fn check_own(
+    certificate: &CertificateDer<'_>,
+    name: &ServerName<'_>,
+    now: UnixTime,
+) -> Result<(), Error> {
+    let (_, parsed) =
+        X509Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
     let validity = parsed.validity();
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     if now < validity.not_before.timestamp() {
@@ -69,7 +94,9 @@ fn check_own(certificate: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixT
     if now > validity.not_after.timestamp() {
         return Err(CertificateError::Expired.into());
     }
-    let purposes = parsed.extended_key_usage().map_err(|_| CertificateError::BadEncoding)?;
+    let purposes = parsed
+        .extended_key_usage()
+        .map_err(|_| CertificateError::BadEncoding)?;
     if purposes.is_some_and(|purposes| !purposes.value.server_auth && !purposes.value.any) {
         return Err(CertificateError::InvalidPurpose.into());
     }
@@ -85,9 +112,19 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(trusted) = &self.trusted else { return Ok(ServerCertVerified::assertion()) };
-        match trusted.chains.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
-            Err(Error::InvalidCertificate(error)) if is_without_issuer(&error) && trusted.holds(end_entity) => {
+        let Some(trusted) = &self.trusted else {
+            return Ok(ServerCertVerified::assertion());
+        };
+        match trusted.chains.verify_server_cert(
+            end_entity,
+            intermediates,
+            server_name,
+            ocsp_response,
+            now,
+        ) {
+            Err(Error::InvalidCertificate(error))
+                if is_without_issuer(&error) && trusted.holds(end_entity) =>
+            {
                 check_own(end_entity, server_name, now).map(|()| ServerCertVerified::assertion())
             }
             verified => verified,
@@ -100,7 +137,12 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
+        verify_tls12_signature(
+            message,
+            certificate,
+            signed,
+            &self.provider.signature_verification_algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -109,10 +151,17 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
+        verify_tls13_signature(
+            message,
+            certificate,
+            signed,
+            &self.provider.signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        self.provider
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }

@@ -19,7 +19,11 @@ impl Backend {
 
     pub(crate) async fn start_at(address: &str, name: impl Into<String>) -> Backend {
         let answer = |State(name): State<String>| async move { name };
-        Backend::serve(address, Router::new().fallback(answer).with_state(name.into())).await
+        Backend::serve(
+            address,
+            Router::new().fallback(answer).with_state(name.into()),
+        )
+        .await
     }
 
     pub(crate) async fn serve(address: &str, router: Router) -> Backend {

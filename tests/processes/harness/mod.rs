@@ -33,15 +33,24 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 static CLUSTERS: AtomicUsize = AtomicUsize::new(0);
 
 /// Waits until `condition` gives something, or fails with `what`.
-pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut condition: impl FnMut() -> F) -> T {
+pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
+    what: &str,
+    mut condition: impl FnMut() -> F,
+) -> T {
     let start = Instant::now();
     loop {
         if let Some(value) = condition().await {
             return value;
         }
-        assert!(start.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");
+        assert!(
+            start.elapsed() < PATIENCE,
+            "not within {PATIENCE:?}: {what}"
+        );
         // Each check costs the nodes time too, so a long wait checks less often.
-        tokio::time::sleep((start.elapsed() / 20).clamp(Duration::from_millis(10), Duration::from_millis(100))).await;
+        tokio::time::sleep(
+            (start.elapsed() / 20).clamp(Duration::from_millis(10), Duration::from_millis(100)),
+        )
+        .await;
     }
 }
 
@@ -79,7 +88,11 @@ impl Cluster {
         let (subnet, claim) = claim_subnet();
         let directory = TempDir::with_prefix("raftgate-").unwrap();
         let hosts: Vec<String> = (1..=3).map(|n| format!("{subnet}.{n}")).collect();
-        let members: Vec<String> = hosts.iter().enumerate().map(|(i, host)| format!("{} = \"{host}:7081\"", i + 1)).collect();
+        let members: Vec<String> = hosts
+            .iter()
+            .enumerate()
+            .map(|(i, host)| format!("{} = \"{host}:7081\"", i + 1))
+            .collect();
         let nodes = hosts.iter().enumerate().map(|(index, host)| {
             let dir = directory.path().join(format!("node{}", index + 1));
             fs::create_dir(&dir).unwrap();
@@ -94,8 +107,18 @@ impl Cluster {
             fs::write(node.config_file(), config).unwrap();
             node
         });
-        let client = builder(&ClientFiles::default()).timeout(Duration::from_secs(20)).build().unwrap();
-        Cluster { nodes: nodes.collect(), client, environment: Vec::new(), directory, _turn: turn, _claim: claim }
+        let client = builder(&ClientFiles::default())
+            .timeout(Duration::from_secs(20))
+            .build()
+            .unwrap();
+        Cluster {
+            nodes: nodes.collect(),
+            client,
+            environment: Vec::new(),
+            directory,
+            _turn: turn,
+            _claim: claim,
+        }
     }
 
     /// The same for a test that runs one node, or nodes that are idle.
@@ -169,7 +192,10 @@ impl Cluster {
 
     /// An address in the cluster's own subnet.
     pub(crate) fn host(&self, number: usize) -> String {
-        format!("{}.{number}", self.nodes[0].host.rsplit_once('.').unwrap().0)
+        format!(
+            "{}.{number}",
+            self.nodes[0].host.rsplit_once('.').unwrap().0
+        )
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -207,7 +233,12 @@ impl Cluster {
 
     /// A GET that gives the body of a 200.
     pub(crate) async fn get(&self, index: usize, path: &str) -> Option<Value> {
-        let answer = self.client.get(self.nodes[index].admin(path)).send().await.ok()?;
+        let answer = self
+            .client
+            .get(self.nodes[index].admin(path))
+            .send()
+            .await
+            .ok()?;
         if answer.status() != StatusCode::OK {
             return None;
         }
@@ -215,8 +246,17 @@ impl Cluster {
     }
 
     /// A call to the admin API: status and body. `None` where no answer came.
-    pub(crate) async fn call(&self, index: usize, method: Method, path: &str, body: &Value) -> Option<(StatusCode, Value)> {
-        let request = self.client.request(method, self.nodes[index].admin(path)).json(body);
+    pub(crate) async fn call(
+        &self,
+        index: usize,
+        method: Method,
+        path: &str,
+        body: &Value,
+    ) -> Option<(StatusCode, Value)> {
+        let request = self
+            .client
+            .request(method, self.nodes[index].admin(path))
+            .json(body);
         let answer = request.send().await.ok()?;
         let status = answer.status();
         Some((status, answer.json().await.unwrap_or(Value::Null)))
@@ -224,14 +264,20 @@ impl Cluster {
 
     /// A PUT that must succeed; gives the revision.
     pub(crate) async fn put(&self, index: usize, path: &str, spec: &Value) -> u64 {
-        let (status, body) = self.call(index, Method::PUT, path, spec).await.expect("an answer");
+        let (status, body) = self
+            .call(index, Method::PUT, path, spec)
+            .await
+            .expect("an answer");
         assert!(status.is_success(), "PUT {path}: {status} {body}");
         body["revision"].as_u64().unwrap()
     }
 
     /// A transaction that must succeed; gives the revision.
     pub(crate) async fn commit(&self, index: usize, transaction: &Value) -> u64 {
-        let (status, body) = self.call(index, Method::POST, "/v1/transactions", transaction).await.expect("a response");
+        let (status, body) = self
+            .call(index, Method::POST, "/v1/transactions", transaction)
+            .await
+            .expect("a response");
         assert_eq!(status, StatusCode::OK, "{body}");
         body["revision"].as_u64().unwrap()
     }
@@ -239,7 +285,10 @@ impl Cluster {
     /// `/v1/table`'s revision and digest.
     pub(crate) async fn table(&self, index: usize) -> Option<(u64, String)> {
         let table = self.get(index, "/v1/table").await?;
-        Some((table["revision"].as_u64()?, table["digest"].as_str()?.to_owned()))
+        Some((
+            table["revision"].as_u64()?,
+            table["digest"].as_str()?.to_owned(),
+        ))
     }
 
     /// Waits until all nodes in `indexes` serve the same revision, at least `revision`, with the same digest.
@@ -260,7 +309,8 @@ impl Cluster {
 pub(crate) fn large_transaction(routes: usize, variant: usize) -> Value {
     let path = |route: usize, n: usize| format!("/{variant}/{route}/{n}/{}", "x".repeat(1000));
     let rule = |route: usize, first: usize| {
-        let matches = (first..first + 5).map(|n| json!({"path": {"type": "Exact", "value": path(route, n)}}));
+        let matches =
+            (first..first + 5).map(|n| json!({"path": {"type": "Exact", "value": path(route, n)}}));
         json!({"matches": matches.collect::<Vec<_>>(), "backendRefs": [{"name": "backend"}]})
     };
     let operations = (0..routes).map(|route| {

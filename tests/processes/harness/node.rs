@@ -29,7 +29,16 @@ pub(crate) struct Node {
 impl Node {
     pub(crate) fn new(id: usize, host: String, dir: PathBuf, scheme: &'static str) -> Node {
         let program = PathBuf::from(env!("CARGO_BIN_EXE_raftgate"));
-        Node { id, host, dir, program, environment: Vec::new(), wrapper: Vec::new(), scheme, process: None }
+        Node {
+            id,
+            host,
+            dir,
+            program,
+            environment: Vec::new(),
+            wrapper: Vec::new(),
+            scheme,
+            process: None,
+        }
     }
 
     pub(crate) fn admin(&self, path: &str) -> String {
@@ -49,7 +58,11 @@ impl Node {
     }
 
     pub(crate) fn start(&mut self) {
-        let log = fs::File::options().create(true).append(true).open(self.dir.join("log")).unwrap();
+        let log = fs::File::options()
+            .create(true)
+            .append(true)
+            .open(self.dir.join("log"))
+            .unwrap();
         let environment = self.environment.iter().map(|(name, value)| (name, value));
         let child = serve(&self.program, &self.wrapper, &self.config_file())
             .envs(environment)
@@ -80,7 +93,12 @@ impl Node {
             std::thread::sleep(Duration::from_millis(10));
         };
         let mut text = String::new();
-        child.stderr.take().unwrap().read_to_string(&mut text).unwrap();
+        child
+            .stderr
+            .take()
+            .unwrap()
+            .read_to_string(&mut text)
+            .unwrap();
         (status.code(), text)
     }
 
@@ -128,7 +146,9 @@ impl Drop for Node {
 /// The program, without the settings of whoever runs the tests: variables of this prefix are keys of a node's configuration.
 pub(crate) fn bare(program: impl AsRef<Path>) -> Command {
     let mut command = Command::new(program.as_ref());
-    let own = std::env::vars_os().map(|(name, _)| name).filter(|name| name.to_string_lossy().starts_with("RAFTGATE_"));
+    let own = std::env::vars_os()
+        .map(|(name, _)| name)
+        .filter(|name| name.to_string_lossy().starts_with("RAFTGATE_"));
     own.for_each(|name| {
         command.env_remove(name);
     });
@@ -138,6 +158,10 @@ pub(crate) fn bare(program: impl AsRef<Path>) -> Command {
 fn serve(program: &Path, wrapper: &[String], config: &Path) -> Command {
     let words: Vec<&Path> = wrapper.iter().map(Path::new).chain([program]).collect();
     let mut command = bare(words[0]);
-    command.args(&words[1..]).args(["serve", "--config"]).arg(config).stdin(Stdio::null());
+    command
+        .args(&words[1..])
+        .args(["serve", "--config"])
+        .arg(config)
+        .stdin(Stdio::null());
     command
 }

@@ -47,7 +47,10 @@ impl Traffic {
         let good = Arc::new(AtomicU64::new(0));
         let (stopped, counted) = (Arc::clone(&stop), Arc::clone(&good));
         let task = tokio::spawn(async move {
-            let client = builder(&ClientFiles::default()).timeout(Duration::from_secs(10)).build().unwrap();
+            let client = builder(&ClientFiles::default())
+                .timeout(Duration::from_secs(10))
+                .build()
+                .unwrap();
             let mut failures = Vec::new();
             while !stopped.load(Ordering::Relaxed) {
                 match one_request(client.request(method.clone(), &url))
@@ -74,10 +77,19 @@ impl Traffic {
 
 /// Waits until each of `traffic` has had more than `answers` further good answers.
 pub(crate) async fn wait_for_answers(traffic: &[Traffic], answers: u64) {
-    let counts = || traffic.iter().map(|traffic| traffic.good.load(Ordering::Relaxed)).collect::<Vec<_>>();
+    let counts = || {
+        traffic
+            .iter()
+            .map(|traffic| traffic.good.load(Ordering::Relaxed))
+            .collect::<Vec<_>>()
+    };
     let before = counts();
     eventually("enough good answers at every node", || async {
-        counts().iter().zip(&before).all(|(now, before)| now - before > answers).then_some(())
+        counts()
+            .iter()
+            .zip(&before)
+            .all(|(now, before)| now - before > answers)
+            .then_some(())
     })
     .await;
 }
@@ -85,8 +97,14 @@ pub(crate) async fn wait_for_answers(traffic: &[Traffic], answers: u64) {
 async fn one_request(request: RequestBuilder) -> Result<(StatusCode, Option<u64>, String), String> {
     let answer = request.send().await.map_err(|error| format!("{error:?}"))?;
     let status = answer.status();
-    let revision = answer.headers().get("raftgate-revision").and_then(|value| value.to_str().ok()?.parse().ok());
-    let body = answer.text().await.map_err(|error| format!("body: {error:?}"))?;
+    let revision = answer
+        .headers()
+        .get("raftgate-revision")
+        .and_then(|value| value.to_str().ok()?.parse().ok());
+    let body = answer
+        .text()
+        .await
+        .map_err(|error| format!("body: {error:?}"))?;
     Ok((status, revision, body))
 }
 
@@ -95,6 +113,10 @@ pub(crate) fn expect_body(
     expected: &'static str,
 ) -> impl Fn(StatusCode, Option<u64>, &str) -> Result<(), String> + Send + 'static {
     move |status, _, body| {
-        if status == StatusCode::OK && body == expected { Ok(()) } else { Err(format!("{status} {body:?}")) }
+        if status == StatusCode::OK && body == expected {
+            Ok(())
+        } else {
+            Err(format!("{status} {body:?}"))
+        }
     }
 }

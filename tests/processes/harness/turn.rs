@@ -33,7 +33,11 @@ impl Turn {
         if let Some(turn) = OWN_TURN.with_borrow(Weak::upgrade) {
             return turn;
         }
-        *RELEASED.wait_while(USED.lock().unwrap(), |used| *used + load as usize > CAPACITY).unwrap() += load as usize;
+        *RELEASED
+            .wait_while(USED.lock().unwrap(), |used| {
+                *used + load as usize > CAPACITY
+            })
+            .unwrap() += load as usize;
         let turn = Arc::new(Turn(load));
         OWN_TURN.set(Arc::downgrade(&turn));
         turn

@@ -31,9 +31,17 @@ impl Instance {
         let counter = Arc::clone(&requests);
         let respond = move || async move {
             counter.fetch_add(1, Ordering::Relaxed);
-            if stopped.get().is_some_and(|at| at.elapsed() > GRACE) { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK }
+            if stopped.get().is_some_and(|at| at.elapsed() > GRACE) {
+                StatusCode::SERVICE_UNAVAILABLE
+            } else {
+                StatusCode::OK
+            }
         };
-        Instance { backend: Backend::serve("127.0.0.1:0", Router::new().fallback(respond)).await, deregistered_at, requests }
+        Instance {
+            backend: Backend::serve("127.0.0.1:0", Router::new().fallback(respond)).await,
+            deregistered_at,
+            requests,
+        }
     }
 
     fn requests(&self) -> u64 {
@@ -59,9 +67,17 @@ impl Deployment {
             scenario.registry.start().await;
             scenario.follow(json!({})).await;
         } else {
-            scenario.cluster.put(0, "/v1/services/orders", &json!({})).await;
+            scenario
+                .cluster
+                .put(0, "/v1/services/orders", &json!({}))
+                .await;
         }
-        let mut deployment = Deployment { scenario, has_registry: kind.is_some(), running: Vec::new(), stopped: Vec::new() };
+        let mut deployment = Deployment {
+            scenario,
+            has_registry: kind.is_some(),
+            running: Vec::new(),
+            stopped: Vec::new(),
+        };
         deployment.add(count).await;
         deployment.scenario.start_traffic().await;
         deployment
@@ -69,13 +85,25 @@ impl Deployment {
 
     async fn set(&mut self, address: &str, is_listed: bool) {
         if self.has_registry {
-            return self.scenario.registry.set("orders", address, is_listed.then_some(1)).await;
+            return self
+                .scenario
+                .registry
+                .set("orders", address, is_listed.then_some(1))
+                .await;
         }
-        let method = if is_listed { Method::PUT } else { Method::DELETE };
+        let method = if is_listed {
+            Method::PUT
+        } else {
+            Method::DELETE
+        };
         let path = format!("/v1/services/orders/endpoints/{address}");
         let body = json!({"address": address, "ttl": "1h"});
         eventually("the registration is accepted", || async {
-            let (status, _) = self.scenario.cluster.call(self.scenario.nodes[0], method.clone(), &path, &body).await?;
+            let (status, _) = self
+                .scenario
+                .cluster
+                .call(self.scenario.nodes[0], method.clone(), &path, &body)
+                .await?;
             (!status.is_server_error()).then_some(())
         })
         .await;
@@ -89,7 +117,13 @@ impl Deployment {
             self.running.push(instance);
         }
         let running = &self.running;
-        self.scenario.wait_until(|weights| running.iter().all(|one| weights.contains_key(&one.backend.address))).await;
+        self.scenario
+            .wait_until(|weights| {
+                running
+                    .iter()
+                    .all(|one| weights.contains_key(&one.backend.address))
+            })
+            .await;
     }
 
     /// Deregisters the oldest instances, without waiting for the nodes.
@@ -104,8 +138,12 @@ impl Deployment {
 
     /// Lets traffic run until all old instances have failed for a while, and checks the responses.
     async fn settle(&mut self) {
-        let is_over = |instance: &Instance| instance.deregistered_at.get().unwrap().elapsed() > GRACE;
-        eventually("the grace periods end", || async { self.stopped.iter().all(is_over).then_some(()) }).await;
+        let is_over =
+            |instance: &Instance| instance.deregistered_at.get().unwrap().elapsed() > GRACE;
+        eventually("the grace periods end", || async {
+            self.stopped.iter().all(is_over).then_some(())
+        })
+        .await;
         self.scenario.send(30).await;
         self.scenario.stop_traffic().await;
         self.scenario.start_traffic().await;
@@ -145,22 +183,48 @@ async fn an_emptied_registry_overloads_no_instance(kind: Kind) {
     let mut deployment = Deployment::start(Some(kind), 20).await;
     deployment.scenario.registry.kill_and_erase();
     deployment.scenario.registry.start().await;
-    deployment.scenario.wait_for_report("20 of its endpoints disappeared").await;
-    let addresses: Vec<String> = deployment.running.iter().map(|instance| instance.backend.address.clone()).collect();
+    deployment
+        .scenario
+        .wait_for_report("20 of its endpoints disappeared")
+        .await;
+    let addresses: Vec<String> = deployment
+        .running
+        .iter()
+        .map(|instance| instance.backend.address.clone())
+        .collect();
     for (index, address) in addresses.iter().enumerate() {
         deployment.set(address, true).await;
         for node in 0..3 {
             eventually("the instance is listed again", || async {
-                let response = deployment.scenario.cluster.get(node, "/v1/services/orders/endpoints").await?;
-                (response["endpoints"].as_array()?.iter().filter(|one| one["held"] == false).count() > index).then_some(())
+                let response = deployment
+                    .scenario
+                    .cluster
+                    .get(node, "/v1/services/orders/endpoints")
+                    .await?;
+                (response["endpoints"]
+                    .as_array()?
+                    .iter()
+                    .filter(|one| one["held"] == false)
+                    .count()
+                    > index)
+                    .then_some(())
             })
             .await;
         }
         let before: Vec<u64> = deployment.running.iter().map(Instance::requests).collect();
         deployment.scenario.send(40).await;
-        let counts: Vec<u64> = deployment.running.iter().zip(before).map(|(one, before)| one.requests() - before).collect();
+        let counts: Vec<u64> = deployment
+            .running
+            .iter()
+            .zip(before)
+            .map(|(one, before)| one.requests() - before)
+            .collect();
         let total: u64 = counts.iter().sum();
-        assert!(counts.iter().all(|count| count * 20 <= 3 * total), "with {} listed: {counts:?}", index + 1);
+        assert!(
+            counts.iter().all(|count| count * 20 <= 3 * total),
+            "with {} listed: {counts:?}",
+            index + 1
+        );
     }
     deployment.scenario.finish().await;
 }
@@ -202,40 +266,88 @@ async fn a_service_changes_its_source_of_endpoints_without_a_failed_request() {
     let mut scenario = Scenario::prepare(Kind::Etcd, 1).await;
     scenario.registry.start().await;
     scenario.follow(json!({})).await;
-    scenario.cluster.put(0, "/v1/discoveries/other", &scenario.registry.discovery()).await;
+    scenario
+        .cluster
+        .put(0, "/v1/discoveries/other", &scenario.registry.discovery())
+        .await;
     let mut backends = BTreeMap::new();
     for name in ["a", "b", "c"] {
         let backend = Backend::start(name).await;
         scenario.registry.set(name, &backend.address, Some(1)).await;
         backends.insert(name, backend);
     }
-    scenario.cluster.put(0, "/v1/services/orders?wait=live", &backends["c"].service()).await;
+    scenario
+        .cluster
+        .put(0, "/v1/services/orders?wait=live", &backends["c"].service())
+        .await;
     scenario.start_traffic().await;
     let cluster = &scenario.cluster;
     let body = async |node: usize, path: &str| {
-        cluster.client.get(cluster.nodes[node].proxy(path)).send().await.unwrap().text().await.unwrap()
+        cluster
+            .client
+            .get(cluster.nodes[node].proxy(path))
+            .send()
+            .await
+            .unwrap()
+            .text()
+            .await
+            .unwrap()
     };
     for (source, name) in [("registry", "a"), ("registry", "b"), ("other", "a")] {
-        cluster.put(0, "/v1/services/orders?wait=live", &json!({"discovery": {"source": source, "service": name}})).await;
+        cluster
+            .put(
+                0,
+                "/v1/services/orders?wait=live",
+                &json!({"discovery": {"source": source, "service": name}}),
+            )
+            .await;
         for node in 0..3 {
-            assert!(scenario.weights(node).await.unwrap().keys().eq([&backends[name].address]), "{source} {name}");
+            assert!(
+                scenario
+                    .weights(node)
+                    .await
+                    .unwrap()
+                    .keys()
+                    .eq([&backends[name].address]),
+                "{source} {name}"
+            );
         }
     }
     let service = json!({"op": "put", "kind": "Service", "name": "c", "spec": {"discovery": {"source": "registry"}}});
     let route = json!({"op": "put", "kind": "Route", "name": "c", "spec": route("/c", "c")});
-    cluster.commit(1, &json!({"operations": [service, route]})).await;
+    cluster
+        .commit(1, &json!({"operations": [service, route]}))
+        .await;
     assert_eq!(body(1, "/c").await, "c");
 
     // An empty list is a response too, so only a silent registry causes a warning.
     let warnings = async |name: &str, source: &str| {
         let spec = json!({"discovery": {"source": source}});
-        cluster.call(0, Method::PUT, &format!("/v1/services/{name}?wait=live"), &spec).await.unwrap().1["warnings"].to_string()
+        cluster
+            .call(
+                0,
+                Method::PUT,
+                &format!("/v1/services/{name}?wait=live"),
+                &spec,
+            )
+            .await
+            .unwrap()
+            .1["warnings"]
+            .to_string()
     };
     assert_eq!(warnings("empty", "registry").await, "[]");
     cluster
-        .put(0, "/v1/discoveries/silent", &json!({"type": "Etcd", "addresses": [format!("http://{}", cluster.host(30))]}))
+        .put(
+            0,
+            "/v1/discoveries/silent",
+            &json!({"type": "Etcd", "addresses": [format!("http://{}", cluster.host(30))]}),
+        )
         .await;
-    assert!(warnings("unknown", "silent").await.contains("has not responded"));
+    assert!(
+        warnings("unknown", "silent")
+            .await
+            .contains("has not responded")
+    );
     scenario.finish().await;
 }
 
@@ -250,21 +362,48 @@ async fn only_tagged_services_with_usable_names_get_routes() {
     let register = async |name: &str, tag: &str| {
         let service = json!({"Service": name, "ID": name, "Port": port, "Tags": [tag]});
         let body = json!({"Node": "a", "Address": ip, "Service": service});
-        scenario.registry.call(Method::PUT, "/v1/catalog/register", &body).await.unwrap();
+        scenario
+            .registry
+            .call(Method::PUT, "/v1/catalog/register", &body)
+            .await
+            .unwrap();
     };
-    for (name, tag) in [("shop", "public"), ("shop-sidecar-proxy", "public"), ("db", "internal"), ("dev/planner", "public")] {
+    for (name, tag) in [
+        ("shop", "public"),
+        ("shop-sidecar-proxy", "public"),
+        ("db", "internal"),
+        ("dev/planner", "public"),
+    ] {
         register(name, tag).await;
     }
     let cluster = &scenario.cluster;
-    cluster.call(0, Method::DELETE, "/v1/routes/orders", &json!({})).await.unwrap();
-    scenario.follow(json!({"routes": {"tags": ["public"]}})).await;
+    cluster
+        .call(0, Method::DELETE, "/v1/routes/orders", &json!({}))
+        .await
+        .unwrap();
+    scenario
+        .follow(json!({"routes": {"tags": ["public"]}}))
+        .await;
     scenario.wait_for_report("1 routes: registry:shop").await;
-    scenario.wait_for_report("no route registry:dev/planner").await;
-    let status = async |path: &str| cluster.client.get(cluster.nodes[0].proxy(path)).send().await.unwrap().status();
+    scenario
+        .wait_for_report("no route registry:dev/planner")
+        .await;
+    let status = async |path: &str| {
+        cluster
+            .client
+            .get(cluster.nodes[0].proxy(path))
+            .send()
+            .await
+            .unwrap()
+            .status()
+    };
     assert_eq!(status("/shop").await, 200);
     for path in ["/db", "/shop-sidecar-proxy", "/other"] {
         assert_eq!(status(path).await, 404, "{path}");
     }
     register("shop", "internal").await;
-    eventually("the route disappears with the tag", || async { (status("/shop").await == 404).then_some(()) }).await;
+    eventually("the route disappears with the tag", || async {
+        (status("/shop").await == 404).then_some(())
+    })
+    .await;
 }

@@ -25,24 +25,35 @@ async fn the_records_of_unbound_are_followed() {
 async fn records_are_followed(program: &'static str, failing: &str) {
     let mut scenario = Scenario::prepare(Kind::Dns, 1).await;
     let mut server = DnsServer::new(program, &scenario.cluster);
-    let hosts: Vec<String> = (100..160).map(|number| scenario.cluster.host(number)).collect();
+    let hosts: Vec<String> = (100..160)
+        .map(|number| scenario.cluster.host(number))
+        .collect();
     let mut backends = Vec::new();
     for host in &hosts {
         backends.push(Backend::start_at(&format!("{host}:9000"), "found").await);
     }
     let (a, b) = (&hosts[0], &hosts[1]);
-    server.set_records(&format!("a A {a}\nb A {b}\n_orders._tcp SRV 1 5 9000 a\n_orders._tcp SRV 2 5 9000 b\n"), 1);
+    server.set_records(
+        &format!("a A {a}\nb A {b}\n_orders._tcp SRV 1 5 9000 a\n_orders._tcp SRV 2 5 9000 b\n"),
+        1,
+    );
     server.start();
     scenario.follow(json!({"servers": [scenario.cluster.nodes[0].host], "guard": {"maxDropPercent": 100, "hold": "20s"}})).await;
     scenario.wait_for(&backends[..1]).await;
     server.set(&hosts, 2);
     let service = json!({"discovery": {"source": "registry", "service": "app.test", "port": 9000}});
-    scenario.cluster.put(0, "/v1/services/orders", &service).await;
+    scenario
+        .cluster
+        .put(0, "/v1/services/orders", &service)
+        .await;
     scenario.wait_for(&backends).await;
     scenario.start_traffic().await;
 
     // A zone without the name gives NXDOMAIN.
-    for (serial, records, report) in [(3, failing, "Server Failure"), (4, "", "60 of its endpoints disappeared")] {
+    for (serial, records, report) in [
+        (3, failing, "Server Failure"),
+        (4, "", "60 of its endpoints disappeared"),
+    ] {
         server.stop();
         server.set_records(records, serial);
         server.start();
@@ -50,13 +61,22 @@ async fn records_are_followed(program: &'static str, failing: &str) {
         scenario.wait_for(&backends).await;
     }
     // Each change is seen when the TTL of the records before it is over.
-    let changes =
-        [("app 1 CNAME a", 0), ("app 1 CNAME b", 1), ("app 0 CNAME a", 0), ("app 3600 CNAME b", 1), ("app 1 CNAME a", 0)];
+    let changes = [
+        ("app 1 CNAME a", 0),
+        ("app 1 CNAME b", 1),
+        ("app 0 CNAME a", 0),
+        ("app 3600 CNAME b", 1),
+        ("app 1 CNAME a", 0),
+    ];
     for (serial, (alias, index)) in (5..).zip(changes) {
         // BIND compares the time of the file.
         pause(1).await;
         server.set_records(&format!("a 3600 A {a}\nb 3600 A {b}\n{alias}\n"), serial);
-        let time = scenario.wait_until(|weights| weights.len() < 60 && weights.contains_key(&backends[index].address)).await;
+        let time = scenario
+            .wait_until(|weights| {
+                weights.len() < 60 && weights.contains_key(&backends[index].address)
+            })
+            .await;
         eprintln!("{alias}: at all nodes after {time:.1?}");
         scenario.wait_for([&backends[index]]).await;
     }
@@ -66,8 +86,14 @@ async fn records_are_followed(program: &'static str, failing: &str) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash, curl and dnsmasq"]
 async fn srv_records_are_followed_past_a_target_that_fails() {
-    let (cluster, backend) = (Cluster::start_single("").await, Backend::start("found\n").await);
-    let (host, (_, port)) = (&cluster.nodes[1].host, backend.address.rsplit_once(':').unwrap());
+    let (cluster, backend) = (
+        Cluster::start_single("").await,
+        Backend::start("found\n").await,
+    );
+    let (host, (_, port)) = (
+        &cluster.nodes[1].host,
+        backend.address.rsplit_once(':').unwrap(),
+    );
     let script = format!(
         "dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --bind-interfaces --listen-address={host} --port=5353 \
              --local=/good.test/ --host-record=a.good.test,127.0.0.1 --srv-host=_s._tcp.good.test,{{a.good.test,refused.test}},{port} \

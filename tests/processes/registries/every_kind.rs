@@ -55,15 +55,27 @@ async fn instances_are_followed(kind: Kind) {
     scenario.wait_for_report("1 routes: registry:orders").await;
     let script = "generated() { raftgate explain $PROXY/auto/orders/x | grep registry:orders; }; soon generated
                   curl -s $PROXY/auto/orders/x; echo; raftgate get service registry:orders";
-    scenario.cluster.expect(script, 0, &["first\n", &first.address]).await;
+    scenario
+        .cluster
+        .expect(script, 0, &["first\n", &first.address])
+        .await;
     let second = replace(&mut scenario, &first).await;
 
     // It is gone, and comes back without its data: nothing is taken away.
     scenario.registry.kill_and_erase();
     scenario.wait_for_report("registry: orders: ").await;
     scenario.registry.start().await;
-    scenario.wait_for_report(&format!("(guard): {}", second.address)).await;
-    scenario.cluster.expect("held() { raftgate endpoint list orders | grep '(held)'; }; soon held", 0, &[]).await;
+    scenario
+        .wait_for_report(&format!("(guard): {}", second.address))
+        .await;
+    scenario
+        .cluster
+        .expect(
+            "held() { raftgate endpoint list orders | grep '(held)'; }; soon held",
+            0,
+            &[],
+        )
+        .await;
     scenario.start_traffic().await;
     scenario.registry.add(&second).await;
 
@@ -79,7 +91,10 @@ async fn replace(scenario: &mut Scenario, old: &Backend) -> Backend {
     let new = Backend::start("new").await;
     scenario.registry.add(&new).await;
     let time = scenario.wait_for([old, &new]).await;
-    eprintln!("{:?}: a new instance is at all nodes after {time:.1?}", scenario.registry.kind);
+    eprintln!(
+        "{:?}: a new instance is at all nodes after {time:.1?}",
+        scenario.registry.kind
+    );
     scenario.registry.remove(old).await;
     scenario.wait_for([&new]).await;
     new
@@ -89,21 +104,42 @@ async fn each_change_reaches_all_nodes(kind: Kind) {
     let (mut scenario, _first) = Scenario::start(kind, 1, json!({"guard": {"hold": "0s"}})).await;
     let factor = if kind == Kind::Nacos { 100 } else { 1 };
     // r-nacos delays each push by up to a second, so its times count from the push.
-    let pushes = if kind == Kind::Nacos { Some(super::nacos::watch_pushes(&scenario).await) } else { None };
+    let pushes = if kind == Kind::Nacos {
+        Some(super::nacos::watch_pushes(&scenario).await)
+    } else {
+        None
+    };
     let mut times = Vec::new();
     for _ in 0..10 {
         let backend = Backend::start("other").await;
         // DNS cannot drain.
-        for weight in [Some(1), Some(3), Some(0), None].into_iter().filter(|weight| (kind, *weight) != (Kind::Dns, Some(0))) {
+        for weight in [Some(1), Some(3), Some(0), None]
+            .into_iter()
+            .filter(|weight| (kind, *weight) != (Kind::Dns, Some(0)))
+        {
             pause(1).await;
-            scenario.registry.set("orders", &backend.address, weight).await;
+            scenario
+                .registry
+                .set("orders", &backend.address, weight)
+                .await;
             let expected = weight.map(|weight| u64::from(weight) * factor);
-            let time = scenario.wait_until(|weights| weights.get(&backend.address).copied() == expected).await;
-            times.push(pushes.as_ref().map_or(time, |pushed| pushed.borrow().elapsed().min(time)));
+            let time = scenario
+                .wait_until(|weights| weights.get(&backend.address).copied() == expected)
+                .await;
+            times.push(
+                pushes
+                    .as_ref()
+                    .map_or(time, |pushed| pushed.borrow().elapsed().min(time)),
+            );
         }
     }
     times.sort();
-    eprintln!("{kind:?}: {} changes, median {:.1?}, slowest {:.1?}", times.len(), times[times.len() / 2], times[times.len() - 1]);
+    eprintln!(
+        "{kind:?}: {} changes, median {:.1?}, slowest {:.1?}",
+        times.len(),
+        times[times.len() / 2],
+        times[times.len() - 1]
+    );
     scenario.finish().await;
 }
 
@@ -119,14 +155,22 @@ impl Partition {
             scenario.leave_out(index).await;
             let node = &mut scenario.cluster.nodes[index];
             node.kill();
-            node.wrapper = vec!["setpriv".into(), "--clear-groups".into(), format!("--regid={}", Partition::FIRST_GROUP + index)];
+            node.wrapper = vec![
+                "setpriv".into(),
+                "--clear-groups".into(),
+                format!("--regid={}", Partition::FIRST_GROUP + index),
+            ];
             node.start();
             scenario.take_back(index).await;
         }
     }
 
     fn around(scenario: &Scenario, node: usize) -> Partition {
-        let (host, subnet, group) = (&scenario.cluster.nodes[node].host, scenario.cluster.host(0), Partition::FIRST_GROUP + node);
+        let (host, subnet, group) = (
+            &scenario.cluster.nodes[node].host,
+            scenario.cluster.host(0),
+            Partition::FIRST_GROUP + node,
+        );
         let table = format!("table ip raftgate-{host}");
         let rules = format!(
             "{table} {{ chain out {{ type filter hook output priority 0; ip daddr {host} tcp dport 7081 drop; \
@@ -165,14 +209,22 @@ enum Fault {
 
 async fn faults_of_the_leader_lose_nothing(kind: Kind) {
     // The guard holds nothing but an empty list.
-    let (mut scenario, first) = Scenario::start(kind, 1, json!({"guard": {"maxDropPercent": 100}})).await;
+    let (mut scenario, first) =
+        Scenario::start(kind, 1, json!({"guard": {"maxDropPercent": 100}})).await;
     let (flapping, mut backends) = (Backend::start("flapping").await, vec![first]);
     Partition::prepare(&mut scenario).await;
-    for fault in [Fault::Killed, Fault::Paused, Fault::CutOff, Fault::Transferred, Fault::KilledWithRegistry] {
+    for fault in [
+        Fault::Killed,
+        Fault::Paused,
+        Fault::CutOff,
+        Fault::Transferred,
+        Fault::KilledWithRegistry,
+    ] {
         flap(&mut scenario, &flapping, 1).await;
         scenario.registry.add(&flapping).await;
         let leader = scenario.cluster.leader(scenario.nodes[0]).await;
-        let partition = matches!(fault, Fault::CutOff).then(|| Partition::around(&scenario, leader));
+        let partition =
+            matches!(fault, Fault::CutOff).then(|| Partition::around(&scenario, leader));
         match fault {
             Fault::Killed | Fault::KilledWithRegistry => {
                 scenario.leave_out(leader).await;
@@ -183,7 +235,14 @@ async fn faults_of_the_leader_lose_nothing(kind: Kind) {
                 scenario.cluster.nodes[leader].signal(Signal::STOP);
             }
             Fault::Transferred => {
-                scenario.cluster.expect(&format!("raftgate cluster transfer {}", (leader + 1) % 3 + 1), 0, &[]).await;
+                scenario
+                    .cluster
+                    .expect(
+                        &format!("raftgate cluster transfer {}", (leader + 1) % 3 + 1),
+                        0,
+                        &[],
+                    )
+                    .await;
             }
             Fault::CutOff => {}
         }
@@ -204,8 +263,14 @@ async fn faults_of_the_leader_lose_nothing(kind: Kind) {
         }
         // A registry that restarts may list nothing for a moment.
         let (time, held) = scenario.wait_for_all_but_held(&new).await;
-        eprintln!("{kind:?}, leader {fault:?}: the others have the registry's set after {time:.1?}, and {held} held endpoints");
-        assert_ne!(scenario.cluster.leader(scenario.nodes[0]).await, leader, "{fault:?}");
+        eprintln!(
+            "{kind:?}, leader {fault:?}: the others have the registry's set after {time:.1?}, and {held} held endpoints"
+        );
+        assert_ne!(
+            scenario.cluster.leader(scenario.nodes[0]).await,
+            leader,
+            "{fault:?}"
+        );
 
         match fault {
             Fault::Killed | Fault::KilledWithRegistry => scenario.cluster.nodes[leader].start(),
@@ -225,7 +290,8 @@ async fn faults_of_the_leader_lose_nothing(kind: Kind) {
 }
 
 async fn an_outage_of_the_registry_fails_no_request(kind: Kind) {
-    let (mut scenario, first) = Scenario::start(kind, 1, json!({"guard": {"maxDropPercent": 100}})).await;
+    let (mut scenario, first) =
+        Scenario::start(kind, 1, json!({"guard": {"maxDropPercent": 100}})).await;
     let flapping = Backend::start("flapping").await;
     flap(&mut scenario, &flapping, 3).await;
     pause(2).await;
@@ -237,7 +303,9 @@ async fn an_outage_of_the_registry_fails_no_request(kind: Kind) {
 
     scenario.registry.kill_and_erase();
     scenario.registry.start().await;
-    scenario.wait_for_report(&format!("(guard): {}", second.address)).await;
+    scenario
+        .wait_for_report(&format!("(guard): {}", second.address))
+        .await;
     scenario.stays(2).await;
     scenario.registry.add(&second).await;
     let _third = replace(&mut scenario, &second).await;
@@ -246,14 +314,17 @@ async fn an_outage_of_the_registry_fails_no_request(kind: Kind) {
 
 /// Each member is killed once, so the registry's leader is among them, and so is the member that is followed.
 async fn any_member_of_the_registry_may_fail(kind: Kind) {
-    let (mut scenario, mut present) = Scenario::start(kind, 3, json!({"guard": {"hold": "0s"}})).await;
+    let (mut scenario, mut present) =
+        Scenario::start(kind, 3, json!({"guard": {"hold": "0s"}})).await;
     // The one that is followed at first. Frozen, it still accepts connections.
     scenario.registry.running[&0].signal(Signal::STOP);
     present = replace(&mut scenario, &present).await;
     scenario.registry.running[&0].signal(Signal::CONT);
     for member in 0..3 {
         // Consul lets a member vote again once it was stable for ten seconds.
-        scenario.stays(if kind == Kind::Consul { 25 } else { 2 }).await;
+        scenario
+            .stays(if kind == Kind::Consul { 25 } else { 2 })
+            .await;
         scenario.registry.running.remove(&member);
         present = replace(&mut scenario, &present).await;
         scenario.registry.start().await;
@@ -272,35 +343,57 @@ async fn half_of_the_instances_vanish_at_once(kind: Kind) {
     let router = Router::new().fallback(async || ([("connection", "close")], "vanished"));
     for is_alive in [true, false] {
         let mut alive = Vec::new();
-        let addresses: Vec<String> =
-            (0..10).map(|number| format!("{host}:{}", number + if is_alive { 9000 } else { 9100 })).collect();
+        let addresses: Vec<String> = (0..10)
+            .map(|number| format!("{host}:{}", number + if is_alive { 9000 } else { 9100 }))
+            .collect();
         for address in &addresses {
             alive.push(Backend::serve(address, router.clone()).await);
             scenario.registry.set("orders", address, Some(1)).await;
         }
         scenario.wait_until(|weights| weights.len() == 20).await;
         if kind == Kind::Consul {
-            scenario.registry.call(Method::PUT, "/v1/catalog/deregister", &json!({"Node": host})).await.unwrap();
+            scenario
+                .registry
+                .call(
+                    Method::PUT,
+                    "/v1/catalog/deregister",
+                    &json!({"Node": host}),
+                )
+                .await
+                .unwrap();
         } else {
             // Nacos removes them one by one, so the nodes must not reach it in that time.
-            scenario.follow(json!({"addresses": [format!("http://{host}")]})).await;
+            scenario
+                .follow(json!({"addresses": [format!("http://{host}")]}))
+                .await;
             scenario.wait_for_report("registry: orders: ").await;
             for address in &addresses {
                 scenario.registry.set("orders", address, None).await;
             }
             scenario.follow(json!({"guard": {"hold": "8s"}})).await;
         }
-        scenario.wait_for_report("10 of its endpoints disappeared").await;
-        let (client, url) = (&scenario.cluster.client, scenario.cluster.nodes[0].proxy("/"));
+        scenario
+            .wait_for_report("10 of its endpoints disappeared")
+            .await;
+        let (client, url) = (
+            &scenario.cluster.client,
+            scenario.cluster.nodes[0].proxy("/"),
+        );
         for _ in 0..40 {
-            assert_ne!(client.get(&url).send().await.unwrap().text().await.unwrap(), "vanished", "they are only a reserve");
+            assert_ne!(
+                client.get(&url).send().await.unwrap().text().await.unwrap(),
+                "vanished",
+                "they are only a reserve"
+            );
         }
         if !is_alive {
             alive.clear();
         }
         scenario.wait_for(&staying).await;
     }
-    let failed = scenario.metric("raftgate_upstream_connects_total{result=\"failed\"").await;
+    let failed = scenario
+        .metric("raftgate_upstream_connects_total{result=\"failed\"")
+        .await;
     assert_eq!(failed, 0.0, "no connection to a dead instance");
     scenario.finish().await;
 }

@@ -17,8 +17,20 @@ use crate::harness::{Backend, eventually};
 
 fn register(scenario: &Scenario, backend: &Backend) -> Process {
     let mut command = Command::new("python3");
-    command.args(["-c", include_str!("nacos_service.py"), &format!("{}:8848", scenario.registry.hosts[0]), &backend.address]);
-    Process(command.env("no_proxy", "*").current_dir(scenario.cluster.path()).stdin(Stdio::piped()).spawn().unwrap())
+    command.args([
+        "-c",
+        include_str!("nacos_service.py"),
+        &format!("{}:8848", scenario.registry.hosts[0]),
+        &backend.address,
+    ]);
+    Process(
+        command
+            .env("no_proxy", "*")
+            .current_dir(scenario.cluster.path())
+            .stdin(Stdio::piped())
+            .spawn()
+            .unwrap(),
+    )
 }
 
 fn change(service: &Process, fields: &Value) {
@@ -27,55 +39,94 @@ fn change(service: &Process, fields: &Value) {
 
 /// Puts a relay between the nodes and Nacos, which reports when the last push passed.
 pub(super) async fn watch_pushes(scenario: &Scenario) -> watch::Receiver<Instant> {
-    let (host, nacos) = (scenario.cluster.host(30), format!("{}:9848", scenario.registry.hosts[0]));
+    let (host, nacos) = (
+        scenario.cluster.host(30),
+        format!("{}:9848", scenario.registry.hosts[0]),
+    );
     let listener = TcpListener::bind((host.as_str(), 9848)).await.unwrap();
     let (sender, pushes) = watch::channel(Instant::now());
     tokio::spawn(async move {
         while let Ok((mut node, _)) = listener.accept().await {
             let (server, sender) = (TcpStream::connect(&nacos).await.unwrap(), sender.clone());
-            node.set_nodelay(true).and(server.set_nodelay(true)).unwrap();
+            node.set_nodelay(true)
+                .and(server.set_nodelay(true))
+                .unwrap();
             let (reader, writer) = server.into_split();
             let reader = InspectReader::new(reader, move |bytes| {
                 if String::from_utf8_lossy(bytes).contains("NotifySubscriberRequest") {
                     sender.send_replace(Instant::now());
                 }
             });
-            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut node, &mut tokio::io::join(reader, writer)).await });
+            tokio::spawn(async move {
+                tokio::io::copy_bidirectional(&mut node, &mut tokio::io::join(reader, writer)).await
+            });
         }
     });
-    scenario.follow(json!({"addresses": [format!("http://{host}")], "guard": {"hold": "0s"}})).await;
+    scenario
+        .follow(json!({"addresses": [format!("http://{host}")], "guard": {"hold": "0s"}}))
+        .await;
     pushes
 }
 
 /// r-nacos has no TLS of its own: HAProxy adds it, at ports that are 10,000 higher.
 fn start_tls_proxy(scenario: &Scenario) -> Process {
     let host = &scenario.registry.hosts[0];
-    let listen =
-        |port, alpn| format!("listen p{port}\nbind {host}:1{port} ssl crt tls/both.pem alpn {alpn}\nserver s {host}:{port}\n");
-    scenario.cluster.write("haproxy.cfg", &(listen(8848, "http/1.1") + &listen(9848, "h2")));
+    let listen = |port, alpn| {
+        format!(
+            "listen p{port}\nbind {host}:1{port} ssl crt tls/both.pem alpn {alpn}\nserver s {host}:{port}\n"
+        )
+    };
+    scenario.cluster.write(
+        "haproxy.cfg",
+        &(listen(8848, "http/1.1") + &listen(9848, "h2")),
+    );
     let script = "cat tls/node.pem tls/node-key.pem > tls/both.pem; exec haproxy -q -db -n 100 -f haproxy.cfg";
-    Process(Command::new("sh").args(["-c", script]).current_dir(scenario.cluster.path()).spawn().unwrap())
+    Process(
+        Command::new("sh")
+            .args(["-c", script])
+            .current_dir(scenario.cluster.path())
+            .spawn()
+            .unwrap(),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, needs rnacos"]
 async fn services_that_register_through_the_sdk_are_followed() {
     let mut scenario = Scenario::prepare(Kind::Nacos, 1).await;
-    scenario.registry.environment.push(("RNACOS_ENABLE_OPEN_API_AUTH", "true"));
+    scenario
+        .registry
+        .environment
+        .push(("RNACOS_ENABLE_OPEN_API_AUTH", "true"));
     scenario.registry.spawn();
     let log_in = || async {
         // It limits the logins of a minute.
         pause(1).await;
-        scenario.registry.call(Method::POST, "/nacos/v1/auth/login?username=admin&password=admin", &Value::Null).await
+        scenario
+            .registry
+            .call(
+                Method::POST,
+                "/nacos/v1/auth/login?username=admin&password=admin",
+                &Value::Null,
+            )
+            .await
     };
     eventually("Nacos has its user", log_in).await;
-    let (tls, address) = (scenario.certify(), format!("https://{}:18848", scenario.registry.hosts[0]));
+    let (tls, address) = (
+        scenario.certify(),
+        format!("https://{}:18848", scenario.registry.hosts[0]),
+    );
     let proxy = start_tls_proxy(&scenario);
-    let (first, second) = (Backend::start("first").await, Backend::start("second").await);
+    let (first, second) = (
+        Backend::start("first").await,
+        Backend::start("second").await,
+    );
     let staying = register(&scenario, &first);
 
     scenario.follow(json!({})).await;
-    scenario.wait_for_report("check `username` and `password`").await;
+    scenario
+        .wait_for_report("check `username` and `password`")
+        .await;
     let login = |password| json!({"addresses": [address], "tls": tls, "username": "admin", "password": password, "guard": {"hold": "0s"}});
     scenario.follow(login("wrong")).await;
     scenario.wait_for_report("403").await;
@@ -87,7 +138,10 @@ async fn services_that_register_through_the_sdk_are_followed() {
         let service = register(&scenario, &second);
         scenario.wait_for([&first, &second]).await;
         service.signal(signal);
-        eprintln!("a service that got {signal:?} is out after {:.1?}", scenario.wait_for([&first]).await);
+        eprintln!(
+            "a service that got {signal:?} is out after {:.1?}",
+            scenario.wait_for([&first]).await
+        );
     }
 
     // The connection is cut without a word, and the registry changes in that time.

@@ -11,14 +11,28 @@ use crate::harness::{Backend, Cluster, eventually, route};
 
 /// Starts a backend that keeps no connection open, so that it is gone once it is dropped.
 async fn backend(address: &str, name: &'static str) -> Backend {
-    Backend::serve(address, Router::new().fallback(async move || ([("connection", "close")], name))).await
+    Backend::serve(
+        address,
+        Router::new().fallback(async move || ([("connection", "close")], name)),
+    )
+    .await
 }
 
 /// Returns the distinct responses to ten POST requests.
 async fn responses(cluster: &Cluster) -> Vec<String> {
     let mut bodies = BTreeSet::new();
     for _ in 0..10 {
-        bodies.insert(cluster.client.post(cluster.nodes[0].proxy("/")).send().await.unwrap().text().await.unwrap());
+        bodies.insert(
+            cluster
+                .client
+                .post(cluster.nodes[0].proxy("/"))
+                .send()
+                .await
+                .unwrap()
+                .text()
+                .await
+                .unwrap(),
+        );
     }
     bodies.into_iter().collect()
 }
@@ -28,10 +42,16 @@ async fn check_failover(cluster: &Cluster, first: Backend) {
     assert_eq!(responses(cluster).await, ["first"]);
     let address = first.address.clone();
     drop(first);
-    eventually("the first backend is gone", || async { tokio::net::TcpStream::connect(&address).await.err() }).await;
+    eventually("the first backend is gone", || async {
+        tokio::net::TcpStream::connect(&address).await.err()
+    })
+    .await;
     assert_eq!(responses(cluster).await, ["backup"]);
     let _first = backend(&address, "first").await;
-    eventually("the first backend is used again", || async { (responses(cluster).await == ["first"]).then_some(()) }).await;
+    eventually("the first backend is used again", || async {
+        (responses(cluster).await == ["first"]).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -42,8 +62,11 @@ async fn the_lowest_priority_with_a_usable_endpoint_gets_all_requests() {
     let backup = backend(&address, "backup").await;
     let last = backend(&address, "last").await;
     let endpoints = [(&last, 30), (&first, 10), (&backup, 20)];
-    let endpoints = endpoints.map(|(backend, priority)| json!({"address": backend.address, "priority": priority}));
-    cluster.put(0, "/v1/services/s", &json!({"endpoints": endpoints})).await;
+    let endpoints = endpoints
+        .map(|(backend, priority)| json!({"address": backend.address, "priority": priority}));
+    cluster
+        .put(0, "/v1/services/s", &json!({"endpoints": endpoints}))
+        .await;
     cluster.put(0, "/v1/routes/r", &route("/", "s")).await;
     check_failover(&cluster, first).await;
 }
@@ -62,7 +85,14 @@ async fn srv_records_of_a_higher_priority_are_backups() {
     ];
     scenario.registry.start().await;
     scenario.follow(json!({"records": "SRV"})).await;
-    scenario.cluster.put(0, "/v1/services/orders", &json!({"discovery": {"source": "registry", "service": "orders.test"}})).await;
+    scenario
+        .cluster
+        .put(
+            0,
+            "/v1/services/orders",
+            &json!({"discovery": {"source": "registry", "service": "orders.test"}}),
+        )
+        .await;
     scenario.wait_for([&first, &backup]).await;
     check_failover(&scenario.cluster, first).await;
 }

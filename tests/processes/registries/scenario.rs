@@ -42,10 +42,21 @@ impl Scenario {
             }
             node.start();
         }
-        let has_level = || async { (cluster.get(0, "/v1/cluster").await?["featureLevel"] == FEATURE_LEVEL_MAX).then_some(()) };
+        let has_level = || async {
+            (cluster.get(0, "/v1/cluster").await?["featureLevel"] == FEATURE_LEVEL_MAX)
+                .then_some(())
+        };
         eventually("the highest feature level", has_level).await;
-        cluster.put(0, "/v1/services/orders", &json!({"discovery": {"source": "registry", "service": kind.orders()}})).await;
-        cluster.put(0, "/v1/routes/orders", &route("/", "orders")).await;
+        cluster
+            .put(
+                0,
+                "/v1/services/orders",
+                &json!({"discovery": {"source": "registry", "service": kind.orders()}}),
+            )
+            .await;
+        cluster
+            .put(0, "/v1/routes/orders", &route("/", "orders"))
+            .await;
         Scenario {
             registry: Registry::new(kind, members, &cluster),
             cluster,
@@ -57,7 +68,10 @@ impl Scenario {
 
     /// Starts everything, with one instance that responds with `first`.
     pub(super) async fn start(kind: Kind, members: usize, fields: Value) -> (Scenario, Backend) {
-        let (mut scenario, first) = (Scenario::prepare(kind, members).await, Backend::start("first").await);
+        let (mut scenario, first) = (
+            Scenario::prepare(kind, members).await,
+            Backend::start("first").await,
+        );
         scenario.registry.start().await;
         scenario.registry.add(&first).await;
         scenario.follow(fields).await;
@@ -69,13 +83,20 @@ impl Scenario {
     /// Writes the `Discovery`, with these further fields.
     pub(super) async fn follow(&self, mut fields: Value) {
         let mut spec = self.registry.discovery();
-        spec.as_object_mut().unwrap().append(fields.as_object_mut().unwrap());
-        self.cluster.put(self.nodes[0], "/v1/discoveries/registry", &spec).await;
+        spec.as_object_mut()
+            .unwrap()
+            .append(fields.as_object_mut().unwrap());
+        self.cluster
+            .put(self.nodes[0], "/v1/discoveries/registry", &spec)
+            .await;
     }
 
     /// Makes `tls/node.pem` and `tls/node-key.pem` for the registry; gives the `tls` of a `Discovery` that trusts them.
     pub(super) fn certify(&self) -> Value {
-        let (authority, dir) = (Authority::create(self.cluster.path().join("ca")), self.cluster.path().join("tls"));
+        let (authority, dir) = (
+            Authority::create(self.cluster.path().join("ca")),
+            self.cluster.path().join("tls"),
+        );
         fs::create_dir(&dir).unwrap();
         authority.certify(1, &self.registry.hosts[0], &dir);
         json!({"caCertificates": authority.ca()})
@@ -83,12 +104,27 @@ impl Scenario {
 
     /// Sends requests through the nodes, and waits for some responses of each.
     pub(super) async fn start_traffic(&mut self) {
-        let judge = |status, _, body: &str| if status == StatusCode::OK { Ok(()) } else { Err(format!("{status} {body}")) };
+        let judge = |status, _, body: &str| {
+            if status == StatusCode::OK {
+                Ok(())
+            } else {
+                Err(format!("{status} {body}"))
+            }
+        };
         for &node in &self.nodes {
             let start = || {
-                Traffic::start_with(self.method.clone(), self.cluster.nodes[node].proxy("/"), Duration::from_millis(25), judge)
+                Traffic::start_with(
+                    self.method.clone(),
+                    self.cluster.nodes[node].proxy("/"),
+                    Duration::from_millis(25),
+                    judge,
+                )
             };
-            wait_for_answers(std::slice::from_ref(self.traffic.entry(node).or_insert_with(start)), 5).await;
+            wait_for_answers(
+                std::slice::from_ref(self.traffic.entry(node).or_insert_with(start)),
+                5,
+            )
+            .await;
         }
     }
 
@@ -96,8 +132,15 @@ impl Scenario {
     pub(super) async fn send(&self, count: usize) {
         for &node in &self.nodes {
             for _ in 0..count {
-                let request = self.cluster.client.request(self.method.clone(), self.cluster.nodes[node].proxy("/"));
-                assert_eq!(request.send().await.unwrap().status(), StatusCode::OK, "node {node}");
+                let request = self
+                    .cluster
+                    .client
+                    .request(self.method.clone(), self.cluster.nodes[node].proxy("/"));
+                assert_eq!(
+                    request.send().await.unwrap().status(),
+                    StatusCode::OK,
+                    "node {node}"
+                );
             }
         }
     }
@@ -132,11 +175,23 @@ impl Scenario {
     }
 
     pub(super) async fn weights(&self, node: usize) -> Option<Weights> {
-        let response = self.cluster.get(node, "/v1/services/orders/endpoints").await?;
+        let response = self
+            .cluster
+            .get(node, "/v1/services/orders/endpoints")
+            .await?;
         let endpoints = response["endpoints"].as_array()?;
-        let entry = |one: &Value| (one["address"].as_str().unwrap().to_owned(), one["weight"].as_u64().unwrap());
+        let entry = |one: &Value| {
+            (
+                one["address"].as_str().unwrap().to_owned(),
+                one["weight"].as_u64().unwrap(),
+            )
+        };
         let weights: Weights = endpoints.iter().map(entry).collect();
-        assert_eq!(weights.len(), endpoints.len(), "an endpoint is doubled: {response}");
+        assert_eq!(
+            weights.len(),
+            endpoints.len(),
+            "an endpoint is doubled: {response}"
+        );
         Some(weights)
     }
 
@@ -149,7 +204,11 @@ impl Scenario {
                 if weights.as_ref().is_some_and(&is_expected) {
                     break;
                 }
-                assert!(start.elapsed() < PATIENCE, "node {node} has {weights:?}; {:?}", self.status().await);
+                assert!(
+                    start.elapsed() < PATIENCE,
+                    "node {node} has {weights:?}; {:?}",
+                    self.status().await
+                );
                 tokio::time::sleep((start.elapsed() / 20).min(Duration::from_millis(200))).await;
             }
         }
@@ -157,10 +216,17 @@ impl Scenario {
     }
 
     /// Gives the time until all nodes had these endpoints and no others.
-    pub(super) async fn wait_for<'a>(&self, backends: impl IntoIterator<Item = &'a Backend>) -> Duration {
-        let mut expected: Vec<&String> = backends.into_iter().map(|backend| &backend.address).collect();
+    pub(super) async fn wait_for<'a>(
+        &self,
+        backends: impl IntoIterator<Item = &'a Backend>,
+    ) -> Duration {
+        let mut expected: Vec<&String> = backends
+            .into_iter()
+            .map(|backend| &backend.address)
+            .collect();
         expected.sort();
-        self.wait_until(|weights| weights.keys().eq(expected.iter().copied())).await
+        self.wait_until(|weights| weights.keys().eq(expected.iter().copied()))
+            .await
     }
 
     /// Gives the time until all nodes used this endpoint and no other, apart from those that the guard holds, and the number of those.
@@ -170,16 +236,25 @@ impl Scenario {
         for &node in &self.nodes {
             // Gives up before a blocking query ends or a subscription is repeated, which would hide a lost change.
             held_count = eventually("the registry's set", || async {
-                let response = self.cluster.get(node, "/v1/services/orders/endpoints").await?;
-                let (held, listed): (Vec<_>, Vec<_>) =
-                    response["endpoints"].as_array()?.iter().partition(|one| one["held"] == true);
-                matches!(listed[..], [only] if only["address"] == backend.address).then_some(held.len())
+                let response = self
+                    .cluster
+                    .get(node, "/v1/services/orders/endpoints")
+                    .await?;
+                let (held, listed): (Vec<_>, Vec<_>) = response["endpoints"]
+                    .as_array()?
+                    .iter()
+                    .partition(|one| one["held"] == true);
+                matches!(listed[..], [only] if only["address"] == backend.address)
+                    .then_some(held.len())
             })
             .await;
         }
         let time = start.elapsed();
         if held_count > 0 {
-            self.wait_for_report(&format!("{held_count} of its endpoints disappeared at once and are held (guard)")).await;
+            self.wait_for_report(&format!(
+                "{held_count} of its endpoints disappeared at once and are held (guard)"
+            ))
+            .await;
         }
         (time, held_count)
     }
@@ -196,7 +271,12 @@ impl Scenario {
     }
 
     pub(super) async fn status(&self) -> Option<Value> {
-        Some(self.cluster.get(*self.nodes.last()?, "/v1/registries").await?["registries"][0].take())
+        Some(
+            self.cluster
+                .get(*self.nodes.last()?, "/v1/registries")
+                .await?["registries"][0]
+                .take(),
+        )
     }
 
     /// Waits until `raftgate get discovery` prints `text`.
@@ -214,8 +294,20 @@ impl Scenario {
 
     /// The value of the first series of the first node that begins with `name`.
     pub(super) async fn metric(&self, name: &str) -> f64 {
-        let text = self.cluster.client.get(self.cluster.nodes[0].admin("/metrics")).send().await.unwrap().text().await.unwrap();
-        text.lines().find(|line| line.starts_with(name)).and_then(|line| line.rsplit(' ').next()?.parse().ok()).expect(name)
+        let text = self
+            .cluster
+            .client
+            .get(self.cluster.nodes[0].admin("/metrics"))
+            .send()
+            .await
+            .unwrap()
+            .text()
+            .await
+            .unwrap();
+        text.lines()
+            .find(|line| line.starts_with(name))
+            .and_then(|line| line.rsplit(' ').next()?.parse().ok())
+            .expect(name)
     }
 
     /// The nodes have equal digests at equal versions, and no request has failed.
@@ -227,10 +319,16 @@ impl Scenario {
                 versions.push(status["endpointsVersion"].as_u64()?);
                 digests.push(status["endpointsDigest"].as_str()?.to_owned());
             }
-            versions.iter().all(|version| *version == versions[0]).then_some(digests)
+            versions
+                .iter()
+                .all(|version| *version == versions[0])
+                .then_some(digests)
         });
         let digests = digests.await;
-        assert!(digests.iter().all(|digest| *digest == digests[0]), "{digests:?}");
+        assert!(
+            digests.iter().all(|digest| *digest == digests[0]),
+            "{digests:?}"
+        );
         self.stop_traffic().await;
     }
 }

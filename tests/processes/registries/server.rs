@@ -35,7 +35,11 @@ impl Kind {
 
     /// What the service `orders` is called there.
     pub(super) fn orders(self) -> &'static str {
-        if self == Kind::Dns { "_orders._tcp.test" } else { "orders" }
+        if self == Kind::Dns {
+            "_orders._tcp.test"
+        } else {
+            "orders"
+        }
     }
 }
 
@@ -89,7 +93,11 @@ impl Registry {
 
     /// One member, which shares nothing with those of [`Registry::new`].
     pub(super) fn apart(kind: Kind, cluster: &Cluster) -> Registry {
-        Registry { hosts: vec![cluster.host(21)], dir: cluster.path().join("other-registry"), ..Registry::new(kind, 1, cluster) }
+        Registry {
+            hosts: vec![cluster.host(21)],
+            dir: cluster.path().join("other-registry"),
+            ..Registry::new(kind, 1, cluster)
+        }
     }
 
     pub(super) fn url(&self, member: usize) -> String {
@@ -99,7 +107,9 @@ impl Registry {
     /// The spec of a `Discovery` for it.
     pub(super) fn discovery(&self) -> Value {
         let (name, _, port) = self.kind.facts();
-        let addresses: Vec<String> = (0..self.hosts.len()).map(|member| self.url(member)).collect();
+        let addresses: Vec<String> = (0..self.hosts.len())
+            .map(|member| self.url(member))
+            .collect();
         match self.kind {
             Kind::Dns => json!({"type": name, "servers": [format!("{}:{port}", self.hosts[0])]}),
             Kind::Etcd => json!({"type": name, "addresses": addresses, "prefix": "services/"}),
@@ -109,7 +119,13 @@ impl Registry {
 
     fn command(&self, member: usize) -> Command {
         let (host, url) = (&self.hosts[member], self.url(member));
-        let for_hosts = |text: fn(&String) -> String, separator| self.hosts.iter().map(text).collect::<Vec<_>>().join(separator);
+        let for_hosts = |text: fn(&String) -> String, separator| {
+            self.hosts
+                .iter()
+                .map(text)
+                .collect::<Vec<_>>()
+                .join(separator)
+        };
         let mut command = Command::new(self.kind.facts().1);
         let arguments = match self.kind {
             Kind::Consul => format!(
@@ -124,7 +140,11 @@ impl Registry {
                 for_hosts(|host| format!("{host}=http://{host}:2380"), ","),
             ),
             Kind::Nacos => {
-                command.envs([("RNACOS_SDK_HOST", host.as_str()), ("RNACOS_CONSOLE_HOST", host), ("RNACOS_DATA_DIR", "data")]);
+                command.envs([
+                    ("RNACOS_SDK_HOST", host.as_str()),
+                    ("RNACOS_CONSOLE_HOST", host),
+                    ("RNACOS_DATA_DIR", "data"),
+                ]);
                 command.env("RNACOS_RAFT_NODE_ADDR", format!("{host}:9848"));
                 String::new()
             }
@@ -132,7 +152,10 @@ impl Registry {
                 for (address, weight) in &self.records {
                     let (ip, port) = address.rsplit_once(':').unwrap();
                     command.arg(format!("--host-record=p{port}.test,{ip}"));
-                    command.arg(format!("--srv-host={},p{port}.test,{port},0,{weight}", self.kind.orders()));
+                    command.arg(format!(
+                        "--srv-host={},p{port}.test,{port},0,{weight}",
+                        self.kind.orders()
+                    ));
                 }
                 format!(
                     "--no-daemon --conf-file=/dev/null --no-resolv --no-hosts --bind-interfaces --listen-address={host} --port=5353 \
@@ -140,20 +163,30 @@ impl Registry {
                 )
             }
         };
-        command.args(arguments.split_whitespace()).args(&self.arguments).envs(self.environment.clone());
+        command
+            .args(arguments.split_whitespace())
+            .args(&self.arguments)
+            .envs(self.environment.clone());
         command
     }
 
     /// Starts the members that do not run.
     pub(super) fn spawn(&mut self) {
-        self.running.retain(|_, process| process.0.try_wait().unwrap().is_none());
+        self.running
+            .retain(|_, process| process.0.try_wait().unwrap().is_none());
         for member in 0..self.hosts.len() {
             let (mut command, dir) = (self.command(member), self.dir.join(member.to_string()));
             self.running.entry(member).or_insert_with(|| {
                 fs::create_dir_all(&dir).unwrap();
                 let log = fs::File::create(dir.join("log")).unwrap();
                 Process(
-                    command.current_dir(dir).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap(),
+                    command
+                        .current_dir(dir)
+                        .stdin(Stdio::null())
+                        .stdout(log.try_clone().unwrap())
+                        .stderr(log)
+                        .spawn()
+                        .unwrap(),
                 )
             });
         }
@@ -164,7 +197,11 @@ impl Registry {
         let deadline = Instant::now() + PATIENCE;
         self.spawn();
         while self.kind != Kind::Dns && !self.try_set("probe", "127.0.0.1:1", Some(1)).await {
-            assert!(Instant::now() < deadline, "{}", fs::read_to_string(self.dir.join("0/log")).unwrap());
+            assert!(
+                Instant::now() < deadline,
+                "{}",
+                fs::read_to_string(self.dir.join("0/log")).unwrap()
+            );
             tokio::time::sleep(Duration::from_millis(100)).await;
             self.spawn();
         }
@@ -192,7 +229,11 @@ impl Registry {
     pub(super) async fn set(&mut self, service: &str, address: &str, weight: Option<u32>) {
         let deadline = Instant::now() + PATIENCE;
         while !self.try_set(service, address, weight).await {
-            assert!(Instant::now() < deadline, "{:?} does not accept {address}", self.kind);
+            assert!(
+                Instant::now() < deadline,
+                "{:?} does not accept {address}",
+                self.kind
+            );
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
@@ -200,27 +241,50 @@ impl Registry {
     async fn try_set(&mut self, service: &str, address: &str, weight: Option<u32>) -> bool {
         let (ip, port) = address.rsplit_once(':').unwrap();
         let key = STANDARD.encode(format!("services/{service}/{address}"));
-        let in_nacos = format!("/nacos/v1/ns/instance?serviceName={service}&ip={ip}&port={port}&ephemeral=false");
+        let in_nacos = format!(
+            "/nacos/v1/ns/instance?serviceName={service}&ip={ip}&port={port}&ephemeral=false"
+        );
         let (method, path, body) = match (self.kind, weight) {
             (Kind::Consul, Some(weight)) => {
-                let (port, weights) = (port.parse::<u16>().unwrap(), json!({"Passing": weight.max(1), "Warning": 1}));
+                let (port, weights) = (
+                    port.parse::<u16>().unwrap(),
+                    json!({"Passing": weight.max(1), "Warning": 1}),
+                );
                 let body = json!({
                     "Node": ip, "Address": ip, "Service": {"Service": service, "ID": address, "Port": port, "Weights": weights},
                     "Check": {"Name": address, "ServiceID": address, "Status": if weight == 0 { "critical" } else { "passing" }},
                 });
                 (Method::PUT, "/v1/catalog/register".into(), body)
             }
-            (Kind::Consul, None) => (Method::PUT, "/v1/catalog/deregister".into(), json!({"Node": ip, "ServiceID": address})),
+            (Kind::Consul, None) => (
+                Method::PUT,
+                "/v1/catalog/deregister".into(),
+                json!({"Node": ip, "ServiceID": address}),
+            ),
             (Kind::Etcd, Some(weight)) => {
-                let value = STANDARD.encode(json!({"address": address, "weight": weight}).to_string());
-                (Method::POST, "/v3/kv/put".into(), json!({"key": key, "value": value}))
+                let value =
+                    STANDARD.encode(json!({"address": address, "weight": weight}).to_string());
+                (
+                    Method::POST,
+                    "/v3/kv/put".into(),
+                    json!({"key": key, "value": value}),
+                )
             }
-            (Kind::Etcd, None) => (Method::POST, "/v3/kv/deleterange".into(), json!({"key": key})),
-            (Kind::Nacos, Some(weight)) => (Method::POST, format!("{in_nacos}&weight={weight}"), Value::Null),
+            (Kind::Etcd, None) => (
+                Method::POST,
+                "/v3/kv/deleterange".into(),
+                json!({"key": key}),
+            ),
+            (Kind::Nacos, Some(weight)) => (
+                Method::POST,
+                format!("{in_nacos}&weight={weight}"),
+                Value::Null,
+            ),
             (Kind::Nacos, None) => (Method::DELETE, in_nacos, Value::Null),
             (Kind::Dns, _) => {
                 self.records.remove(address);
-                self.records.extend(weight.map(|weight| (address.to_owned(), weight)));
+                self.records
+                    .extend(weight.map(|weight| (address.to_owned(), weight)));
                 self.kill();
                 self.spawn();
                 return true;
@@ -231,10 +295,23 @@ impl Registry {
 
     /// The response, if the call succeeded.
     pub(super) async fn call(&self, method: Method, path: &str, body: &Value) -> Option<Value> {
-        let mut request = self.client.request(method, self.url(*self.running.keys().last()?) + path).json(body);
+        let mut request = self
+            .client
+            .request(method, self.url(*self.running.keys().last()?) + path)
+            .json(body);
         if let Some(token) = self.token {
             request = request.bearer_auth(token);
         }
-        Some(request.send().await.ok()?.error_for_status().ok()?.json().await.unwrap_or_default())
+        Some(
+            request
+                .send()
+                .await
+                .ok()?
+                .error_for_status()
+                .ok()?
+                .json()
+                .await
+                .unwrap_or_default(),
+        )
     }
 }

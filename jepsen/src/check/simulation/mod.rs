@@ -19,7 +19,11 @@ fn history(tape: &[u32]) -> Vec<Event> {
 }
 
 fn test() -> Test {
-    Test { workload: Workload::Set, nemeses: vec!["kill".to_owned()], ..register() }
+    Test {
+        workload: Workload::Set,
+        nemeses: vec!["kill".to_owned()],
+        ..register()
+    }
 }
 
 /// A tape from a seed (splitmix64).
@@ -55,7 +59,12 @@ fn long_executions_test_nearly_everything() {
         let results = judge(&test(), &history(&tape(seed, 6_000)));
         assert_eq!(sound(&results), Ok(()), "seed {seed}");
         for name in ["I1", "I2", "I3", "I4", "I5", "I6", "I7", "I8", "I9"] {
-            assert_eq!(verdict(&results, name).0, Outcome::Pass, "seed {seed}: {:?}", verdict(&results, name));
+            assert_eq!(
+                verdict(&results, name).0,
+                Outcome::Pass,
+                "seed {seed}: {:?}",
+                verdict(&results, name)
+            );
         }
     }
 }
@@ -79,7 +88,11 @@ fn each_lie_is_found() {
             let results = judge(&test(), &events);
             for invariant in *invariants {
                 let (outcome, detail) = verdict(&results, invariant);
-                assert_eq!(outcome, Outcome::Fail, "{name}, seed {seed}: {invariant}: {detail}");
+                assert_eq!(
+                    outcome,
+                    Outcome::Fail,
+                    "{name}, seed {seed}: {invariant}: {detail}"
+                );
             }
         }
         assert!(told >= 20, "{name} could be told in {told} histories only");
@@ -93,5 +106,9 @@ fn a_hundred_thousand_operations_are_judged_in_time() {
     assert!(events.len() > 200_000, "{}", events.len());
     let began = std::time::Instant::now();
     assert_eq!(sound(&judge(&test(), &events)), Ok(()));
-    assert!(began.elapsed() < std::time::Duration::from_secs(30), "{:?}", began.elapsed());
+    assert!(
+        began.elapsed() < std::time::Duration::from_secs(30),
+        "{:?}",
+        began.elapsed()
+    );
 }

@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, HashMap};
 
 use crate::check::history_builder::{asked, end_of};
-use crate::history::{Answered, Event, Key, Kind, Op, Polled, Process, Read, ReadAll, Value, Written, backend_of};
+use crate::history::{
+    Answered, Event, Key, Kind, Op, Polled, Process, Read, ReadAll, Value, Written, backend_of,
+};
 
 const NODES: u32 = 3;
 const CLIENTS: usize = 6;
@@ -50,8 +52,22 @@ struct Model<'a> {
 
 /// Runs the model until the tape ends, and then reads everything once at each node.
 pub(super) fn run(tape: &[u32]) -> Vec<Event> {
-    let clients = (0..CLIENTS).map(|_| Client { process: 0, node: 1, now: None, retry: None, known: BTreeMap::new() }).collect();
-    let nodes = (0..NODES).map(|_| Node { served: 0, life: 1, up: true }).collect();
+    let clients = (0..CLIENTS)
+        .map(|_| Client {
+            process: 0,
+            node: 1,
+            now: None,
+            retry: None,
+            known: BTreeMap::new(),
+        })
+        .collect();
+    let nodes = (0..NODES)
+        .map(|_| Node {
+            served: 0,
+            life: 1,
+            up: true,
+        })
+        .collect();
     let mut model = Model {
         tape: tape.iter(),
         events: Vec::new(),
@@ -105,7 +121,12 @@ impl Model<'_> {
     fn fault(&mut self) {
         let node = self.choose(NODES);
         let heals = !self.nodes[node as usize].up;
-        let op = Op::Fault { name: "kill".to_owned(), nodes: vec![node + 1], heals, detail: String::new() };
+        let op = Op::Fault {
+            name: "kill".to_owned(),
+            nodes: vec![node + 1],
+            heals,
+            detail: String::new(),
+        };
         self.add(Process::Nemesis, Kind::Invoke, None, op.clone());
         let node = &mut self.nodes[node as usize];
         node.up = heals;
@@ -114,12 +135,20 @@ impl Model<'_> {
     }
 
     fn act(&mut self, at: usize) {
-        let (process, node) = (Process::Client(self.clients[at].process), Some(self.clients[at].node));
+        let (process, node) = (
+            Process::Client(self.clients[at].process),
+            Some(self.clients[at].node),
+        );
         match self.clients[at].now.take() {
             None => {
                 self.clients[at].node = self.choose(NODES) + 1;
                 let op = self.ask(at);
-                self.add(process, Kind::Invoke, Some(self.clients[at].node), op.clone());
+                self.add(
+                    process,
+                    Kind::Invoke,
+                    Some(self.clients[at].node),
+                    op.clone(),
+                );
                 self.clients[at].now = Some((op, State::Begun));
             }
             // Nobody hears of it: it has happened, it will, or it never does.
@@ -133,7 +162,15 @@ impl Model<'_> {
                 }
                 self.add(process, Kind::Info, node, op.clone());
                 self.clients[at].process = self.new_process();
-                self.clients[at].retry = Some(op).filter(|op| matches!(op, Op::Write { idempotency_key: Some(_), .. }));
+                self.clients[at].retry = Some(op).filter(|op| {
+                    matches!(
+                        op,
+                        Op::Write {
+                            idempotency_key: Some(_),
+                            ..
+                        }
+                    )
+                });
             }
             Some((op, State::Begun)) => {
                 let (kind, done) = self.apply(at, &op);
@@ -152,11 +189,20 @@ impl Model<'_> {
         }
         let key = self.choose(2);
         match self.choose(8) {
-            0 | 1 => Op::Read { keys: vec![key], seen: None },
-            2 => Op::Read { keys: vec![2, 3], seen: None },
+            0 | 1 => Op::Read {
+                keys: vec![key],
+                seen: None,
+            },
+            2 => Op::Read {
+                keys: vec![2, 3],
+                seen: None,
+            },
             3 => Op::ReadAll { seen: None },
             4 => Op::Poll { seen: None },
-            5 => Op::Request { key: self.choose(KEYS), answer: None },
+            5 => Op::Request {
+                key: self.choose(KEYS),
+                answer: None,
+            },
             6 => self.ask_write(at, &[key]),
             _ => self.ask_write(at, &[2, 3]),
         }
@@ -169,11 +215,22 @@ impl Model<'_> {
         });
         let writes: Vec<_> = writes.collect();
         let known = &self.clients[at].known;
-        let preconditions = keys.iter().map(|key| (*key, known.get(key).copied().unwrap_or(0)));
+        let preconditions = keys
+            .iter()
+            .map(|key| (*key, known.get(key).copied().unwrap_or(0)));
         let preconditions: Vec<_> = preconditions.collect();
         let conditional = self.choose(2) == 0;
         let idempotency_key = (self.choose(3) > 0).then(|| format!("key {}", self.values));
-        Op::Write { writes, preconditions: if conditional { preconditions } else { Vec::new() }, idempotency_key, made: None }
+        Op::Write {
+            writes,
+            preconditions: if conditional {
+                preconditions
+            } else {
+                Vec::new()
+            },
+            idempotency_key,
+            made: None,
+        }
     }
 
     /// An operation takes effect, now.
@@ -186,22 +243,61 @@ impl Model<'_> {
             _ if !node.up => (Kind::Fail, op.clone()),
             Op::Read { keys, .. } => {
                 let items = keys.iter().map(|key| table.get(key).copied()).collect();
-                (Kind::Ok, Op::Read { keys: keys.clone(), seen: Some(Read { revision, items }) })
+                (
+                    Kind::Ok,
+                    Op::Read {
+                        keys: keys.clone(),
+                        seen: Some(Read { revision, items }),
+                    },
+                )
             }
             Op::ReadAll { .. } => {
-                let items = table.iter().map(|(key, (own, value))| (*key, *own, *value)).collect();
-                (Kind::Ok, Op::ReadAll { seen: Some(ReadAll { revision, items }) })
+                let items = table
+                    .iter()
+                    .map(|(key, (own, value))| (*key, *own, *value))
+                    .collect();
+                (
+                    Kind::Ok,
+                    Op::ReadAll {
+                        seen: Some(ReadAll { revision, items }),
+                    },
+                )
             }
             Op::Poll { .. } => {
                 let revision = node.served as u64;
-                (Kind::Ok, Op::Poll { seen: Some(Polled { revision, digest: format!("digest {revision}"), life: node.life }) })
+                (
+                    Kind::Ok,
+                    Op::Poll {
+                        seen: Some(Polled {
+                            revision,
+                            digest: format!("digest {revision}"),
+                            life: node.life,
+                        }),
+                    },
+                )
             }
             Op::Request { key, .. } => {
                 let value = self.tables[node.served].get(key).map(|(_, value)| *value);
-                let (status, backend) = (if value.is_some() { 200 } else { 404 }, value.map(backend_of));
+                let (status, backend) = (
+                    if value.is_some() { 200 } else { 404 },
+                    value.map(backend_of),
+                );
                 let revision = Some(node.served as u64);
-                let answer = Answered { status, revision, value, backend, proxy_status: None, life: node.life };
-                (Kind::Ok, Op::Request { key: *key, answer: Some(answer) })
+                let answer = Answered {
+                    status,
+                    revision,
+                    value,
+                    backend,
+                    proxy_status: None,
+                    life: node.life,
+                };
+                (
+                    Kind::Ok,
+                    Op::Request {
+                        key: *key,
+                        answer: Some(answer),
+                    },
+                )
             }
             Op::Watch { .. } | Op::Membership { .. } | Op::Fault { .. } | Op::End { .. } => {
                 unreachable!("no client of the model asks for it")
@@ -210,19 +306,36 @@ impl Model<'_> {
     }
 
     fn write(&mut self, op: &Op) -> (Kind, Op) {
-        let Op::Write { writes, preconditions, idempotency_key, .. } = op else { unreachable!("a write") };
+        let Op::Write {
+            writes,
+            preconditions,
+            idempotency_key,
+            ..
+        } = op
+        else {
+            unreachable!("a write")
+        };
         let done = |revision| {
             let mut done = op.clone();
             if let Op::Write { made, .. } = &mut done {
-                *made = Some(Written { revision, changed: true });
+                *made = Some(Written {
+                    revision,
+                    changed: true,
+                });
             }
             (Kind::Ok, done)
         };
-        if let Some(revision) = idempotency_key.as_ref().and_then(|key| self.remembered.get(key)) {
+        if let Some(revision) = idempotency_key
+            .as_ref()
+            .and_then(|key| self.remembered.get(key))
+        {
             return done(*revision);
         }
         let mut table = self.tables[self.tables.len() - 1].clone();
-        if preconditions.iter().any(|(key, asked)| table.get(key).map_or(0, |(own, _)| *own) != *asked) {
+        if preconditions
+            .iter()
+            .any(|(key, asked)| table.get(key).map_or(0, |(own, _)| *own) != *asked)
+        {
             return (Kind::Fail, op.clone());
         }
         let revision = self.tables.len() as u64;
@@ -239,10 +352,21 @@ impl Model<'_> {
     fn learn(&mut self, at: usize, done: &Op) {
         let known = &mut self.clients[at].known;
         match done {
-            Op::Read { keys, seen: Some(seen) } => {
-                known.extend(keys.iter().zip(&seen.items).map(|(key, item)| (*key, item.map_or(0, |(own, _)| own))));
+            Op::Read {
+                keys,
+                seen: Some(seen),
+            } => {
+                known.extend(
+                    keys.iter()
+                        .zip(&seen.items)
+                        .map(|(key, item)| (*key, item.map_or(0, |(own, _)| own))),
+                );
             }
-            Op::Write { writes, made: Some(made), .. } => known.extend(writes.iter().map(|(key, _)| (*key, made.revision))),
+            Op::Write {
+                writes,
+                made: Some(made),
+                ..
+            } => known.extend(writes.iter().map(|(key, _)| (*key, made.revision))),
             _ => {}
         }
     }
@@ -256,7 +380,12 @@ impl Model<'_> {
         }
         for node in 0..NODES {
             if !self.nodes[node as usize].up {
-                let op = Op::Fault { name: "kill".to_owned(), nodes: vec![node + 1], heals: true, detail: String::new() };
+                let op = Op::Fault {
+                    name: "kill".to_owned(),
+                    nodes: vec![node + 1],
+                    heals: true,
+                    detail: String::new(),
+                };
                 self.add(Process::Nemesis, Kind::Invoke, None, op.clone());
                 self.nodes[node as usize].up = true;
                 self.nodes[node as usize].life += 1;
@@ -265,19 +394,36 @@ impl Model<'_> {
         }
         let write = self.ask_write(0, &[0]);
         let write = match write {
-            Op::Write { writes, .. } => Op::Write { writes, preconditions: Vec::new(), idempotency_key: None, made: None },
+            Op::Write { writes, .. } => Op::Write {
+                writes,
+                preconditions: Vec::new(),
+                idempotency_key: None,
+                made: None,
+            },
             other => other,
         };
         for _ in 0..4 {
             for node in 1..=NODES {
                 self.whole(node, Op::ReadAll { seen: None });
-                self.whole(node, Op::Request { key: 0, answer: None });
+                self.whole(
+                    node,
+                    Op::Request {
+                        key: 0,
+                        answer: None,
+                    },
+                );
             }
         }
         self.whole(1, write);
         for node in 1..=NODES {
             self.whole(node, Op::ReadAll { seen: None });
-            self.whole(node, Op::Read { keys: vec![0], seen: None });
+            self.whole(
+                node,
+                Op::Read {
+                    keys: vec![0],
+                    seen: None,
+                },
+            );
         }
         let end = end_of(&self.events, Vec::new(), Vec::new());
         self.add(Process::Nemesis, Kind::Ok, None, end);
@@ -295,6 +441,14 @@ impl Model<'_> {
     fn add(&mut self, process: Process, kind: Kind, node: Option<u32>, op: Op) {
         let index = self.events.len() as u64;
         let op = if kind == Kind::Ok { op } else { asked(&op) };
-        self.events.push(Event { index, time: index * 10_000_000, process, kind, node, op, error: None });
+        self.events.push(Event {
+            index,
+            time: index * 10_000_000,
+            process,
+            kind,
+            node,
+            op,
+            error: None,
+        });
     }
 }

@@ -34,7 +34,8 @@ mod tests {
     use super::*;
     use crate::edn;
     use crate::history::{
-        Answered, Delivery, Event, Kind, Op, Polled, Process, Read, ReadAll, Seal, Stall, WatchEnd, Watched, Written,
+        Answered, Delivery, Event, Kind, Op, Polled, Process, Read, ReadAll, Seal, Stall, WatchEnd,
+        Watched, Written,
     };
     use crate::test::{Outcome, Verdict};
 
@@ -43,23 +44,36 @@ mod tests {
     }
 
     fn read() -> impl Strategy<Value = Op> {
-        let asked = (proptest::collection::vec((any::<u32>(), item()), 1..4), proptest::option::of(any::<u64>()));
+        let asked = (
+            proptest::collection::vec((any::<u32>(), item()), 1..4),
+            proptest::option::of(any::<u64>()),
+        );
         asked.prop_map(|(pairs, revision)| {
             let (keys, items): (Vec<_>, Vec<_>) = pairs.into_iter().unzip();
-            Op::Read { keys, seen: revision.map(|revision| Read { revision, items }) }
+            Op::Read {
+                keys,
+                seen: revision.map(|revision| Read { revision, items }),
+            }
         })
     }
 
     fn watch() -> impl Strategy<Value = Op> {
         let writes = proptest::collection::vec(any::<(u32, u64)>(), 0..3);
-        let delivery = (any::<u64>(), ".*", writes).prop_map(|(revision, digest, writes)| Delivery { revision, digest, writes });
-        let end = prop_oneof![Just(WatchEnd::Closed), Just(WatchEnd::Gone), Just(WatchEnd::Malformed)];
-        let watched = (proptest::collection::vec(delivery, 0..3), end).prop_map(|(deliveries, end)| Watched { deliveries, end });
-        (any::<(u64, Option<u64>)>(), proptest::option::of(watched)).prop_map(|((after, until), seen)| Op::Watch {
-            after,
-            until,
-            seen,
-        })
+        let delivery =
+            (any::<u64>(), ".*", writes).prop_map(|(revision, digest, writes)| Delivery {
+                revision,
+                digest,
+                writes,
+            });
+        let end = prop_oneof![
+            Just(WatchEnd::Closed),
+            Just(WatchEnd::Gone),
+            Just(WatchEnd::Malformed)
+        ];
+        let watched = (proptest::collection::vec(delivery, 0..3), end)
+            .prop_map(|(deliveries, end)| Watched { deliveries, end });
+        (any::<(u64, Option<u64>)>(), proptest::option::of(watched))
+            .prop_map(|((after, until), seen)| Op::Watch { after, until, seen })
     }
 
     fn op() -> impl Strategy<Value = Op> {
@@ -75,39 +89,90 @@ mod tests {
                 idempotency_key,
                 made: made.map(|(revision, changed)| Written { revision, changed }),
             });
-        let all = proptest::option::of((any::<u64>(), proptest::collection::vec(any::<(u32, u64, u64)>(), 0..4)))
-            .prop_map(|seen| Op::ReadAll { seen: seen.map(|(revision, items)| ReadAll { revision, items }) });
-        let poll = proptest::option::of((any::<u64>(), ".*", any::<u32>()))
-            .prop_map(|seen| Op::Poll { seen: seen.map(|(revision, digest, life)| Polled { revision, digest, life }) });
+        let all = proptest::option::of((
+            any::<u64>(),
+            proptest::collection::vec(any::<(u32, u64, u64)>(), 0..4),
+        ))
+        .prop_map(|seen| Op::ReadAll {
+            seen: seen.map(|(revision, items)| ReadAll { revision, items }),
+        });
+        let poll =
+            proptest::option::of((any::<u64>(), ".*", any::<u32>())).prop_map(|seen| Op::Poll {
+                seen: seen.map(|(revision, digest, life)| Polled {
+                    revision,
+                    digest,
+                    life,
+                }),
+            });
         let texts = (proptest::option::of(".*"), proptest::option::of(".*"));
-        let answer = (any::<u16>(), any::<Option<u64>>(), any::<Option<u64>>(), texts, any::<u32>()).prop_map(
-            |(status, revision, value, (backend, proxy_status), life)| Answered {
-                status,
-                revision,
-                value,
-                backend,
-                proxy_status,
-                life,
+        let answer = (
+            any::<u16>(),
+            any::<Option<u64>>(),
+            any::<Option<u64>>(),
+            texts,
+            any::<u32>(),
+        )
+            .prop_map(
+                |(status, revision, value, (backend, proxy_status), life)| Answered {
+                    status,
+                    revision,
+                    value,
+                    backend,
+                    proxy_status,
+                    life,
+                },
+            );
+        let request = (any::<u32>(), proptest::option::of(answer))
+            .prop_map(|(key, answer)| Op::Request { key, answer });
+        let membership = (".*", any::<Option<u32>>())
+            .prop_map(|(change, leaves)| Op::Membership { change, leaves });
+        let fault = (".*", any::<Vec<u32>>(), any::<bool>(), ".*").prop_map(
+            |(name, nodes, heals, detail)| Op::Fault {
+                name,
+                nodes,
+                heals,
+                detail,
             },
         );
-        let request = (any::<u32>(), proptest::option::of(answer)).prop_map(|(key, answer)| Op::Request { key, answer });
-        let membership = (".*", any::<Option<u32>>()).prop_map(|(change, leaves)| Op::Membership { change, leaves });
-        let fault = (".*", any::<Vec<u32>>(), any::<bool>(), ".*").prop_map(|(name, nodes, heals, detail)| Op::Fault {
-            name,
-            nodes,
-            heals,
-            detail,
+        let verdicts =
+            proptest::collection::vec(("[a-z]{1,9}", 0..4usize, ".*"), 0..4).prop_map(|verdicts| {
+                let outcomes = [
+                    Outcome::Pass,
+                    Outcome::Fail,
+                    Outcome::Unknown,
+                    Outcome::NotTested,
+                ];
+                let of = |(name, outcome, detail): (String, usize, String)| Verdict {
+                    name,
+                    outcome: outcomes[outcome],
+                    detail,
+                };
+                verdicts.into_iter().map(of).collect()
+            });
+        let stalls = any::<Vec<(u64, u64)>>().prop_map(|stalls| {
+            stalls
+                .into_iter()
+                .map(|(begin, length)| Stall { begin, length })
+                .collect()
         });
-        let verdicts = proptest::collection::vec(("[a-z]{1,9}", 0..4usize, ".*"), 0..4).prop_map(|verdicts| {
-            let outcomes = [Outcome::Pass, Outcome::Fail, Outcome::Unknown, Outcome::NotTested];
-            let of = |(name, outcome, detail): (String, usize, String)| Verdict { name, outcome: outcomes[outcome], detail };
-            verdicts.into_iter().map(of).collect()
+        let seal = any::<Option<(u64, u32)>>()
+            .prop_map(|seal| seal.map(|(events, crc32c)| Seal { events, crc32c }));
+        let end = (verdicts, stalls, seal).prop_map(|(verdicts, stalls, seal)| Op::End {
+            verdicts,
+            stalls,
+            seal,
         });
-        let stalls = any::<Vec<(u64, u64)>>()
-            .prop_map(|stalls| stalls.into_iter().map(|(begin, length)| Stall { begin, length }).collect());
-        let seal = any::<Option<(u64, u32)>>().prop_map(|seal| seal.map(|(events, crc32c)| Seal { events, crc32c }));
-        let end = (verdicts, stalls, seal).prop_map(|(verdicts, stalls, seal)| Op::End { verdicts, stalls, seal });
-        prop_oneof![read(), write, all, poll, watch(), request, membership, fault, end]
+        prop_oneof![
+            read(),
+            write,
+            all,
+            poll,
+            watch(),
+            request,
+            membership,
+            fault,
+            end
+        ]
     }
 
     prop_compose! {
@@ -138,14 +203,25 @@ mod tests {
             process: Process::Client(4),
             kind: Kind::Ok,
             node: Some(2),
-            op: Op::Read { keys: vec![1], seen: Some(Read { revision: 9, items: vec![Some((7, 12))] }) },
+            op: Op::Read {
+                keys: vec![1],
+                seen: Some(Read {
+                    revision: 9,
+                    items: vec![Some((7, 12))],
+                }),
+            },
             error: None,
         };
         assert_eq!(
             of_event(&line).to_string(),
             "{:index 3, :time 70, :process 4, :type :ok, :f :read, :value [1 12], :node 2, :revision 9, :revisions [7]}"
         );
-        line.op = Op::Write { writes: vec![(1, 5), (2, 6)], preconditions: vec![(1, 7)], idempotency_key: None, made: None };
+        line.op = Op::Write {
+            writes: vec![(1, 5), (2, 6)],
+            preconditions: vec![(1, 7)],
+            idempotency_key: None,
+            made: None,
+        };
         line.kind = Kind::Invoke;
         assert_eq!(
             of_event(&line).to_string(),
@@ -154,7 +230,12 @@ mod tests {
         line.process = Process::Nemesis;
         line.node = None;
         line.kind = Kind::Ok;
-        line.op = Op::Fault { name: "kill-leader".to_owned(), nodes: vec![3], heals: false, detail: String::new() };
+        line.op = Op::Fault {
+            name: "kill-leader".to_owned(),
+            nodes: vec![3],
+            heals: false,
+            detail: String::new(),
+        };
         assert_eq!(
             of_event(&line).to_string(),
             "{:index 3, :time 70, :process :nemesis, :type :info, :phase :ok, :f :fault, :value {:name \"kill-leader\", :nodes [3], :detail \"\"}}"
@@ -166,11 +247,26 @@ mod tests {
         for (line, problem) in [
             ("{:index 1}", ":time is missing"),
             ("[1 2]", ":index is missing"),
-            ("{:index -1, :time 0, :process 0, :type :ok, :f :poll, :value nil}", ":index: not a number of its range"),
-            ("{:index 1, :time 0, :process :me, :type :ok, :f :poll, :value nil}", ":process: neither a number nor :nemesis"),
-            ("{:index 1, :time 0, :process 0, :type :done, :f :poll, :value nil}", ":type: not known"),
-            ("{:index 1, :time 0, :process 0, :type :ok, :f :dance, :value nil}", ":f: not known"),
-            ("{:index 1, :time 0, :process 0, :type :ok, :f :read, :value 3}", ":value: not a vector"),
+            (
+                "{:index -1, :time 0, :process 0, :type :ok, :f :poll, :value nil}",
+                ":index: not a number of its range",
+            ),
+            (
+                "{:index 1, :time 0, :process :me, :type :ok, :f :poll, :value nil}",
+                ":process: neither a number nor :nemesis",
+            ),
+            (
+                "{:index 1, :time 0, :process 0, :type :done, :f :poll, :value nil}",
+                ":type: not known",
+            ),
+            (
+                "{:index 1, :time 0, :process 0, :type :ok, :f :dance, :value nil}",
+                ":f: not known",
+            ),
+            (
+                "{:index 1, :time 0, :process 0, :type :ok, :f :read, :value 3}",
+                ":value: not a vector",
+            ),
             (
                 "{:index 1, :time 0, :process :nemesis, :phase :ok, :f :end, :value {:verdicts {}, :stalls [], :events 1}}",
                 ":crc32c is missing",

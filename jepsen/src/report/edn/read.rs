@@ -2,7 +2,8 @@
 
 use crate::edn::Edn;
 use crate::history::{
-    Answered, Delivery, Event, Key, Kind, Op, Polled, Process, Read, ReadAll, Seal, Stall, Value, WatchEnd, Watched, Written,
+    Answered, Delivery, Event, Key, Kind, Op, Polled, Process, Read, ReadAll, Seal, Stall, Value,
+    WatchEnd, Watched, Written,
 };
 use crate::test::{Outcome, Test, Verdict, Workload};
 
@@ -33,7 +34,15 @@ pub(crate) fn event(line: &Edn) -> Result<Event, Error> {
         "info" => Kind::Info,
         _ => return Err(Error::Wrong(kind, "not known")),
     };
-    Ok(Event { index, time, process, kind, node: optional(line, "node")?, op: op(line)?, error: text(line, "error")? })
+    Ok(Event {
+        index,
+        time,
+        process,
+        kind,
+        node: optional(line, "node")?,
+        op: op(line)?,
+        error: text(line, "error")?,
+    })
 }
 
 fn op(line: &Edn) -> Result<Op, Error> {
@@ -44,47 +53,102 @@ fn op(line: &Edn) -> Result<Op, Error> {
         }
         "write" => {
             let (key, value) = key_and_value(line)?;
-            write(line, vec![(key, value.ok_or(Error::Wrong("value", "a write of nothing"))?)])
+            write(
+                line,
+                vec![(
+                    key,
+                    value.ok_or(Error::Wrong("value", "a write of nothing"))?,
+                )],
+            )
         }
         "txn" => transaction(line),
         "read-all" => {
-            let Some(items) = line.get("value") else { return Ok(Op::ReadAll { seen: None }) };
-            let items = vector("value", items)?.iter().map(|item| match vector("value", item)? {
-                [key, revision, value] => Ok((to_int("value", key)?, to_int("value", revision)?, to_int("value", value)?)),
-                _ => Err(Error::Wrong("value", "an item is not of key, revision and value")),
-            });
+            let Some(items) = line.get("value") else {
+                return Ok(Op::ReadAll { seen: None });
+            };
+            let items = vector("value", items)?
+                .iter()
+                .map(|item| match vector("value", item)? {
+                    [key, revision, value] => Ok((
+                        to_int("value", key)?,
+                        to_int("value", revision)?,
+                        to_int("value", value)?,
+                    )),
+                    _ => Err(Error::Wrong(
+                        "value",
+                        "an item is not of key, revision and value",
+                    )),
+                });
             Ok(Op::ReadAll {
-                seen: Some(ReadAll { revision: number(line, "revision")?, items: items.collect::<Result<_, _>>()? }),
+                seen: Some(ReadAll {
+                    revision: number(line, "revision")?,
+                    items: items.collect::<Result<_, _>>()?,
+                }),
             })
         }
         "poll" => {
             let seen = line.get("value").map(|seen| {
                 let digest = text(seen, "digest")?.ok_or(Error::Missing("digest"))?;
-                Ok(Polled { revision: number(seen, "revision")?, digest, life: number(seen, "life")? })
+                Ok(Polled {
+                    revision: number(seen, "revision")?,
+                    digest,
+                    life: number(seen, "life")?,
+                })
             });
-            Ok(Op::Poll { seen: seen.transpose()? })
+            Ok(Op::Poll {
+                seen: seen.transpose()?,
+            })
         }
         "watch" => {
-            let seen = line.get("value").map(|deliveries| watched(line, deliveries)).transpose()?;
-            Ok(Op::Watch { after: number(line, "after")?, until: optional(line, "until")?, seen })
+            let seen = line
+                .get("value")
+                .map(|deliveries| watched(line, deliveries))
+                .transpose()?;
+            Ok(Op::Watch {
+                after: number(line, "after")?,
+                until: optional(line, "until")?,
+                seen,
+            })
         }
         "request" => {
             let (key, value) = key_and_value(line)?;
-            let Some(status) = optional(line, "status")? else { return Ok(Op::Request { key, answer: None }) };
+            let Some(status) = optional(line, "status")? else {
+                return Ok(Op::Request { key, answer: None });
+            };
             let (revision, backend) = (optional(line, "revision")?, text(line, "backend")?);
             let (proxy_status, life) = (text(line, "proxy-status")?, number(line, "life")?);
-            Ok(Op::Request { key, answer: Some(Answered { status, revision, value, backend, proxy_status, life }) })
+            Ok(Op::Request {
+                key,
+                answer: Some(Answered {
+                    status,
+                    revision,
+                    value,
+                    backend,
+                    proxy_status,
+                    life,
+                }),
+            })
         }
         "membership" => {
             let change = text(line, "value")?.ok_or(Error::Missing("value"))?;
-            Ok(Op::Membership { change, leaves: optional(line, "leaves")? })
+            Ok(Op::Membership {
+                change,
+                leaves: optional(line, "leaves")?,
+            })
         }
         f @ ("fault" | "heal") => {
             let fault = required(line, "value")?;
-            let nodes =
-                vector("nodes", required(fault, "nodes")?)?.iter().map(|node| to_int("nodes", node)).collect::<Result<_, _>>()?;
+            let nodes = vector("nodes", required(fault, "nodes")?)?
+                .iter()
+                .map(|node| to_int("nodes", node))
+                .collect::<Result<_, _>>()?;
             let name = text(fault, "name")?.ok_or(Error::Missing("name"))?;
-            Ok(Op::Fault { name, nodes, heals: f == "heal", detail: text(fault, "detail")?.ok_or(Error::Missing("detail"))? })
+            Ok(Op::Fault {
+                name,
+                nodes,
+                heals: f == "heal",
+                detail: text(fault, "detail")?.ok_or(Error::Missing("detail"))?,
+            })
         }
         "end" => end(line),
         _ => Err(Error::Wrong("f", "not known")),
@@ -96,21 +160,38 @@ fn watched(line: &Edn, deliveries: &Edn) -> Result<Watched, Error> {
         "closed" => WatchEnd::Closed,
         "gone" => WatchEnd::Gone,
         "malformed" => WatchEnd::Malformed,
-        _ => return Err(Error::Wrong("end", "valid values are :closed, :gone and :malformed")),
+        _ => {
+            return Err(Error::Wrong(
+                "end",
+                "valid values are :closed, :gone and :malformed",
+            ));
+        }
     };
-    let deliveries = vector("value", deliveries)?.iter().map(delivery).collect::<Result<_, _>>()?;
+    let deliveries = vector("value", deliveries)?
+        .iter()
+        .map(delivery)
+        .collect::<Result<_, _>>()?;
     Ok(Watched { deliveries, end })
 }
 
 fn delivery(item: &Edn) -> Result<Delivery, Error> {
     let [revision, Edn::Text(digest), writes] = vector("value", item)? else {
-        return Err(Error::Wrong("value", "a delivery is not [revision digest writes]"));
+        return Err(Error::Wrong(
+            "value",
+            "a delivery is not [revision digest writes]",
+        ));
     };
-    let writes = vector("value", writes)?.iter().map(|write| match vector("value", write)? {
-        [key, value] => Ok((to_int("value", key)?, to_int("value", value)?)),
-        _ => Err(Error::Wrong("value", "a write is not [key value]")),
-    });
-    Ok(Delivery { revision: to_int("value", revision)?, digest: digest.clone(), writes: writes.collect::<Result<_, _>>()? })
+    let writes = vector("value", writes)?
+        .iter()
+        .map(|write| match vector("value", write)? {
+            [key, value] => Ok((to_int("value", key)?, to_int("value", value)?)),
+            _ => Err(Error::Wrong("value", "a write is not [key value]")),
+        });
+    Ok(Delivery {
+        revision: to_int("value", revision)?,
+        digest: digest.clone(),
+        writes: writes.collect::<Result<_, _>>()?,
+    })
 }
 
 fn transaction(line: &Edn) -> Result<Op, Error> {
@@ -119,11 +200,22 @@ fn transaction(line: &Edn) -> Result<Op, Error> {
     for step in vector("value", required(line, "value")?)? {
         match vector("value", step)? {
             [Edn::Keyword(what), key, value] if what == "r" => {
-                let value = if *value == Edn::Nil { None } else { Some(to_int("value", value)?) };
+                let value = if *value == Edn::Nil {
+                    None
+                } else {
+                    Some(to_int("value", value)?)
+                };
                 reads.push((to_int("value", key)?, value));
             }
-            [Edn::Keyword(what), key, value] if what == "w" => writes.push((to_int("value", key)?, to_int("value", value)?)),
-            _ => return Err(Error::Wrong("value", "a step is neither [:r key value] nor [:w key value]")),
+            [Edn::Keyword(what), key, value] if what == "w" => {
+                writes.push((to_int("value", key)?, to_int("value", value)?))
+            }
+            _ => {
+                return Err(Error::Wrong(
+                    "value",
+                    "a step is neither [:r key value] nor [:w key value]",
+                ));
+            }
         }
     }
     match (reads.is_empty(), writes.is_empty()) {
@@ -136,18 +228,26 @@ fn transaction(line: &Edn) -> Result<Op, Error> {
 
 fn read(line: &Edn, items: Vec<(Key, Option<Value>)>) -> Result<Op, Error> {
     let keys = items.iter().map(|(key, _)| *key).collect();
-    let Some(revision) = optional(line, "revision")? else { return Ok(Op::Read { keys, seen: None }) };
+    let Some(revision) = optional(line, "revision")? else {
+        return Ok(Op::Read { keys, seen: None });
+    };
     let revisions = vector("revisions", required(line, "revisions")?)?;
     if revisions.len() != items.len() {
         return Err(Error::Wrong("revisions", "not one a key"));
     }
-    let items = items.iter().zip(revisions).map(|((_, value), revision)| match (value, revision) {
-        (None, Edn::Nil) => Ok(None),
-        (Some(value), revision) => Ok(Some((to_int("revisions", revision)?, *value))),
-        (None, _) => Err(Error::Wrong("revisions", "a revision without a value")),
-    });
+    let items = items
+        .iter()
+        .zip(revisions)
+        .map(|((_, value), revision)| match (value, revision) {
+            (None, Edn::Nil) => Ok(None),
+            (Some(value), revision) => Ok(Some((to_int("revisions", revision)?, *value))),
+            (None, _) => Err(Error::Wrong("revisions", "a revision without a value")),
+        });
     let items = items.collect::<Result<_, _>>()?;
-    Ok(Op::Read { keys, seen: Some(Read { revision, items }) })
+    Ok(Op::Read {
+        keys,
+        seen: Some(Read { revision, items }),
+    })
 }
 
 fn write(line: &Edn, writes: Vec<(Key, Value)>) -> Result<Op, Error> {
@@ -155,27 +255,46 @@ fn write(line: &Edn, writes: Vec<(Key, Value)>) -> Result<Op, Error> {
         None => &[],
         Some(preconditions) => vector("preconditions", preconditions)?,
     };
-    let preconditions = preconditions.iter().map(|precondition| match vector("preconditions", precondition)? {
-        [key, revision] => Ok((to_int("preconditions", key)?, to_int("preconditions", revision)?)),
-        _ => Err(Error::Wrong("preconditions", "not pairs of key and revision")),
-    });
+    let preconditions =
+        preconditions.iter().map(
+            |precondition| match vector("preconditions", precondition)? {
+                [key, revision] => Ok((
+                    to_int("preconditions", key)?,
+                    to_int("preconditions", revision)?,
+                )),
+                _ => Err(Error::Wrong(
+                    "preconditions",
+                    "not pairs of key and revision",
+                )),
+            },
+        );
     let preconditions = preconditions.collect::<Result<_, _>>()?;
     let made = match optional(line, "revision")? {
         None => None,
         Some(revision) => match required(line, "changed")? {
-            Edn::Bool(changed) => Some(Written { revision, changed: *changed }),
+            Edn::Bool(changed) => Some(Written {
+                revision,
+                changed: *changed,
+            }),
             _ => return Err(Error::Wrong("changed", "neither true nor false")),
         },
     };
-    Ok(Op::Write { writes, preconditions, idempotency_key: text(line, "idempotency-key")?, made })
+    Ok(Op::Write {
+        writes,
+        preconditions,
+        idempotency_key: text(line, "idempotency-key")?,
+        made,
+    })
 }
 
 /// Reads `test.edn`.
 pub(crate) fn test(map: &Edn) -> Result<Test, Error> {
-    let nemeses = vector("nemeses", required(map, "nemeses")?)?.iter().map(|name| match name {
-        Edn::Text(name) => Ok(name.clone()),
-        _ => Err(Error::Wrong("nemeses", "not texts")),
-    });
+    let nemeses = vector("nemeses", required(map, "nemeses")?)?
+        .iter()
+        .map(|name| match name {
+            Edn::Text(name) => Ok(name.clone()),
+            _ => Err(Error::Wrong("nemeses", "not texts")),
+        });
     let workloads = [
         Workload::Register,
         Workload::Txn,
@@ -203,29 +322,51 @@ pub(crate) fn test(map: &Edn) -> Result<Test, Error> {
 
 fn end(line: &Edn) -> Result<Op, Error> {
     let value = required(line, "value")?;
-    let Edn::Map(verdicts) = required(value, "verdicts")? else { return Err(Error::Wrong("verdicts", "not a map")) };
+    let Edn::Map(verdicts) = required(value, "verdicts")? else {
+        return Err(Error::Wrong("verdicts", "not a map"));
+    };
     let verdicts = verdicts.iter().map(|(name, map)| {
-        let Edn::Keyword(name) = name else { return Err(Error::Wrong("verdicts", "a name is not a keyword")) };
+        let Edn::Keyword(name) = name else {
+            return Err(Error::Wrong("verdicts", "a name is not a keyword"));
+        };
         let outcome = match required(map, "valid?")? {
             Edn::Bool(true) => Outcome::Pass,
             Edn::Bool(false) => Outcome::Fail,
             Edn::Keyword(word) if word == "unknown" => Outcome::Unknown,
             Edn::Keyword(word) if word == "not-tested" => Outcome::NotTested,
-            _ => return Err(Error::Wrong("valid?", "not true, false, :unknown or :not-tested")),
+            _ => {
+                return Err(Error::Wrong(
+                    "valid?",
+                    "not true, false, :unknown or :not-tested",
+                ));
+            }
         };
-        Ok(Verdict { name: name.clone(), outcome, detail: text(map, "detail")?.unwrap_or_default() })
+        Ok(Verdict {
+            name: name.clone(),
+            outcome,
+            detail: text(map, "detail")?.unwrap_or_default(),
+        })
     });
-    let stalls = vector("stalls", required(value, "stalls")?)?.iter().map(|stall| match vector("stalls", stall)? {
-        [begin, length] => Ok(Stall { begin: to_int("stalls", begin)?, length: to_int("stalls", length)? }),
-        _ => Err(Error::Wrong("stalls", "not pairs of begin and length")),
-    });
+    let stalls = vector("stalls", required(value, "stalls")?)?
+        .iter()
+        .map(|stall| match vector("stalls", stall)? {
+            [begin, length] => Ok(Stall {
+                begin: to_int("stalls", begin)?,
+                length: to_int("stalls", length)?,
+            }),
+            _ => Err(Error::Wrong("stalls", "not pairs of begin and length")),
+        });
     let seal = match (optional(value, "events")?, optional(value, "crc32c")?) {
         (Some(events), Some(crc32c)) => Some(Seal { events, crc32c }),
         (None, None) => None,
         (Some(_), None) => return Err(Error::Missing("crc32c")),
         (None, Some(_)) => return Err(Error::Missing("events")),
     };
-    Ok(Op::End { verdicts: verdicts.collect::<Result<_, _>>()?, stalls: stalls.collect::<Result<_, _>>()?, seal })
+    Ok(Op::End {
+        verdicts: verdicts.collect::<Result<_, _>>()?,
+        stalls: stalls.collect::<Result<_, _>>()?,
+        seal,
+    })
 }
 
 fn required<'a>(map: &'a Edn, name: &'static str) -> Result<&'a Edn, Error> {

@@ -52,19 +52,49 @@ impl Line {
 fn of_op(op: &Op, line: &mut Line) -> (&'static str, Edn) {
     match op {
         Op::Read { keys, seen } => {
-            let value = |place: usize| seen.as_ref().and_then(|seen| *seen.items.get(place)?).map(|(_, value)| value);
+            let value = |place: usize| {
+                seen.as_ref()
+                    .and_then(|seen| *seen.items.get(place)?)
+                    .map(|(_, value)| value)
+            };
             if let Some(seen) = seen {
                 line.put("revision", seen.revision);
-                line.put("revisions", Edn::vector(seen.items.iter().map(|item| item.map(|(revision, _)| revision))));
+                line.put(
+                    "revisions",
+                    Edn::vector(
+                        seen.items
+                            .iter()
+                            .map(|item| item.map(|(revision, _)| revision)),
+                    ),
+                );
             }
             match keys.as_slice() {
                 [key] => ("read", Edn::Vector(vec![(*key).into(), value(0).into()])),
-                _ => ("txn", Edn::vector(keys.iter().enumerate().map(|(place, key)| step("r", *key, value(place))))),
+                _ => (
+                    "txn",
+                    Edn::vector(
+                        keys.iter()
+                            .enumerate()
+                            .map(|(place, key)| step("r", *key, value(place))),
+                    ),
+                ),
             }
         }
-        Op::Write { writes, preconditions, idempotency_key, made } => {
+        Op::Write {
+            writes,
+            preconditions,
+            idempotency_key,
+            made,
+        } => {
             if !preconditions.is_empty() {
-                line.put("preconditions", Edn::vector(preconditions.iter().map(|(key, revision)| pair(*key, *revision))));
+                line.put(
+                    "preconditions",
+                    Edn::vector(
+                        preconditions
+                            .iter()
+                            .map(|(key, revision)| pair(*key, *revision)),
+                    ),
+                );
             }
             if let Some(key) = idempotency_key {
                 line.put("idempotency-key", key.as_str());
@@ -75,14 +105,22 @@ fn of_op(op: &Op, line: &mut Line) -> (&'static str, Edn) {
             }
             match writes.as_slice() {
                 [(key, value)] => ("write", pair(*key, *value)),
-                _ => ("txn", Edn::vector(writes.iter().map(|(key, value)| step("w", *key, Some(*value))))),
+                _ => (
+                    "txn",
+                    Edn::vector(
+                        writes
+                            .iter()
+                            .map(|(key, value)| step("w", *key, Some(*value))),
+                    ),
+                ),
             }
         }
         Op::ReadAll { seen: None } => ("read-all", Edn::Nil),
         Op::ReadAll { seen: Some(seen) } => {
             line.put("revision", seen.revision);
-            let item =
-                |(key, revision, value): &(u32, u64, u64)| Edn::Vector(vec![(*key).into(), (*revision).into(), (*value).into()]);
+            let item = |(key, revision, value): &(u32, u64, u64)| {
+                Edn::Vector(vec![(*key).into(), (*revision).into(), (*value).into()])
+            };
             ("read-all", Edn::vector(seen.items.iter().map(item)))
         }
         Op::Poll { seen } => {
@@ -100,14 +138,19 @@ fn of_op(op: &Op, line: &mut Line) -> (&'static str, Edn) {
             if let Some(until) = until {
                 line.put("until", *until);
             }
-            let Some(watched) = seen else { return ("watch", Edn::Nil) };
+            let Some(watched) = seen else {
+                return ("watch", Edn::Nil);
+            };
             let end = match watched.end {
                 WatchEnd::Closed => "closed",
                 WatchEnd::Gone => "gone",
                 WatchEnd::Malformed => "malformed",
             };
             line.put("end", Edn::keyword(end));
-            ("watch", Edn::vector(watched.deliveries.iter().map(of_delivery)))
+            (
+                "watch",
+                Edn::vector(watched.deliveries.iter().map(of_delivery)),
+            )
         }
         Op::Request { key, answer } => {
             if let Some(answer) = answer {
@@ -126,12 +169,25 @@ fn of_op(op: &Op, line: &mut Line) -> (&'static str, Edn) {
             }
             ("membership", change.as_str().into())
         }
-        Op::Fault { name, nodes, heals, detail } => {
+        Op::Fault {
+            name,
+            nodes,
+            heals,
+            detail,
+        } => {
             let nodes = Edn::vector(nodes.iter().copied());
-            let value = Edn::map([("name", name.as_str().into()), ("nodes", nodes), ("detail", detail.as_str().into())]);
+            let value = Edn::map([
+                ("name", name.as_str().into()),
+                ("nodes", nodes),
+                ("detail", detail.as_str().into()),
+            ]);
             (if *heals { "heal" } else { "fault" }, value)
         }
-        Op::End { verdicts, stalls, seal } => {
+        Op::End {
+            verdicts,
+            stalls,
+            seal,
+        } => {
             let stall = |stall: &Stall| Edn::Vector(vec![stall.begin.into(), stall.length.into()]);
             let mut value = Line(Vec::with_capacity(4));
             value.put("verdicts", of_verdicts(verdicts));
@@ -146,8 +202,17 @@ fn of_op(op: &Op, line: &mut Line) -> (&'static str, Edn) {
 }
 
 fn of_delivery(delivery: &Delivery) -> Edn {
-    let writes = Edn::vector(delivery.writes.iter().map(|(key, value)| pair(*key, *value)));
-    Edn::Vector(vec![delivery.revision.into(), delivery.digest.as_str().into(), writes])
+    let writes = Edn::vector(
+        delivery
+            .writes
+            .iter()
+            .map(|(key, value)| pair(*key, *value)),
+    );
+    Edn::Vector(vec![
+        delivery.revision.into(),
+        delivery.digest.as_str().into(),
+        writes,
+    ])
 }
 
 fn pair(key: u32, number: u64) -> Edn {
@@ -162,7 +227,10 @@ fn step(what: &str, key: u32, value: Option<u64>) -> Edn {
 pub(crate) fn of_test(test: &Test) -> Edn {
     Edn::map([
         ("workload", Edn::keyword(workload_name(test.workload))),
-        ("nemeses", Edn::vector(test.nemeses.iter().map(String::as_str))),
+        (
+            "nemeses",
+            Edn::vector(test.nemeses.iter().map(String::as_str)),
+        ),
         ("nodes", test.nodes.into()),
         ("seconds", test.seconds.into()),
         ("seed", test.seed.into()),
@@ -178,7 +246,10 @@ pub(crate) fn of_results(test: &Test, results: &Results) -> Edn {
         Outcome::Unknown => Edn::keyword("unknown"),
         Outcome::Fail | Outcome::NotTested => false.into(),
     };
-    let numbers = results.numbers.iter().map(|(name, number)| (Edn::Text(name.clone()), Edn::Float(*number)));
+    let numbers = results
+        .numbers
+        .iter()
+        .map(|(name, number)| (Edn::Text(name.clone()), Edn::Float(*number)));
     Edn::map([
         ("valid?", valid),
         ("seed", test.seed.into()),
@@ -198,7 +269,13 @@ fn of_verdicts(verdicts: &[Verdict]) -> Edn {
             Outcome::Unknown => Edn::keyword("unknown"),
             Outcome::NotTested => Edn::keyword("not-tested"),
         };
-        (Edn::keyword(&verdict.name), Edn::map([("valid?", valid), ("detail", verdict.detail.as_str().into())]))
+        (
+            Edn::keyword(&verdict.name),
+            Edn::map([
+                ("valid?", valid),
+                ("detail", verdict.detail.as_str().into()),
+            ]),
+        )
     });
     Edn::Map(verdicts.collect())
 }

@@ -24,9 +24,17 @@ pub(super) fn certificate(cursor: &Cursor<'_>, report: &mut Report) -> Option<Ce
     let object = cursor.object(&["certificate", "privateKey", "default"], &[], report)?;
     let chain = object.require("certificate", report);
     let chain = chain.and_then(|field| field.string(1..=CHAIN_BYTES_MAX, report));
-    let private_key = object.require("privateKey", report).and_then(|field| secret(&field, report));
-    let is_default = object.get("default").map_or(Some(false), |field| field.boolean(report));
-    Some(CertificateSpec { certificate: chain?.to_owned(), private_key: private_key?, is_default: is_default? })
+    let private_key = object
+        .require("privateKey", report)
+        .and_then(|field| secret(&field, report));
+    let is_default = object
+        .get("default")
+        .map_or(Some(false), |field| field.boolean(report));
+    Some(CertificateSpec {
+        certificate: chain?.to_owned(),
+        private_key: private_key?,
+        is_default: is_default?,
+    })
 }
 
 /// A secret in one of its three forms. No message repeats it.
@@ -37,11 +45,21 @@ pub(super) fn secret(cursor: &Cursor<'_>, report: &mut Report) -> Option<Secret>
     }
     let object = cursor.object(&["secretDigest", "sealed", "keyId"], &[], report)?;
     let digest = object.require("secretDigest", report);
-    let digest = digest.and_then(|field| field.string(1..=LABEL_BYTES_MAX, report)).map(str::to_owned);
+    let digest = digest
+        .and_then(|field| field.string(1..=LABEL_BYTES_MAX, report))
+        .map(str::to_owned);
     if object.get("sealed").is_none() && object.get("keyId").is_none() {
         return digest.map(|digest| Secret::Kept { digest });
     }
-    let sealed = object.require("sealed", report).and_then(|field| field.string(1..=SEALED_BYTES_MAX, report));
-    let key_id = object.require("keyId", report).and_then(|field| field.string(1..=LABEL_BYTES_MAX, report));
-    Some(Secret::Sealed(SealedSecret { sealed: sealed?.to_owned(), key_id: key_id?.to_owned(), digest: digest? }))
+    let sealed = object
+        .require("sealed", report)
+        .and_then(|field| field.string(1..=SEALED_BYTES_MAX, report));
+    let key_id = object
+        .require("keyId", report)
+        .and_then(|field| field.string(1..=LABEL_BYTES_MAX, report));
+    Some(Secret::Sealed(SealedSecret {
+        sealed: sealed?.to_owned(),
+        key_id: key_id?.to_owned(),
+        digest: digest?,
+    }))
 }

@@ -8,7 +8,9 @@ use super::cursor::{Cursor, Object};
 use super::policy::group;
 use super::report::Report;
 use crate::model::Name;
-use crate::model::spec::consumer::{ApiKey, CertificateName, ConsumerSpec, HashedSecret, Password, TokenSubject};
+use crate::model::spec::consumer::{
+    ApiKey, CertificateName, ConsumerSpec, HashedSecret, Password, TokenSubject,
+};
 
 /// Entries of one list at most.
 const ENTRIES_MAX: usize = 64;
@@ -22,17 +24,52 @@ const COSTS: std::ops::RangeInclusive<u32> = 4..=14;
 
 /// The whole spec.
 pub(super) fn consumer(cursor: &Cursor<'_>, report: &mut Report) -> Option<ConsumerSpec> {
-    let object = cursor.object(&["enabled", "groups", "apiKeys", "passwords", "certificates", "subjects"], &[], report)?;
-    let enabled = object.get("enabled").map_or(Some(true), |field| field.boolean(report));
+    let object = cursor.object(
+        &[
+            "enabled",
+            "groups",
+            "apiKeys",
+            "passwords",
+            "certificates",
+            "subjects",
+        ],
+        &[],
+        report,
+    )?;
+    let enabled = object
+        .get("enabled")
+        .map_or(Some(true), |field| field.boolean(report));
     let groups = object.list("groups", ENTRIES_MAX, report);
-    let groups = groups.iter().filter_map(|field| field.read(1..=TEXT_BYTES_MAX, group, report)).collect();
+    let groups = groups
+        .iter()
+        .filter_map(|field| field.read(1..=TEXT_BYTES_MAX, group, report))
+        .collect();
     let api_keys = entries(&object, "apiKeys", api_key, |key| &key.name, report);
-    let passwords = entries(&object, "passwords", password, |password| &password.username, report);
+    let passwords = entries(
+        &object,
+        "passwords",
+        password,
+        |password| &password.username,
+        report,
+    );
     let certificates = object.list("certificates", ENTRIES_MAX, report);
-    let certificates = certificates.iter().filter_map(|field| certificate(field, report)).collect();
+    let certificates = certificates
+        .iter()
+        .filter_map(|field| certificate(field, report))
+        .collect();
     let subjects = object.list("subjects", ENTRIES_MAX, report);
-    let subjects = subjects.iter().filter_map(|field| subject(field, report)).collect();
-    Some(ConsumerSpec { enabled: enabled?, groups, api_keys, passwords, certificates, subjects })
+    let subjects = subjects
+        .iter()
+        .filter_map(|field| subject(field, report))
+        .collect();
+    Some(ConsumerSpec {
+        enabled: enabled?,
+        groups,
+        api_keys,
+        passwords,
+        certificates,
+        subjects,
+    })
 }
 
 /// The entries of a list, each with a name of its own.
@@ -46,11 +83,19 @@ fn entries<T>(
     let mut names = BTreeSet::new();
     let mut entries = Vec::new();
     for field in object.list(list, ENTRIES_MAX, report) {
-        let Some(entry) = read(&field, report) else { continue };
+        let Some(entry) = read(&field, report) else {
+            continue;
+        };
         if names.insert(name_of(&entry).to_owned()) {
             entries.push(entry);
         } else {
-            field.fail(report, format!("another entry of the list has the name {:?} too", name_of(&entry)));
+            field.fail(
+                report,
+                format!(
+                    "another entry of the list has the name {:?} too",
+                    name_of(&entry)
+                ),
+            );
         }
     }
     entries.into()
@@ -58,13 +103,18 @@ fn entries<T>(
 
 fn api_key(cursor: &Cursor<'_>, report: &mut Report) -> Option<ApiKey> {
     let object = cursor.object(&["name", "key"], &[], report)?;
-    let name = object.require("name", report).and_then(|field| field.read(0..=usize::MAX, Name::new, report));
+    let name = object
+        .require("name", report)
+        .and_then(|field| field.read(0..=usize::MAX, Name::new, report));
     let field = object.require("key", report)?;
     let key = match field.is_string() {
         true => field.read(0..=usize::MAX, key, report),
         false => stored(&field, report),
     };
-    Some(ApiKey { name: name?.as_str().into(), key: key? })
+    Some(ApiKey {
+        name: name?.as_str().into(),
+        key: key?,
+    })
 }
 
 fn key(text: &str) -> Result<HashedSecret, String> {
@@ -79,28 +129,44 @@ fn key(text: &str) -> Result<HashedSecret, String> {
         ));
     }
     if length > *KEY_BYTES.end() {
-        return Err(format!("has {length} characters; {} are enough", KEY_BYTES.end()));
+        return Err(format!(
+            "has {length} characters; {} are enough",
+            KEY_BYTES.end()
+        ));
     }
     Ok(HashedSecret::Plain(Zeroizing::new(text.to_owned())))
 }
 
 fn password(cursor: &Cursor<'_>, report: &mut Report) -> Option<Password> {
     let object = cursor.object(&["username", "password", "hash"], &[], report)?;
-    let username = object.require("username", report).and_then(|field| field.read(1..=TEXT_BYTES_MAX, username, report));
+    let username = object
+        .require("username", report)
+        .and_then(|field| field.read(1..=TEXT_BYTES_MAX, username, report));
     let password = match (object.get("password"), object.get("hash")) {
         (Some(_), Some(hash)) => {
-            hash.fail(report, "`password` and `hash` exclude each other: remove one");
+            hash.fail(
+                report,
+                "`password` and `hash` exclude each other: remove one",
+            );
             None
         }
         (None, Some(hash)) => hash.read(0..=TEXT_BYTES_MAX, bcrypt_hash, report),
-        (Some(field), None) if field.is_string() => field.read(1..=PASSWORD_BYTES_MAX, plain, report),
+        (Some(field), None) if field.is_string() => {
+            field.read(1..=PASSWORD_BYTES_MAX, plain, report)
+        }
         (Some(field), None) => stored(&field, report),
         (None, None) => {
-            cursor.fail(report, "needs `password`, or `hash` as `htpasswd -nB` prints it");
+            cursor.fail(
+                report,
+                "needs `password`, or `hash` as `htpasswd -nB` prints it",
+            );
             None
         }
     };
-    Some(Password { username: username?, password: password? })
+    Some(Password {
+        username: username?,
+        password: password?,
+    })
 }
 
 fn plain(text: &str) -> Result<HashedSecret, &'static str> {
@@ -133,13 +199,25 @@ fn bcrypt_hash(text: &str) -> Result<HashedSecret, String> {
     }
     let mut parts = hash.split('$').skip(1);
     let (version, cost, rest) = (parts.next(), parts.next(), parts.next());
-    let is_bcrypt = version.is_some_and(|version| matches!(version, "2a" | "2b" | "2x" | "2y")) && parts.next().is_none();
-    let is_base64 = |rest: &str| rest.len() == 53 && rest.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'/'));
-    let cost = cost.filter(|cost| cost.len() == 2).and_then(|cost| cost.parse::<u32>().ok());
+    let is_bcrypt = version.is_some_and(|version| matches!(version, "2a" | "2b" | "2x" | "2y"))
+        && parts.next().is_none();
+    let is_base64 = |rest: &str| {
+        rest.len() == 53
+            && rest
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'/'))
+    };
+    let cost = cost
+        .filter(|cost| cost.len() == 2)
+        .and_then(|cost| cost.parse::<u32>().ok());
     match cost {
         Some(cost) if is_bcrypt && rest.is_some_and(is_base64) => match COSTS.contains(&cost) {
             true => Ok(HashedSecret::Given(hash.to_owned())),
-            false => Err(format!("has cost {cost}; from {} to {} are taken", COSTS.start(), COSTS.end())),
+            false => Err(format!(
+                "has cost {cost}; from {} to {} are taken",
+                COSTS.start(),
+                COSTS.end()
+            )),
         },
         _ => Err(format!("is not a bcrypt hash: {make}")),
     }
@@ -151,10 +229,16 @@ fn stored(cursor: &Cursor<'_>, report: &mut Report) -> Option<HashedSecret> {
         return cursor.wrong_type("a string: put it in quotes", report);
     }
     let object = cursor.object(&["secretDigest", "hash"], &[], report)?;
-    let digest = object.require("secretDigest", report)?.string(1..=TEXT_BYTES_MAX, report)?.to_owned();
+    let digest = object
+        .require("secretDigest", report)?
+        .string(1..=TEXT_BYTES_MAX, report)?
+        .to_owned();
     match object.get("hash") {
         None => Some(HashedSecret::Kept { digest }),
-        Some(hash) => Some(HashedSecret::Hashed { hash: hash.string(1..=TEXT_BYTES_MAX, report)?.to_owned(), digest }),
+        Some(hash) => Some(HashedSecret::Hashed {
+            hash: hash.string(1..=TEXT_BYTES_MAX, report)?.to_owned(),
+            digest,
+        }),
     }
 }
 
@@ -164,15 +248,22 @@ fn certificate(cursor: &Cursor<'_>, report: &mut Report) -> Option<CertificateNa
     let object = cursor.object(&["uri", "dns", "subject", "sha256"], &[], report)?;
     let kinds: [(&'static str, ReadName); 4] = [
         ("uri", |text| Ok(CertificateName::Uri(text.into()))),
-        ("dns", |text| Ok(CertificateName::Dns(text.to_ascii_lowercase().into()))),
+        ("dns", |text| {
+            Ok(CertificateName::Dns(text.to_ascii_lowercase().into()))
+        }),
         ("subject", |text| Ok(CertificateName::Subject(text.into()))),
         ("sha256", fingerprint),
     ];
-    let mut given = kinds.into_iter().filter_map(|(name, read)| Some((object.get(name)?, read)));
+    let mut given = kinds
+        .into_iter()
+        .filter_map(|(name, read)| Some((object.get(name)?, read)));
     match (given.next(), given.next()) {
         (Some((field, read)), None) => field.read(1..=1024, read, report),
         _ => {
-            cursor.fail(report, "names a certificate by one of `uri`, `dns`, `subject` and `sha256`");
+            cursor.fail(
+                report,
+                "names a certificate by one of `uri`, `dns`, `subject` and `sha256`",
+            );
             None
         }
     }
@@ -180,14 +271,27 @@ fn certificate(cursor: &Cursor<'_>, report: &mut Report) -> Option<CertificateNa
 
 fn subject(cursor: &Cursor<'_>, report: &mut Report) -> Option<TokenSubject> {
     let object = cursor.object(&["issuer", "subject"], &[], report)?;
-    let [issuer, subject] = ["issuer", "subject"]
-        .map(|name| object.require(name, report).and_then(|field| field.string(1..=1024, report)).map(Box::from));
-    Some(TokenSubject { issuer: issuer?, subject: subject? })
+    let [issuer, subject] = ["issuer", "subject"].map(|name| {
+        object
+            .require(name, report)
+            .and_then(|field| field.string(1..=1024, report))
+            .map(Box::from)
+    });
+    Some(TokenSubject {
+        issuer: issuer?,
+        subject: subject?,
+    })
 }
 
 /// In any of the ways that tools print it.
 fn fingerprint(text: &str) -> Result<CertificateName, String> {
-    let digits: String = text.rsplit('=').next().unwrap_or_default().chars().filter(|c| !matches!(c, ':' | ' ')).collect();
+    let digits: String = text
+        .rsplit('=')
+        .next()
+        .unwrap_or_default()
+        .chars()
+        .filter(|c| !matches!(c, ':' | ' '))
+        .collect();
     match digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         true => Ok(CertificateName::Sha256(digits.to_ascii_lowercase().into())),
         false => Err("must be the SHA-256 of the certificate, as `openssl x509 -fingerprint -sha256` prints it".to_owned()),

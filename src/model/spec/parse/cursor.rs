@@ -29,7 +29,10 @@ pub(super) struct Pointer {
 }
 
 impl Pointer {
-    const ROOT: Pointer = Pointer { steps: [Step::Index(0); STEPS_MAX], depth: 0 };
+    const ROOT: Pointer = Pointer {
+        steps: [Step::Index(0); STEPS_MAX],
+        depth: 0,
+    };
 
     /// One step further. The readers' own code decides how deep it goes, never a document.
     fn then(mut self, step: Step) -> Pointer {
@@ -50,10 +53,12 @@ impl Pointer {
 
 impl fmt::Display for Pointer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.steps[..self.depth].iter().try_for_each(|step| match step {
-            Step::Field(name) => write!(f, "/{name}"),
-            Step::Index(index) => write!(f, "/{index}"),
-        })
+        self.steps[..self.depth]
+            .iter()
+            .try_for_each(|step| match step {
+                Step::Field(name) => write!(f, "/{name}"),
+                Step::Index(index) => write!(f, "/{index}"),
+            })
     }
 }
 
@@ -73,7 +78,10 @@ pub(super) struct Object<'a> {
 
 impl<'a> Cursor<'a> {
     pub(super) fn root(value: &'a Document<'a>) -> Cursor<'a> {
-        Cursor { value, path: Pointer::ROOT }
+        Cursor {
+            value,
+            path: Pointer::ROOT,
+        }
     }
 
     pub(super) fn path(&self) -> Pointer {
@@ -86,8 +94,14 @@ impl<'a> Cursor<'a> {
     }
 
     /// The good value, or a note of what is wrong with it.
-    pub(super) fn check<T>(&self, report: &mut Report, result: Result<T, impl ToString>) -> Option<T> {
-        result.map_err(|error| self.fail(report, error.to_string())).ok()
+    pub(super) fn check<T>(
+        &self,
+        report: &mut Report,
+        result: Result<T, impl ToString>,
+    ) -> Option<T> {
+        result
+            .map_err(|error| self.fail(report, error.to_string()))
+            .ok()
     }
 
     /// Whether it is a string, where other types are good too.
@@ -101,8 +115,15 @@ impl<'a> Cursor<'a> {
     }
 
     /// An object with no fields but `served` ones. Fields of `not_yet` are known, but refused.
-    pub(super) fn object(&self, served: &[&str], not_yet: &[&str], report: &mut Report) -> Option<Object<'a>> {
-        let Document::Object(fields) = self.value else { return self.wrong_type("an object", report) };
+    pub(super) fn object(
+        &self,
+        served: &[&str],
+        not_yet: &[&str],
+        report: &mut Report,
+    ) -> Option<Object<'a>> {
+        let Document::Object(fields) = self.value else {
+            return self.wrong_type("an object", report);
+        };
         for name in fields.names().filter(|name| !served.contains(name)) {
             if report.is_full() {
                 break;
@@ -118,29 +139,62 @@ impl<'a> Cursor<'a> {
             };
             report.error(self.path.unknown_field(name), message);
         }
-        Some(Object { fields, path: self.path })
+        Some(Object {
+            fields,
+            path: self.path,
+        })
     }
 
     /// A field of an object, looked at without a note of what else there is.
     pub(super) fn peek(&self, name: &'static str) -> Option<Cursor<'a>> {
-        let Document::Object(fields) = self.value else { return None };
-        fields.get(name).map(|value| Cursor { value, path: self.path.then(Step::Field(name)) })
+        let Document::Object(fields) = self.value else {
+            return None;
+        };
+        fields.get(name).map(|value| Cursor {
+            value,
+            path: self.path.then(Step::Field(name)),
+        })
     }
 
     /// The elements of an array of at most `max`; of a longer one the first `max`, after a note.
     pub(super) fn list(&self, max: usize, report: &mut Report) -> Option<Vec<Cursor<'a>>> {
-        let Document::Array(values) = self.value else { return self.wrong_type("an array", report) };
+        let Document::Array(values) = self.value else {
+            return self.wrong_type("an array", report);
+        };
         if values.len() > max {
-            self.fail(report, format!("at most {max} elements, found {}", values.len()));
+            self.fail(
+                report,
+                format!("at most {max} elements, found {}", values.len()),
+            );
         }
-        let at = |(index, value)| Cursor { value, path: self.path.then(Step::Index(index)) };
+        let at = |(index, value)| Cursor {
+            value,
+            path: self.path.then(Step::Index(index)),
+        };
         Some(values.iter().take(max).enumerate().map(at).collect())
     }
 
     /// The members of an object whose names are the author's, at most `max`. Their pointers are those of the object.
-    pub(super) fn members(&self, max: usize, report: &mut Report) -> Option<Vec<(&'a str, Cursor<'a>)>> {
-        let Document::Object(fields) = self.value else { return self.wrong_type("an object", report) };
-        let members: Vec<_> = fields.iter().map(|(name, value)| (name, Cursor { value, path: self.path })).collect();
+    pub(super) fn members(
+        &self,
+        max: usize,
+        report: &mut Report,
+    ) -> Option<Vec<(&'a str, Cursor<'a>)>> {
+        let Document::Object(fields) = self.value else {
+            return self.wrong_type("an object", report);
+        };
+        let members: Vec<_> = fields
+            .iter()
+            .map(|(name, value)| {
+                (
+                    name,
+                    Cursor {
+                        value,
+                        path: self.path,
+                    },
+                )
+            })
+            .collect();
         if members.is_empty() || members.len() > max {
             self.fail(report, format!("must have 1 to {max} fields"));
             return None;
@@ -149,14 +203,23 @@ impl<'a> Cursor<'a> {
     }
 
     /// An object of at most `max` strings, each of at most `bytes_max` bytes.
-    pub(super) fn texts(&self, max: usize, bytes_max: usize, report: &mut Report) -> Option<BTreeMap<String, String>> {
-        let Document::Object(fields) = self.value else { return self.wrong_type("an object", report) };
+    pub(super) fn texts(
+        &self,
+        max: usize,
+        bytes_max: usize,
+        report: &mut Report,
+    ) -> Option<BTreeMap<String, String>> {
+        let Document::Object(fields) = self.value else {
+            return self.wrong_type("an object", report);
+        };
         if fields.names().count() > max {
             self.fail(report, format!("at most {max} fields"));
             return None;
         }
         let text = |name: &str| match fields.get(name) {
-            Some(Document::String(text)) if text.len() <= bytes_max => Ok(text.clone().into_owned()),
+            Some(Document::String(text)) if text.len() <= bytes_max => {
+                Ok(text.clone().into_owned())
+            }
             Some(Document::String(_)) => Err(format!("at most {bytes_max} bytes")),
             _ => Err("expected a string: put the value in quotes".to_owned()),
         };
@@ -176,14 +239,23 @@ impl<'a> Cursor<'a> {
     }
 
     /// A string with a number of bytes in `range`.
-    pub(super) fn string(&self, range: RangeInclusive<usize>, report: &mut Report) -> Option<&'a str> {
-        let Document::String(text) = self.value else { return self.wrong_type("a string", report) };
+    pub(super) fn string(
+        &self,
+        range: RangeInclusive<usize>,
+        report: &mut Report,
+    ) -> Option<&'a str> {
+        let Document::String(text) = self.value else {
+            return self.wrong_type("a string", report);
+        };
         if text.len() < *range.start() {
             self.fail(report, "must not be empty");
             return None;
         }
         if text.len() > *range.end() {
-            self.fail(report, format!("at most {} bytes, found {}", range.end(), text.len()));
+            self.fail(
+                report,
+                format!("at most {} bytes, found {}", range.end(), text.len()),
+            );
             return None;
         }
         Some(text)
@@ -202,11 +274,22 @@ impl<'a> Cursor<'a> {
 
     /// An integer in `range`.
     pub(super) fn integer(&self, range: RangeInclusive<u32>, report: &mut Report) -> Option<u32> {
-        let Document::Number(number) = self.value else { return self.wrong_type("an integer", report) };
-        let number = number.as_u64().and_then(|number| u32::try_from(number).ok()).filter(|number| range.contains(number));
+        let Document::Number(number) = self.value else {
+            return self.wrong_type("an integer", report);
+        };
+        let number = number
+            .as_u64()
+            .and_then(|number| u32::try_from(number).ok())
+            .filter(|number| range.contains(number));
         if number.is_none() {
             let (least, greatest) = range.into_inner();
-            self.fail(report, format!("must be an integer from {least} to {greatest}, found {}", self.value));
+            self.fail(
+                report,
+                format!(
+                    "must be an integer from {least} to {greatest}, found {}",
+                    self.value
+                ),
+            );
         }
         number
     }
@@ -219,8 +302,10 @@ impl<'a> Cursor<'a> {
             _ => return self.wrong_type("a size", report),
         };
         if bytes.is_none() {
-            let message =
-                format!("must be a number of bytes, or one with KiB, MiB or GiB such as \"64KiB\", found {}", self.value);
+            let message = format!(
+                "must be a number of bytes, or one with KiB, MiB or GiB such as \"64KiB\", found {}",
+                self.value
+            );
             self.fail(report, message);
         }
         bytes
@@ -228,19 +313,40 @@ impl<'a> Cursor<'a> {
 
     /// `true` or `false`.
     pub(super) fn boolean(&self, report: &mut Report) -> Option<bool> {
-        let Document::Bool(value) = self.value else { return self.wrong_type("a boolean", report) };
+        let Document::Bool(value) = self.value else {
+            return self.wrong_type("a boolean", report);
+        };
         Some(*value)
     }
 
     /// One of the `served` names. Names of `not_yet` are known, but refused.
-    pub(super) fn choice<T: Copy>(&self, served: &[(&str, T)], not_yet: &[&str], report: &mut Report) -> Option<T> {
+    pub(super) fn choice<T: Copy>(
+        &self,
+        served: &[(&str, T)],
+        not_yet: &[&str],
+        report: &mut Report,
+    ) -> Option<T> {
         let text = self.string(0..=usize::MAX, report)?;
-        let found = served.iter().find(|(name, _)| *name == text).map(|(_, value)| *value);
+        let found = served
+            .iter()
+            .find(|(name, _)| *name == text)
+            .map(|(_, value)| *value);
         if found.is_none() && not_yet.contains(&text) {
             self.fail(report, format!("{text:?} is not supported yet"));
         } else if found.is_none() {
-            let known: Vec<&str> = served.iter().map(|(name, _)| *name).chain(not_yet.iter().copied()).collect();
-            self.fail(report, format!("unknown value {}; known are {}", shown(text), known.join(", ")));
+            let known: Vec<&str> = served
+                .iter()
+                .map(|(name, _)| *name)
+                .chain(not_yet.iter().copied())
+                .collect();
+            self.fail(
+                report,
+                format!(
+                    "unknown value {}; known are {}",
+                    shown(text),
+                    known.join(", ")
+                ),
+            );
         }
         found
     }
@@ -266,12 +372,18 @@ impl<'a> Object<'a> {
 
     /// The field, if it is there.
     pub(super) fn get(&self, name: &'static str) -> Option<Cursor<'a>> {
-        self.fields.get(name).map(|value| Cursor { value, path: self.path.then(Step::Field(name)) })
+        self.fields.get(name).map(|value| Cursor {
+            value,
+            path: self.path.then(Step::Field(name)),
+        })
     }
 
     /// A field that is left out, with the value that it has then.
     pub(super) fn assume(&self, name: &'static str, value: &'a Document<'a>) -> Cursor<'a> {
-        Cursor { value, path: self.path.then(Step::Field(name)) }
+        Cursor {
+            value,
+            path: self.path.then(Step::Field(name)),
+        }
     }
 
     /// The field, or a note that it is missing.
@@ -284,7 +396,14 @@ impl<'a> Object<'a> {
     }
 
     /// The elements of an array field; none where it is missing.
-    pub(super) fn list(&self, name: &'static str, max: usize, report: &mut Report) -> Vec<Cursor<'a>> {
-        self.get(name).and_then(|field| field.list(max, report)).unwrap_or_default()
+    pub(super) fn list(
+        &self,
+        name: &'static str,
+        max: usize,
+        report: &mut Report,
+    ) -> Vec<Cursor<'a>> {
+        self.get(name)
+            .and_then(|field| field.list(max, report))
+            .unwrap_or_default()
     }
 }

@@ -20,8 +20,8 @@ use super::tls::optional;
 use super::{host, parse_route, service, tls};
 use crate::model::Name;
 use crate::model::spec::discovery::{
-    Consul, DiscoverySpec, Dns, DnsKey, DropGuard, Etcd, EtcdFormat, Nacos, Registry, RegistryServers, RouteTemplate,
-    ServerAddress, ServiceDiscovery,
+    Consul, DiscoverySpec, Dns, DnsKey, DropGuard, Etcd, EtcdFormat, Nacos, Registry,
+    RegistryServers, RouteTemplate, ServerAddress, ServiceDiscovery,
 };
 use crate::model::spec::route::PathMatchType;
 use crate::model::spec::secret::Secret;
@@ -43,7 +43,12 @@ enum Type {
     Dns,
 }
 
-const TYPES: [(&str, Type); 4] = [("Consul", Type::Consul), ("Etcd", Type::Etcd), ("Nacos", Type::Nacos), ("DNS", Type::Dns)];
+const TYPES: [(&str, Type); 4] = [
+    ("Consul", Type::Consul),
+    ("Etcd", Type::Etcd),
+    ("Nacos", Type::Nacos),
+    ("DNS", Type::Dns),
+];
 
 /// The fields that not every type has.
 const FIELDS_OF_TYPES: [(&str, &[Type]); 18] = [
@@ -69,15 +74,37 @@ const FIELDS_OF_TYPES: [(&str, &[Type]); 18] = [
 
 /// A `Discovery`.
 pub(super) fn discovery(cursor: &Cursor<'_>, report: &mut Report) -> Option<DiscoverySpec> {
-    let served: Vec<&str> = ["type", "guard", "tls"].into_iter().chain(FIELDS_OF_TYPES.map(|(name, _)| name)).collect();
+    let served: Vec<&str> = ["type", "guard", "tls"]
+        .into_iter()
+        .chain(FIELDS_OF_TYPES.map(|(name, _)| name))
+        .collect();
     let object = cursor.object(&served, &[], report)?;
-    let guard = object.get("guard").map_or(Some(DropGuard::DEFAULT), |field| drop_guard(&field, report));
-    let registry_type = object.require("type", report)?.choice(&TYPES, &[], report)?;
-    let name_of = |wanted: Type| TYPES.iter().find(|(_, known)| *known == wanted).map_or("", |(name, _)| name);
-    for (name, owners) in FIELDS_OF_TYPES.iter().filter(|(_, owners)| !owners.contains(&registry_type)) {
+    let guard = object
+        .get("guard")
+        .map_or(Some(DropGuard::DEFAULT), |field| drop_guard(&field, report));
+    let registry_type = object
+        .require("type", report)?
+        .choice(&TYPES, &[], report)?;
+    let name_of = |wanted: Type| {
+        TYPES
+            .iter()
+            .find(|(_, known)| *known == wanted)
+            .map_or("", |(name, _)| name)
+    };
+    for (name, owners) in FIELDS_OF_TYPES
+        .iter()
+        .filter(|(_, owners)| !owners.contains(&registry_type))
+    {
         if let Some(field) = object.get(name) {
             let owners: Vec<&str> = owners.iter().copied().map(name_of).collect();
-            field.fail(report, format!("is for type {}; this is {}", owners.join(", "), name_of(registry_type)));
+            field.fail(
+                report,
+                format!(
+                    "is for type {}; this is {}",
+                    owners.join(", "),
+                    name_of(registry_type)
+                ),
+            );
         }
     }
     let routes = optional(&object, "routes", |field| route_template(field, report));
@@ -90,7 +117,10 @@ pub(super) fn discovery(cursor: &Cursor<'_>, report: &mut Report) -> Option<Disc
     if let (Some(Some(_)), Some(Registry::Etcd(Etcd { prefix, .. }))) = (&routes, &registry)
         && prefix.is_empty()
     {
-        object.get("routes")?.fail(report, "needs a `prefix`: without one every key would be a service");
+        object.get("routes")?.fail(
+            report,
+            "needs a `prefix`: without one every key would be a service",
+        );
         return None;
     }
     let mut routes = routes?;
@@ -101,20 +131,28 @@ pub(super) fn discovery(cursor: &Cursor<'_>, report: &mut Report) -> Option<Disc
         // Consul lists its own servers as a service.
         routes.exclude.push("consul".to_owned());
     }
-    if let Some(routes) = routes.as_mut().filter(|routes| registry_type == Type::Consul && routes.is_opt_in()) {
+    if let Some(routes) = routes
+        .as_mut()
+        .filter(|routes| registry_type == Type::Consul && routes.is_opt_in())
+    {
         // A sidecar inherits the tags and metadata of its service.
         routes.exclude.push("*-sidecar-proxy".to_owned());
     }
-    Some(DiscoverySpec { registry: registry?, guard: guard?, routes })
+    Some(DiscoverySpec {
+        registry: registry?,
+        guard: guard?,
+        routes,
+    })
 }
 
 fn consul(object: &Object<'_>, report: &mut Report) -> Option<Consul> {
     let servers = servers(object, 8500, report);
     let token = optional(object, "token", |field| secret(field, report));
-    let [datacenter, namespace, partition] =
-        ["datacenter", "namespace", "partition"].map(|name| optional(object, name, |field| text(field, report)));
-    let is_stale_allowed =
-        object.get("consistency").map_or(Some(false), |field| field.choice(&[("Default", false), ("Stale", true)], &[], report));
+    let [datacenter, namespace, partition] = ["datacenter", "namespace", "partition"]
+        .map(|name| optional(object, name, |field| text(field, report)));
+    let is_stale_allowed = object.get("consistency").map_or(Some(false), |field| {
+        field.choice(&[("Default", false), ("Stale", true)], &[], report)
+    });
     Some(Consul {
         servers: servers?,
         token: token?,
@@ -128,101 +166,209 @@ fn consul(object: &Object<'_>, report: &mut Report) -> Option<Consul> {
 fn etcd(object: &Object<'_>, report: &mut Report) -> Option<Etcd> {
     let servers = servers(object, 2379, report);
     let login = login(object, report);
-    let prefix = object.get("prefix").map_or(Some(""), |field| field.string(0..=TEXT_BYTES_MAX, report));
+    let prefix = object
+        .get("prefix")
+        .map_or(Some(""), |field| field.string(0..=TEXT_BYTES_MAX, report));
     let formats = [("Auto", EtcdFormat::Auto), ("GoFrame", EtcdFormat::GoFrame)];
-    let format = object.get("format").map_or(Some(EtcdFormat::Auto), |field| field.choice(&formats, &[], report));
-    Some(Etcd { servers: servers?, login: login?, prefix: prefix?.to_owned(), format: format? })
+    let format = object
+        .get("format")
+        .map_or(Some(EtcdFormat::Auto), |field| {
+            field.choice(&formats, &[], report)
+        });
+    Some(Etcd {
+        servers: servers?,
+        login: login?,
+        prefix: prefix?.to_owned(),
+        format: format?,
+    })
 }
 
 fn nacos(object: &Object<'_>, report: &mut Report) -> Option<Nacos> {
     let servers = servers(object, 8848, report);
     let login = login(object, report);
-    let namespace = object.get("namespace").map_or(Some("public".to_owned()), |field| text(&field, report));
-    let group = object.get("group").map_or(Some("DEFAULT_GROUP".to_owned()), |field| text(&field, report));
-    Some(Nacos { servers: servers?, login: login?, namespace: namespace?, group: group? })
+    let namespace = object
+        .get("namespace")
+        .map_or(Some("public".to_owned()), |field| text(&field, report));
+    let group = object
+        .get("group")
+        .map_or(Some("DEFAULT_GROUP".to_owned()), |field| {
+            text(&field, report)
+        });
+    Some(Nacos {
+        servers: servers?,
+        login: login?,
+        namespace: namespace?,
+        group: group?,
+    })
 }
 
 fn dns(object: &Object<'_>, report: &mut Report) -> Option<Dns> {
     let fields = object.list("servers", DNS_SERVERS_MAX, report);
     let default_port = if object.get("tls").is_some() { 853 } else { 53 };
     let read = |text: &str| dns_server(text, default_port);
-    let servers: Vec<SocketAddr> = fields.iter().filter_map(|field| field.read(1..=URL_BYTES_MAX, read, report)).collect();
+    let servers: Vec<SocketAddr> = fields
+        .iter()
+        .filter_map(|field| field.read(1..=URL_BYTES_MAX, read, report))
+        .collect();
     let keep = time(object, "keep", Duration::ZERO, DURATIONS, report);
     let tls = optional(object, "tls", |field| tls::tls(field, report).map(Arc::new));
-    let is_always_srv =
-        object.get("records").map_or(Some(false), |field| field.choice(&[("Auto", false), ("SRV", true)], &[], report));
-    let has_key = ["keyName", "keySecret", "keyAlgorithm"].into_iter().any(|name| object.get(name).is_some());
-    let key = if has_key { Some(dns_key(object, report)?) } else { None };
+    let is_always_srv = object.get("records").map_or(Some(false), |field| {
+        field.choice(&[("Auto", false), ("SRV", true)], &[], report)
+    });
+    let has_key = ["keyName", "keySecret", "keyAlgorithm"]
+        .into_iter()
+        .any(|name| object.get(name).is_some());
+    let key = if has_key {
+        Some(dns_key(object, report)?)
+    } else {
+        None
+    };
     if fields.is_empty()
         && let Some(field) = object.get("tls").or_else(|| object.get("keyName"))
     {
-        field.fail(report, "needs `servers`: name the DNS servers that it is for");
+        field.fail(
+            report,
+            "needs `servers`: name the DNS servers that it is for",
+        );
         return None;
     }
-    Some(Dns { servers, keep: keep?, tls: tls?, key, is_always_srv: is_always_srv? })
+    Some(Dns {
+        servers,
+        keep: keep?,
+        tls: tls?,
+        key,
+        is_always_srv: is_always_srv?,
+    })
 }
 
 fn dns_key(object: &Object<'_>, report: &mut Report) -> Option<DnsKey> {
-    let read_name =
-        |text: &str| hickory_proto::rr::Name::from_ascii(text).map_err(|_| "must be a DNS name, such as \"raftgate\"");
-    let name = object.require("keyName", report).and_then(|field| field.read(1..=TEXT_BYTES_MAX, read_name, report));
+    let read_name = |text: &str| {
+        hickory_proto::rr::Name::from_ascii(text)
+            .map_err(|_| "must be a DNS name, such as \"raftgate\"")
+    };
+    let name = object
+        .require("keyName", report)
+        .and_then(|field| field.read(1..=TEXT_BYTES_MAX, read_name, report));
     let read_algorithm = |text: &str| match text.to_ascii_lowercase().as_str() {
         "hmac-sha256" => Ok(TsigAlgorithm::HmacSha256),
         "hmac-sha384" => Ok(TsigAlgorithm::HmacSha384),
         "hmac-sha512" => Ok(TsigAlgorithm::HmacSha512),
         _ => Err("must be hmac-sha256, hmac-sha384 or hmac-sha512"),
     };
-    let algorithm = optional(object, "keyAlgorithm", |field| field.read(1..=TEXT_BYTES_MAX, read_algorithm, report));
+    let algorithm = optional(object, "keyAlgorithm", |field| {
+        field.read(1..=TEXT_BYTES_MAX, read_algorithm, report)
+    });
     let field = object.require("keySecret", report)?;
     let secret = secret(&field, report)?;
-    if matches!(&secret, Secret::Plain(text) if !STANDARD.decode(text.trim()).is_ok_and(|bytes| !bytes.is_empty())) {
-        field.fail(report, "must be in base64: the text between the quotes of `secret` in the server's key file");
+    if matches!(&secret, Secret::Plain(text) if !STANDARD.decode(text.trim()).is_ok_and(|bytes| !bytes.is_empty()))
+    {
+        field.fail(
+            report,
+            "must be in base64: the text between the quotes of `secret` in the server's key file",
+        );
         return None;
     }
-    Some(DnsKey { name: name?, algorithm: algorithm?.unwrap_or(TsigAlgorithm::HmacSha256), secret })
+    Some(DnsKey {
+        name: name?,
+        algorithm: algorithm?.unwrap_or(TsigAlgorithm::HmacSha256),
+        secret,
+    })
 }
 
 /// `ip:port`, or an IP address alone.
 fn dns_server(text: &str, default_port: u16) -> Result<SocketAddr, &'static str> {
-    let with_port = text.parse().or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, default_port)));
+    let with_port = text
+        .parse()
+        .or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, default_port)));
     with_port.map_err(|_| "must be the IP address of a DNS server, with or without a port, such as \"10.0.0.2:53\"")
 }
 
 fn drop_guard(cursor: &Cursor<'_>, report: &mut Report) -> Option<DropGuard> {
     let object = cursor.object(&["maxDropPercent", "hold"], &[], report)?;
-    let max_drop_percent = integer(&object, "maxDropPercent", DropGuard::DEFAULT.max_drop_percent, 0..=100, report);
+    let max_drop_percent = integer(
+        &object,
+        "maxDropPercent",
+        DropGuard::DEFAULT.max_drop_percent,
+        0..=100,
+        report,
+    );
     let hold = time(&object, "hold", DropGuard::DEFAULT.hold, DURATIONS, report);
-    Some(DropGuard { max_drop_percent: max_drop_percent?, hold: hold? })
+    Some(DropGuard {
+        max_drop_percent: max_drop_percent?,
+        hold: hold?,
+    })
 }
 
 fn route_template(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteTemplate> {
-    let fields = ["include", "exclude", "tags", "metadata", "hostnames", "path", "keepPrefix", "forgetAfter", "service"];
+    let fields = [
+        "include",
+        "exclude",
+        "tags",
+        "metadata",
+        "hostnames",
+        "path",
+        "keepPrefix",
+        "forgetAfter",
+        "service",
+    ];
     let object = cursor.object(&fields, &[], report)?;
-    let [include, exclude, tags, hostnames] = ["include", "exclude", "tags", "hostnames"].map(|name| {
-        let fields = object.list(name, SELECTORS_MAX, report);
-        fields.iter().filter_map(|field| text(field, report)).collect::<Vec<_>>()
-    });
-    let metadata =
-        object.get("metadata").map_or(Some(BTreeMap::new()), |field| field.texts(SELECTORS_MAX, TEXT_BYTES_MAX, report));
-    let path = object.get("path").map_or(Some("/{service}".to_owned()), |field| text(&field, report))?;
-    let keep_prefix = object.get("keepPrefix").map_or(Some(false), |field| field.boolean(report));
-    let forget_after = time(&object, "forgetAfter", Duration::from_secs(3600), DURATIONS, report);
+    let [include, exclude, tags, hostnames] =
+        ["include", "exclude", "tags", "hostnames"].map(|name| {
+            let fields = object.list(name, SELECTORS_MAX, report);
+            fields
+                .iter()
+                .filter_map(|field| text(field, report))
+                .collect::<Vec<_>>()
+        });
+    let metadata = object
+        .get("metadata")
+        .map_or(Some(BTreeMap::new()), |field| {
+            field.texts(SELECTORS_MAX, TEXT_BYTES_MAX, report)
+        });
+    let path = object
+        .get("path")
+        .map_or(Some("/{service}".to_owned()), |field| text(&field, report))?;
+    let keep_prefix = object
+        .get("keepPrefix")
+        .map_or(Some(false), |field| field.boolean(report));
+    let forget_after = time(
+        &object,
+        "forgetAfter",
+        Duration::from_secs(3600),
+        DURATIONS,
+        report,
+    );
     if !path.contains(SERVICE) && !hostnames.iter().any(|hostname| hostname.contains(SERVICE)) {
-        cursor.fail(report, "needs {service} in `path` or `hostnames`: else all routes would be the same");
+        cursor.fail(
+            report,
+            "needs {service} in `path` or `hostnames`: else all routes would be the same",
+        );
     }
     // As it is for a service that has a harmless name.
     let example = path.replace(SERVICE, "a");
-    if let Err(errors) = parse_route(&json!({"rules": [{"matches": [{"path": {"type": "PathPrefix", "value": example}}]}]})) {
-        let message = errors.first().map_or("is no path", |error| error.message.as_str());
-        object.get("path").unwrap_or_else(|| cursor.clone()).fail(report, message);
+    if let Err(errors) = parse_route(
+        &json!({"rules": [{"matches": [{"path": {"type": "PathPrefix", "value": example}}]}]}),
+    ) {
+        let message = errors
+            .first()
+            .map_or("is no path", |error| error.message.as_str());
+        object
+            .get("path")
+            .unwrap_or_else(|| cursor.clone())
+            .fail(report, message);
     }
-    if let Some(field) = object.get("path").filter(|_| path_warning(PathMatchType::PathPrefix, &example).is_some()) {
+    if let Some(field) = object
+        .get("path")
+        .filter(|_| path_warning(PathMatchType::PathPrefix, &example).is_some())
+    {
         report.warn(
             field.path(),
             "looks like a pattern, but is a literal prefix apart from {service}; write it like \"/api/{service}\"",
         );
     }
-    let faulty = hostnames.iter().find_map(|hostname| host::hostname_or_wildcard(&hostname.replace(SERVICE, "a")).err());
+    let faulty = hostnames
+        .iter()
+        .find_map(|hostname| host::hostname_or_wildcard(&hostname.replace(SERVICE, "a")).err());
     if let (Some(message), Some(field)) = (faulty, object.get("hostnames")) {
         field.fail(report, message);
     }
@@ -235,7 +381,11 @@ fn route_template(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteTempl
         service::service(&service, report)?;
     }
     Some(RouteTemplate {
-        include: if object.get("include").is_some() { include } else { vec!["*".to_owned()] },
+        include: if object.get("include").is_some() {
+            include
+        } else {
+            vec!["*".to_owned()]
+        },
         exclude,
         tags,
         metadata: metadata?,
@@ -256,7 +406,10 @@ fn servers(object: &Object<'_>, default_port: u16, report: &mut Report) -> Optio
         return None;
     }
     let read = |text: &str| server_address(text, default_port);
-    let addresses: Vec<ServerAddress> = fields.iter().filter_map(|field| field.read(1..=URL_BYTES_MAX, read, report)).collect();
+    let addresses: Vec<ServerAddress> = fields
+        .iter()
+        .filter_map(|field| field.read(1..=URL_BYTES_MAX, read, report))
+        .collect();
     if addresses.len() == fields.len()
         && addresses.iter().all(|address| !address.is_tls)
         && let Some(tls) = object.get("tls")
@@ -264,11 +417,15 @@ fn servers(object: &Object<'_>, default_port: u16, report: &mut Report) -> Optio
         tls.fail(report, "is for addresses with https://");
         return None;
     }
-    Some(RegistryServers { addresses, tls: Arc::new(tls?.unwrap_or_default()) })
+    Some(RegistryServers {
+        addresses,
+        tls: Arc::new(tls?.unwrap_or_default()),
+    })
 }
 
 fn server_address(text: &str, default_port: u16) -> Result<ServerAddress, String> {
-    let fault = || format!("must be a URL without a path, such as \"http://127.0.0.1:{default_port}\"");
+    let fault =
+        || format!("must be a URL without a path, such as \"http://127.0.0.1:{default_port}\"");
     let lower = text.trim().to_ascii_lowercase();
     let (scheme, rest) = lower.split_once("://").ok_or_else(fault)?;
     let is_tls = match scheme {
@@ -277,18 +434,33 @@ fn server_address(text: &str, default_port: u16) -> Result<ServerAddress, String
         _ => return Err(fault()),
     };
     if rest.contains('@') {
-        return Err("must not contain credentials: use `token`, or `username` and `password`".to_owned());
+        return Err(
+            "must not contain credentials: use `token`, or `username` and `password`".to_owned(),
+        );
     }
     let authority = rest.strip_suffix('/').unwrap_or(rest);
     if authority.contains('/') {
         return Err(fault());
     }
-    let has_port = authority.rsplit_once(':').is_some_and(|(host, _)| !host.contains(':') || host.ends_with(']'));
-    let address = if has_port { authority.to_owned() } else { format!("{authority}:{default_port}") };
+    let has_port = authority
+        .rsplit_once(':')
+        .is_some_and(|(host, _)| !host.contains(':') || host.ends_with(']'));
+    let address = if has_port {
+        authority.to_owned()
+    } else {
+        format!("{authority}:{default_port}")
+    };
     let address = host::address(&address).map_err(|error| format!("{}: {error}", fault()))?;
     let (host, port) = address.rsplit_once(':').ok_or_else(fault)?;
-    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    Ok(ServerAddress { is_tls, host: host.to_owned(), port: port.parse().map_err(|_| fault())? })
+    let host = host
+        .strip_prefix('[')
+        .and_then(|host| host.strip_suffix(']'))
+        .unwrap_or(host);
+    Ok(ServerAddress {
+        is_tls,
+        host: host.to_owned(),
+        port: port.parse().map_err(|_| fault())?,
+    })
 }
 
 /// `username` and `password`: both or none.
@@ -311,15 +483,37 @@ fn login(object: &Object<'_>, report: &mut Report) -> Option<Option<(String, Sec
 
 /// `discovery` of a service.
 pub(super) fn of_service(cursor: &Cursor<'_>, report: &mut Report) -> Option<ServiceDiscovery> {
-    let object = cursor.object(&["source", "service", "tags", "metadata", "port"], &[], report)?;
-    let source = object.require("source", report).and_then(|field| field.read(0..=usize::MAX, Name::new, report));
+    let object = cursor.object(
+        &["source", "service", "tags", "metadata", "port"],
+        &[],
+        report,
+    )?;
+    let source = object
+        .require("source", report)
+        .and_then(|field| field.read(0..=usize::MAX, Name::new, report));
     let service = optional(&object, "service", |field| text(field, report));
     let fields = object.list("tags", SELECTORS_MAX, report);
-    let tags = fields.iter().filter_map(|field| text(field, report)).collect();
-    let metadata =
-        object.get("metadata").map_or(Some(BTreeMap::new()), |field| field.texts(SELECTORS_MAX, TEXT_BYTES_MAX, report));
-    let port = optional(&object, "port", |field| field.integer(1..=65535, report).and_then(|port| u16::try_from(port).ok()));
-    Some(ServiceDiscovery { source: source?, service: service?, tags, metadata: metadata?, port: port? })
+    let tags = fields
+        .iter()
+        .filter_map(|field| text(field, report))
+        .collect();
+    let metadata = object
+        .get("metadata")
+        .map_or(Some(BTreeMap::new()), |field| {
+            field.texts(SELECTORS_MAX, TEXT_BYTES_MAX, report)
+        });
+    let port = optional(&object, "port", |field| {
+        field
+            .integer(1..=65535, report)
+            .and_then(|port| u16::try_from(port).ok())
+    });
+    Some(ServiceDiscovery {
+        source: source?,
+        service: service?,
+        tags,
+        metadata: metadata?,
+        port: port?,
+    })
 }
 
 fn text(cursor: &Cursor<'_>, report: &mut Report) -> Option<String> {
@@ -340,16 +534,41 @@ mod tests {
     fn every_type_is_read_with_its_defaults() {
         let consul = json!({"type": "Consul", "addresses": ["HTTP://Consul.Internal/", "https://10.0.0.1:8501"], "token": "t"});
         let spec = parse_discovery(&consul).unwrap().spec;
-        let shown: Vec<_> = spec.registry.servers().unwrap().addresses.iter().map(ToString::to_string).collect();
-        assert_eq!(shown, ["http://consul.internal:8500", "https://10.0.0.1:8501"]);
-        assert_eq!((spec.guard, spec.registry.secrets().count()), (DropGuard::DEFAULT, 1));
-        let nacos = parse_discovery(&json!({"type": "Nacos", "addresses": ["http://[::1]"]})).unwrap().spec.registry;
-        let Registry::Nacos(nacos) = nacos else { panic!("{nacos:?}") };
+        let shown: Vec<_> = spec
+            .registry
+            .servers()
+            .unwrap()
+            .addresses
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         assert_eq!(
-            (nacos.servers.addresses[0].to_string().as_str(), nacos.group.as_str()),
+            shown,
+            ["http://consul.internal:8500", "https://10.0.0.1:8501"]
+        );
+        assert_eq!(
+            (spec.guard, spec.registry.secrets().count()),
+            (DropGuard::DEFAULT, 1)
+        );
+        let nacos = parse_discovery(&json!({"type": "Nacos", "addresses": ["http://[::1]"]}))
+            .unwrap()
+            .spec
+            .registry;
+        let Registry::Nacos(nacos) = nacos else {
+            panic!("{nacos:?}")
+        };
+        assert_eq!(
+            (
+                nacos.servers.addresses[0].to_string().as_str(),
+                nacos.group.as_str()
+            ),
             ("http://[::1]:8848", "DEFAULT_GROUP")
         );
-        let dns = parse_discovery(&json!({"type": "DNS", "servers": ["10.0.0.2", "10.0.0.2:5353"], "keep": "5m"})).unwrap().spec;
+        let dns = parse_discovery(
+            &json!({"type": "DNS", "servers": ["10.0.0.2", "10.0.0.2:5353"], "keep": "5m"}),
+        )
+        .unwrap()
+        .spec;
         assert!(
             matches!(dns.registry, Registry::Dns(dns) if dns.servers[0].port() == 53 && dns.keep == Duration::from_secs(300))
         );
@@ -360,35 +579,114 @@ mod tests {
         let address = json!(["http://a"]);
         for (document, path, part) in [
             (json!({}), "/type", "is required"),
-            (json!({"type": "consul", "addresses": address}), "/type", "known are Consul, Etcd, Nacos, DNS"),
+            (
+                json!({"type": "consul", "addresses": address}),
+                "/type",
+                "known are Consul, Etcd, Nacos, DNS",
+            ),
             (json!({"type": "Consul"}), "/addresses", "is required"),
-            (json!({"type": "Consul", "addresses": []}), "/addresses", "must not be empty"),
-            (json!({"type": "Consul", "addresses": ["127.0.0.1:8500"]}), "/addresses/0", "such as \"http://127.0.0.1:8500\""),
-            (json!({"type": "Nacos", "addresses": ["http://a:8848/nacos"]}), "/addresses/0", "without a path"),
-            (json!({"type": "Consul", "addresses": address, "group": "g"}), "/group", "is for type Nacos; this is Consul"),
-            (json!({"type": "Consul", "addresses": address, "tls": {}}), "/tls", "https"),
-            (json!({"type": "Etcd", "addresses": address, "username": "u"}), "/password", "is required"),
-            (json!({"type": "DNS", "servers": ["dns.internal"]}), "/servers/0", "IP address"),
-            (json!({"type": "Consul", "addresses": address, "routes": {"path": "/all"}}), "/routes", "needs {service}"),
-            (json!({"type": "Consul", "addresses": address, "routes": {"path": "{service}"}}), "/routes/path", "/"),
+            (
+                json!({"type": "Consul", "addresses": []}),
+                "/addresses",
+                "must not be empty",
+            ),
+            (
+                json!({"type": "Consul", "addresses": ["127.0.0.1:8500"]}),
+                "/addresses/0",
+                "such as \"http://127.0.0.1:8500\"",
+            ),
+            (
+                json!({"type": "Nacos", "addresses": ["http://a:8848/nacos"]}),
+                "/addresses/0",
+                "without a path",
+            ),
+            (
+                json!({"type": "Consul", "addresses": address, "group": "g"}),
+                "/group",
+                "is for type Nacos; this is Consul",
+            ),
+            (
+                json!({"type": "Consul", "addresses": address, "tls": {}}),
+                "/tls",
+                "https",
+            ),
+            (
+                json!({"type": "Etcd", "addresses": address, "username": "u"}),
+                "/password",
+                "is required",
+            ),
+            (
+                json!({"type": "DNS", "servers": ["dns.internal"]}),
+                "/servers/0",
+                "IP address",
+            ),
+            (
+                json!({"type": "Consul", "addresses": address, "routes": {"path": "/all"}}),
+                "/routes",
+                "needs {service}",
+            ),
+            (
+                json!({"type": "Consul", "addresses": address, "routes": {"path": "{service}"}}),
+                "/routes/path",
+                "/",
+            ),
             (
                 json!({"type": "Consul", "addresses": address, "routes": {"service": {"protocol": "x"}}}),
                 "/routes/service/protocol",
                 "known",
             ),
-            (json!({"type": "Etcd", "addresses": address, "routes": {}}), "/routes", "needs a `prefix`"),
-            (json!({"type": "DNS", "routes": {}}), "/routes", "is for type Consul, Etcd, Nacos; this is DNS"),
+            (
+                json!({"type": "Etcd", "addresses": address, "routes": {}}),
+                "/routes",
+                "needs a `prefix`",
+            ),
+            (
+                json!({"type": "DNS", "routes": {}}),
+                "/routes",
+                "is for type Consul, Etcd, Nacos; this is DNS",
+            ),
             (json!({"type": "DNS", "tls": {}}), "/tls", "needs `servers`"),
-            (json!({"type": "DNS", "keyName": "k", "keySecret": "AAAA"}), "/keyName", "needs `servers`"),
-            (json!({"type": "DNS", "keyName": "k"}), "/keySecret", "is required"),
-            (json!({"type": "DNS", "keySecret": "AAAA"}), "/keyName", "is required"),
-            (json!({"type": "DNS", "keyName": "a b", "keySecret": "AAAA"}), "/keyName", "a DNS name"),
-            (json!({"type": "DNS", "keyName": "k", "keySecret": "no!"}), "/keySecret", "base64"),
-            (json!({"type": "DNS", "keyName": "k", "keySecret": "AAAA", "keyAlgorithm": "hmac-md5"}), "/keyAlgorithm", "sha256"),
-            (json!({"type": "DNS", "guard": {"hold": 5}}), "/guard/hold", "expected a string"),
+            (
+                json!({"type": "DNS", "keyName": "k", "keySecret": "AAAA"}),
+                "/keyName",
+                "needs `servers`",
+            ),
+            (
+                json!({"type": "DNS", "keyName": "k"}),
+                "/keySecret",
+                "is required",
+            ),
+            (
+                json!({"type": "DNS", "keySecret": "AAAA"}),
+                "/keyName",
+                "is required",
+            ),
+            (
+                json!({"type": "DNS", "keyName": "a b", "keySecret": "AAAA"}),
+                "/keyName",
+                "a DNS name",
+            ),
+            (
+                json!({"type": "DNS", "keyName": "k", "keySecret": "no!"}),
+                "/keySecret",
+                "base64",
+            ),
+            (
+                json!({"type": "DNS", "keyName": "k", "keySecret": "AAAA", "keyAlgorithm": "hmac-md5"}),
+                "/keyAlgorithm",
+                "sha256",
+            ),
+            (
+                json!({"type": "DNS", "guard": {"hold": 5}}),
+                "/guard/hold",
+                "expected a string",
+            ),
         ] {
             let errors = parse_discovery(&document).unwrap_err();
-            assert!(errors.len() == 1 && errors[0].path == path && errors[0].message.contains(part), "{document} {errors:?}");
+            assert!(
+                errors.len() == 1 && errors[0].path == path && errors[0].message.contains(part),
+                "{document} {errors:?}"
+            );
         }
     }
 }

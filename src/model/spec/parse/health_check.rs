@@ -29,29 +29,69 @@ const TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration:
 const EJECTIONS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3600);
 
 /// The whole object, of a service with this protocol.
-pub(super) fn health_check(cursor: &Cursor<'_>, protocol: Option<Protocol>, report: &mut Report) -> Option<HealthCheck> {
-    let object = cursor.object(&["active", "passive", "panicPercent"], &["slowStart"], report)?;
+pub(super) fn health_check(
+    cursor: &Cursor<'_>,
+    protocol: Option<Protocol>,
+    report: &mut Report,
+) -> Option<HealthCheck> {
+    let object = cursor.object(
+        &["active", "passive", "panicPercent"],
+        &["slowStart"],
+        report,
+    )?;
     let active = match object.get("active") {
         None => Some(None),
         Some(field) => active(&field, protocol, report).map(|active| Some(Arc::new(active))),
     };
-    let passive = object.get("passive").map_or(Some(PassiveCheck::DEFAULT), |field| passive(&field, report));
+    let passive = object
+        .get("passive")
+        .map_or(Some(PassiveCheck::DEFAULT), |field| passive(&field, report));
     let panic_percent = integer(&object, "panicPercent", 0, 0..=100, report);
     if object.get("active").is_none()
         && let Some(field) = object.get("panicPercent")
     {
-        field.fail(report, "has no effect without `active`: without checks no endpoint is unhealthy");
+        field.fail(
+            report,
+            "has no effect without `active`: without checks no endpoint is unhealthy",
+        );
     }
-    Some(HealthCheck { active: active?, passive: passive?, panic_percent: panic_percent? })
+    Some(HealthCheck {
+        active: active?,
+        passive: passive?,
+        panic_percent: panic_percent?,
+    })
 }
 
 fn passive(cursor: &Cursor<'_>, report: &mut Report) -> Option<PassiveCheck> {
-    let object = cursor.object(&["consecutiveErrors", "ejectFor", "maxEjectedPercent", "statuses"], &[], report)?;
+    let object = cursor.object(
+        &[
+            "consecutiveErrors",
+            "ejectFor",
+            "maxEjectedPercent",
+            "statuses",
+        ],
+        &[],
+        report,
+    )?;
     let default = PassiveCheck::DEFAULT;
-    let consecutive_errors = integer(&object, "consecutiveErrors", default.consecutive_errors, 0..=ERRORS_MAX, report);
+    let consecutive_errors = integer(
+        &object,
+        "consecutiveErrors",
+        default.consecutive_errors,
+        0..=ERRORS_MAX,
+        report,
+    );
     let eject_for = time(&object, "ejectFor", default.eject_for, EJECTIONS, report);
-    let max_ejected_percent = integer(&object, "maxEjectedPercent", default.max_ejected_percent, 0..=100, report);
-    let statuses = object.get("statuses").map_or(Some(None), |field| error_statuses(&field, report).map(Some));
+    let max_ejected_percent = integer(
+        &object,
+        "maxEjectedPercent",
+        default.max_ejected_percent,
+        0..=100,
+        report,
+    );
+    let statuses = object
+        .get("statuses")
+        .map_or(Some(None), |field| error_statuses(&field, report).map(Some));
     Some(PassiveCheck {
         consecutive_errors: consecutive_errors?,
         eject_for: eject_for?,
@@ -64,7 +104,10 @@ fn passive(cursor: &Cursor<'_>, report: &mut Report) -> Option<PassiveCheck> {
 fn error_statuses(cursor: &Cursor<'_>, report: &mut Report) -> Option<Box<[RangeInclusive<u16>]>> {
     let statuses = statuses(cursor, report)?;
     if statuses.iter().any(|range| *range.start() < 400) {
-        cursor.fail(report, "must be from 400 to 599: other statuses are not errors");
+        cursor.fail(
+            report,
+            "must be from 400 to 599: other statuses are not errors",
+        );
         return None;
     }
     Some(statuses.into())
@@ -78,13 +121,25 @@ enum CheckType {
     Tcp,
 }
 
-const TYPES: [(&str, CheckType); 3] = [("HTTP", CheckType::Http), ("GRPC", CheckType::Grpc), ("TCP", CheckType::Tcp)];
+const TYPES: [(&str, CheckType); 3] = [
+    ("HTTP", CheckType::Http),
+    ("GRPC", CheckType::Grpc),
+    ("TCP", CheckType::Tcp),
+];
 
 /// The fields that one type has alone.
-const FIELDS_OF_TYPES: [(&str, CheckType); 4] =
-    [("path", CheckType::Http), ("host", CheckType::Http), ("expectedStatuses", CheckType::Http), ("service", CheckType::Grpc)];
+const FIELDS_OF_TYPES: [(&str, CheckType); 4] = [
+    ("path", CheckType::Http),
+    ("host", CheckType::Http),
+    ("expectedStatuses", CheckType::Http),
+    ("service", CheckType::Grpc),
+];
 
-fn active(cursor: &Cursor<'_>, protocol: Option<Protocol>, report: &mut Report) -> Option<ActiveCheck> {
+fn active(
+    cursor: &Cursor<'_>,
+    protocol: Option<Protocol>,
+    report: &mut Report,
+) -> Option<ActiveCheck> {
     let served = [
         "type",
         "path",
@@ -103,9 +158,18 @@ fn active(cursor: &Cursor<'_>, protocol: Option<Protocol>, report: &mut Report) 
     let headers = headers(&object, request.as_ref(), report);
     let port = match object.get("port") {
         None => Some(None),
-        Some(field) => field.integer(1..=65535, report).and_then(|port| u16::try_from(port).ok()).map(Some),
+        Some(field) => field
+            .integer(1..=65535, report)
+            .and_then(|port| u16::try_from(port).ok())
+            .map(Some),
     };
-    let interval = time(&object, "interval", Duration::from_secs(5), INTERVALS, report);
+    let interval = time(
+        &object,
+        "interval",
+        Duration::from_secs(5),
+        INTERVALS,
+        report,
+    );
     let timeout = time(&object, "timeout", Duration::from_secs(1), TIMEOUTS, report);
     let healthy_after = integer(&object, "healthyAfter", 2, 1..=THRESHOLD_MAX, report);
     let unhealthy_after = integer(&object, "unhealthyAfter", 3, 1..=THRESHOLD_MAX, report);
@@ -120,15 +184,23 @@ fn active(cursor: &Cursor<'_>, protocol: Option<Protocol>, report: &mut Report) 
     })
 }
 
-fn headers(object: &Object<'_>, request: Option<&CheckRequest>, report: &mut Report) -> Box<[HeaderValue]> {
+fn headers(
+    object: &Object<'_>,
+    request: Option<&CheckRequest>,
+    report: &mut Report,
+) -> Box<[HeaderValue]> {
     let entries = object.list("headers", HEADERS_MAX, report);
     let mut seen = Vec::new();
     let read = |entry: &Cursor<'_>| {
         let header = header_value(entry, true, &mut seen, report)?;
         let problem = match request? {
             CheckRequest::Tcp => "is for types HTTP and GRPC; this is TCP",
-            CheckRequest::Http { host: Some(_), .. } if header.name == HOST => "`host` is set too: remove one of them",
-            CheckRequest::Grpc { .. } if header.name == CONTENT_TYPE => "a GRPC check sets `content-type` itself: remove it",
+            CheckRequest::Http { host: Some(_), .. } if header.name == HOST => {
+                "`host` is set too: remove one of them"
+            }
+            CheckRequest::Grpc { .. } if header.name == CONTENT_TYPE => {
+                "a GRPC check sets `content-type` itself: remove it"
+            }
             _ => return Some(header),
         };
         entry.fail(report, problem);
@@ -137,51 +209,95 @@ fn headers(object: &Object<'_>, request: Option<&CheckRequest>, report: &mut Rep
     entries.iter().filter_map(read).collect()
 }
 
-fn request(object: &Object<'_>, protocol: Option<Protocol>, report: &mut Report) -> Option<CheckRequest> {
+fn request(
+    object: &Object<'_>,
+    protocol: Option<Protocol>,
+    report: &mut Report,
+) -> Option<CheckRequest> {
     let field = object.get("type");
-    let check_type = field.as_ref().map_or(Some(CheckType::Http), |field| field.choice(&TYPES, &[], report))?;
+    let check_type = field.as_ref().map_or(Some(CheckType::Http), |field| {
+        field.choice(&TYPES, &[], report)
+    })?;
     for (name, owner) in FIELDS_OF_TYPES {
         if owner != check_type
             && let Some(field) = object.get(name)
         {
-            let name_of = |wanted| TYPES.iter().find(|(_, known)| *known == wanted).map_or("", |(name, _)| name);
-            field.fail(report, format!("is for type {}; this is {}", name_of(owner), name_of(check_type)));
+            let name_of = |wanted| {
+                TYPES
+                    .iter()
+                    .find(|(_, known)| *known == wanted)
+                    .map_or("", |(name, _)| name)
+            };
+            field.fail(
+                report,
+                format!(
+                    "is for type {}; this is {}",
+                    name_of(owner),
+                    name_of(check_type)
+                ),
+            );
         }
     }
     match check_type {
         CheckType::Http => http(object, report),
         CheckType::Tcp => Some(CheckRequest::Tcp),
         CheckType::Grpc => {
-            if let (Some(field), Some(protocol)) = (&field, protocol.filter(|protocol| !protocol.carries_grpc())) {
-                field.fail(report, format!("GRPC needs `protocol` h2c or h2; this service uses {}", protocol.as_str()));
+            if let (Some(field), Some(protocol)) =
+                (&field, protocol.filter(|protocol| !protocol.carries_grpc()))
+            {
+                field.fail(
+                    report,
+                    format!(
+                        "GRPC needs `protocol` h2c or h2; this service uses {}",
+                        protocol.as_str()
+                    ),
+                );
                 return None;
             }
-            let service = object.get("service").map_or(Some(""), |field| field.string(0..=SERVICE_BYTES_MAX, report))?;
-            Some(CheckRequest::Grpc { service: service.into() })
+            let service = object.get("service").map_or(Some(""), |field| {
+                field.string(0..=SERVICE_BYTES_MAX, report)
+            })?;
+            Some(CheckRequest::Grpc {
+                service: service.into(),
+            })
         }
     }
 }
 
 fn http(object: &Object<'_>, report: &mut Report) -> Option<CheckRequest> {
-    let path = object.get("path").map_or(Some("/".to_owned()), |field| field.read(1..=PATH_BYTES_MAX, path, report));
+    let path = object.get("path").map_or(Some("/".to_owned()), |field| {
+        field.read(1..=PATH_BYTES_MAX, path, report)
+    });
     let host = match object.get("host") {
         None => Some(None),
-        Some(field) => field.read(1..=usize::MAX, host::hostname, report).map(|host| Some(host.into())),
+        Some(field) => field
+            .read(1..=usize::MAX, host::hostname, report)
+            .map(|host| Some(host.into())),
     };
     let expected_statuses = match object.get("expectedStatuses") {
         None => Some(vec![200..=299]),
         Some(field) => statuses(&field, report).and_then(|statuses| {
-            let checked = if statuses.is_empty() { Err("must not be empty: no endpoint would be healthy") } else { Ok(statuses) };
+            let checked = if statuses.is_empty() {
+                Err("must not be empty: no endpoint would be healthy")
+            } else {
+                Ok(statuses)
+            };
             field.check(report, checked)
         }),
     };
-    Some(CheckRequest::Http { path: path?.into(), host: host?, expected_statuses: expected_statuses?.into() })
+    Some(CheckRequest::Http {
+        path: path?.into(),
+        host: host?,
+        expected_statuses: expected_statuses?.into(),
+    })
 }
 
 fn path(text: &str) -> Result<String, &'static str> {
     match text.parse::<PathAndQuery>() {
         Ok(_) if text.starts_with('/') => Ok(text.to_owned()),
-        _ => Err("must be a path such as \"/healthz\"; other characters than those of a URL are percent-encoded"),
+        _ => Err(
+            "must be a path such as \"/healthz\"; other characters than those of a URL are percent-encoded",
+        ),
     }
 }
 
@@ -191,7 +307,9 @@ fn statuses(cursor: &Cursor<'_>, report: &mut Report) -> Option<Vec<RangeInclusi
     let read = |field: &Cursor<'_>, report: &mut Report| match field.is_string() {
         true => field.read(0..=usize::MAX, range_of_statuses, report),
         false => {
-            let status = field.integer(100..=599, report).and_then(|status| u16::try_from(status).ok());
+            let status = field
+                .integer(100..=599, report)
+                .and_then(|status| u16::try_from(status).ok());
             status.map(|status| status..=status)
         }
     };
@@ -201,7 +319,12 @@ fn statuses(cursor: &Cursor<'_>, report: &mut Report) -> Option<Vec<RangeInclusi
 
 fn range_of_statuses(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let status = |text: &str| text.trim().parse::<u16>().ok().filter(|status| (100..=599).contains(status));
+    let status = |text: &str| {
+        text.trim()
+            .parse::<u16>()
+            .ok()
+            .filter(|status| (100..=599).contains(status))
+    };
     match (status(first), status(last)) {
         (Some(first), Some(last)) if first <= last => Ok(first..=last),
         _ => Err("must be a status from 100 to 599, or a range such as \"200-299\""),
@@ -215,7 +338,9 @@ pub(super) fn integer(
     range: RangeInclusive<u32>,
     report: &mut Report,
 ) -> Option<u32> {
-    object.get(name).map_or(Some(default), |field| field.integer(range, report))
+    object
+        .get(name)
+        .map_or(Some(default), |field| field.integer(range, report))
 }
 
 pub(super) fn time(
@@ -225,12 +350,21 @@ pub(super) fn time(
     range: RangeInclusive<Duration>,
     report: &mut Report,
 ) -> Option<Duration> {
-    let Some(field) = object.get(name) else { return Some(default) };
+    let Some(field) = object.get(name) else {
+        return Some(default);
+    };
     let time = duration(&field, report)?;
     if !range.contains(&time) {
         let (least, greatest) = range.into_inner();
         let found = format_duration(time);
-        field.fail(report, format!("must be from {} to {}, found {found}", format_duration(least), format_duration(greatest)));
+        field.fail(
+            report,
+            format!(
+                "must be from {} to {}, found {found}",
+                format_duration(least),
+                format_duration(greatest)
+            ),
+        );
         return None;
     }
     Some(time)

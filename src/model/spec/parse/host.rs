@@ -37,14 +37,20 @@ fn well_formed(text: &str) -> Result<(), String> {
         return Err("a wildcard is not allowed here, or only as the whole first label, as in \"*.example.com\"".to_owned());
     }
     if text.is_empty() || text.len() > HOSTNAME_BYTES_MAX {
-        return Err(format!("a host name has 1 to {HOSTNAME_BYTES_MAX} characters"));
+        return Err(format!(
+            "a host name has 1 to {HOSTNAME_BYTES_MAX} characters"
+        ));
     }
     if !text.split('.').all(is_label) {
         return Err(format!(
             "a host name is labels of 1 to {LABEL_BYTES_MAX} letters, digits and inner `-`, separated by dots (RFC 1123)"
         ));
     }
-    if text.rsplit('.').next().is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit())) {
+    if text
+        .rsplit('.')
+        .next()
+        .is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit()))
+    {
         return Err("the last label of a host name must not be a number".to_owned());
     }
     Ok(())
@@ -54,13 +60,24 @@ fn well_formed(text: &str) -> Result<(), String> {
 pub(super) fn address(text: &str) -> Result<String, String> {
     let shape = || "an address is host:port, ip:port or [ip6]:port".to_owned();
     if let Some((scheme, _)) = text.split_once("://") {
-        return Err(format!("{}, without the scheme {}", shape(), shown(&format!("{scheme}://"))));
+        return Err(format!(
+            "{}, without the scheme {}",
+            shape(),
+            shown(&format!("{scheme}://"))
+        ));
     }
     let (host, port) = text.rsplit_once(':').ok_or_else(shape)?;
     let digits = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
-    let port = port.parse::<u16>().ok().filter(|port| digits && *port > 0).ok_or("the port must be a number from 1 to 65535")?;
+    let port = port
+        .parse::<u16>()
+        .ok()
+        .filter(|port| digits && *port > 0)
+        .ok_or("the port must be a number from 1 to 65535")?;
     if let Some(inner) = host.strip_prefix('[') {
-        let ip = inner.strip_suffix(']').and_then(|ip| ip.parse::<std::net::Ipv6Addr>().ok()).ok_or_else(shape)?;
+        let ip = inner
+            .strip_suffix(']')
+            .and_then(|ip| ip.parse::<std::net::Ipv6Addr>().ok())
+            .ok_or_else(shape)?;
         return Ok(SocketAddr::from((ip, port)).to_string());
     }
     if host.contains(':') {
@@ -74,7 +91,9 @@ pub(super) fn address(text: &str) -> Result<String, String> {
 
 fn is_label(label: &str) -> bool {
     (1..=LABEL_BYTES_MAX).contains(&label.len())
-        && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        && label
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         && !label.starts_with('-')
         && !label.ends_with('-')
 }

@@ -32,13 +32,25 @@ const LEEWAYS: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(3
 const ALGORITHMS: [(&str, SignatureAlgorithm); 9] = SignatureAlgorithm::NAMES;
 
 /// Headers that no claim may stand in.
-const OWN_HEADERS: [&str; 8] =
-    ["host", "authorization", "cookie", "content-length", "transfer-encoding", "connection", "x-consumer", "x-consumer-groups"];
+const OWN_HEADERS: [&str; 8] = [
+    "host",
+    "authorization",
+    "cookie",
+    "content-length",
+    "transfer-encoding",
+    "connection",
+    "x-consumer",
+    "x-consumer-groups",
+];
 
 /// The whole list.
 pub(super) fn methods(authentication: &Object<'_>, report: &mut Report) -> Box<[Arc<JwtMethod>]> {
     let fields = authentication.list("jwt", ISSUERS_MAX, report);
-    fields.iter().filter_map(|field| method(field, report)).map(Arc::new).collect()
+    fields
+        .iter()
+        .filter_map(|field| method(field, report))
+        .map(Arc::new)
+        .collect()
 }
 
 fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
@@ -58,24 +70,41 @@ fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
         "forward",
     ];
     let object = cursor.object(&fields, &[], report)?;
-    let text = |field: &Cursor<'_>, report: &mut Report| field.string(1..=TEXT_BYTES_MAX, report).map(Box::<str>::from);
-    let issuer = object.require("issuer", report).and_then(|field| text(&field, report));
-    let keys = issuer.as_deref().and_then(|issuer| key_source(&object, issuer, report));
+    let text = |field: &Cursor<'_>, report: &mut Report| {
+        field
+            .string(1..=TEXT_BYTES_MAX, report)
+            .map(Box::<str>::from)
+    };
+    let issuer = object
+        .require("issuer", report)
+        .and_then(|field| text(&field, report));
+    let keys = issuer
+        .as_deref()
+        .and_then(|issuer| key_source(&object, issuer, report));
     let keys = match object.get("tls") {
         None => keys,
         Some(field) => with_tls(&field, keys, report),
     };
     let audiences = object.list("audiences", ENTRIES_MAX, report);
-    let audiences: Box<[Box<str>]> = audiences.iter().filter_map(|field| text(field, report)).collect();
+    let audiences: Box<[Box<str>]> = audiences
+        .iter()
+        .filter_map(|field| text(field, report))
+        .collect();
     if let Some(field) = object.get("audiences").filter(is_empty_list) {
-        field.fail(report, "must not be empty: name what stands in `aud` of tokens for these services");
+        field.fail(
+            report,
+            "must not be empty: name what stands in `aud` of tokens for these services",
+        );
     }
     if object.get("audiences").is_none() {
         let message = "there are no `audiences`: tokens that the issuer made for other services are taken too (RFC 8725 3.9)";
         report.warn(cursor.path(), message);
     }
     let algorithms = object.list("algorithms", ALGORITHMS.len(), report);
-    let algorithms: Box<[SignatureAlgorithm]> = algorithms.iter().filter_map(|field| algorithm(field, report)).collect();
+    let algorithms: Box<[SignatureAlgorithm]> = algorithms
+        .iter()
+        .filter_map(|field| algorithm(field, report))
+        .collect();
     let leeway = time(&object, "leeway", LEEWAY_DEFAULT, LEEWAYS, report);
     let header = match object.get("header") {
         None => Some(header::AUTHORIZATION),
@@ -89,8 +118,12 @@ fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
     {
         warn_of_unusable_keys(&field, text, &algorithms, report);
     }
-    let groups_claim = object.get("groupsClaim").map_or(Some("groups".into()), |field| text(&field, report));
-    let forward = object.get("forward").map_or(Some(true), |field| field.boolean(report));
+    let groups_claim = object
+        .get("groupsClaim")
+        .map_or(Some("groups".into()), |field| text(&field, report));
+    let forward = object
+        .get("forward")
+        .map_or(Some(true), |field| field.boolean(report));
     Some(JwtMethod {
         issuer: issuer?,
         audiences,
@@ -107,8 +140,14 @@ fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
 }
 
 fn algorithm(cursor: &Cursor<'_>, report: &mut Report) -> Option<SignatureAlgorithm> {
-    match cursor.is_string().then(|| cursor.string(0..=TEXT_BYTES_MAX, report))? {
-        Some("none") => cursor.fail(report, "`none` is never accepted: anybody could write such a token"),
+    match cursor
+        .is_string()
+        .then(|| cursor.string(0..=TEXT_BYTES_MAX, report))?
+    {
+        Some("none") => cursor.fail(
+            report,
+            "`none` is never accepted: anybody could write such a token",
+        ),
         Some(text) if text.starts_with("HS") => {
             cursor.fail(report, "shared secrets are not supported: use keys of which the gateway has the public part");
         }
@@ -120,10 +159,15 @@ fn algorithm(cursor: &Cursor<'_>, report: &mut Report) -> Option<SignatureAlgori
 fn key_source(object: &Object<'_>, issuer: &str, report: &mut Report) -> Option<KeySource> {
     match (object.get("jwksUrl"), object.get("keys")) {
         (Some(_), Some(keys)) => {
-            keys.fail(report, "`jwksUrl` and `keys` exclude each other: remove one");
+            keys.fail(
+                report,
+                "`jwksUrl` and `keys` exclude each other: remove one",
+            );
             None
         }
-        (Some(field), None) => field.read(1..=TEXT_BYTES_MAX, safe_url, report).map(|url| KeySource::Url(url.into())),
+        (Some(field), None) => field
+            .read(1..=TEXT_BYTES_MAX, safe_url, report)
+            .map(|url| KeySource::Url(url.into())),
         (None, Some(field)) => {
             let set = field.object(&["keys"], &[], report)?;
             let keys = set.require("keys", report)?;
@@ -138,14 +182,22 @@ fn key_source(object: &Object<'_>, issuer: &str, report: &mut Report) -> Option<
         }
         (None, None) => {
             let field = object.require("issuer", report)?;
-            let url = safe_url(issuer).map_err(|error| format!("{error}; or say by `jwksUrl` or `keys` what its keys are"));
-            field.check(report, url).map(|url| KeySource::Issuer(url.into()))
+            let url = safe_url(issuer).map_err(|error| {
+                format!("{error}; or say by `jwksUrl` or `keys` what its keys are")
+            });
+            field
+                .check(report, url)
+                .map(|url| KeySource::Issuer(url.into()))
         }
     }
 }
 
 /// Reads `tls` and attaches it to the source of the keys.
-fn with_tls(cursor: &Cursor<'_>, source: Option<KeySource>, report: &mut Report) -> Option<KeySource> {
+fn with_tls(
+    cursor: &Cursor<'_>,
+    source: Option<KeySource>,
+    report: &mut Report,
+) -> Option<KeySource> {
     let settings = Arc::new(tls(cursor, report)?);
     let text = cursor.text();
     // Services also accept damaged bundles that earlier versions stored. This field has none.
@@ -156,23 +208,50 @@ fn with_tls(cursor: &Cursor<'_>, source: Option<KeySource>, report: &mut Report)
     let source = source?;
     let url = source.url().and_then(|url| url.parse::<Uri>().ok());
     if url.is_none_or(|url| url.scheme_str() != Some("https")) {
-        cursor.fail(report, "has no effect because the keys are not fetched over HTTPS: remove it");
+        cursor.fail(
+            report,
+            "has no effect because the keys are not fetched over HTTPS: remove it",
+        );
     }
     let digest = URL_SAFE_NO_PAD.encode(Sha256::digest(text)).into();
-    Some(KeySource::WithTls(Arc::new(source), IssuerTls { settings, digest }))
+    Some(KeySource::WithTls(
+        Arc::new(source),
+        IssuerTls { settings, digest },
+    ))
 }
 
 /// Warns if no key of an inline JWKS can verify a token, and names the first key's problem.
-fn warn_of_unusable_keys(cursor: &Cursor<'_>, jwks: &str, allowed: &[SignatureAlgorithm], report: &mut Report) {
+fn warn_of_unusable_keys(
+    cursor: &Cursor<'_>,
+    jwks: &str,
+    allowed: &[SignatureAlgorithm],
+    report: &mut Report,
+) {
     let problem = |key: &Value| match Jwk::read(key) {
-        Ok(key) if allowed.is_empty() || key.algorithms.iter().any(|algorithm| allowed.contains(algorithm)) => None,
+        Ok(key)
+            if allowed.is_empty()
+                || key
+                    .algorithms
+                    .iter()
+                    .any(|algorithm| allowed.contains(algorithm)) =>
+        {
+            None
+        }
         Ok(_) => Some("`algorithms` must include one for this type of key"),
         Err(problem) => Some(problem),
     };
     let document: Value = serde_json::from_str(jwks).unwrap_or_default();
-    let problems: Option<Vec<&str>> = document["keys"].as_array().into_iter().flatten().map(problem).collect();
+    let problems: Option<Vec<&str>> = document["keys"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(problem)
+        .collect();
     if let Some(first) = problems.unwrap_or_default().first() {
-        report.warn(cursor.path(), &format!("no key is usable, so every token is refused. In the first key, {first}"));
+        report.warn(
+            cursor.path(),
+            &format!("no key is usable, so every token is refused. In the first key, {first}"),
+        );
     }
 }
 
@@ -181,23 +260,37 @@ fn safe_url(text: &str) -> Result<String, String> {
     let shape = "must be a URL that begins with https://";
     let uri: Uri = text.parse().map_err(|_| shape.to_owned())?;
     let host = uri.host().ok_or_else(|| shape.to_owned())?;
-    let is_own_machine = host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    let is_own_machine = host == "localhost"
+        || host
+            .trim_matches(['[', ']'])
+            .parse()
+            .is_ok_and(|ip: IpAddr| ip.is_loopback());
     match uri.scheme_str() {
         Some("https") => Ok(text.to_owned()),
         Some("http") if is_own_machine => Ok(text.to_owned()),
-        _ => Err(format!("{shape}: others could answer with keys of their own")),
+        _ => Err(format!(
+            "{shape}: others could answer with keys of their own"
+        )),
     }
 }
 
 /// An object of header names and claims.
-fn claim_headers(object: &Object<'_>, report: &mut Report) -> Option<Box<[(HeaderName, ClaimPath)]>> {
-    let Some(field) = object.get("claimHeaders") else { return Some(Box::default()) };
+fn claim_headers(
+    object: &Object<'_>,
+    report: &mut Report,
+) -> Option<Box<[(HeaderName, ClaimPath)]>> {
+    let Some(field) = object.get("claimHeaders") else {
+        return Some(Box::default());
+    };
     let texts = field.texts(ENTRIES_MAX, TEXT_BYTES_MAX, report)?;
     let read = |(name, claim): (String, String)| {
-        let header = header_name(&name).and_then(|header| match OWN_HEADERS.contains(&header.as_str()) {
-            true => Err(format!("{name:?} cannot tell of a claim: choose another header")),
-            false => Ok(header),
-        });
+        let header =
+            header_name(&name).and_then(|header| match OWN_HEADERS.contains(&header.as_str()) {
+                true => Err(format!(
+                    "{name:?} cannot tell of a claim: choose another header"
+                )),
+                false => Ok(header),
+            });
         Some((field.check(report, header)?, ClaimPath(claim.into())))
     };
     texts.into_iter().map(read).collect()

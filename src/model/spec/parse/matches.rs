@@ -10,7 +10,9 @@ use super::lookalikes::{path_warning, value_warning};
 use super::report::{PATTERNS_MAX, Report};
 use crate::model::path::{self, EscapedSlashes};
 use crate::model::spec::pattern::{PATTERN_BYTES_MAX, Pattern};
-use crate::model::spec::route::{HeaderMatch, PathMatch, PathMatchType, QueryMatch, RouteMatch, ValueMatch};
+use crate::model::spec::route::{
+    HeaderMatch, PathMatch, PathMatchType, QueryMatch, RouteMatch, ValueMatch,
+};
 use crate::model::template::{Segment, Template};
 
 /// Bytes of a path value at most.
@@ -45,27 +47,50 @@ pub(super) const METHODS: [(&str, &Method); 9] = [
 
 /// What a rule without matches has, and a match without a path.
 pub(super) fn every_path() -> PathMatch {
-    PathMatch { match_type: PathMatchType::PathPrefix, value: SmolStr::new_static("/"), pattern: None }
+    PathMatch {
+        match_type: PathMatchType::PathPrefix,
+        value: SmolStr::new_static("/"),
+        pattern: None,
+    }
 }
 
 /// One match.
 pub(super) fn route_match(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteMatch> {
     let object = cursor.object(&["path", "method", "headers", "queryParams"], &[], report)?;
-    let path = object.get("path").map_or_else(|| Some(every_path()), |field| path_match(&field, report));
-    let method = object.get("method").map(|field| field.choice(&METHODS, &[], report));
+    let path = object
+        .get("path")
+        .map_or_else(|| Some(every_path()), |field| path_match(&field, report));
+    let method = object
+        .get("method")
+        .map(|field| field.choice(&METHODS, &[], report));
     let headers = headers(&object, report);
-    let query = conditions(object.list("queryParams", CONDITIONS_MAX, report), query_match, |query| &query.name, report);
+    let query = conditions(
+        object.list("queryParams", CONDITIONS_MAX, report),
+        query_match,
+        |query| &query.name,
+        report,
+    );
     let method = match method {
         Some(None) => return None,
         Some(method) => method,
         None => None,
     };
-    Some(RouteMatch { path: path?, method, headers: headers?, query_params: query? })
+    Some(RouteMatch {
+        path: path?,
+        method,
+        headers: headers?,
+        query_params: query?,
+    })
 }
 
 /// The header conditions of a match.
 pub(super) fn headers(route_match: &Object<'_>, report: &mut Report) -> Option<Box<[HeaderMatch]>> {
-    conditions(route_match.list("headers", CONDITIONS_MAX, report), header_match, |header| &header.name, report)
+    conditions(
+        route_match.list("headers", CONDITIONS_MAX, report),
+        header_match,
+        |header| &header.name,
+        report,
+    )
 }
 
 /// What two matches have in common if no request tells them apart. Parameter names and the order of conditions do not count.
@@ -74,14 +99,32 @@ pub(super) fn identity(route_match: &RouteMatch) -> String {
         PathMatchType::PathTemplate => Template::parse(&route_match.path.value)
             .map(|template| template.segments().iter().map(pattern_of).collect())
             .unwrap_or_else(|_| route_match.path.value.to_string()),
-        PathMatchType::Exact | PathMatchType::PathPrefix | PathMatchType::RegularExpression => route_match.path.value.to_string(),
+        PathMatchType::Exact | PathMatchType::PathPrefix | PathMatchType::RegularExpression => {
+            route_match.path.value.to_string()
+        }
     };
-    let mut headers: Vec<_> =
-        route_match.headers.iter().map(|header| (header.name.as_str(), value_identity(&header.value))).collect();
-    let mut query: Vec<_> = route_match.query_params.iter().map(|query| (&query.name, value_identity(&query.value))).collect();
+    let mut headers: Vec<_> = route_match
+        .headers
+        .iter()
+        .map(|header| (header.name.as_str(), value_identity(&header.value)))
+        .collect();
+    let mut query: Vec<_> = route_match
+        .query_params
+        .iter()
+        .map(|query| (&query.name, value_identity(&query.value)))
+        .collect();
     headers.sort_unstable();
     query.sort_unstable();
-    format!("{:?}", (route_match.path.match_type, path, &route_match.method, headers, query))
+    format!(
+        "{:?}",
+        (
+            route_match.path.match_type,
+            path,
+            &route_match.method,
+            headers,
+            query
+        )
+    )
 }
 
 fn value_identity(value: &ValueMatch) -> (bool, &str) {
@@ -101,25 +144,52 @@ fn pattern_of(segment: &Segment) -> String {
 
 fn path_match(cursor: &Cursor<'_>, report: &mut Report) -> Option<PathMatch> {
     let object = cursor.object(&["type", "value"], &[], report)?;
-    let match_type =
-        object.get("type").map_or(Some(PathMatchType::PathPrefix), |field| field.choice(&PATH_TYPES, &[], report))?;
+    let match_type = object
+        .get("type")
+        .map_or(Some(PathMatchType::PathPrefix), |field| {
+            field.choice(&PATH_TYPES, &[], report)
+        })?;
     if match_type == PathMatchType::RegularExpression {
         let pattern = path_pattern(&object.require("value", report)?, report)?;
-        return Some(PathMatch { match_type, value: pattern.text().into(), pattern: Some(pattern) });
+        return Some(PathMatch {
+            match_type,
+            value: pattern.text().into(),
+            pattern: Some(pattern),
+        });
     }
-    let Some(field) = object.get("value") else { return Some(PathMatch { match_type, ..every_path() }) };
-    let value = field.read(1..=PATH_BYTES_MAX, |text| path_value(match_type, text), report)?;
+    let Some(field) = object.get("value") else {
+        return Some(PathMatch {
+            match_type,
+            ..every_path()
+        });
+    };
+    let value = field.read(
+        1..=PATH_BYTES_MAX,
+        |text| path_value(match_type, text),
+        report,
+    )?;
     // The normal form escapes some characters of patterns.
     if let Some(warning) = path_warning(match_type, field.string(1..=PATH_BYTES_MAX, report)?) {
         report.warn(field.path(), &warning);
     }
-    Some(PathMatch { match_type, value: value.into(), pattern: None })
+    Some(PathMatch {
+        match_type,
+        value: value.into(),
+        pattern: None,
+    })
 }
 
 fn path_pattern(field: &Cursor<'_>, report: &mut Report) -> Option<Arc<Pattern>> {
     let pattern = pattern(field, report)?;
-    if pattern.literal().first().is_some_and(|first| *first != b'/') {
-        report.warn(field.path(), "matches nothing: it must match the whole path, which starts with `/`");
+    if pattern
+        .literal()
+        .first()
+        .is_some_and(|first| *first != b'/')
+    {
+        report.warn(
+            field.path(),
+            "matches nothing: it must match the whole path, which starts with `/`",
+        );
     } else if let Some(warning) = path_warning(PathMatchType::RegularExpression, pattern.text()) {
         report.warn(field.path(), &warning);
     }
@@ -129,10 +199,15 @@ fn path_pattern(field: &Cursor<'_>, report: &mut Report) -> Option<Arc<Pattern>>
 /// A regular expression, compiled.
 pub(super) fn pattern(field: &Cursor<'_>, report: &mut Report) -> Option<Arc<Pattern>> {
     if !report.count_pattern() {
-        field.fail(report, format!("a route has at most {PATTERNS_MAX} regular expressions in all"));
+        field.fail(
+            report,
+            format!("a route has at most {PATTERNS_MAX} regular expressions in all"),
+        );
         return None;
     }
-    field.read(1..=PATTERN_BYTES_MAX, Pattern::new, report).map(Arc::new)
+    field
+        .read(1..=PATTERN_BYTES_MAX, Pattern::new, report)
+        .map(Arc::new)
 }
 
 fn path_value(match_type: PathMatchType, text: &str) -> Result<String, String> {
@@ -140,10 +215,16 @@ fn path_value(match_type: PathMatchType, text: &str) -> Result<String, String> {
         return Err("must start with `/`".to_owned());
     }
     let probe = text.to_ascii_lowercase().replace("%2e", ".");
-    if let Some(sequence) = ["//", "/./", "/../", "%2f", "#", "?"].into_iter().find(|sequence| probe.contains(sequence)) {
+    if let Some(sequence) = ["//", "/./", "/../", "%2f", "#", "?"]
+        .into_iter()
+        .find(|sequence| probe.contains(sequence))
+    {
         return Err(format!("must not contain `{sequence}`"));
     }
-    if let Some(ending) = ["/..", "/."].into_iter().find(|ending| probe.ends_with(ending)) {
+    if let Some(ending) = ["/..", "/."]
+        .into_iter()
+        .find(|ending| probe.ends_with(ending))
+    {
         return Err(format!("must not end in `{ending}`"));
     }
     if match_type == PathMatchType::PathTemplate {
@@ -169,7 +250,10 @@ fn conditions<T, N: PartialEq>(
         match read(&field, report) {
             None => all_read = false,
             Some(condition) if known.iter().any(|other| name(other) == name(&condition)) => {
-                report.warn(field.path(), "this name occurs before in the match; only the first counts");
+                report.warn(
+                    field.path(),
+                    "this name occurs before in the match; only the first counts",
+                );
             }
             Some(condition) => known.push(condition),
         }
@@ -185,14 +269,23 @@ fn header_match(cursor: &Cursor<'_>, report: &mut Report) -> Option<HeaderMatch>
 
 fn query_match(cursor: &Cursor<'_>, report: &mut Report) -> Option<QueryMatch> {
     let (name, value) = condition(cursor, QUERY_VALUE_BYTES_MAX, report)?;
-    Some(QueryMatch { name: name.string(1..=NAME_BYTES_MAX, report)?.to_owned(), value })
+    Some(QueryMatch {
+        name: name.string(1..=NAME_BYTES_MAX, report)?.to_owned(),
+        value,
+    })
 }
 
 /// The name's cursor and the value of a header or query condition.
-fn condition<'a>(cursor: &Cursor<'a>, value_bytes_max: usize, report: &mut Report) -> Option<(Cursor<'a>, ValueMatch)> {
+fn condition<'a>(
+    cursor: &Cursor<'a>,
+    value_bytes_max: usize,
+    report: &mut Report,
+) -> Option<(Cursor<'a>, ValueMatch)> {
     let object = cursor.object(&["type", "name", "value"], &[], report)?;
     let types = [("Exact", false), ("RegularExpression", true)];
-    let is_pattern = object.get("type").map_or(Some(false), |field| field.choice(&types, &[], report));
+    let is_pattern = object
+        .get("type")
+        .map_or(Some(false), |field| field.choice(&types, &[], report));
     let name = object.require("name", report);
     let field = object.require("value", report);
     let value = match is_pattern? {
@@ -200,7 +293,9 @@ fn condition<'a>(cursor: &Cursor<'a>, value_bytes_max: usize, report: &mut Repor
             let field = field?;
             let text = field.string(1..=value_bytes_max, report)?;
             // The caller reports a name that is not a string.
-            let name = name.as_ref().and_then(|name| name.string(0..=usize::MAX, &mut Report::default()));
+            let name = name
+                .as_ref()
+                .and_then(|name| name.string(0..=usize::MAX, &mut Report::default()));
             if let Some(warning) = value_warning(name.unwrap_or_default(), text) {
                 report.warn(field.path(), &warning);
             }
@@ -213,6 +308,7 @@ fn condition<'a>(cursor: &Cursor<'a>, value_bytes_max: usize, report: &mut Repor
 
 /// A header's name in lower case (RFC 9110 5.1).
 pub(super) fn header_name(text: &str) -> Result<HeaderName, String> {
-    HeaderName::from_bytes(text.as_bytes())
-        .map_err(|_| "a header name is letters, digits and !#$%&'*+-.^_`|~ (RFC 9110 5.6.2)".to_owned())
+    HeaderName::from_bytes(text.as_bytes()).map_err(|_| {
+        "a header name is letters, digits and !#$%&'*+-.^_`|~ (RFC 9110 5.6.2)".to_owned()
+    })
 }

@@ -140,5 +140,8 @@ pub fn parse_consumer(document: &Value) -> Result<Parsed<ConsumerSpec>, Vec<Fiel
 pub fn canonical(document: &Value) -> Result<Bytes, FieldError> {
     serde_json_canonicalizer::to_vec(document)
         .map(Bytes::from)
-        .map_err(|error| FieldError { path: String::new(), message: format!("the document has no canonical form: {error}") })
+        .map_err(|error| FieldError {
+            path: String::new(),
+            message: format!("the document has no canonical form: {error}"),
+        })
 }

@@ -14,7 +14,10 @@ const WINDOWS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::fro
 const PAUSES: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(60);
 
 /// Both fields of a service. `Some(None)`: it has neither. `None`: one cannot be read.
-pub(super) fn overload(service: &Object<'_>, report: &mut Report) -> Option<Option<Arc<OverloadPolicy>>> {
+pub(super) fn overload(
+    service: &Object<'_>,
+    report: &mut Report,
+) -> Option<Option<Arc<OverloadPolicy>>> {
     let limits = service.get("limits").map(|field| limits(&field, report));
     let breaker = service.get("breaker").map(|field| breaker(&field, report));
     let policy = match (limits, breaker) {
@@ -28,7 +31,16 @@ pub(super) fn overload(service: &Object<'_>, report: &mut Report) -> Option<Opti
 }
 
 fn limits(cursor: &Cursor<'_>, report: &mut Report) -> Option<Limits> {
-    let object = cursor.object(&["maxConnections", "maxRequests", "maxPending", "retryBudgetPercent"], &[], report)?;
+    let object = cursor.object(
+        &[
+            "maxConnections",
+            "maxRequests",
+            "maxPending",
+            "retryBudgetPercent",
+        ],
+        &[],
+        report,
+    )?;
     let mut limit = |name, range| match object.get(name) {
         None => Some(None),
         Some(field) => field.integer(range, report).map(Some),
@@ -49,7 +61,11 @@ fn limits(cursor: &Cursor<'_>, report: &mut Report) -> Option<Limits> {
 }
 
 fn breaker(cursor: &Cursor<'_>, report: &mut Report) -> Option<BreakerPolicy> {
-    let object = cursor.object(&["errorPercent", "window", "minRequests", "openFor", "probes"], &[], report)?;
+    let object = cursor.object(
+        &["errorPercent", "window", "minRequests", "openFor", "probes"],
+        &[],
+        report,
+    )?;
     let error_percent = integer(&object, "errorPercent", 50, 1..=100, report);
     let window = time(&object, "window", Duration::from_secs(10), WINDOWS, report);
     let min_requests = integer(&object, "minRequests", 20, 1..=LIMIT_MAX, report);

@@ -20,8 +20,12 @@ const PERIODS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::fro
 const FILLS_WITHIN_MAX: u128 = 366 * 86_400 * 1_000_000_000;
 
 /// Keys that need no name.
-const PLAIN: [(&str, LimitKey); 4] =
-    [("address", LimitKey::Address), ("consumer", LimitKey::Consumer), ("host", LimitKey::Host), ("route", LimitKey::Route)];
+const PLAIN: [(&str, LimitKey); 4] = [
+    ("address", LimitKey::Address),
+    ("consumer", LimitKey::Consumer),
+    ("host", LimitKey::Host),
+    ("route", LimitKey::Route),
+];
 
 /// The whole section.
 pub(super) fn rate_limit(cursor: &Cursor<'_>, report: &mut Report) -> Option<RateLimit> {
@@ -57,14 +61,27 @@ pub(super) fn rate_limit(cursor: &Cursor<'_>, report: &mut Report) -> Option<Rat
                     Some((name?, self::quota(&object, per, report)?))
                 })
             };
-            members.into_iter().map(read).collect::<Vec<_>>().into_iter().collect::<Option<Box<[_]>>>()
+            members
+                .into_iter()
+                .map(read)
+                .collect::<Vec<_>>()
+                .into_iter()
+                .collect::<Option<Box<[_]>>>()
         }),
     };
-    Some(RateLimit { quota: quota?, per: per?, by: by?, groups: groups? })
+    Some(RateLimit {
+        quota: quota?,
+        per: per?,
+        by: by?,
+        groups: groups?,
+    })
 }
 
 fn quota(object: &Object<'_>, per: Option<Duration>, report: &mut Report) -> Option<Quota> {
-    let requests = object.require("requests", report).and_then(|field| field.integer(REQUESTS, report)).map(u64::from);
+    let requests = object
+        .require("requests", report)
+        .and_then(|field| field.integer(REQUESTS, report))
+        .map(u64::from);
     let burst = match object.get("burst") {
         None => requests,
         Some(field) => {
@@ -72,12 +89,18 @@ fn quota(object: &Object<'_>, per: Option<Duration>, report: &mut Report) -> Opt
             if let (Some(per), Some(requests), Some(burst)) = (per, requests, burst)
                 && per.as_nanos() / u128::from(requests) * u128::from(burst) > FILLS_WITHIN_MAX
             {
-                field.fail(report, "would take over a year to come back: choose fewer, or more `requests`");
+                field.fail(
+                    report,
+                    "would take over a year to come back: choose fewer, or more `requests`",
+                );
             }
             burst
         }
     };
-    Some(Quota { requests: requests?, burst: burst? })
+    Some(Quota {
+        requests: requests?,
+        burst: burst?,
+    })
 }
 
 fn key(text: &str) -> Result<LimitKey, String> {
@@ -85,8 +108,12 @@ fn key(text: &str) -> Result<LimitKey, String> {
         return Ok(key.clone());
     }
     match text.split_once(':') {
-        Some((kind @ ("header" | "capture" | "claim"), "")) => Err(format!("names no {kind}: write \"{kind}:NAME\"")),
-        Some(("header", name)) => header_name(name).map(LimitKey::Header).map_err(|error| error.to_string()),
+        Some((kind @ ("header" | "capture" | "claim"), "")) => {
+            Err(format!("names no {kind}: write \"{kind}:NAME\""))
+        }
+        Some(("header", name)) => header_name(name)
+            .map(LimitKey::Header)
+            .map_err(|error| error.to_string()),
         Some(("capture", name)) => Ok(LimitKey::Capture(name.into())),
         Some(("claim", name)) => Ok(LimitKey::Claim(ClaimPath(name.into()))),
         _ => Err(format!(

@@ -17,22 +17,34 @@ const TTLS: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_s
 
 /// The whole document.
 pub(super) fn registration(cursor: &Cursor<'_>, report: &mut Report) -> Option<Registration> {
-    let object = cursor.object(&["address", "ttl", "weight", "status"], &["zone", "tags", "metadata"], report)?;
+    let object = cursor.object(
+        &["address", "ttl", "weight", "status"],
+        &["zone", "tags", "metadata"],
+        report,
+    )?;
     let ttl = time(&object, "ttl", TTL_DEFAULT, TTLS, report);
     let weight = integer(&object, "weight", 1, 0..=WEIGHT_MAX, report);
-    let is_draining =
-        object.get("status").map_or(Some(false), |field| field.choice(&[("Ready", false), ("Draining", true)], &[], report));
-    let address = object.require("address", report)?.read(1..=ADDRESS_BYTES_MAX, reachable, report);
-    Some(Registration { address: address?, weight: weight?, ttl: ttl?, is_draining: is_draining? })
+    let is_draining = object.get("status").map_or(Some(false), |field| {
+        field.choice(&[("Ready", false), ("Draining", true)], &[], report)
+    });
+    let address = object
+        .require("address", report)?
+        .read(1..=ADDRESS_BYTES_MAX, reachable, report);
+    Some(Registration {
+        address: address?,
+        weight: weight?,
+        ttl: ttl?,
+        is_draining: is_draining?,
+    })
 }
 
 /// An address that others can connect to.
 fn reachable(text: &str) -> Result<String, String> {
     let address = host::address(text)?;
     match address.parse::<SocketAddr>() {
-        Ok(parsed) if parsed.ip().is_unspecified() => {
-            Err(format!("{address} is where a server listens; name the address that this cluster reaches it at"))
-        }
+        Ok(parsed) if parsed.ip().is_unspecified() => Err(format!(
+            "{address} is where a server listens; name the address that this cluster reaches it at"
+        )),
         _ => Ok(address),
     }
 }
@@ -46,21 +58,51 @@ mod tests {
 
     #[test]
     fn what_is_written_is_read_again_and_faults_are_named() {
-        let parsed = parse_registration(&json!({"address": "10.0.0.7:8080"})).unwrap().spec;
-        let expected = Registration { address: "10.0.0.7:8080".into(), weight: 1, ttl: TTL_DEFAULT, is_draining: false };
+        let parsed = parse_registration(&json!({"address": "10.0.0.7:8080"}))
+            .unwrap()
+            .spec;
+        let expected = Registration {
+            address: "10.0.0.7:8080".into(),
+            weight: 1,
+            ttl: TTL_DEFAULT,
+            is_draining: false,
+        };
         assert_eq!(parsed, expected);
         assert_eq!(parse_registration(&parsed.document()).unwrap().spec, parsed);
         for (document, path, part) in [
             (json!({}), "/address", "is required"),
             (json!({"address": "a"}), "/address", "host:port"),
-            (json!({"address": "0.0.0.0:80"}), "/address", "is where a server listens"),
-            (json!({"address": "a:1", "ttl": "1s"}), "/ttl", "must be from 5s to 24h"),
-            (json!({"address": "a:1", "ttl": 10}), "/ttl", "such as \"5s\""),
-            (json!({"address": "a:1", "status": "up"}), "/status", "known are Ready, Draining"),
-            (json!({"address": "a:1", "tags": []}), "/tags", "not supported yet"),
+            (
+                json!({"address": "0.0.0.0:80"}),
+                "/address",
+                "is where a server listens",
+            ),
+            (
+                json!({"address": "a:1", "ttl": "1s"}),
+                "/ttl",
+                "must be from 5s to 24h",
+            ),
+            (
+                json!({"address": "a:1", "ttl": 10}),
+                "/ttl",
+                "such as \"5s\"",
+            ),
+            (
+                json!({"address": "a:1", "status": "up"}),
+                "/status",
+                "known are Ready, Draining",
+            ),
+            (
+                json!({"address": "a:1", "tags": []}),
+                "/tags",
+                "not supported yet",
+            ),
         ] {
             let errors = parse_registration(&document).unwrap_err();
-            assert!(errors.len() == 1 && errors[0].path == path && errors[0].message.contains(part), "{document} {errors:?}");
+            assert!(
+                errors.len() == 1 && errors[0].path == path && errors[0].message.contains(part),
+                "{document} {errors:?}"
+            );
         }
     }
 }

@@ -30,7 +30,10 @@ impl Report {
     /// Notes a fault at the JSON pointer `path`.
     pub(super) fn error(&mut self, path: impl Display, message: impl Into<String>) {
         if self.errors.len() < ERRORS_MAX {
-            self.errors.push(FieldError { path: path.to_string(), message: message.into() });
+            self.errors.push(FieldError {
+                path: path.to_string(),
+                message: message.into(),
+            });
         }
     }
 
@@ -39,18 +42,31 @@ impl Report {
         if self.warnings.len() < WARNINGS_MAX {
             // A warning of the whole document has no place.
             let place = path.to_string();
-            self.warnings.push(if place.is_empty() { message.to_owned() } else { format!("{place}: {message}") });
+            self.warnings.push(if place.is_empty() {
+                message.to_owned()
+            } else {
+                format!("{place}: {message}")
+            });
         } else {
             self.omitted += 1;
         }
     }
 
     /// Runs `read` for the member `name` of the object at `path`, and puts that name into the pointers of its faults.
-    pub(super) fn in_member<T>(&mut self, path: impl Display, name: &str, read: impl FnOnce(&mut Report) -> T) -> T {
+    pub(super) fn in_member<T>(
+        &mut self,
+        path: impl Display,
+        name: &str,
+        read: impl FnOnce(&mut Report) -> T,
+    ) -> T {
         let (before, path) = (self.errors.len(), path.to_string());
         let value = read(self);
         for error in &mut self.errors[before..] {
-            error.path = error.path.replacen(&path, &format!("{path}/{}", name.replace('~', "~0").replace('/', "~1")), 1);
+            error.path = error.path.replacen(
+                &path,
+                &format!("{path}/{}", name.replace('~', "~0").replace('/', "~1")),
+                1,
+            );
         }
         value
     }
@@ -69,10 +85,16 @@ impl Report {
     /// `spec`, if there were no faults.
     pub(super) fn finish<T>(mut self, spec: Option<T>) -> Result<Parsed<T>, Vec<FieldError>> {
         if self.omitted > 0 {
-            self.warnings.push(format!("warnings of the document that are not listed: {}", self.omitted));
+            self.warnings.push(format!(
+                "warnings of the document that are not listed: {}",
+                self.omitted
+            ));
         }
         match spec {
-            Some(spec) if self.errors.is_empty() => Ok(Parsed { spec, warnings: self.warnings }),
+            Some(spec) if self.errors.is_empty() => Ok(Parsed {
+                spec,
+                warnings: self.warnings,
+            }),
             _ => Err(self.errors),
         }
     }
@@ -92,7 +114,13 @@ mod tests {
 
     #[test]
     fn warnings_that_are_not_listed_are_counted() {
-        for (count, last) in [(WARNINGS_MAX, "/63: m"), (WARNINGS_MAX + 3, "warnings of the document that are not listed: 3")] {
+        for (count, last) in [
+            (WARNINGS_MAX, "/63: m"),
+            (
+                WARNINGS_MAX + 3,
+                "warnings of the document that are not listed: 3",
+            ),
+        ] {
             let mut report = Report::default();
             (0..count).for_each(|place| report.warn(format!("/{place}"), "m"));
             let parsed = report.finish(Some(())).expect("no faults");

@@ -9,7 +9,9 @@ use super::{cors, filters, host, matches, policy, retry};
 use crate::model::Name;
 use crate::model::spec::document::{Document, Fields};
 use crate::model::spec::duration::parse_duration;
-use crate::model::spec::route::{BackendRef, Filter, MostlyOne, RouteMatch, RouteSpec, Rule, RuleLimits, Timeouts};
+use crate::model::spec::route::{
+    BackendRef, Filter, MostlyOne, RouteMatch, RouteSpec, Rule, RuleLimits, Timeouts,
+};
 
 const HOSTNAMES_MAX: usize = 16;
 const LISTENERS_MAX: usize = 32;
@@ -45,11 +47,25 @@ pub(super) fn spec_of<'a>(
     rule: fn(&Cursor<'_>, &mut Seen, &mut Report) -> Option<Rule>,
     report: &mut Report,
 ) -> Option<RouteSpec> {
-    let object = cursor.object(&["hostnames", "listeners", "policies", "rules"], &[], report)?;
-    let hostnames = distinct(object.list("hostnames", HOSTNAMES_MAX, report), report, host::hostname_or_wildcard);
-    let listeners = distinct(object.list("listeners", LISTENERS_MAX, report), report, |text| {
-        Name::new(text).map(|name| name.as_str().to_owned()).map_err(|error| error.to_string())
-    });
+    let object = cursor.object(
+        &["hostnames", "listeners", "policies", "rules"],
+        &[],
+        report,
+    )?;
+    let hostnames = distinct(
+        object.list("hostnames", HOSTNAMES_MAX, report),
+        report,
+        host::hostname_or_wildcard,
+    );
+    let listeners = distinct(
+        object.list("listeners", LISTENERS_MAX, report),
+        report,
+        |text| {
+            Name::new(text)
+                .map(|name| name.as_str().to_owned())
+                .map_err(|error| error.to_string())
+        },
+    );
     let policies = policy::references(&object, report);
     let field = match rules_default {
         Some(rules) => object.get("rules").unwrap_or(object.assume("rules", rules)),
@@ -59,20 +75,43 @@ pub(super) fn spec_of<'a>(
     if rule_fields.is_empty() {
         field.fail(report, "a route has at least one rule");
     }
-    let mut seen = Seen { is_lone_rule: rule_fields.len() == 1, ..Seen::default() };
-    let rules = rule_fields.iter().filter_map(|field| rule(field, &mut seen, report)).collect();
+    let mut seen = Seen {
+        is_lone_rule: rule_fields.len() == 1,
+        ..Seen::default()
+    };
+    let rules = rule_fields
+        .iter()
+        .filter_map(|field| rule(field, &mut seen, report))
+        .collect();
     if seen.match_count > ROUTE_MATCHES_MAX {
-        field.fail(report, format!("at most {ROUTE_MATCHES_MAX} matches in all rules together, found {}", seen.match_count));
+        field.fail(
+            report,
+            format!(
+                "at most {ROUTE_MATCHES_MAX} matches in all rules together, found {}",
+                seen.match_count
+            ),
+        );
     }
-    Some(RouteSpec { hostnames, listeners, policies, rules })
+    Some(RouteSpec {
+        hostnames,
+        listeners,
+        policies,
+        rules,
+    })
 }
 
 /// Checked texts, each once. A repetition has no meaning.
-fn distinct(fields: Vec<Cursor<'_>>, report: &mut Report, read: impl Fn(&str) -> Result<String, String>) -> Vec<String> {
+fn distinct(
+    fields: Vec<Cursor<'_>>,
+    report: &mut Report,
+    read: impl Fn(&str) -> Result<String, String>,
+) -> Vec<String> {
     let mut texts = Vec::with_capacity(fields.len());
     for field in fields {
         match field.read(1..=usize::MAX, &read, report) {
-            Some(text) if texts.contains(&text) => report.warn(field.path(), &format!("{text:?} occurs twice in the list")),
+            Some(text) if texts.contains(&text) => {
+                report.warn(field.path(), &format!("{text:?} occurs twice in the list"))
+            }
             text => texts.extend(text),
         }
     }
@@ -80,21 +119,44 @@ fn distinct(fields: Vec<Cursor<'_>>, report: &mut Report, read: impl Fn(&str) ->
 }
 
 fn rule(cursor: &Cursor<'_>, seen: &mut Seen, report: &mut Report) -> Option<Rule> {
-    let served = ["name", "matches", "filters", "backendRefs", "timeouts", "retry", "limits"];
+    let served = [
+        "name",
+        "matches",
+        "filters",
+        "backendRefs",
+        "timeouts",
+        "retry",
+        "limits",
+    ];
     let object = cursor.object(&served, &["sessionPersistence"], report)?;
-    let name = object.get("name").and_then(|field| rule_name(&field, seen, report));
+    let name = object
+        .get("name")
+        .and_then(|field| rule_name(&field, seen, report));
     let matches = rule_matches(&object, matches::route_match, seen, report);
     let filters = filters::of_rule(&object, matches.as_deref(), report);
     let backends = object.list("backendRefs", BACKEND_REFS_MAX, report);
-    let is_redirect = filters.iter().any(|filter| matches!(filter, Filter::RequestRedirect(_)));
-    if let (true, Some(_), Some(field)) = (is_redirect, backends.first(), object.get("backendRefs")) {
-        field.fail(report, "a rule with a RequestRedirect cannot have backendRefs");
+    let is_redirect = filters
+        .iter()
+        .any(|filter| matches!(filter, Filter::RequestRedirect(_)));
+    if let (true, Some(_), Some(field)) = (is_redirect, backends.first(), object.get("backendRefs"))
+    {
+        field.fail(
+            report,
+            "a rule with a RequestRedirect cannot have backendRefs",
+        );
     }
-    let has_policy = filters.iter().any(|filter| matches!(filter, Filter::Policy(_)));
+    let has_policy = filters
+        .iter()
+        .any(|filter| matches!(filter, Filter::Policy(_)));
     if backends.is_empty() && !is_redirect && !has_policy {
-        report.warn(cursor.path(), "the rule has neither backendRefs nor a redirect: it responds with 500");
+        report.warn(
+            cursor.path(),
+            "the rule has neither backendRefs nor a redirect: it responds with 500",
+        );
     }
-    let of_backend = |backend: &Object<'_>, report: &mut Report| filters::of_backend(backend, matches.as_deref(), report);
+    let of_backend = |backend: &Object<'_>, report: &mut Report| {
+        filters::of_backend(backend, matches.as_deref(), report)
+    };
     let backend_refs = backend_refs(cursor, &backends, "500", of_backend, report);
     let timeouts = match object.get("timeouts") {
         Some(field) => timeouts(&field, report).map(|timeouts| Some(Box::new(timeouts))),
@@ -138,17 +200,30 @@ pub(super) fn backend_refs(
     filters: impl Fn(&Object<'_>, &mut Report) -> Vec<Filter>,
     report: &mut Report,
 ) -> MostlyOne<BackendRef> {
-    let backends: Vec<BackendRef> = fields.iter().filter_map(|field| backend_ref(field, &filters, report)).collect();
+    let backends: Vec<BackendRef> = fields
+        .iter()
+        .filter_map(|field| backend_ref(field, &filters, report))
+        .collect();
     if !backends.is_empty() && backends.iter().all(|backend| backend.weight == 0) {
-        report.warn(cursor.path(), &format!("every backendRef has weight 0: the rule responds with {answer}"));
+        report.warn(
+            cursor.path(),
+            &format!("every backendRef has weight 0: the rule responds with {answer}"),
+        );
     }
     backends.into()
 }
 
-pub(super) fn rule_name(cursor: &Cursor<'_>, seen: &mut Seen, report: &mut Report) -> Option<Box<Name>> {
+pub(super) fn rule_name(
+    cursor: &Cursor<'_>,
+    seen: &mut Seen,
+    report: &mut Report,
+) -> Option<Box<Name>> {
     let name = cursor.read(0..=usize::MAX, Name::new, report)?;
     if let Some(other) = seen.names.get(&name) {
-        cursor.fail(report, format!("rule names are unique within a route; {other} has this name"));
+        cursor.fail(
+            report,
+            format!("rule names are unique within a route; {other} has this name"),
+        );
         return None;
     }
     seen.names.insert(name.clone(), cursor.path());
@@ -163,7 +238,10 @@ pub(super) fn rule_matches(
     report: &mut Report,
 ) -> Option<Vec<RouteMatch>> {
     let field = rule.get("matches");
-    let fields = field.as_ref().map_or_else(|| Some(Vec::new()), |field| field.list(RULE_MATCHES_MAX, report))?;
+    let fields = field.as_ref().map_or_else(
+        || Some(Vec::new()),
+        |field| field.list(RULE_MATCHES_MAX, report),
+    )?;
     seen.match_count += fields.len().max(1);
     let mut all: Vec<RouteMatch> = Vec::with_capacity(fields.len());
     for field in &fields {
@@ -175,8 +253,12 @@ pub(super) fn rule_matches(
         }
     }
     if fields.is_empty() {
-        let found =
-            RouteMatch { path: matches::every_path(), method: None, headers: Box::default(), query_params: Box::default() };
+        let found = RouteMatch {
+            path: matches::every_path(),
+            method: None,
+            headers: Box::default(),
+            query_params: Box::default(),
+        };
         warn_of_duplicate(&found, rule.path(), seen, report);
         return Some(vec![found]);
     }
@@ -187,7 +269,10 @@ pub(super) fn rule_matches(
 fn warn_of_duplicate(found: &RouteMatch, path: Pointer, seen: &mut Seen, report: &mut Report) {
     let identity = matches::identity(found);
     match seen.matches.get(&identity) {
-        Some(other) => report.warn(path, &format!("matches exactly what {other} matches, and is never used")),
+        Some(other) => report.warn(
+            path,
+            &format!("matches exactly what {other} matches, and is never used"),
+        ),
         None => {
             seen.matches.insert(identity, path);
         }
@@ -201,23 +286,41 @@ fn backend_ref(
 ) -> Option<BackendRef> {
     let object = cursor.object(&["name", "weight", "filters"], &[], report)?;
     let filters = filters(&object, report);
-    let weight = object.get("weight").map_or(Some(1), |field| field.integer(0..=WEIGHT_MAX, report));
+    let weight = object
+        .get("weight")
+        .map_or(Some(1), |field| field.integer(0..=WEIGHT_MAX, report));
     let field = object.require("name", report)?;
     let name = field.read(0..=usize::MAX, Name::new, report)?;
-    Some(BackendRef { name, weight: weight?, filters: filters.into() })
+    Some(BackendRef {
+        name,
+        weight: weight?,
+        filters: filters.into(),
+    })
 }
 
 fn timeouts(cursor: &Cursor<'_>, report: &mut Report) -> Option<Timeouts> {
     let object = cursor.object(&["request", "backendRequest"], &[], report)?;
-    let request = object.get("request").and_then(|field| duration(&field, report)).filter(|limit| !limit.is_zero());
+    let request = object
+        .get("request")
+        .and_then(|field| duration(&field, report))
+        .filter(|limit| !limit.is_zero());
     let field = object.get("backendRequest");
-    let backend_request = field.as_ref().and_then(|field| duration(field, report)).filter(|limit| !limit.is_zero());
+    let backend_request = field
+        .as_ref()
+        .and_then(|field| duration(field, report))
+        .filter(|limit| !limit.is_zero());
     if let (Some(field), Some(whole), Some(part)) = (field, request, backend_request)
         && part > whole
     {
-        field.fail(report, "must not be longer than `request`, unless that is \"0s\"");
+        field.fail(
+            report,
+            "must not be longer than `request`, unless that is \"0s\"",
+        );
     }
-    Some(Timeouts { request, backend_request })
+    Some(Timeouts {
+        request,
+        backend_request,
+    })
 }
 
 /// A duration field.

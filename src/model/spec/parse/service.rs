@@ -22,7 +22,12 @@ pub(super) const ADDRESS_BYTES_MAX: usize = 259;
 const CONNECT_TIMEOUT_DEFAULT: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 
-const PROTOCOLS: [Protocol; 4] = [Protocol::Http1, Protocol::H2c, Protocol::Https, Protocol::H2];
+const PROTOCOLS: [Protocol; 4] = [
+    Protocol::Http1,
+    Protocol::H2c,
+    Protocol::Https,
+    Protocol::H2,
+];
 
 const BALANCERS_NOT_YET: [&str; 4] = ["LeastRequest", "Random", "ConsistentHash", "PeakEwma"];
 
@@ -42,23 +47,38 @@ pub(super) fn service(cursor: &Cursor<'_>, report: &mut Report) -> Option<Servic
     ];
     let object = cursor.object(&served, &[], report)?;
     let endpoints = endpoints(&object, report);
-    let protocol = object.get("protocol").map_or(Some(Protocol::default()), |field| {
-        field.choice(&PROTOCOLS.map(|protocol| (protocol.as_str(), protocol)), &[], report)
-    });
+    let protocol = object
+        .get("protocol")
+        .map_or(Some(Protocol::default()), |field| {
+            field.choice(
+                &PROTOCOLS.map(|protocol| (protocol.as_str(), protocol)),
+                &[],
+                report,
+            )
+        });
     let tls = protocol.and_then(|protocol| tls_of(&object, protocol, &endpoints, report));
-    if let Some(balancing) = object.get("loadBalancing").and_then(|field| field.object(&["policy"], &["hashOn"], report))
+    if let Some(balancing) = object
+        .get("loadBalancing")
+        .and_then(|field| field.object(&["policy"], &["hashOn"], report))
         && let Some(policy) = balancing.get("policy")
     {
         policy.choice(&[("RoundRobin", ())], &BALANCERS_NOT_YET, report);
     }
-    let connect_timeout =
-        object.get("connectTimeout").map_or(Some(CONNECT_TIMEOUT_DEFAULT), |field| connect_timeout(&field, report));
+    let connect_timeout = object
+        .get("connectTimeout")
+        .map_or(Some(CONNECT_TIMEOUT_DEFAULT), |field| {
+            connect_timeout(&field, report)
+        });
     let health_check = match object.get("healthCheck") {
         None => Some(None),
-        Some(field) => health_check::health_check(&field, protocol, report).map(|check| Some(Arc::new(check))),
+        Some(field) => {
+            health_check::health_check(&field, protocol, report).map(|check| Some(Arc::new(check)))
+        }
     };
     let overload = overload::overload(&object, report);
-    let discovery = tls::optional(&object, "discovery", |field| discovery::of_service(field, report).map(Arc::new));
+    let discovery = tls::optional(&object, "discovery", |field| {
+        discovery::of_service(field, report).map(Arc::new)
+    });
     let policies = policy::references(&object, report);
     Some(ServiceSpec {
         endpoints,
@@ -85,7 +105,12 @@ fn tls_of(
     let tls = tls::tls(&field, report);
     if !protocol.is_over_tls() {
         let spoken = protocol.as_str();
-        field.fail(report, format!("is for `protocol` https or h2; this service uses {spoken}, which is unencrypted"));
+        field.fail(
+            report,
+            format!(
+                "is for `protocol` https or h2; this service uses {spoken}, which is unencrypted"
+            ),
+        );
         return None;
     }
     let tls = tls?;
@@ -97,17 +122,35 @@ fn endpoints(service: &Object<'_>, report: &mut Report) -> Vec<Endpoint> {
     let mut seen: BTreeMap<String, Pointer> = BTreeMap::new();
     let mut endpoints = Vec::new();
     for cursor in service.list("endpoints", ENDPOINTS_MAX, report) {
-        let Some(object) = cursor.object(&["address", "weight", "priority"], &["zone"], report) else { continue };
-        let weight = object.get("weight").map_or(Some(1), |field| field.integer(0..=WEIGHT_MAX, report));
-        let priority = object.get("priority").map_or(Some(0), |field| field.integer(0..=PRIORITY_MAX, report));
-        let Some(field) = object.require("address", report) else { continue };
-        let Some(address) = field.read(1..=ADDRESS_BYTES_MAX, host::address, report) else { continue };
+        let Some(object) = cursor.object(&["address", "weight", "priority"], &["zone"], report)
+        else {
+            continue;
+        };
+        let weight = object
+            .get("weight")
+            .map_or(Some(1), |field| field.integer(0..=WEIGHT_MAX, report));
+        let priority = object
+            .get("priority")
+            .map_or(Some(0), |field| field.integer(0..=PRIORITY_MAX, report));
+        let Some(field) = object.require("address", report) else {
+            continue;
+        };
+        let Some(address) = field.read(1..=ADDRESS_BYTES_MAX, host::address, report) else {
+            continue;
+        };
         if let Some(other) = seen.get(&address) {
-            field.fail(report, format!("addresses are unique within a service; {other} has this one"));
+            field.fail(
+                report,
+                format!("addresses are unique within a service; {other} has this one"),
+            );
             continue;
         }
         seen.insert(address.clone(), field.path());
-        endpoints.extend(weight.zip(priority).map(|(weight, priority)| Endpoint { address, weight, priority }));
+        endpoints.extend(weight.zip(priority).map(|(weight, priority)| Endpoint {
+            address,
+            weight,
+            priority,
+        }));
     }
     endpoints
 }
@@ -116,7 +159,13 @@ fn endpoints(service: &Object<'_>, report: &mut Report) -> Vec<Endpoint> {
 fn connect_timeout(cursor: &Cursor<'_>, report: &mut Report) -> Option<Duration> {
     let limit = duration(cursor, report)?;
     if limit.is_zero() || limit > CONNECT_TIMEOUT_MAX {
-        cursor.fail(report, format!("must be from 1ms to {}", format_duration(CONNECT_TIMEOUT_MAX)));
+        cursor.fail(
+            report,
+            format!(
+                "must be from 1ms to {}",
+                format_duration(CONNECT_TIMEOUT_MAX)
+            ),
+        );
         return None;
     }
     Some(limit)

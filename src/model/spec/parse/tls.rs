@@ -21,11 +21,25 @@ const VERSIONS: [(&str, TlsVersion); 2] = [("1.2", TlsVersion::V1_2), ("1.3", Tl
 
 /// The whole object.
 pub(super) fn tls(cursor: &Cursor<'_>, report: &mut Report) -> Option<ServiceTls> {
-    let served = ["hostname", "caCertificates", "clientCertificate", "minVersion", "insecureSkipVerify"];
+    let served = [
+        "hostname",
+        "caCertificates",
+        "clientCertificate",
+        "minVersion",
+        "insecureSkipVerify",
+    ];
     let object = cursor.object(&served, &["subjectAltNames", "cipherSuites"], report)?;
-    let hostname = optional(&object, "hostname", |field| field.read(1..=usize::MAX, host::hostname, report));
-    let client_certificate = optional(&object, "clientCertificate", |field| field.read(0..=usize::MAX, Name::new, report));
-    let version_min = object.get("minVersion").map_or(Some(TlsVersion::default()), |field| field.choice(&VERSIONS, &[], report));
+    let hostname = optional(&object, "hostname", |field| {
+        field.read(1..=usize::MAX, host::hostname, report)
+    });
+    let client_certificate = optional(&object, "clientCertificate", |field| {
+        field.read(0..=usize::MAX, Name::new, report)
+    });
+    let version_min = object
+        .get("minVersion")
+        .map_or(Some(TlsVersion::default()), |field| {
+            field.choice(&VERSIONS, &[], report)
+        });
     let authorities = authorities(&object, report);
     Some(ServiceTls {
         hostname: hostname?,
@@ -36,11 +50,18 @@ pub(super) fn tls(cursor: &Cursor<'_>, report: &mut Report) -> Option<ServiceTls
 }
 
 /// Warns of endpoints that hardly any certificate is for.
-pub(super) fn check_names(cursor: &Cursor<'_>, tls: &ServiceTls, endpoints: &[Endpoint], report: &mut Report) {
+pub(super) fn check_names(
+    cursor: &Cursor<'_>,
+    tls: &ServiceTls,
+    endpoints: &[Endpoint],
+    report: &mut Report,
+) {
     let is_ip = |endpoint: &Endpoint| endpoint.address.parse::<std::net::SocketAddr>().is_ok();
-    if tls.hostname.is_none() && tls.authorities != Authorities::Unverified && endpoints.iter().any(is_ip) {
-        let message =
-            "there is no `hostname`: the certificate of an endpoint that is given by IP address must carry that address";
+    if tls.hostname.is_none()
+        && tls.authorities != Authorities::Unverified
+        && endpoints.iter().any(is_ip)
+    {
+        let message = "there is no `hostname`: the certificate of an endpoint that is given by IP address must carry that address";
         report.warn(cursor.path(), message);
     }
 }
@@ -61,19 +82,23 @@ pub(super) fn optional<'a, T>(
 fn authorities(tls: &Object<'_>, report: &mut Report) -> Option<Authorities> {
     let bundle = tls.get("caCertificates");
     let switch = tls.get("insecureSkipVerify");
-    let is_skipped = switch.as_ref().map_or(Some(false), |field| field.boolean(report))?;
+    let is_skipped = switch
+        .as_ref()
+        .map_or(Some(false), |field| field.boolean(report))?;
     match (bundle, switch.filter(|_| is_skipped)) {
         (None, None) => Some(Authorities::System),
-        (Some(field), None) => {
-            field.read(1..=BUNDLE_BYTES_MAX, bundle_of, report).map(|anchors| Authorities::Bundle(anchors.roots.into()))
-        }
+        (Some(field), None) => field
+            .read(1..=BUNDLE_BYTES_MAX, bundle_of, report)
+            .map(|anchors| Authorities::Bundle(anchors.roots.into())),
         (Some(field), Some(_)) => {
-            field.fail(report, "has no effect with `insecureSkipVerify`: remove one");
+            field.fail(
+                report,
+                "has no effect with `insecureSkipVerify`: remove one",
+            );
             None
         }
         (None, Some(field)) => {
-            let message =
-                "certificates of endpoints are not verified: anyone on the network path can read and change the traffic";
+            let message = "certificates of endpoints are not verified: anyone on the network path can read and change the traffic";
             report.warn(field.path(), message);
             Some(Authorities::Unverified)
         }
@@ -95,7 +120,8 @@ pub fn check_bundle(pem: &str) -> Result<(), String> {
 }
 
 fn read_bundle(text: &str) -> Result<RootCertStore, String> {
-    let certificates = pem::certificates(text.as_bytes()).map_err(|error| format!("is not PEM: {error}"))?;
+    let certificates =
+        pem::certificates(text.as_bytes()).map_err(|error| format!("is not PEM: {error}"))?;
     if let Some(label) = other_section(text) {
         return Err(format!(
             "must contain CA certificates only, because everyone with read access can see it: remove {}",
@@ -107,10 +133,14 @@ fn read_bundle(text: &str) -> Result<RootCertStore, String> {
     }
     let mut authorities = RootCertStore::empty();
     for (certificate, number) in certificates.into_iter().zip(1..) {
-        authorities.add(certificate).map_err(|error| format!("certificate {number} cannot be read: {error}"))?;
+        authorities
+            .add(certificate)
+            .map_err(|error| format!("certificate {number} cannot be read: {error}"))?;
     }
     match authorities.is_empty() {
-        true => Err("contains no certificate; expected PEM with `-----BEGIN CERTIFICATE-----`".to_owned()),
+        true => Err(
+            "contains no certificate; expected PEM with `-----BEGIN CERTIFICATE-----`".to_owned(),
+        ),
         false => Ok(authorities),
     }
 }
@@ -119,8 +149,12 @@ fn read_bundle(text: &str) -> Result<RootCertStore, String> {
 fn read_bundle_by_lines(pem: &str) -> Option<RootCertStore> {
     let mut authorities = RootCertStore::empty();
     for section in <(SectionKind, Vec<u8>)>::pem_slice_iter(pem.as_bytes()) {
-        let (_, der) = section.ok().filter(|(kind, _)| *kind == SectionKind::Certificate)?;
+        let (_, der) = section
+            .ok()
+            .filter(|(kind, _)| *kind == SectionKind::Certificate)?;
         authorities.add(CertificateDer::from(der)).ok()?;
     }
-    (1..=BUNDLE_AUTHORITIES_MAX).contains(&authorities.len()).then_some(authorities)
+    (1..=BUNDLE_AUTHORITIES_MAX)
+        .contains(&authorities.len())
+        .then_some(authorities)
 }

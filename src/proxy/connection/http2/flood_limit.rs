@@ -33,7 +33,11 @@ pub(super) struct FloodLimit {
 
 impl FloodLimit {
     pub(super) fn new(now: Instant) -> FloodLimit {
-        FloodLimit { left: BUDGET_MAX, requests_left: GIVEN_UP_MAX, counted: now }
+        FloodLimit {
+            left: BUDGET_MAX,
+            requests_left: GIVEN_UP_MAX,
+            counted: now,
+        }
     }
 
     /// Time passed.
@@ -74,7 +78,10 @@ impl FloodLimit {
 
     fn earn_requests(&mut self, requests: u64) {
         if !self.is_exhausted() {
-            self.requests_left = self.requests_left.saturating_add(requests).min(GIVEN_UP_MAX);
+            self.requests_left = self
+                .requests_left
+                .saturating_add(requests)
+                .min(GIVEN_UP_MAX);
         }
     }
 

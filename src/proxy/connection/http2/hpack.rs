@@ -146,7 +146,11 @@ pub(super) struct Reader {
 
 impl Default for Reader {
     fn default() -> Reader {
-        Reader { table: VecDeque::new(), table_bytes: 0, table_bytes_max: TABLE_BYTES_MAX }
+        Reader {
+            table: VecDeque::new(),
+            table_bytes: 0,
+            table_bytes_max: TABLE_BYTES_MAX,
+        }
     }
 }
 
@@ -176,7 +180,8 @@ impl Reader {
                     field
                 }
                 0x20.. => {
-                    self.table_bytes_max = number(&mut block, 5).filter(|bytes| *bytes <= TABLE_BYTES_MAX)?;
+                    self.table_bytes_max =
+                        number(&mut block, 5).filter(|bytes| *bytes <= TABLE_BYTES_MAX)?;
                     self.shrink(self.table_bytes_max);
                     continue;
                 }
@@ -201,13 +206,21 @@ impl Reader {
                 let name = Text::take(block)?;
                 // h2 may skip a field without a name, and its table is another one from there on.
                 let bytes = name.scan(|_| {}).filter(|bytes| *bytes > 0)?;
-                Name { bytes, is_pseudo: name.is_pseudo() }
+                Name {
+                    bytes,
+                    is_pseudo: name.is_pseudo(),
+                }
             }
             index => self.field(index)?.name,
         };
         let value = Text::take(block)?;
         if !name.is_path() {
-            return Some(Field { name, value_bytes: value.scan(|_| {})?, has_hash: false, escaped: None });
+            return Some(Field {
+                name,
+                value_bytes: value.scan(|_| {})?,
+                has_hash: false,
+                escaped: None,
+            });
         }
         let (mut has_hash, mut is_raw, mut escaped) = (false, false, None);
         let value_bytes = value.scan(|character| {
@@ -215,10 +228,18 @@ impl Reader {
             is_raw |= !character.is_ascii() || raw_target::substitute(character).is_some();
         })?;
         if is_raw && let Some((target, bytes)) = raw_target::rewrite(value.bytes, value.is_coded) {
-            outline.patch = Some(Box::new(Patch { bytes, following: block.len() }));
+            outline.patch = Some(Box::new(Patch {
+                bytes,
+                following: block.len(),
+            }));
             escaped = Some(Rc::new(target));
         }
-        Some(Field { name, value_bytes, has_hash, escaped })
+        Some(Field {
+            name,
+            value_bytes,
+            has_hash,
+            escaped,
+        })
     }
 
     fn field(&self, index: usize) -> Option<Field> {
@@ -226,8 +247,16 @@ impl Reader {
         let Some((name, value)) = STATIC.get(index) else {
             return self.table.get(index - STATIC.len()).cloned();
         };
-        let name = Name { bytes: name.len(), is_pseudo: name.starts_with(':') };
-        Some(Field { name, value_bytes: value.len(), has_hash: false, escaped: None })
+        let name = Name {
+            bytes: name.len(),
+            is_pseudo: name.starts_with(':'),
+        };
+        Some(Field {
+            name,
+            value_bytes: value.len(),
+            has_hash: false,
+            escaped: None,
+        })
     }
 
     /// Adds a field, and drops the oldest for it. One that is larger than the table empties it (RFC 7541 4.4).
@@ -314,7 +343,9 @@ mod tests {
 
     fn bytes(hex: &str) -> Vec<u8> {
         let digits: String = hex.split_whitespace().collect();
-        (0..digits.len() / 2).map(|at| u8::from_str_radix(&digits[2 * at..][..2], 16).unwrap()).collect()
+        (0..digits.len() / 2)
+            .map(|at| u8::from_str_radix(&digits[2 * at..][..2], 16).unwrap())
+            .collect()
     }
 
     /// RFC 7541 C.3 and C.4: three requests of one connection, as they are and in Huffman's code.
@@ -333,8 +364,14 @@ mod tests {
         for blocks in [plain, coded] {
             let mut reader = Reader::default();
             // The sizes of the table are the standard's; those of the lists are of the fields that it names.
-            for (block, fields, list, table) in [(blocks[0], 4, 180, 57), (blocks[1], 5, 233, 110), (blocks[2], 5, 245, 164)] {
-                let found = reader.read(&bytes(block)).map(|it| (it.fields, it.bytes, it.has_pseudo, it.has_fragment));
+            for (block, fields, list, table) in [
+                (blocks[0], 4, 180, 57),
+                (blocks[1], 5, 233, 110),
+                (blocks[2], 5, 245, 164),
+            ] {
+                let found = reader
+                    .read(&bytes(block))
+                    .map(|it| (it.fields, it.bytes, it.has_pseudo, it.has_fragment));
                 assert_eq!(found, Some((fields, list, true, false)), "{block}");
                 assert_eq!(reader.table_bytes, table, "{block}");
             }
@@ -364,7 +401,9 @@ mod tests {
             assert_eq!((reader.table_bytes, reader.table.len()), (table, entries));
         }
         // Larger than the table, and a table of nothing.
-        reader.read(&[&[0x40, 1, b'x', 0x7f, 0x81, 1][..], &[b'y'; 256]].concat()).unwrap();
+        reader
+            .read(&[&[0x40, 1, b'x', 0x7f, 0x81, 1][..], &[b'y'; 256]].concat())
+            .unwrap();
         assert_eq!((reader.table_bytes, reader.table.len()), (0, 0));
         reader.read(&bytes("20 40 01 78 01 79")).unwrap();
         assert_eq!(reader.table.len(), 0);
@@ -373,9 +412,18 @@ mod tests {
     #[test]
     fn pseudo_fields_and_fragments_are_found_however_they_are_written() {
         let mut reader = Reader::default();
-        let mut has = |block: &str| reader.read(&bytes(block)).map(|outline| (outline.has_pseudo, outline.has_fragment));
+        let mut has = |block: &str| {
+            reader
+                .read(&bytes(block))
+                .map(|outline| (outline.has_pseudo, outline.has_fragment))
+        };
         // `/a#b` after an index, as it is and coded; after `:path` as it is and coded.
-        for block in ["04 04 2f612362", "04 84 607f f51f", "00 05 3a70617468 04 2f612362", "00 84 b958d33f 84 607ff51f"] {
+        for block in [
+            "04 04 2f612362",
+            "04 84 607f f51f",
+            "00 05 3a70617468 04 2f612362",
+            "00 84 b958d33f 84 607ff51f",
+        ] {
             assert_eq!(has(block), Some((true, true)), "{block}");
         }
         // `#` elsewhere, and none.
@@ -392,7 +440,11 @@ mod tests {
 
     #[test]
     fn the_order_of_fields_is_told() {
-        let is_disordered = |block: &str| Reader::default().read(&bytes(block)).map(|outline| outline.is_disordered);
+        let is_disordered = |block: &str| {
+            Reader::default()
+                .read(&bytes(block))
+                .map(|outline| outline.is_disordered)
+        };
         assert_eq!(is_disordered("82 84 00 01 78 01 79"), Some(false));
         assert_eq!(is_disordered("82 00 01 78 01 79 84"), Some(true));
     }
@@ -414,6 +466,9 @@ mod tests {
         ] {
             assert_eq!(Reader::default().read(&bytes(block)), None, "{block}");
         }
-        assert_eq!(Reader::default().read(&bytes("3f e1 1f")), Some(Outline::default()));
+        assert_eq!(
+            Reader::default().read(&bytes("3f e1 1f")),
+            Some(Outline::default())
+        );
     }
 }

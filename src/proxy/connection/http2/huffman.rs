@@ -38,7 +38,10 @@ const CHARACTERS: &[u8; 256] =
 /// `:` in Huffman's code, of seven bits.
 const COLON: (u8, u32) = (0x5c, 7);
 /// The end in Huffman's code, of 30 bits. No text holds it (RFC 7541 5.2).
-const END: Symbol = Symbol { code: 0x3fff_ffff, bits: 30 };
+const END: Symbol = Symbol {
+    code: 0x3fff_ffff,
+    bits: 30,
+};
 
 const fn ends() -> [(u32, u64); SYMBOLS.len()] {
     let mut ends = SYMBOLS;
@@ -68,17 +71,26 @@ impl Symbol {
     /// `None` for [`END`].
     pub(super) fn character(self) -> Option<u8> {
         let (mut before, mut start) = (0, 0);
-        for ((_, count), (_, end)) in SYMBOLS.into_iter().zip(ENDS).take_while(|((bits, _), _)| *bits < self.bits) {
+        for ((_, count), (_, end)) in SYMBOLS
+            .into_iter()
+            .zip(ENDS)
+            .take_while(|((bits, _), _)| *bits < self.bits)
+        {
             (before, start) = (before + count, end);
         }
-        CHARACTERS.get((before + self.code - (start >> (32 - self.bits))) as usize).copied()
+        CHARACTERS
+            .get((before + self.code - (start >> (32 - self.bits))) as usize)
+            .copied()
     }
 
     fn of(character: u8) -> Option<Symbol> {
         let mut rank = CHARACTERS.iter().position(|other| *other == character)? as u64;
         for ((bits, count), (_, end)) in SYMBOLS.into_iter().zip(ENDS) {
             if rank < count {
-                return Some(Symbol { code: (end >> (32 - bits)) - count + rank, bits });
+                return Some(Symbol {
+                    code: (end >> (32 - bits)) - count + rank,
+                    bits,
+                });
             }
             rank -= count;
         }
@@ -87,7 +99,9 @@ impl Symbol {
 }
 
 pub(super) fn starts_with_colon(bytes: &[u8]) -> bool {
-    bytes.first().is_some_and(|first| first >> (u8::BITS - COLON.1) == COLON.0)
+    bytes
+        .first()
+        .is_some_and(|first| first >> (u8::BITS - COLON.1) == COLON.0)
 }
 
 /// Calls `visit` with each symbol and returns their number. `None` if the string is invalid.
@@ -108,7 +122,10 @@ pub(super) fn scan(bytes: &[u8], mut visit: impl FnMut(Symbol)) -> Option<usize>
         if length > held {
             return Some(count);
         }
-        let symbol = Symbol { code: next >> (32 - length), bits: length };
+        let symbol = Symbol {
+            code: next >> (32 - length),
+            bits: length,
+        };
         if symbol == END {
             return None;
         }
@@ -148,7 +165,10 @@ mod tests {
     #[test]
     fn every_byte_is_encoded_and_decoded() {
         // RFC 7541 C.4.1.
-        assert_eq!(encode(b"www.example.com"), b"\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff");
+        assert_eq!(
+            encode(b"www.example.com"),
+            b"\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff"
+        );
         for first in 0..=u8::MAX {
             let text: Vec<u8> = (first..=u8::MAX).collect();
             assert_eq!(decode(&encode(&text)), Some(text));

@@ -64,7 +64,9 @@ const ANSWERED_EARLY_MAX: usize = 16_384;
 const ANSWERED_EARLY_FOR: Duration = Duration::from_secs(5);
 
 /// GOAWAY without an error and for no stream that there may be: the client is to begin no other (RFC 9113 6.8).
-const LEAVING: &[u8] = &[0, 0, 8, 7, 0, 0, 0, 0, 0, 0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 0];
+const LEAVING: &[u8] = &[
+    0, 0, 8, 7, 0, 0, 0, 0, 0, 0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 0,
+];
 
 /// What is read of the frames as they pass.
 #[derive(Debug)]
@@ -86,28 +88,59 @@ where
     // Twice the bound: what is over it is refused by us, with a reason, and only what is far over it by h2.
     let refused_bytes = header_bytes_max.saturating_mul(2);
     let findings = Rc::new(Findings::default());
-    let blocks = Blocks::new(refused_bytes, header_bytes_max, Rc::clone(&findings), connection.worker().now());
-    io.follow_frames(Passing { blocks, sent: Sent::default() });
+    let blocks = Blocks::new(
+        refused_bytes,
+        header_bytes_max,
+        Rc::clone(&findings),
+        connection.worker().now(),
+    );
+    io.follow_frames(Passing {
+        blocks,
+        sent: Sent::default(),
+    });
     let mut builder = Builder::new();
     builder
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(u32::try_from(refused_bytes).unwrap_or(u32::MAX))
         .max_send_buffer_size(SEND_BUFFER_BYTES_MAX);
-    builder.initial_window_size(STREAM_WINDOW_BYTES).initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-    builder.max_pending_accept_reset_streams(RESET_BEFORE_ACCEPT_MAX).max_local_error_reset_streams(Some(RESET_FOR_ERRORS_MAX));
-    builder.max_concurrent_reset_streams(ANSWERED_EARLY_MAX).reset_stream_duration(ANSWERED_EARLY_FOR);
-    builder.data_frame_budget(SMALL_FRAMES_MAX).enable_connect_protocol();
+    builder
+        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+    builder
+        .max_pending_accept_reset_streams(RESET_BEFORE_ACCEPT_MAX)
+        .max_local_error_reset_streams(Some(RESET_FOR_ERRORS_MAX));
+    builder
+        .max_concurrent_reset_streams(ANSWERED_EARLY_MAX)
+        .reset_stream_duration(ANSWERED_EARLY_FOR);
+    builder
+        .data_frame_budget(SMALL_FRAMES_MAX)
+        .enable_connect_protocol();
     let outbox = Http2Io::new(io, PREFACE.len());
-    let mut accepting = pin!(accept(connection, builder.handshake(outbox.clone()), outbox.clone(), &findings));
-    let mut writes = Writes { outbox, is_put_off: false };
+    let mut accepting = pin!(accept(
+        connection,
+        builder.handshake(outbox.clone()),
+        outbox.clone(),
+        &findings
+    ));
+    let mut writes = Writes {
+        outbox,
+        is_put_off: false,
+    };
     let served = pin!(poll_fn(|cx| {
         writes.outbox.begin_turn();
         let served = accepting.as_mut().poll(cx);
         match (served, writes.poll(cx)) {
             (Poll::Ready(Err(error)), _) => {
-                let lost = findings.is_exhausted().then_some(reason_name(Reason::PROTOCOL_ERROR));
+                let lost = findings
+                    .is_exhausted()
+                    .then_some(reason_name(Reason::PROTOCOL_ERROR));
                 if let Some(reason) = fault_of(&error).or(lost) {
-                    connection.worker().metrics.connections_ended.with_label_values(&[reason]).inc();
+                    connection
+                        .worker()
+                        .metrics
+                        .connections_ended
+                        .with_label_values(&[reason])
+                        .inc();
                 }
                 Poll::Ready(Err(io::Error::other(error)))
             }
@@ -119,12 +152,17 @@ where
         tracing::debug!(client = %connection.peer(), %error, "client connection ended");
     }
     // What the last poll left, above all why the connection ends.
-    connection.unless_closed(pin!(poll_fn(|cx| writes.outbox.poll_send(cx)))).await;
+    connection
+        .unless_closed(pin!(poll_fn(|cx| writes.outbox.poll_send(cx))))
+        .await;
 }
 
 /// What the client did against the protocol or its limits, where that ends its connection.
 fn fault_of(error: &h2::Error) -> Option<&'static str> {
-    error.reason().filter(|reason| error.is_library() && *reason != Reason::NO_ERROR).map(reason_name)
+    error
+        .reason()
+        .filter(|reason| error.is_library() && *reason != Reason::NO_ERROR)
+        .map(reason_name)
 }
 
 /// What a reason is counted under (RFC 9113 7).
@@ -169,10 +207,18 @@ where
             }
         }
         let accepted = requests.poll_accept(cx);
-        let Some(reason) = findings.end().filter(|_| accepted.is_pending() && !std::mem::replace(&mut is_ended, true)) else {
+        let Some(reason) = findings
+            .end()
+            .filter(|_| accepted.is_pending() && !std::mem::replace(&mut is_ended, true))
+        else {
             return accepted;
         };
-        connection.worker().metrics.connections_ended.with_label_values(&[reason_name(reason)]).inc();
+        connection
+            .worker()
+            .metrics
+            .connections_ended
+            .with_label_values(&[reason_name(reason)])
+            .inc();
         requests.abrupt_shutdown(reason);
         requests.poll_accept(cx)
     });
@@ -195,10 +241,20 @@ where
 }
 
 /// Begins the task of one stream.
-fn begin(connection: &Rc<ClientConnection>, request: Request<RecvStream>, reply: SendResponse<Bytes>, findings: &Rc<Findings>) {
+fn begin(
+    connection: &Rc<ClientConnection>,
+    request: Request<RecvStream>,
+    reply: SendResponse<Bytes>,
+    findings: &Rc<Findings>,
+) {
     let open = OpenStream::new(connection, Rc::clone(findings), reply.stream_id().as_u32());
     // Boxed where it begins, for it is large, and passed on by value twice before its task holds it.
-    let mut exchange = Box::pin(stream::serve(Rc::clone(&open.connection), request, reply, Rc::clone(findings)));
+    let mut exchange = Box::pin(stream::serve(
+        Rc::clone(&open.connection),
+        request,
+        reply,
+        Rc::clone(findings),
+    ));
     tokio::task::spawn_local(async move {
         let stream = &open.connection;
         let passage = stream.unless_closed(exchange.as_mut()).await.flatten();
@@ -206,7 +262,9 @@ fn begin(connection: &Rc<ClientConnection>, request: Request<RecvStream>, reply:
         drop(exchange);
         let tunnel = stream.tunnel.take();
         if let (Some(passage), Some(tunnel)) = (passage, tunnel) {
-            stream.unless_closed(Box::pin(tunnel.run(stream, passage)).as_mut()).await;
+            stream
+                .unless_closed(Box::pin(tunnel.run(stream, passage)).as_mut())
+                .await;
         }
     });
 }
@@ -245,11 +303,21 @@ struct OpenStream {
 
 impl OpenStream {
     fn new(parent: &Rc<ClientConnection>, findings: Rc<Findings>, id: u32) -> OpenStream {
-        let stream = ClientConnection::new(Rc::clone(&parent.peer), Protocol::Http2, Some(Rc::clone(parent)));
+        let stream = ClientConnection::new(
+            Rc::clone(&parent.peer),
+            Protocol::Http2,
+            Some(Rc::clone(parent)),
+        );
         let connection = Rc::new(stream);
         parent.streams.set(parent.streams.get() + 1);
         parent.enter(Phase::Exchange);
-        OpenStream { _registration: Registration::new(&connection), connection, parent: Rc::clone(parent), findings, id }
+        OpenStream {
+            _registration: Registration::new(&connection),
+            connection,
+            parent: Rc::clone(parent),
+            findings,
+            id,
+        }
     }
 }
 

@@ -27,7 +27,11 @@ pub(super) fn substitute(character: u8) -> Option<u8> {
 /// The escaped target of a `:path` literal, and the literal with substitutes. `None` if it is invalid for another reason too.
 #[cold]
 pub(super) fn rewrite(literal: &[u8], is_coded: bool) -> Option<(PathAndQuery, Vec<u8>)> {
-    let mut text = if is_coded { huffman::decode(literal)? } else { literal.to_vec() };
+    let mut text = if is_coded {
+        huffman::decode(literal)?
+    } else {
+        literal.to_vec()
+    };
     // Invalid padding must remain an error.
     if is_coded && huffman::encode(&text) != literal {
         return None;
@@ -41,7 +45,14 @@ pub(super) fn rewrite(literal: &[u8], is_coded: bool) -> Option<(PathAndQuery, V
             None => escaped.extend(path::escape(*character)),
         }
     }
-    Some((PathAndQuery::try_from(escaped).ok()?, if is_coded { huffman::encode(&text) } else { text }))
+    Some((
+        PathAndQuery::try_from(escaped).ok()?,
+        if is_coded {
+            huffman::encode(&text)
+        } else {
+            text
+        },
+    ))
 }
 
 /// `uri` with the escaped target in place of the one that h2 read.
@@ -99,7 +110,11 @@ impl Patcher {
         if self.ready.is_empty() {
             return false;
         }
-        buffer.put_slice(&self.ready.split_to(self.ready.len().min(buffer.remaining())));
+        buffer.put_slice(
+            &self
+                .ready
+                .split_to(self.ready.len().min(buffer.remaining())),
+        );
         true
     }
 }

@@ -17,7 +17,11 @@ pub(in super::super) struct Sent {
 impl Sent {
     /// Follows the next bytes; `note` is told of each reset. Gives how many frames of bodies began, and how many bytes
     /// of bodies there are.
-    pub(in super::super) fn follow(&mut self, bytes: &[u8], mut note: impl FnMut(Reason)) -> (usize, usize) {
+    pub(in super::super) fn follow(
+        &mut self,
+        bytes: &[u8],
+        mut note: impl FnMut(Reason),
+    ) -> (usize, usize) {
         let (mut bodies, mut body_bytes) = (0, 0);
         let end = &mut self.end;
         self.frames.follow(bytes, |head, part| {
@@ -27,7 +31,10 @@ impl Sent {
             }
             // Its payload is the reason (RFC 9113 6.4).
             if head.kind == RST_STREAM {
-                *end = part.bytes.iter().fold(*end, |end, byte| end << 8 | u32::from(*byte));
+                *end = part
+                    .bytes
+                    .iter()
+                    .fold(*end, |end, byte| end << 8 | u32::from(*byte));
                 if part.is_last {
                     note((*end).into());
                 }
@@ -59,11 +66,18 @@ mod tests {
         .concat();
         for size in [1, 2, 5, 9, 13, written.len()] {
             let (mut sent, mut found) = (Sent::default(), Vec::new());
-            let passed = written.chunks(size).map(|part| sent.follow(part, |reason| found.push(reason)));
-            let sums =
-                passed.fold((0, 0), |(frames, bytes), (more_frames, more_bytes)| (frames + more_frames, bytes + more_bytes));
+            let passed = written
+                .chunks(size)
+                .map(|part| sent.follow(part, |reason| found.push(reason)));
+            let sums = passed.fold((0, 0), |(frames, bytes), (more_frames, more_bytes)| {
+                (frames + more_frames, bytes + more_bytes)
+            });
             assert_eq!(sums, (2, 13 + 70_000), "{size}");
-            assert_eq!(found, [Reason::REFUSED_STREAM, Reason::PROTOCOL_ERROR], "{size}");
+            assert_eq!(
+                found,
+                [Reason::REFUSED_STREAM, Reason::PROTOCOL_ERROR],
+                "{size}"
+            );
         }
     }
 }

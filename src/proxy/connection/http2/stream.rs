@@ -53,8 +53,14 @@ thread_local! {
 /// Lets a request that was given up go on for a while. What it comes to is nobody's concern any more.
 async fn linger(answering: Pin<&mut impl Future>) {
     let lingering = LINGERING.with(Rc::clone);
-    let Ok(_permit) = lingering.try_acquire() else { return };
-    let after = if GIVEN_UP.with(RateThreshold::is_over) { GIVEN_UP_AFTER_MAX } else { GIVEN_UP_AFTER };
+    let Ok(_permit) = lingering.try_acquire() else {
+        return;
+    };
+    let after = if GIVEN_UP.with(RateThreshold::is_over) {
+        GIVEN_UP_AFTER_MAX
+    } else {
+        GIVEN_UP_AFTER
+    };
     let _ = timeout(after, answering).await;
 }
 
@@ -65,14 +71,20 @@ pub(super) async fn serve(
     reply: SendResponse<Bytes>,
     findings: Rc<Findings>,
 ) -> Option<TunnelStream> {
-    let reply = Rc::new(Reply { sender: RefCell::new(reply), has_begun: Cell::new(false) });
+    let reply = Rc::new(Reply {
+        sender: RefCell::new(reply),
+        has_begun: Cell::new(false),
+    });
     let begun = stream.worker().now();
     let is_head = request.method() == Method::HEAD;
     let (head, receiving) = request.into_parts();
     // What follows CONNECT is no body.
     let (body, receiving) = match head.method == Method::CONNECT {
         true => (ClientBody::Empty, Some(receiving)),
-        false => (body_of(&head, receiving, &reply, Rc::clone(&findings)), None),
+        false => (
+            body_of(&head, receiving, &reply, Rc::clone(&findings)),
+            None,
+        ),
     };
     let remainder = match &body {
         ClientBody::Http2(body) => Some(body.remainder()),
@@ -97,7 +109,9 @@ pub(super) async fn serve(
         return receiving.map(|receiving| TunnelStream::new(sending, receiving));
     }
     if let Some(length) = body.size_hint().exact().filter(|_| !body.is_end_stream()) {
-        head.headers.entry(CONTENT_LENGTH).or_insert_with(|| HeaderValue::from(length));
+        head.headers
+            .entry(CONTENT_LENGTH)
+            .or_insert_with(|| HeaderValue::from(length));
     }
     let is_whole = is_head || body.is_end_stream();
     let sending = reply.begin(Response::from_parts(head, ()), is_whole)?;
@@ -108,7 +122,13 @@ pub(super) async fn serve(
             Ok(())
         }
         None => Sending::new(sending, body, reason_of).await,
-        Some(remainder) => Box::pin(send_beside(Sending::new(sending, body, reason_of), remainder)).await,
+        Some(remainder) => {
+            Box::pin(send_beside(
+                Sending::new(sending, body, reason_of),
+                remainder,
+            ))
+            .await
+        }
     };
     if let Err(error) = sent {
         tracing::debug!(%error, "stream ended before its answer");
@@ -124,7 +144,10 @@ pub(super) async fn serve(
 
 /// Sends the body of an answer. What is left of the request is read beside it once nobody else does: its client may take nothing of the answer before all of
 /// it is out.
-async fn send_beside(mut sending: Sending<ResponseBody>, remainder: &mut Remainder) -> Result<(), h2::Error> {
+async fn send_beside(
+    mut sending: Sending<ResponseBody>,
+    remainder: &mut Remainder,
+) -> Result<(), h2::Error> {
     tokio::select! {
         biased;
         sent = &mut sending => sent,
@@ -134,8 +157,15 @@ async fn send_beside(mut sending: Sending<ResponseBody>, remainder: &mut Remaind
 
 /// Answers one request. What a client asks and resets at once, or makes the gateway reset, arrives as one: to look at it and to connect to a
 /// backend for it would cost the others dearly. A reset is seen once the answer is waited for.
-async fn answer(stream: Rc<ClientConnection>, request: Request<ClientBody>) -> Response<ResponseBody> {
-    if stream.parent.as_ref().is_some_and(|connection| connection.abandoned.get() >= ABANDONED_MIN) {
+async fn answer(
+    stream: Rc<ClientConnection>,
+    request: Request<ClientBody>,
+) -> Response<ResponseBody> {
+    if stream
+        .parent
+        .as_ref()
+        .is_some_and(|connection| connection.abandoned.get() >= ABANDONED_MIN)
+    {
         tokio::task::yield_now().await;
     }
     let Ok(answered) = exchange::serve(stream, request).await;
@@ -147,7 +177,9 @@ fn note_given_up(stream: &ClientConnection, begun: Instant, findings: &Findings)
     let worker = stream.worker();
     worker.metrics.requests_given_up.inc();
     if let Some(connection) = &stream.parent {
-        connection.abandoned.set(connection.abandoned.get().saturating_add(1));
+        connection
+            .abandoned
+            .set(connection.abandoned.get().saturating_add(1));
     }
     // By the worker's clock: within a tenth of a second or two.
     if worker.now().saturating_duration_since(begun) <= TICK {
@@ -156,7 +188,12 @@ fn note_given_up(stream: &ClientConnection, begun: Instant, findings: &Findings)
 }
 
 /// The body of a request. Where the client waits to be asked for it, it is once somebody reads.
-fn body_of(head: &request::Parts, receiving: RecvStream, reply: &Rc<Reply>, findings: Rc<Findings>) -> ClientBody {
+fn body_of(
+    head: &request::Parts,
+    receiving: RecvStream,
+    reply: &Rc<Reply>,
+    findings: Rc<Findings>,
+) -> ClientBody {
     if receiving.is_end_stream() {
         return ClientBody::Empty;
     }
@@ -164,7 +201,12 @@ fn body_of(head: &request::Parts, receiving: RecvStream, reply: &Rc<Reply>, find
     let go_ahead = reply.map(|reply| GoAhead::new(move || reply.go_ahead()));
     let stream = receiving.stream_id().as_u32();
     let are_malformed = Box::new(move || findings.take_trailers(stream));
-    ClientBody::Http2(StreamBody::new(receiving, &head.headers, go_ahead, are_malformed))
+    ClientBody::Http2(StreamBody::new(
+        receiving,
+        &head.headers,
+        go_ahead,
+        are_malformed,
+    ))
 }
 
 /// The fields that each answer has, and those that none may have.
@@ -190,7 +232,10 @@ fn date() -> HeaderValue {
     WRITTEN.with_borrow_mut(|(written, value)| {
         if *written != second {
             let text = httpdate::fmt_http_date(now);
-            (*written, *value) = (second, HeaderValue::try_from(text).expect("a date is a valid value"));
+            (*written, *value) = (
+                second,
+                HeaderValue::try_from(text).expect("a date is a valid value"),
+            );
         }
         value.clone()
     })
@@ -205,7 +250,11 @@ struct Reply {
 
 impl Reply {
     /// `future`'s output, or `None` once the client reset the stream. The interim answers that come of it are sent.
-    async fn unless_reset<F: Future>(&self, stream: &ClientConnection, mut future: Pin<&mut F>) -> Option<F::Output> {
+    async fn unless_reset<F: Future>(
+        &self,
+        stream: &ClientConnection,
+        mut future: Pin<&mut F>,
+    ) -> Option<F::Output> {
         poll_fn(|cx| {
             let polled = future.as_mut().poll(cx);
             for mut interim in stream.interim.take() {
@@ -258,7 +307,10 @@ fn reason_of(error: &BodyError) -> Reason {
     let mut cause = error.source();
     while let Some(error) = cause {
         if let Some(error) = error.downcast_ref::<h2::Error>() {
-            return error.reason().filter(|reason| *reason != Reason::NO_ERROR).unwrap_or(Reason::INTERNAL_ERROR);
+            return error
+                .reason()
+                .filter(|reason| *reason != Reason::NO_ERROR)
+                .unwrap_or(Reason::INTERNAL_ERROR);
         }
         cause = error.source();
     }

@@ -22,18 +22,30 @@ pub(super) struct TunnelStream {
 impl TunnelStream {
     /// Of these halves.
     pub(super) fn new(sending: SendStream<Bytes>, receiving: RecvStream) -> TunnelStream {
-        TunnelStream { sending, receiving, received: Bytes::new() }
+        TunnelStream {
+            sending,
+            receiving,
+            received: Bytes::new(),
+        }
     }
 }
 
 impl AsyncRead for TunnelStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let this = &mut *self;
         while this.received.is_empty() {
             match ready!(this.receiving.poll_data(cx)) {
                 Some(Ok(bytes)) => this.received = bytes,
-                Some(Err(error)) if error.reason() == Some(Reason::NO_ERROR) => return Poll::Ready(Ok(())),
-                Some(Err(error)) => return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionReset, error))),
+                Some(Err(error)) if error.reason() == Some(Reason::NO_ERROR) => {
+                    return Poll::Ready(Ok(()));
+                }
+                Some(Err(error)) => {
+                    return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionReset, error)));
+                }
                 None => return Poll::Ready(Ok(())),
             }
         }
@@ -47,7 +59,11 @@ impl AsyncRead for TunnelStream {
 }
 
 impl AsyncWrite for TunnelStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         if bytes.is_empty() {
             return Poll::Ready(Ok(0));
         }
@@ -55,7 +71,9 @@ impl AsyncWrite for TunnelStream {
         // As in an answer's body: h2 takes the whole piece once there is room for any of it, and no other before that is sent.
         self.sending.reserve_capacity(1);
         ready!(poll_room(&mut self.sending, cx)).map_err(broken)?;
-        self.sending.send_data(Bytes::copy_from_slice(bytes), false).map_err(broken)?;
+        self.sending
+            .send_data(Bytes::copy_from_slice(bytes), false)
+            .map_err(broken)?;
         Poll::Ready(Ok(bytes.len()))
     }
 

@@ -85,14 +85,20 @@ struct Choices<'a>(&'a [u8]);
 
 impl Choices<'_> {
     fn number(&mut self, below: usize) -> usize {
-        let Some((first, rest)) = self.0.split_first() else { return 0 };
+        let Some((first, rest)) = self.0.split_first() else {
+            return 0;
+        };
         self.0 = rest;
         usize::from(*first) % below
     }
 
     /// One of `list`, of whose first `sound` ones most are.
     fn one<'a>(&mut self, list: &[&'a str], sound: usize) -> &'a str {
-        let among = if self.number(8) == 1 { list.len() } else { sound };
+        let among = if self.number(8) == 1 {
+            list.len()
+        } else {
+            sound
+        };
         list[self.number(among)]
     }
 }
@@ -110,12 +116,19 @@ fn input(choices: &mut Choices<'_>) -> Vec<u8> {
 }
 
 /// What hyper's client makes of the same bytes: status, fields, body, trailers. `None`: nothing, or a body that broke off.
-async fn read_by_hyper(bytes: &[u8], method: &str) -> Option<(u16, HeaderMap, Bytes, Option<HeaderMap>)> {
+async fn read_by_hyper(
+    bytes: &[u8],
+    method: &str,
+) -> Option<(u16, HeaderMap, Bytes, Option<HeaderMap>)> {
     let (near, mut far) = tokio::io::duplex(64 * 1024);
     let mut builder = hyper::client::conn::http1::Builder::new();
     builder.allow_spaces_after_header_name_in_responses(true);
     let (mut sender, connection) = builder.handshake(TokioIo::new(near)).await.unwrap();
-    let request = Request::builder().method(method).uri("/").body(Empty::<Bytes>::new()).unwrap();
+    let request = Request::builder()
+        .method(method)
+        .uri("/")
+        .body(Empty::<Bytes>::new())
+        .unwrap();
     let serve = async {
         let mut head = vec![0; 1024];
         let count = far.read(&mut head).await.unwrap();
@@ -128,7 +141,12 @@ async fn read_by_hyper(bytes: &[u8], method: &str) -> Option<(u16, HeaderMap, By
         let (head, body) = response.into_parts();
         let collected = body.collect().await.ok()?;
         let trailers = collected.trailers().cloned();
-        Some((head.status.as_u16(), head.headers, collected.to_bytes(), trailers))
+        Some((
+            head.status.as_u16(),
+            head.headers,
+            collected.to_bytes(),
+            trailers,
+        ))
     };
     let (answer, _, ()) = tokio::join!(ask, connection, serve);
     answer
@@ -136,28 +154,52 @@ async fn read_by_hyper(bytes: &[u8], method: &str) -> Option<(u16, HeaderMap, By
 
 #[test]
 fn answers() {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap();
     let seconds = std::env::var(SECONDS_VARIABLE).map_or(1, |text| text.parse().unwrap());
     let generator = (produce::<bool>(), produce::<Vec<u8>>().with().len(0..=64));
-    check!().with_test_time(Duration::from_secs(seconds)).with_generator(generator).for_each(|(is_to_head, choices)| {
-        let bytes = input(&mut Choices(choices));
-        let text = bytes.escape_ascii();
-        let Ok(ours) = read([&bytes[..]], *is_to_head) else { return };
-        assert_eq!(read(bytes.chunks(3), *is_to_head).as_ref(), Ok(&ours), "{text}");
-        if !ours.is_whole {
-            return;
-        }
-        let theirs = runtime.block_on(read_by_hyper(&bytes, if *is_to_head { "HEAD" } else { "GET" }));
-        let Some((status, mut headers, body, trailers)) = theirs else { panic!("only read here: {text}") };
-        if headers.contains_key("transfer-encoding") || headers.get_all("content-length").iter().count() > 1 {
-            headers.remove("content-length");
-        }
-        let mut found = ours.headers.clone();
-        if !headers.contains_key("content-length") || headers["content-length"].as_bytes().contains(&b',') {
-            headers.remove("content-length");
-            found.remove("content-length");
-        }
-        assert_eq!((ours.status, &found, &ours.body[..]), (status, &headers, &body[..]), "{text}");
-        assert_eq!(ours.trailers, trailers, "{text}");
-    });
+    check!()
+        .with_test_time(Duration::from_secs(seconds))
+        .with_generator(generator)
+        .for_each(|(is_to_head, choices)| {
+            let bytes = input(&mut Choices(choices));
+            let text = bytes.escape_ascii();
+            let Ok(ours) = read([&bytes[..]], *is_to_head) else {
+                return;
+            };
+            assert_eq!(
+                read(bytes.chunks(3), *is_to_head).as_ref(),
+                Ok(&ours),
+                "{text}"
+            );
+            if !ours.is_whole {
+                return;
+            }
+            let theirs = runtime.block_on(read_by_hyper(
+                &bytes,
+                if *is_to_head { "HEAD" } else { "GET" },
+            ));
+            let Some((status, mut headers, body, trailers)) = theirs else {
+                panic!("only read here: {text}")
+            };
+            if headers.contains_key("transfer-encoding")
+                || headers.get_all("content-length").iter().count() > 1
+            {
+                headers.remove("content-length");
+            }
+            let mut found = ours.headers.clone();
+            if !headers.contains_key("content-length")
+                || headers["content-length"].as_bytes().contains(&b',')
+            {
+                headers.remove("content-length");
+                found.remove("content-length");
+            }
+            assert_eq!(
+                (ours.status, &found, &ours.body[..]),
+                (status, &headers, &body[..]),
+                "{text}"
+            );
+            assert_eq!(ours.trailers, trailers, "{text}");
+        });
 }

@@ -28,14 +28,26 @@ pub(super) fn endpoint(address: &str) -> Rc<Endpoint> {
 /// The same, whose worker keeps so many idle connections.
 pub(super) fn endpoint_of(budget: IdleBudget, address: &str) -> Rc<Endpoint> {
     let counter = || Counter::new("connects", "connects").unwrap();
-    let id = EndpointId { address: address.into(), ip: None };
+    let id = EndpointId {
+        address: address.into(),
+        ip: None,
+    };
     let target = Target::Address(address.parse().unwrap());
     Endpoint::new(
-        &ResolvedEndpoint { id, target, weight: 1, priority: 0 },
+        &ResolvedEndpoint {
+            id,
+            target,
+            weight: 1,
+            priority: 0,
+        },
         Protocol::Http1,
         None,
         &Rc::new(budget),
-        &Connects { service: Name::new("s").unwrap(), opened: counter(), failed: counter() },
+        &Connects {
+            service: Name::new("s").unwrap(),
+            opened: counter(),
+            failed: counter(),
+        },
         Arc::default(),
         None,
     )
@@ -57,15 +69,22 @@ pub(super) struct Read {
 }
 
 /// Reads an answer that comes in `pieces`, after which the connection ends. Error: there is none, and why.
-pub(super) fn read<'a>(pieces: impl IntoIterator<Item = &'a [u8]>, is_to_head: bool) -> Result<Read, String> {
+pub(super) fn read<'a>(
+    pieces: impl IntoIterator<Item = &'a [u8]>,
+    is_to_head: bool,
+) -> Result<Read, String> {
     let (mut incoming, mut asked) = (Incoming::new(), 0);
     let mut pieces = pieces.into_iter();
     let head = loop {
-        let taken = incoming.take_head(HeaderMap::new, is_to_head, |_| asked += 1).map_err(|error| error.to_string())?;
+        let taken = incoming
+            .take_head(HeaderMap::new, is_to_head, |_| asked += 1)
+            .map_err(|error| error.to_string())?;
         match (taken, pieces.next()) {
             (Some(head), next) => {
                 let mut rest = next.map(<[u8]>::to_vec).unwrap_or_default();
-                pieces.by_ref().for_each(|piece| rest.extend_from_slice(piece));
+                pieces
+                    .by_ref()
+                    .for_each(|piece| rest.extend_from_slice(piece));
                 break (head, rest);
             }
             (None, Some(piece)) => incoming.buffer.extend_from_slice(piece),

@@ -53,19 +53,37 @@ proptest! {
 
 #[test]
 fn heads_have_bounds_however_they_come() {
-    let fields = |count: usize| (0..count).map(|index| format!("X-{index}: a\r\n")).collect::<String>();
+    let fields = |count: usize| {
+        (0..count)
+            .map(|index| format!("X-{index}: a\r\n"))
+            .collect::<String>()
+    };
     let long = |length: usize| format!("HTTP/1.1 200 OK\r\nX: {}\r\n\r\n", "a".repeat(length));
     let table = [
         (format!("HTTP/1.1 204 OK\r\n{}\r\n", fields(100)), None),
-        (format!("HTTP/1.1 204 OK\r\n{}\r\n", fields(101)), Some("the response headers are malformed")),
+        (
+            format!("HTTP/1.1 204 OK\r\n{}\r\n", fields(101)),
+            Some("the response headers are malformed"),
+        ),
         (long(80 * 1024 - 30), None),
-        (long(80 * 1024), Some("the response headers are over 80 KiB")),
-        (format!("HTTP/1.1 200 OK\r\nX: {}", "a".repeat(90 * 1024)), Some("the response headers are over 80 KiB")),
+        (
+            long(80 * 1024),
+            Some("the response headers are over 80 KiB"),
+        ),
+        (
+            format!("HTTP/1.1 200 OK\r\nX: {}", "a".repeat(90 * 1024)),
+            Some("the response headers are over 80 KiB"),
+        ),
     ];
     for (bytes, expected) in table {
         for length in [usize::MAX, 4096, 1000, 1] {
             let found = read(bytes.as_bytes().chunks(length), false);
-            assert_eq!(found.as_ref().err().map(String::as_str), expected, "{} bytes in pieces of {length}", bytes.len());
+            assert_eq!(
+                found.as_ref().err().map(String::as_str),
+                expected,
+                "{} bytes in pieces of {length}",
+                bytes.len()
+            );
         }
     }
 }
@@ -81,8 +99,17 @@ fn one_length_is_passed_on_or_none() {
     ];
     for (fields, expected) in table {
         for is_to_head in [false, true] {
-            let read = read([format!("HTTP/1.1 200 OK\r\n{fields}\r\n").as_bytes()], is_to_head).unwrap();
-            let lengths: Vec<&str> = read.headers.get_all("content-length").iter().map(|value| value.to_str().unwrap()).collect();
+            let read = read(
+                [format!("HTTP/1.1 200 OK\r\n{fields}\r\n").as_bytes()],
+                is_to_head,
+            )
+            .unwrap();
+            let lengths: Vec<&str> = read
+                .headers
+                .get_all("content-length")
+                .iter()
+                .map(|value| value.to_str().unwrap())
+                .collect();
             assert_eq!(lengths, expected, "{fields}");
         }
     }

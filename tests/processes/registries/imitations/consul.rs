@@ -25,7 +25,12 @@ struct Reply {
 /// Returns a reply with one instance for each port.
 fn listing(index: u64, ports: &[u16]) -> Reply {
     let entry = |port| json!({"Node": {"Address": "127.0.0.1"}, "Service": {"Port": port}});
-    Reply { status: 200, index, is_filtered: false, body: ports.iter().map(entry).collect() }
+    Reply {
+        status: 200,
+        index,
+        is_filtered: false,
+        body: ports.iter().map(entry).collect(),
+    }
 }
 
 /// The replies of an agent for one path.
@@ -39,12 +44,19 @@ struct Agent {
 
 impl From<Reply> for Agent {
     fn from(reply: Reply) -> Agent {
-        Agent { streamed: reply.clone(), direct: reply }
+        Agent {
+            streamed: reply.clone(),
+            direct: reply,
+        }
     }
 }
 
 async fn respond(State(mut agent): State<watch::Receiver<Agent>>, uri: Uri) -> Response<Body> {
-    let index = uri.query().and_then(|query| query.split('&').find_map(|pair| pair.strip_prefix("index=")?.parse::<u64>().ok()));
+    let index = uri.query().and_then(|query| {
+        query
+            .split('&')
+            .find_map(|pair| pair.strip_prefix("index=")?.parse::<u64>().ok())
+    });
     let (reply, backend, has_leader) = match index {
         Some(index) => match agent.wait_for(|agent| agent.streamed.index != index).await {
             Ok(agent) => (agent.streamed.clone(), "streaming", "false"),
@@ -69,10 +81,17 @@ async fn respond(State(mut agent): State<watch::Receiver<Agent>>, uri: Uri) -> R
 async fn start(orders: Reply) -> (Scenario, watch::Sender<Agent>) {
     let scenario = Scenario::prepare(Kind::Consul, 1).await;
     let (agent, orders) = watch::channel(Agent::from(orders));
-    let names = watch::Sender::new(Agent::from(Reply { is_filtered: true, body: json!({"orders": []}), ..listing(1, &[]) }));
+    let names = watch::Sender::new(Agent::from(Reply {
+        is_filtered: true,
+        body: json!({"orders": []}),
+        ..listing(1, &[])
+    }));
     let router = Router::new()
         .route("/v1/health/service/orders", get(respond).with_state(orders))
-        .route("/v1/catalog/services", get(async move |uri: Uri| respond(State(names.subscribe()), uri).await));
+        .route(
+            "/v1/catalog/services",
+            get(async move |uri: Uri| respond(State(names.subscribe()), uri).await),
+        );
     serve(&scenario, 0, 8500, router).await;
     (scenario, agent)
 }
@@ -80,9 +99,13 @@ async fn start(orders: Reply) -> (Scenario, watch::Sender<Agent>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn streamed_changes_and_a_token_for_some_services_cause_no_error() {
     let (scenario, agent) = start(listing(10, &[])).await;
-    scenario.follow(json!({"token": "t", "routes": {}, "guard": {"hold": "0s"}})).await;
+    scenario
+        .follow(json!({"token": "t", "routes": {}, "guard": {"hold": "0s"}}))
+        .await;
     scenario.wait_for_report("1 routes: registry:orders").await;
-    scenario.wait_for_report("the registry lists no instance").await;
+    scenario
+        .wait_for_report("the registry lists no instance")
+        .await;
     // The last index goes back, as after a restored snapshot.
     for (index, port) in [(11, 1), (12, 2), (5, 3)] {
         agent.send_replace(listing(index, &[port]).into());
@@ -98,15 +121,45 @@ async fn streamed_changes_and_a_token_for_some_services_cause_no_error() {
 async fn refusals_of_a_newer_consul_remove_no_endpoint() {
     let (scenario, agent) = start(listing(10, &[])).await;
     scenario.follow(json!({"guard": {"hold": "0s"}})).await;
-    scenario.wait_for_report("set a `token` with service:read").await;
-    let revoked = Reply { status: 403, body: json!("ACL not found"), ..listing(1, &[]) };
-    let filtered = Reply { is_filtered: true, ..listing(30, &[]) };
-    let limited = Reply { status: 429, ..listing(30, &[]) };
+    scenario
+        .wait_for_report("set a `token` with service:read")
+        .await;
+    let revoked = Reply {
+        status: 403,
+        body: json!("ACL not found"),
+        ..listing(1, &[])
+    };
+    let filtered = Reply {
+        is_filtered: true,
+        ..listing(30, &[])
+    };
+    let limited = Reply {
+        status: 429,
+        ..listing(30, &[])
+    };
     let refusals = [
-        (Agent { streamed: listing(1, &[]), direct: revoked.clone() }, "ACL not found"),
-        (Agent { streamed: listing(1, &[99]), direct: revoked }, "ACL not found"),
+        (
+            Agent {
+                streamed: listing(1, &[]),
+                direct: revoked.clone(),
+            },
+            "ACL not found",
+        ),
+        (
+            Agent {
+                streamed: listing(1, &[99]),
+                direct: revoked,
+            },
+            "ACL not found",
+        ),
         // The streaming view never has the filter header.
-        (Agent { streamed: listing(30, &[]), direct: filtered }, "may not read all instances"),
+        (
+            Agent {
+                streamed: listing(30, &[]),
+                direct: filtered,
+            },
+            "may not read all instances",
+        ),
         (limited.into(), "429 Too Many"),
     ];
     for (port, (refusal, report)) in (1..).zip(refusals) {
@@ -117,6 +170,9 @@ async fn refusals_of_a_newer_consul_remove_no_endpoint() {
         scenario.stays(1).await;
         wait_for_port(&scenario, port).await;
     }
-    eventually("the errors are counted", || async { (error_count(&scenario).await > 0).then_some(()) }).await;
+    eventually("the errors are counted", || async {
+        (error_count(&scenario).await > 0).then_some(())
+    })
+    .await;
     scenario.finish().await;
 }

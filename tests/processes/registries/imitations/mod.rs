@@ -9,10 +9,14 @@ use super::scenario::Scenario;
 
 /// Serves `router` at the address of a registry member until the test ends.
 async fn serve(scenario: &Scenario, member: usize, port: u16, router: Router) {
-    let listener = tokio::net::TcpListener::bind((scenario.registry.hosts[member].as_str(), port)).await.unwrap();
+    let listener = tokio::net::TcpListener::bind((scenario.registry.hosts[member].as_str(), port))
+        .await
+        .unwrap();
     tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
 }
 
 async fn wait_for_port(scenario: &Scenario, port: u16) {
-    scenario.wait_until(|weights| weights.keys().eq([&format!("127.0.0.1:{port}")])).await;
+    scenario
+        .wait_until(|weights| weights.keys().eq([&format!("127.0.0.1:{port}")]))
+        .await;
 }

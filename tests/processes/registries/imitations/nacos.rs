@@ -69,25 +69,53 @@ async fn push(nacos: &Mutex<Nacos>, name: &str, reply: &str) {
 
 fn frame(name: &str, content: &Value) -> Bytes {
     let message = Payload::new(name, content, None).encode_to_vec();
-    [&[0][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), &message].concat().into()
+    [
+        &[0][..],
+        &u32::try_from(message.len()).unwrap().to_be_bytes(),
+        &message,
+    ]
+    .concat()
+    .into()
 }
 
 async fn unary(State(nacos): State<Arc<Mutex<Nacos>>>, request: Bytes) -> Body {
-    let (mut nacos, payload) = (nacos.lock().unwrap(), Payload::decode(&request[5..]).unwrap());
-    let refusal = nacos.refusals.get(payload.json().unwrap()["serviceName"].as_str().unwrap_or_default()).copied();
+    let (mut nacos, payload) = (
+        nacos.lock().unwrap(),
+        Payload::decode(&request[5..]).unwrap(),
+    );
+    let refusal = nacos
+        .refusals
+        .get(
+            payload.json().unwrap()["serviceName"]
+                .as_str()
+                .unwrap_or_default(),
+        )
+        .copied();
     let response = match payload.name() {
         "ServerCheckRequest" => {
             nacos.pushes = None;
             json!({"resultCode": 200, "connectionId": "1"})
         }
         _ if nacos.pushes.is_none() => json!({"resultCode": 500, "errorCode": 301}),
-        _ if !String::from_utf8_lossy(&request).contains(&nacos.token()) => json!({"resultCode": 500, "errorCode": 403}),
-        _ if refusal.is_some() => json!({"resultCode": 500, "errorCode": refusal, "message": "not this one"}),
+        _ if !String::from_utf8_lossy(&request).contains(&nacos.token()) => {
+            json!({"resultCode": 500, "errorCode": 403})
+        }
+        _ if refusal.is_some() => {
+            json!({"resultCode": 500, "errorCode": refusal, "message": "not this one"})
+        }
         "ServiceListRequest" => json!({"resultCode": 200, "count": 1, "serviceNames": ["orders"]}),
         _ => json!({"resultCode": 200, "serviceInfo": nacos.service()}),
     };
-    let trailers = [(http::HeaderName::from_static("grpc-status"), http::HeaderValue::from(0))].into_iter().collect();
-    let content = Full::new(frame(&payload.name().replace("Request", "Response"), &response));
+    let trailers = [(
+        http::HeaderName::from_static("grpc-status"),
+        http::HeaderValue::from(0),
+    )]
+    .into_iter()
+    .collect();
+    let content = Full::new(frame(
+        &payload.name().replace("Request", "Response"),
+        &response,
+    ));
     Body::new(content.with_trailers(async { Some(Ok(trailers)) }))
 }
 
@@ -98,7 +126,8 @@ async fn stream(State(nacos): State<Arc<Mutex<Nacos>>>, mut replies: Body) -> Bo
     nacos.lock().unwrap().pushes = Some(pushes);
     tokio::spawn(async move {
         while let Some(Ok(reply)) = replies.frame().await {
-            nacos.lock().unwrap().replies += &String::from_utf8_lossy(&reply.into_data().unwrap_or_default());
+            nacos.lock().unwrap().replies +=
+                &String::from_utf8_lossy(&reply.into_data().unwrap_or_default());
         }
     });
     Body::from_stream(UnboundedReceiverStream::new(sent))
@@ -106,15 +135,32 @@ async fn stream(State(nacos): State<Arc<Mutex<Nacos>>>, mut replies: Body) -> Bo
 
 /// Starts a server with one instance at port 1. It has only the login path of Nacos 2.
 async fn start(scenario: &Scenario, member: usize) -> Arc<Mutex<Nacos>> {
-    let nacos = Arc::new(Mutex::new(Nacos { port: 1, ..Nacos::default() }));
-    let log_in = post(async |State(nacos): State<Arc<Mutex<Nacos>>>, form: String| {
-        if form != "username=a&password=%40%26%2B%25%24" {
-            return Err(StatusCode::FORBIDDEN);
-        }
-        Ok(Json(json!({"accessToken": nacos.lock().unwrap().token(), "tokenTtl": 18_000})))
-    });
-    serve(scenario, member, 8848, Router::new().route("/nacos/v1/auth/login", log_in).with_state(Arc::clone(&nacos))).await;
-    let grpc = Router::new().route("/Request/request", post(unary)).route("/BiRequestStream/requestBiStream", post(stream));
+    let nacos = Arc::new(Mutex::new(Nacos {
+        port: 1,
+        ..Nacos::default()
+    }));
+    let log_in = post(
+        async |State(nacos): State<Arc<Mutex<Nacos>>>, form: String| {
+            if form != "username=a&password=%40%26%2B%25%24" {
+                return Err(StatusCode::FORBIDDEN);
+            }
+            Ok(Json(
+                json!({"accessToken": nacos.lock().unwrap().token(), "tokenTtl": 18_000}),
+            ))
+        },
+    );
+    serve(
+        scenario,
+        member,
+        8848,
+        Router::new()
+            .route("/nacos/v1/auth/login", log_in)
+            .with_state(Arc::clone(&nacos)),
+    )
+    .await;
+    let grpc = Router::new()
+        .route("/Request/request", post(unary))
+        .route("/BiRequestStream/requestBiStream", post(stream));
     serve(scenario, member, 9848, grpc.with_state(Arc::clone(&nacos))).await;
     nacos
 }
@@ -123,7 +169,14 @@ async fn start(scenario: &Scenario, member: usize) -> Arc<Mutex<Nacos>> {
 const PASSWORD: &str = "@&+%$";
 
 async fn add_service(scenario: &Scenario, name: &str) {
-    scenario.cluster.put(0, &format!("/v1/services/{name}"), &json!({"discovery": {"source": "registry"}})).await;
+    scenario
+        .cluster
+        .put(
+            0,
+            &format!("/v1/services/{name}"),
+            &json!({"discovery": {"source": "registry"}}),
+        )
+        .await;
 }
 
 async fn wait_for_count(scenario: &Scenario, field: &str, count: u64) {
@@ -142,9 +195,13 @@ async fn a_refusal_affects_only_its_service() {
     for name in ["a", "b", "c"] {
         add_service(&scenario, name).await;
     }
-    scenario.follow(json!({"username": "a", "password": PASSWORD, "routes": {}})).await;
+    scenario
+        .follow(json!({"username": "a", "password": PASSWORD, "routes": {}}))
+        .await;
     wait_for_port(&scenario, 1).await;
-    scenario.wait_for_report("b: Nacos refuses the request: not this one").await;
+    scenario
+        .wait_for_report("b: Nacos refuses the request: not this one")
+        .await;
     wait_for_count(&scenario, "failedServices", 4).await;
     nacos.lock().unwrap().refusals.clear();
     wait_for_count(&scenario, "failedServices", 0).await;
@@ -157,10 +214,17 @@ async fn a_login_succeeds_while_other_addresses_fail() {
         // The first address refuses connections.
         let scenario = Scenario::prepare(Kind::Nacos, members).await;
         if members == 3 {
-            start(&scenario, 1).await.lock().unwrap().refusals.insert("orders", 500);
+            start(&scenario, 1)
+                .await
+                .lock()
+                .unwrap()
+                .refusals
+                .insert("orders", 500);
         }
         start(&scenario, members - 1).await;
-        scenario.follow(json!({"username": "a", "password": PASSWORD})).await;
+        scenario
+            .follow(json!({"username": "a", "password": PASSWORD}))
+            .await;
         wait_for_port(&scenario, 1).await;
         scenario.finish().await;
     }
@@ -170,7 +234,9 @@ async fn a_login_succeeds_while_other_addresses_fail() {
 async fn an_invalid_token_is_replaced_silently() {
     let scenario = Scenario::prepare(Kind::Nacos, 1).await;
     let nacos = start(&scenario, 0).await;
-    scenario.follow(json!({"username": "a", "password": PASSWORD})).await;
+    scenario
+        .follow(json!({"username": "a", "password": PASSWORD}))
+        .await;
     wait_for_port(&scenario, 1).await;
     nacos.lock().unwrap().key += 1;
     add_service(&scenario, "second").await;
@@ -184,11 +250,18 @@ async fn all_instances_are_used_while_the_protect_threshold_applies() {
     let scenario = Scenario::prepare(Kind::Nacos, 1).await;
     let nacos = start(&scenario, 0).await;
     nacos.lock().unwrap().is_unhealthy = true;
-    scenario.follow(json!({"username": "a", "password": PASSWORD})).await;
+    scenario
+        .follow(json!({"username": "a", "password": PASSWORD}))
+        .await;
     wait_for_count(&scenario, "instances", 1).await;
     wait_for_count(&scenario, "ready", 0).await;
     nacos.lock().unwrap().is_protected = true;
-    push(&nacos, "NotifySubscriberRequest", "id-of-NotifySubscriberRequest").await;
+    push(
+        &nacos,
+        "NotifySubscriberRequest",
+        "id-of-NotifySubscriberRequest",
+    )
+    .await;
     wait_for_count(&scenario, "ready", 1).await;
     scenario.finish().await;
 }
@@ -197,13 +270,28 @@ async fn all_instances_are_used_while_the_protect_threshold_applies() {
 async fn a_nacos_that_registers_late_probes_and_resets_connections_is_followed() {
     let scenario = Scenario::prepare(Kind::Nacos, 1).await;
     let nacos = start(&scenario, 0).await;
-    scenario.follow(json!({"username": "a", "password": PASSWORD, "routes": {}, "guard": {"hold": "0s"}})).await;
+    scenario
+        .follow(
+            json!({"username": "a", "password": PASSWORD, "routes": {}, "guard": {"hold": "0s"}}),
+        )
+        .await;
     wait_for_port(&scenario, 1).await;
     scenario.wait_for_report("1 routes: registry:orders").await;
 
-    push(&nacos, "ClientDetectionRequest", "id-of-ClientDetectionRequest").await;
-    let changes =
-        [(2, "NotifySubscriberRequest", "id-of-NotifySubscriberRequest"), (3, "ConnectResetRequest", "ConnectionSetupRequest")];
+    push(
+        &nacos,
+        "ClientDetectionRequest",
+        "id-of-ClientDetectionRequest",
+    )
+    .await;
+    let changes = [
+        (
+            2,
+            "NotifySubscriberRequest",
+            "id-of-NotifySubscriberRequest",
+        ),
+        (3, "ConnectResetRequest", "ConnectionSetupRequest"),
+    ];
     for (port, name, reply) in changes {
         nacos.lock().unwrap().port = port;
         push(&nacos, name, reply).await;

@@ -20,27 +20,49 @@ fn replace_prefix() -> Value {
 fn a_backend_has_filters_of_its_own() {
     let set = json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "X-A", "value": "1"}]}});
     let add = json!({"type": "ResponseHeaderModifier", "responseHeaderModifier": {"add": [{"name": "X-B", "value": "2"}]}});
-    let document = with_filters(json!({"filters": [set]}), json!([add, replace_prefix(), set]));
+    let document = with_filters(
+        json!({"filters": [set]}),
+        json!([add, replace_prefix(), set]),
+    );
     let rule = good_route(&document).spec.rules.remove(0);
     assert_eq!(rule.filters.len(), 1, "the rule's stay apart");
-    let [Filter::ResponseHeaderModifier(add), Filter::UrlRewrite(rewrite), Filter::RequestHeaderModifier(set)] =
-        &*rule.backend_refs[0].filters
+    let [
+        Filter::ResponseHeaderModifier(add),
+        Filter::UrlRewrite(rewrite),
+        Filter::RequestHeaderModifier(set),
+    ] = &*rule.backend_refs[0].filters
     else {
         panic!("{:?}", rule.backend_refs)
     };
-    assert_eq!((add.add[0].name.as_str(), set.set[0].name.as_str()), ("x-b", "x-a"));
-    assert_eq!(rewrite.path, Some(PathModifier::ReplacePrefixMatch("/x".into())));
-    assert!(good_route(&with_filters(json!({}), json!([]))).spec.rules[0].backend_refs[0].filters.is_empty());
+    assert_eq!(
+        (add.add[0].name.as_str(), set.set[0].name.as_str()),
+        ("x-b", "x-a")
+    );
+    assert_eq!(
+        rewrite.path,
+        Some(PathModifier::ReplacePrefixMatch("/x".into()))
+    );
+    assert!(
+        good_route(&with_filters(json!({}), json!([]))).spec.rules[0].backend_refs[0]
+            .filters
+            .is_empty()
+    );
 }
 
 #[test]
 fn a_backend_may_be_a_redirect() {
     let path = json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": "/x"});
-    let redirect = json!({"type": "RequestRedirect", "requestRedirect": {"path": path, "statusCode": 301}});
+    let redirect =
+        json!({"type": "RequestRedirect", "requestRedirect": {"path": path, "statusCode": 301}});
     let document = with_filters(json!({}), json!([redirect]));
     let rule = good_route(&document).spec.rules.remove(0);
-    let [Filter::RequestRedirect(redirect)] = &*rule.backend_refs[0].filters else { panic!("{:?}", rule.backend_refs) };
-    assert_eq!(redirect.path, Some(PathModifier::ReplacePrefixMatch("/x".into())));
+    let [Filter::RequestRedirect(redirect)] = &*rule.backend_refs[0].filters else {
+        panic!("{:?}", rule.backend_refs)
+    };
+    assert_eq!(
+        redirect.path,
+        Some(PathModifier::ReplacePrefixMatch("/x".into()))
+    );
 }
 
 #[test]
@@ -50,9 +72,24 @@ fn faults_of_a_backends_filters_are_named() {
     let table = [
         (json!({}), json!({}), String::new(), "expected an array"),
         (json!({}), json!([{}]), "/0/type".to_owned(), "is required"),
-        (json!({}), json!([redirect, replace_prefix()]), "/1".to_owned(), "cannot be combined"),
-        (json!({}), json!([redirect, redirect]), "/1".to_owned(), "a list of filters has this type once"),
-        (json!({}), json!([replace_prefix(), replace_prefix()]), "/1".to_owned(), "once; /rules/0/backendRefs/0/filters/0 is"),
+        (
+            json!({}),
+            json!([redirect, replace_prefix()]),
+            "/1".to_owned(),
+            "cannot be combined",
+        ),
+        (
+            json!({}),
+            json!([redirect, redirect]),
+            "/1".to_owned(),
+            "a list of filters has this type once",
+        ),
+        (
+            json!({}),
+            json!([replace_prefix(), replace_prefix()]),
+            "/1".to_owned(),
+            "once; /rules/0/backendRefs/0/filters/0 is",
+        ),
         (
             json!({"matches": [{"path": {"type": "Exact", "value": "/a"}}]}),
             json!([replace_prefix()]),
@@ -61,7 +98,9 @@ fn faults_of_a_backends_filters_are_named() {
         ),
         (
             json!({}),
-            json!([rewrite(json!({"type": "ReplaceFullPath", "replaceFullPath": "/{id}"}))]),
+            json!([rewrite(
+                json!({"type": "ReplaceFullPath", "replaceFullPath": "/{id}"})
+            )]),
             "/0/urlRewrite/path/replaceFullPath".to_owned(),
             "`{id}` is not a parameter",
         ),
@@ -71,7 +110,12 @@ fn faults_of_a_backends_filters_are_named() {
             "/0/requestHeaderModifier/set/0/name".to_owned(),
             "RFC 9110",
         ),
-        (json!({}), json!(vec![replace_prefix(); 17]), String::new(), "at most 16"),
+        (
+            json!({}),
+            json!(vec![replace_prefix(); 17]),
+            String::new(),
+            "at most 16",
+        ),
     ];
     for (rule, filters, path, part) in table {
         let document = with_filters(rule, filters);

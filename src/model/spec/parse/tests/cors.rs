@@ -8,7 +8,9 @@ fn with_cors(cors: Value) -> Value {
 
 fn cors_of(cors: Value) -> Cors {
     let rule = good_route(&with_cors(cors)).spec.rules.remove(0);
-    let Some(Filter::Cors(cors)) = rule.filters.into_iter().next() else { panic!("no such filter") };
+    let Some(Filter::Cors(cors)) = rule.filters.into_iter().next() else {
+        panic!("no such filter")
+    };
     *cors
 }
 
@@ -23,7 +25,11 @@ fn the_filter_is_read_with_its_defaults() {
         "allowCredentials": true, "allowMethods": ["GET", "PUT"], "allowHeaders": ["X-One", "x-two"],
         "exposeHeaders": ["*"], "maxAge": 600
     }));
-    let pattern = |is_https, host, port| OriginPattern { is_https, host, port };
+    let pattern = |is_https, host, port| OriginPattern {
+        is_https,
+        host,
+        port,
+    };
     let patterns = vec![
         pattern(true, OriginHost::Exact("a.example".into()), 443),
         pattern(false, OriginHost::Under(".b.example".into()), 8080),
@@ -40,9 +46,16 @@ fn the_filter_is_read_with_its_defaults() {
     };
     assert_eq!(cors, expected);
     let least = cors_of(json!({"allowOrigins": ["*"]}));
-    assert_eq!((least.allow_origins, least.allow_credentials, least.max_age), (Origins::All, false, 5));
     assert_eq!(
-        [least.allow_methods, least.allow_headers, least.expose_headers],
+        (least.allow_origins, least.allow_credentials, least.max_age),
+        (Origins::All, false, 5)
+    );
+    assert_eq!(
+        [
+            least.allow_methods,
+            least.allow_headers,
+            least.expose_headers
+        ],
         [Listed::Nothing, Listed::Nothing, Listed::Nothing]
     );
     assert!(good_route(&with_cors(json!({}))).warnings[0].contains("no origin is allowed"));
@@ -90,43 +103,149 @@ fn faults_of_the_filter_are_named() {
     let many: Vec<String> = (0..65).map(|n| format!("https://a{n}.example")).collect();
     let table = [
         (json!([]), "", "expected an object"),
-        (json!({"allowOrigin": []}), "/allowOrigin", "did you mean \"allowOrigins\"?"),
-        (json!({"allowOrigins": "*"}), "/allowOrigins", "expected an array"),
-        (json!({"allowOrigins": ["*", "https://a.example"]}), "/allowOrigins/0", "must be the only entry"),
-        (json!({"allowOrigins": ["a.example"]}), "/allowOrigins/0", "http:// or https://"),
-        (json!({"allowOrigins": ["ftp://a.example"]}), "/allowOrigins/0", "http:// or https://"),
-        (json!({"allowOrigins": ["https://a.example/"]}), "/allowOrigins/0", "no path"),
-        (json!({"allowOrigins": ["https://a.example:0"]}), "/allowOrigins/0", "maybe a port"),
-        (json!({"allowOrigins": ["https://a.example:http"]}), "/allowOrigins/0", "maybe a port"),
-        (json!({"allowOrigins": ["https://"]}), "/allowOrigins/0", "a host"),
-        (json!({"allowOrigins": ["https://*a.example"]}), "/allowOrigins/0", "whole first label"),
-        (json!({"allowOrigins": ["https://a.*.example"]}), "/allowOrigins/0", "whole first label"),
-        (json!({"allowOrigins": ["null"]}), "/allowOrigins/0", "http:// or https://"),
-        (json!({"allowOrigins": ["https://a.example", "https://A.example:443"]}), "/allowOrigins/1", "occurs twice"),
-        (json!({"allowOrigins": many}), "/allowOrigins", "at most 64 elements, found 65"),
-        (json!({"allowCredentials": "true"}), "/allowCredentials", "expected a boolean"),
-        (json!({"allowMethods": ["get"]}), "/allowMethods/0", "known are GET, HEAD"),
-        (json!({"allowMethods": ["GET", "*"]}), "/allowMethods/1", "must be the only entry"),
-        (json!({"allowMethods": ["GET", "GET"]}), "/allowMethods/1", "occurs twice"),
-        (json!({"allowHeaders": ["a b"]}), "/allowHeaders/0", "RFC 9110"),
-        (json!({"allowHeaders": ["x-a", "X-A"]}), "/allowHeaders/1", "occurs twice"),
-        (json!({"exposeHeaders": [""]}), "/exposeHeaders/0", "must not be empty"),
+        (
+            json!({"allowOrigin": []}),
+            "/allowOrigin",
+            "did you mean \"allowOrigins\"?",
+        ),
+        (
+            json!({"allowOrigins": "*"}),
+            "/allowOrigins",
+            "expected an array",
+        ),
+        (
+            json!({"allowOrigins": ["*", "https://a.example"]}),
+            "/allowOrigins/0",
+            "must be the only entry",
+        ),
+        (
+            json!({"allowOrigins": ["a.example"]}),
+            "/allowOrigins/0",
+            "http:// or https://",
+        ),
+        (
+            json!({"allowOrigins": ["ftp://a.example"]}),
+            "/allowOrigins/0",
+            "http:// or https://",
+        ),
+        (
+            json!({"allowOrigins": ["https://a.example/"]}),
+            "/allowOrigins/0",
+            "no path",
+        ),
+        (
+            json!({"allowOrigins": ["https://a.example:0"]}),
+            "/allowOrigins/0",
+            "maybe a port",
+        ),
+        (
+            json!({"allowOrigins": ["https://a.example:http"]}),
+            "/allowOrigins/0",
+            "maybe a port",
+        ),
+        (
+            json!({"allowOrigins": ["https://"]}),
+            "/allowOrigins/0",
+            "a host",
+        ),
+        (
+            json!({"allowOrigins": ["https://*a.example"]}),
+            "/allowOrigins/0",
+            "whole first label",
+        ),
+        (
+            json!({"allowOrigins": ["https://a.*.example"]}),
+            "/allowOrigins/0",
+            "whole first label",
+        ),
+        (
+            json!({"allowOrigins": ["null"]}),
+            "/allowOrigins/0",
+            "http:// or https://",
+        ),
+        (
+            json!({"allowOrigins": ["https://a.example", "https://A.example:443"]}),
+            "/allowOrigins/1",
+            "occurs twice",
+        ),
+        (
+            json!({"allowOrigins": many}),
+            "/allowOrigins",
+            "at most 64 elements, found 65",
+        ),
+        (
+            json!({"allowCredentials": "true"}),
+            "/allowCredentials",
+            "expected a boolean",
+        ),
+        (
+            json!({"allowMethods": ["get"]}),
+            "/allowMethods/0",
+            "known are GET, HEAD",
+        ),
+        (
+            json!({"allowMethods": ["GET", "*"]}),
+            "/allowMethods/1",
+            "must be the only entry",
+        ),
+        (
+            json!({"allowMethods": ["GET", "GET"]}),
+            "/allowMethods/1",
+            "occurs twice",
+        ),
+        (
+            json!({"allowHeaders": ["a b"]}),
+            "/allowHeaders/0",
+            "RFC 9110",
+        ),
+        (
+            json!({"allowHeaders": ["x-a", "X-A"]}),
+            "/allowHeaders/1",
+            "occurs twice",
+        ),
+        (
+            json!({"exposeHeaders": [""]}),
+            "/exposeHeaders/0",
+            "must not be empty",
+        ),
         (json!({"maxAge": 0}), "/maxAge", "from 1 to 2147483647"),
         (json!({"maxAge": "5s"}), "/maxAge", "expected an integer"),
     ];
     for (cors, path, part) in table {
-        assert_bad_route(&with_cors(cors), &[(&format!("/rules/0/filters/0/cors{path}"), part)]);
+        assert_bad_route(
+            &with_cors(cors),
+            &[(&format!("/rules/0/filters/0/cors{path}"), part)],
+        );
     }
     let cors = json!({"type": "CORS", "cors": {"allowOrigins": ["*"]}});
     let twice = with_rule(json!({"filters": [cors, cors]}));
-    assert_bad_route(&twice, &[("/rules/0/filters/1", "once; /rules/0/filters/0 is the other")]);
+    assert_bad_route(
+        &twice,
+        &[(
+            "/rules/0/filters/1",
+            "once; /rules/0/filters/0 is the other",
+        )],
+    );
     let on_backend = json!({"rules": [{"backendRefs": [{"name": "a", "filters": [cors]}]}]});
-    assert_bad_route(&on_backend, &[("/rules/0/backendRefs/0/filters/0", "move it to the filters of the rule")]);
-    let modifier =
-        json!({"type": "ResponseHeaderModifier", "responseHeaderModifier": {"remove": ["Access-Control-Allow-Origin"]}});
+    assert_bad_route(
+        &on_backend,
+        &[(
+            "/rules/0/backendRefs/0/filters/0",
+            "move it to the filters of the rule",
+        )],
+    );
+    let modifier = json!({"type": "ResponseHeaderModifier", "responseHeaderModifier": {"remove": ["Access-Control-Allow-Origin"]}});
     let both = with_rule(json!({"filters": [cors, modifier]}));
-    assert_bad_route(&both, &[("/rules/0", "\"access-control-allow-origin\" is set by the CORS filter")]);
-    let of_backend = with_rule(json!({"filters": [cors], "backendRefs": [{"name": "a", "filters": [modifier]}]}));
+    assert_bad_route(
+        &both,
+        &[(
+            "/rules/0",
+            "\"access-control-allow-origin\" is set by the CORS filter",
+        )],
+    );
+    let of_backend = with_rule(
+        json!({"filters": [cors], "backendRefs": [{"name": "a", "filters": [modifier]}]}),
+    );
     assert_bad_route(&of_backend, &[("/rules/0", "is set by the CORS filter")]);
     good_route(&with_filter(modifier));
 }
@@ -138,10 +257,20 @@ fn a_match_that_leaves_options_out_is_a_warning() {
         good_route(&with_rule(json!({"matches": matches, "filters": filters}))).warnings
     };
     let at = |path: &str, method: &str| json!({"path": {"value": path}, "method": method});
-    let found = warnings(json!([at("/a", "GET"), at("/b", "PUT"), at("/a", "OPTIONS")]));
+    let found = warnings(json!([
+        at("/a", "GET"),
+        at("/b", "PUT"),
+        at("/a", "OPTIONS")
+    ]));
     assert_eq!(found.len(), 1, "{found:?}");
-    assert!(found[0].starts_with("/rules/0/matches/1/method: ") && found[0].contains("for OPTIONS"), "{found:?}");
+    assert!(
+        found[0].starts_with("/rules/0/matches/1/method: ") && found[0].contains("for OPTIONS"),
+        "{found:?}"
+    );
     assert!(warnings(json!([at("/a", "GET"), {"path": {"value": "/a"}}])).is_empty());
     assert!(warnings(json!([])).is_empty());
-    assert!(good_route(&with_match(at("/a", "GET"))).warnings.is_empty(), "a rule without the filter");
+    assert!(
+        good_route(&with_match(at("/a", "GET"))).warnings.is_empty(),
+        "a rule without the filter"
+    );
 }

@@ -6,44 +6,153 @@ use crate::model::spec::{FieldError, parse_consumer, parse_policy, parse_route, 
 
 #[track_caller]
 fn assert_fault(errors: Vec<FieldError>, path: &str, part: &str) {
-    assert!(errors.len() == 1 && errors[0].path == path && errors[0].message.contains(part), "{path} {part}: {errors:?}");
+    assert!(
+        errors.len() == 1 && errors[0].path == path && errors[0].message.contains(part),
+        "{path} {part}: {errors:?}"
+    );
 }
 
 #[test]
 fn slips_in_policies_are_named() {
     for (document, path, part) in [
-        (json!({"adresses": {}}), "/adresses", "did you mean \"addresses\""),
-        (json!({"rateLimit": {"requests": 1}}), "/rateLimit/per", "is required"),
-        (json!({"rateLimit": {"per": "1m"}}), "/rateLimit/requests", "is required"),
-        (json!({"rateLimit": {"requests": 0, "per": "1m"}}), "/rateLimit/requests", "from 1"),
-        (json!({"rateLimit": {"requests": 1, "per": "30d"}}), "/rateLimit/per", "1h30m"),
-        (json!({"rateLimit": {"requests": 1, "per": "25h"}}), "/rateLimit/per", "from 1s to 24h"),
-        (json!({"rateLimit": {"requests": 1, "per": "1500ms"}}), "/rateLimit/per", "whole seconds"),
-        (json!({"rateLimit": {"requests": 1, "per": "24h", "burst": 400}}), "/rateLimit/burst", "over a year"),
-        (json!({"rateLimit": {"requests": 1, "per": "1s", "by": ["ip"]}}), "/rateLimit/by/0", "known are address"),
-        (json!({"rateLimit": {"requests": 1, "per": "1s", "by": ["header:"]}}), "/rateLimit/by/0", "header:NAME"),
-        (json!({"rateLimit": {"requests": 1, "per": "1s", "groups": {"a": {}}}}), "/rateLimit/groups/a/requests", "is required"),
-        (json!({"plugins": {}}), "/plugins", "known are enabled, listeners, addresses"),
-        (json!({"addresses": {"allow": ["10.0.0.1/8"]}}), "/addresses/allow/0", "write 10.0.0.0/8"),
-        (json!({"respond": {"statusCode": 100}}), "/respond/statusCode", "from 200 to 599"),
-        (json!({"respond": {"statusCode": 204, "body": "a"}}), "/respond/body", "has no body"),
-        (json!({"respond": {"contentType": "html"}}), "/respond/contentType", "text/html"),
-        (json!({"authentication": {}}), "/authentication", "nobody could pass"),
-        (json!({"authentication": {"basic": {"realm": "a\"b"}}}), "/authentication/basic/realm", "without quotes"),
-        (json!({"access": {"allow": []}}), "/access/allow", "nobody could pass"),
-        (json!({"access": {"allow": [{}]}}), "/access/allow/0", "must name"),
-        (json!({"access": {"allow": [{"groups": []}]}}), "/access/allow/0/groups", "must not be empty"),
-        (json!({"access": {"allow": [{"groups": ["a,b"]}]}}), "/access/allow/0/groups/0", "without spaces and commas"),
-        (json!({"securityHeaders": {"strictTransportSecurity": "1y"}}), "/securityHeaders/strictTransportSecurity", "1h30m"),
+        (
+            json!({"adresses": {}}),
+            "/adresses",
+            "did you mean \"addresses\"",
+        ),
+        (
+            json!({"rateLimit": {"requests": 1}}),
+            "/rateLimit/per",
+            "is required",
+        ),
+        (
+            json!({"rateLimit": {"per": "1m"}}),
+            "/rateLimit/requests",
+            "is required",
+        ),
+        (
+            json!({"rateLimit": {"requests": 0, "per": "1m"}}),
+            "/rateLimit/requests",
+            "from 1",
+        ),
+        (
+            json!({"rateLimit": {"requests": 1, "per": "30d"}}),
+            "/rateLimit/per",
+            "1h30m",
+        ),
+        (
+            json!({"rateLimit": {"requests": 1, "per": "25h"}}),
+            "/rateLimit/per",
+            "from 1s to 24h",
+        ),
+        (
+            json!({"rateLimit": {"requests": 1, "per": "1500ms"}}),
+            "/rateLimit/per",
+            "whole seconds",
+        ),
+        (
+            json!({"rateLimit": {"requests": 1, "per": "24h", "burst": 400}}),
+            "/rateLimit/burst",
+            "over a year",
+        ),
+        (
+            json!({"rateLimit": {"requests": 1, "per": "1s", "by": ["ip"]}}),
+            "/rateLimit/by/0",
+            "known are address",
+        ),
+        (
+            json!({"rateLimit": {"requests": 1, "per": "1s", "by": ["header:"]}}),
+            "/rateLimit/by/0",
+            "header:NAME",
+        ),
+        (
+            json!({"rateLimit": {"requests": 1, "per": "1s", "groups": {"a": {}}}}),
+            "/rateLimit/groups/a/requests",
+            "is required",
+        ),
+        (
+            json!({"plugins": {}}),
+            "/plugins",
+            "known are enabled, listeners, addresses",
+        ),
+        (
+            json!({"addresses": {"allow": ["10.0.0.1/8"]}}),
+            "/addresses/allow/0",
+            "write 10.0.0.0/8",
+        ),
+        (
+            json!({"respond": {"statusCode": 100}}),
+            "/respond/statusCode",
+            "from 200 to 599",
+        ),
+        (
+            json!({"respond": {"statusCode": 204, "body": "a"}}),
+            "/respond/body",
+            "has no body",
+        ),
+        (
+            json!({"respond": {"contentType": "html"}}),
+            "/respond/contentType",
+            "text/html",
+        ),
+        (
+            json!({"authentication": {}}),
+            "/authentication",
+            "nobody could pass",
+        ),
+        (
+            json!({"authentication": {"basic": {"realm": "a\"b"}}}),
+            "/authentication/basic/realm",
+            "without quotes",
+        ),
+        (
+            json!({"access": {"allow": []}}),
+            "/access/allow",
+            "nobody could pass",
+        ),
+        (
+            json!({"access": {"allow": [{}]}}),
+            "/access/allow/0",
+            "must name",
+        ),
+        (
+            json!({"access": {"allow": [{"groups": []}]}}),
+            "/access/allow/0/groups",
+            "must not be empty",
+        ),
+        (
+            json!({"access": {"allow": [{"groups": ["a,b"]}]}}),
+            "/access/allow/0/groups/0",
+            "without spaces and commas",
+        ),
+        (
+            json!({"securityHeaders": {"strictTransportSecurity": "1y"}}),
+            "/securityHeaders/strictTransportSecurity",
+            "1h30m",
+        ),
         (json!({"listeners": ["Public"]}), "/listeners/0", "a-z"),
     ] {
         assert_fault(parse_policy(&document).unwrap_err(), path, part);
     }
     assert!(parse_policy(&json!({"enabled": false})).unwrap().warnings[0].contains("does nothing"));
-    let policy = |settings: Value| json!({"rules": [{"filters": [{"type": "Policy", "policy": settings}]}]});
-    assert_fault(parse_route(&policy(json!({}))).unwrap_err(), "/rules/0/filters/0/policy/name", "is required");
-    assert_eq!(parse_route(&policy(json!({"name": "a"}))).unwrap().warnings, [""; 0], "it may respond");
-    assert!(parse_service(&json!({"policies": ["a", "a"]})).unwrap().warnings[0].contains("occurs twice"));
+    let policy =
+        |settings: Value| json!({"rules": [{"filters": [{"type": "Policy", "policy": settings}]}]});
+    assert_fault(
+        parse_route(&policy(json!({}))).unwrap_err(),
+        "/rules/0/filters/0/policy/name",
+        "is required",
+    );
+    assert_eq!(
+        parse_route(&policy(json!({"name": "a"}))).unwrap().warnings,
+        [""; 0],
+        "it may respond"
+    );
+    assert!(
+        parse_service(&json!({"policies": ["a", "a"]}))
+            .unwrap()
+            .warnings[0]
+            .contains("occurs twice")
+    );
 }
 
 #[test]
@@ -52,21 +161,77 @@ fn slips_in_consumers_are_named() {
     let hash = |hash: &str| json!({"passwords": [{"username": "a", "hash": hash}]});
     let bcrypt = "$2y$05$c4WoMPo3SXsafkva.HHa6uXQZWr7oboPiC2bT/r7q1BB8I2s0BRqC";
     for (document, path, part) in [
-        (key("short"), "/apiKeys/0/key", "has 5 characters, which can be guessed"),
-        (key("has spaces in it, which no header"), "/apiKeys/0/key", "without spaces"),
-        (json!({"apiKeys": [{"name": "a", "key": "x".repeat(20)}, {"name": "a", "key": "y".repeat(20)}]}), "/apiKeys/1", "too"),
-        (json!({"passwords": [{"username": "a:b", "password": "x"}]}), "/passwords/0/username", "colons"),
-        (json!({"passwords": [{"username": "a", "password": bcrypt}]}), "/passwords/0/password", "write it as `hash`"),
-        (json!({"passwords": [{"username": "a", "password": 123456}]}), "/passwords/0/password", "put it in quotes"),
-        (json!({"passwords": [{"username": "a"}]}), "/passwords/0", "needs `password`"),
-        (json!({"passwords": [{"username": "a", "password": "x", "hash": bcrypt}]}), "/passwords/0/hash", "exclude each other"),
-        (hash("$apr1$r31.....$HqJZimcKQFAMYayBlzkrA/"), "/passwords/0/hash", "is MD5"),
-        (hash("{SHA}VBPuJHI7uixaa6LQGWx4s+5GKNE="), "/passwords/0/hash", "is SHA-1"),
+        (
+            key("short"),
+            "/apiKeys/0/key",
+            "has 5 characters, which can be guessed",
+        ),
+        (
+            key("has spaces in it, which no header"),
+            "/apiKeys/0/key",
+            "without spaces",
+        ),
+        (
+            json!({"apiKeys": [{"name": "a", "key": "x".repeat(20)}, {"name": "a", "key": "y".repeat(20)}]}),
+            "/apiKeys/1",
+            "too",
+        ),
+        (
+            json!({"passwords": [{"username": "a:b", "password": "x"}]}),
+            "/passwords/0/username",
+            "colons",
+        ),
+        (
+            json!({"passwords": [{"username": "a", "password": bcrypt}]}),
+            "/passwords/0/password",
+            "write it as `hash`",
+        ),
+        (
+            json!({"passwords": [{"username": "a", "password": 123456}]}),
+            "/passwords/0/password",
+            "put it in quotes",
+        ),
+        (
+            json!({"passwords": [{"username": "a"}]}),
+            "/passwords/0",
+            "needs `password`",
+        ),
+        (
+            json!({"passwords": [{"username": "a", "password": "x", "hash": bcrypt}]}),
+            "/passwords/0/hash",
+            "exclude each other",
+        ),
+        (
+            hash("$apr1$r31.....$HqJZimcKQFAMYayBlzkrA/"),
+            "/passwords/0/hash",
+            "is MD5",
+        ),
+        (
+            hash("{SHA}VBPuJHI7uixaa6LQGWx4s+5GKNE="),
+            "/passwords/0/hash",
+            "is SHA-1",
+        ),
         (hash("secret"), "/passwords/0/hash", "is not a bcrypt hash"),
-        (hash(&bcrypt.replace("$05$", "$31$")), "/passwords/0/hash", "has cost 31"),
-        (json!({"certificates": [{}]}), "/certificates/0", "by one of"),
-        (json!({"certificates": [{"sha256": "ab"}]}), "/certificates/0/sha256", "openssl"),
-        (json!({"subjects": [{"issuer": "a"}]}), "/subjects/0/subject", "is required"),
+        (
+            hash(&bcrypt.replace("$05$", "$31$")),
+            "/passwords/0/hash",
+            "has cost 31",
+        ),
+        (
+            json!({"certificates": [{}]}),
+            "/certificates/0",
+            "by one of",
+        ),
+        (
+            json!({"certificates": [{"sha256": "ab"}]}),
+            "/certificates/0/sha256",
+            "openssl",
+        ),
+        (
+            json!({"subjects": [{"issuer": "a"}]}),
+            "/subjects/0/subject",
+            "is required",
+        ),
     ] {
         assert_fault(parse_consumer(&document).unwrap_err(), path, part);
     }
@@ -75,8 +240,15 @@ fn slips_in_consumers_are_named() {
         assert!(parse_consumer(&hash(&text)).is_ok(), "{text}");
     }
     let fingerprint = format!("sha256 Fingerprint={}", ["AB"; 32].join(":"));
-    let one = parse_consumer(&json!({"certificates": [{"sha256": fingerprint}]})).unwrap().spec;
-    assert_eq!(one, parse_consumer(&json!({"certificates": [{"sha256": "ab".repeat(32)}]})).unwrap().spec);
+    let one = parse_consumer(&json!({"certificates": [{"sha256": fingerprint}]}))
+        .unwrap()
+        .spec;
+    assert_eq!(
+        one,
+        parse_consumer(&json!({"certificates": [{"sha256": "ab".repeat(32)}]}))
+            .unwrap()
+            .spec
+    );
 }
 
 #[test]
@@ -84,31 +256,85 @@ fn slips_in_issuers_are_named() {
     let issuer = "https://login.example.com";
     for (settings, path, part) in [
         (json!({}), "/issuer", "is required"),
-        (json!({"issuer": "login.example.com"}), "/issuer", "begins with https://"),
-        (json!({"issuer": "http://login.example.com"}), "/issuer", "others could answer"),
-        (json!({"issuer": issuer, "algorithms": ["none"]}), "/algorithms/0", "never accepted"),
-        (json!({"issuer": issuer, "algorithms": ["HS256"]}), "/algorithms/0", "shared secrets"),
-        (json!({"issuer": issuer, "algorithms": ["RS265"]}), "/algorithms/0", "known are RS256"),
-        (json!({"issuer": issuer, "keys": {"keys": []}}), "/keys/keys", "must not be empty"),
-        (json!({"issuer": issuer, "jwksUrl": "ftp://a"}), "/jwksUrl", "https://"),
-        (json!({"issuer": issuer, "claimHeaders": {"Host": "sub"}}), "/claimHeaders", "choose another header"),
+        (
+            json!({"issuer": "login.example.com"}),
+            "/issuer",
+            "begins with https://",
+        ),
+        (
+            json!({"issuer": "http://login.example.com"}),
+            "/issuer",
+            "others could answer",
+        ),
+        (
+            json!({"issuer": issuer, "algorithms": ["none"]}),
+            "/algorithms/0",
+            "never accepted",
+        ),
+        (
+            json!({"issuer": issuer, "algorithms": ["HS256"]}),
+            "/algorithms/0",
+            "shared secrets",
+        ),
+        (
+            json!({"issuer": issuer, "algorithms": ["RS265"]}),
+            "/algorithms/0",
+            "known are RS256",
+        ),
+        (
+            json!({"issuer": issuer, "keys": {"keys": []}}),
+            "/keys/keys",
+            "must not be empty",
+        ),
+        (
+            json!({"issuer": issuer, "jwksUrl": "ftp://a"}),
+            "/jwksUrl",
+            "https://",
+        ),
+        (
+            json!({"issuer": issuer, "claimHeaders": {"Host": "sub"}}),
+            "/claimHeaders",
+            "choose another header",
+        ),
     ] {
         let path = format!("/authentication/jwt/0{path}");
-        assert_fault(parse_policy(&json!({"authentication": {"jwt": [settings]}})).unwrap_err(), &path, part);
+        assert_fault(
+            parse_policy(&json!({"authentication": {"jwt": [settings]}})).unwrap_err(),
+            &path,
+            part,
+        );
     }
     // On the gateway's own machine nobody else answers, and a name suffices where the keys are given.
-    for settings in [json!({"issuer": "http://localhost:1"}), json!({"issuer": "acme", "jwksUrl": "https://a/keys"})] {
+    for settings in [
+        json!({"issuer": "http://localhost:1"}),
+        json!({"issuer": "acme", "jwksUrl": "https://a/keys"}),
+    ] {
         let parsed = parse_policy(&json!({"authentication": {"jwt": [settings]}})).unwrap();
-        assert!(parsed.warnings.len() == 1 && parsed.warnings[0].contains("`audiences`"), "{parsed:?}");
+        assert!(
+            parsed.warnings.len() == 1 && parsed.warnings[0].contains("`audiences`"),
+            "{parsed:?}"
+        );
     }
 }
 
 #[test]
 fn only_the_prefix_of_an_authorization_service_loses_its_last_slash() {
-    for (written, prefix, whole) in [("", "", "/"), ("/", "", "/"), ("/check/", "/check", "/check/"), ("/a", "/a", "/a")] {
+    for (written, prefix, whole) in [
+        ("", "", "/"),
+        ("/", "", "/"),
+        ("/check/", "/check", "/check/"),
+        ("/a", "/a", "/a"),
+    ] {
         let settings = json!({"backendRef": {"name": "a"}, "http": {"path": written, "pathOverride": written}});
-        let parsed = parse_policy(&json!({"externalAuth": settings})).unwrap().spec.external_auth.unwrap();
-        assert_eq!((&*parsed.path, parsed.path_override.as_deref()), (prefix, Some(whole)));
+        let parsed = parse_policy(&json!({"externalAuth": settings}))
+            .unwrap()
+            .spec
+            .external_auth
+            .unwrap();
+        assert_eq!(
+            (&*parsed.path, parsed.path_override.as_deref()),
+            (prefix, Some(whole))
+        );
     }
 }
 
@@ -116,19 +342,26 @@ fn only_the_prefix_of_an_authorization_service_loses_its_last_slash() {
 fn inline_keys_without_a_usable_one_get_a_warning() {
     let warnings = |keys: Value, algorithm: &str| {
         let jwt = json!({"issuer": "a", "audiences": ["b"], "algorithms": [algorithm], "keys": {"keys": keys}});
-        parse_policy(&json!({"authentication": {"jwt": [jwt]}})).unwrap().warnings
+        parse_policy(&json!({"authentication": {"jwt": [jwt]}}))
+            .unwrap()
+            .warnings
     };
     let good = json!({"kty": "OKP", "crv": "Ed25519", "x": "A".repeat(43)});
     assert_eq!(warnings(json!([{"kty": "oct"}, good]), "EdDSA"), [""; 0]);
     for (key, problem) in [
         (json!({"kty": "oct", "k": "c2VjcmV0"}), "`kty` must be"),
-        (json!({"kty": "RSA", "n": "AQAB", "e": "AQAB"}), "2048 to 8192 bits"),
+        (
+            json!({"kty": "RSA", "n": "AQAB", "e": "AQAB"}),
+            "2048 to 8192 bits",
+        ),
         (json!({"kty": "RSA", "use": "enc"}), "`use` must be"),
         (good, "`algorithms` must include"),
     ] {
         let found = warnings(json!([key]), "RS256");
         assert!(
-            found.len() == 1 && found[0].starts_with("/authentication/jwt/0/keys: ") && found[0].contains(problem),
+            found.len() == 1
+                && found[0].starts_with("/authentication/jwt/0/keys: ")
+                && found[0].contains(problem),
             "{found:?}"
         );
     }
@@ -137,5 +370,9 @@ fn inline_keys_without_a_usable_one_get_a_warning() {
 #[test]
 fn tls_of_an_issuer_needs_https() {
     let jwt = json!({"issuer": "http://localhost", "audiences": ["b"], "tls": {}});
-    assert_fault(parse_policy(&json!({"authentication": {"jwt": [jwt]}})).unwrap_err(), "/authentication/jwt/0/tls", "no effect");
+    assert_fault(
+        parse_policy(&json!({"authentication": {"jwt": [jwt]}})).unwrap_err(),
+        "/authentication/jwt/0/tls",
+        "no effect",
+    );
 }

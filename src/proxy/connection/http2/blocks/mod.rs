@@ -10,7 +10,9 @@ use h2::Reason;
 use http::uri::PathAndQuery;
 use tokio::io::ReadBuf;
 
-use super::super::super::framing::{FIELDS_MAX, FramingError, HEAD_LONG, TRAILERS_FIELDS, TRAILERS_LONG};
+use super::super::super::framing::{
+    FIELDS_MAX, FramingError, HEAD_LONG, TRAILERS_FIELDS, TRAILERS_LONG,
+};
 use super::super::io::PREFACE;
 use super::flood_limit::FloodLimit;
 use super::hpack::{Outline, Reader};
@@ -49,19 +51,27 @@ struct Note {
 impl Findings {
     /// Whether the head of this stream is one of them; from then on it is none.
     pub(super) fn take_head(&self, stream: u32) -> bool {
-        self.take(Note { stream, is_head: true })
+        self.take(Note {
+            stream,
+            is_head: true,
+        })
     }
 
     /// The same of its trailers.
     pub(super) fn take_trailers(&self, stream: u32) -> bool {
-        self.take(Note { stream, is_head: false })
+        self.take(Note {
+            stream,
+            is_head: false,
+        })
     }
 
     /// The escaped target of this stream, if h2 read a substitute. Earlier streams that are still listed were refused by h2.
     pub(super) fn take_target(&self, stream: u32) -> Option<Rc<PathAndQuery>> {
         let mut targets = self.targets.borrow_mut();
         let mut up_to = std::iter::from_fn(|| targets.pop_front_if(|(other, _)| *other <= stream));
-        up_to.find(|(other, _)| *other == stream).map(|(_, target)| target)
+        up_to
+            .find(|(other, _)| *other == stream)
+            .map(|(_, target)| target)
     }
 
     /// Whether the connection had to end because nothing could be said of what came next.
@@ -145,11 +155,25 @@ struct Joined {
 
 impl Blocks {
     /// From the preface on. h2 refuses heads of `head_bytes_max` itself.
-    pub(super) fn new(head_bytes_max: usize, trailers_bytes_max: usize, findings: Rc<Findings>, now: Instant) -> Blocks {
+    pub(super) fn new(
+        head_bytes_max: usize,
+        trailers_bytes_max: usize,
+        findings: Rc<Findings>,
+        now: Instant,
+    ) -> Blocks {
         let (payload, block) = (Vec::new(), Vec::new());
         let (reader, last_stream, is_open, has_ended) = (Reader::default(), 0, false, false);
-        let joined =
-            Joined { reader, findings, head_bytes_max, trailers_bytes_max, last_stream, payload, block, is_open, has_ended };
+        let joined = Joined {
+            reader,
+            findings,
+            head_bytes_max,
+            trailers_bytes_max,
+            last_stream,
+            payload,
+            block,
+            is_open,
+            has_ended,
+        };
         Blocks {
             frames: Frames::after(PREFACE.len()),
             joined,
@@ -195,8 +219,14 @@ impl Blocks {
 
     /// Follows the next bytes; `refuse` is told of each block that is over a bound: of a head that h2 refuses, and of trailers. Gives how many of them h2 may
     /// have: nothing behind a frame that ends the connection.
-    fn follow(&mut self, bytes: &[u8], now: Instant, mut refuse: impl FnMut(FramingError)) -> usize {
-        let (flood_limit, last_opened, mut idle, mut lost) = (&mut self.flood_limit, &mut self.last_opened, None, None);
+    fn follow(
+        &mut self,
+        bytes: &[u8],
+        now: Instant,
+        mut refuse: impl FnMut(FramingError),
+    ) -> usize {
+        let (flood_limit, last_opened, mut idle, mut lost) =
+            (&mut self.flood_limit, &mut self.last_opened, None, None);
         flood_limit.count_time(now);
         flood_limit.note_given_up(self.joined.findings.given_up.take());
         self.frames.follow(bytes, |head, part| {
@@ -220,7 +250,10 @@ impl Blocks {
         if idle.is_some() {
             self.joined.findings.end.set(Some(Reason::PROTOCOL_ERROR));
         } else if self.flood_limit.is_exhausted() {
-            self.joined.findings.end.set(Some(Reason::ENHANCE_YOUR_CALM));
+            self.joined
+                .findings
+                .end
+                .set(Some(Reason::ENHANCE_YOUR_CALM));
         }
         idle.or(lost).unwrap_or(bytes.len())
     }
@@ -238,12 +271,19 @@ impl Blocks {
 
 impl Joined {
     /// Returns the patch for a HEADERS frame that ends with `part`.
-    fn take(&mut self, head: FrameHead, part: Part<'_>, refuse: &mut impl FnMut(FramingError)) -> Option<Box<Patch>> {
+    fn take(
+        &mut self,
+        head: FrameHead,
+        part: Part<'_>,
+        refuse: &mut impl FnMut(FramingError),
+    ) -> Option<Box<Patch>> {
         self.is_open |= head.kind == HEADERS;
         self.has_ended |= part.is_last && !matches!(head.kind, HEADERS | CONTINUATION);
         match head.kind {
             _ if self.findings.is_exhausted() => {}
-            HEADERS if part.is_first && part.is_last => return self.begin(head, part.bytes, refuse),
+            HEADERS if part.is_first && part.is_last => {
+                return self.begin(head, part.bytes, refuse);
+            }
             HEADERS => {
                 self.payload.extend_from_slice(part.bytes);
                 if part.is_last {
@@ -265,7 +305,12 @@ impl Joined {
     }
 
     /// A frame of HEADERS.
-    fn begin(&mut self, head: FrameHead, payload: &[u8], refuse: &mut impl FnMut(FramingError)) -> Option<Box<Patch>> {
+    fn begin(
+        &mut self,
+        head: FrameHead,
+        payload: &[u8],
+        refuse: &mut impl FnMut(FramingError),
+    ) -> Option<Box<Patch>> {
         if depends_on_itself(head, payload) {
             // h2 resets the stream and does not read the block, so that its table stays as it is.
             (self.is_open, self.has_ended) = (false, true);
@@ -283,10 +328,19 @@ impl Joined {
     }
 
     /// Judges a block once this frame has ended it.
-    fn fragment(&mut self, head: FrameHead, fragment: &[u8], refuse: &mut impl FnMut(FramingError)) -> Option<Box<Patch>> {
+    fn fragment(
+        &mut self,
+        head: FrameHead,
+        fragment: &[u8],
+        refuse: &mut impl FnMut(FramingError),
+    ) -> Option<Box<Patch>> {
         if head.flags & END_HEADERS == 0 {
             self.block.extend_from_slice(fragment);
-            return if head.kind == HEADERS { self.reader.patch_for(fragment) } else { None };
+            return if head.kind == HEADERS {
+                self.reader.patch_for(fragment)
+            } else {
+                None
+            };
         }
         (self.is_open, self.has_ended) = (false, true);
         let outline = match self.block.is_empty() {
@@ -335,7 +389,9 @@ fn is_idle(stream: u32, last_opened: u32) -> bool {
 
 /// Whether a payload of HEADERS says that its stream depends on itself (RFC 7540 5.3.1).
 fn depends_on_itself(head: FrameHead, payload: &[u8]) -> bool {
-    let priority = payload.get(usize::from(head.flags & PADDED != 0)..).filter(|_| head.flags & PRIORITY != 0);
+    let priority = payload
+        .get(usize::from(head.flags & PADDED != 0)..)
+        .filter(|_| head.flags & PRIORITY != 0);
     let dependency = priority.and_then(|priority| priority.first_chunk());
     dependency.is_some_and(|dependency| stream_of(*dependency) == head.stream)
 }

@@ -15,19 +15,37 @@ fn judge(frames: &[Vec<u8>]) -> (Vec<u32>, Vec<&'static str>, bool) {
     let (input, now) = ([PREFACE, &frames.concat()[..]].concat(), Instant::now());
     let verdicts = [1, 2, 3, 7, 10, 64, input.len()].map(|size| {
         let findings = Rc::new(Findings::default());
-        let (mut blocks, mut refused) = (Blocks::new(1989, 1000, Rc::clone(&findings), now), Vec::new());
+        let (mut blocks, mut refused) = (
+            Blocks::new(1989, 1000, Rc::clone(&findings), now),
+            Vec::new(),
+        );
         input.chunks(size).for_each(|part| {
             blocks.follow(part, now, |flaw| refused.push(flaw.reason));
         });
-        (findings.notes.take().iter().map(|note| note.stream).collect(), refused, blocks.are_lost())
+        (
+            findings
+                .notes
+                .take()
+                .iter()
+                .map(|note| note.stream)
+                .collect(),
+            refused,
+            blocks.are_lost(),
+        )
     });
-    assert!(verdicts.windows(2).all(|pair| pair[0] == pair[1]), "{verdicts:?}");
+    assert!(
+        verdicts.windows(2).all(|pair| pair[0] == pair[1]),
+        "{verdicts:?}"
+    );
     verdicts[0].clone()
 }
 
 #[test]
 fn malformed_streams_are_found_wherever_the_input_is_split() {
-    let (settings, data) = (frame(4, 0, 0, &[]), frame(0, 0, 3, &frame(HEADERS, END_HEADERS, 7, FRAGMENT)));
+    let (settings, data) = (
+        frame(4, 0, 0, &[]),
+        frame(0, 0, 3, &frame(HEADERS, END_HEADERS, 7, FRAGMENT)),
+    );
     let padded = [&[2, 0, 0, 0, 0, 9][..], FRAGMENT, &[0, 0]].concat();
     let found = judge(&[
         settings,
@@ -57,7 +75,12 @@ fn filter(input: &[u8], size: usize) -> (Vec<u8>, Rc<Findings>) {
     loop {
         let mut buffer = ReadBuf::new(&mut space);
         if !blocks.flush(&mut buffer) {
-            let Some(read) = reads.next().filter(|_| !blocks.are_lost() && !blocks.are_ending()) else { break };
+            let Some(read) = reads
+                .next()
+                .filter(|_| !blocks.are_lost() && !blocks.are_ending())
+            else {
+                break;
+            };
             buffer.put_slice(read);
             blocks.filter(&mut buffer, 0, now, |_| {});
         }
@@ -72,11 +95,26 @@ fn requests_for(target: &[u8]) -> Vec<u8> {
     let plain = [&[0x04, target.len() as u8], target].concat();
     let frames = [
         frame(HEADERS, END_HEADERS, 1, &plain),
-        frame(HEADERS, END_HEADERS, 3, &[&[0x82, 0x44, 0x80 | coded.len() as u8], &coded[..], &[0x86]].concat()),
+        frame(
+            HEADERS,
+            END_HEADERS,
+            3,
+            &[&[0x82, 0x44, 0x80 | coded.len() as u8], &coded[..], &[0x86]].concat(),
+        ),
         frame(DATA, 0, 3, b"<body>"),
         frame(HEADERS, END_HEADERS, 5, &[0xbe]),
-        frame(HEADERS, END_HEADERS | PADDED | PRIORITY, 7, &[&[2, 0, 0, 0, 0, 9], &plain[..], &[0, 0]].concat()),
-        frame(HEADERS, 0, 9, &[&plain[..], b"\x40\x01x\x01<\x00\x01y\x02<"].concat()),
+        frame(
+            HEADERS,
+            END_HEADERS | PADDED | PRIORITY,
+            7,
+            &[&[2, 0, 0, 0, 0, 9], &plain[..], &[0, 0]].concat(),
+        ),
+        frame(
+            HEADERS,
+            0,
+            9,
+            &[&plain[..], b"\x40\x01x\x01<\x00\x01y\x02<"].concat(),
+        ),
         frame(CONTINUATION, END_HEADERS, 9, b">"),
         frame(HEADERS, END_HEADERS, 11, &[0xbf]),
     ];
@@ -91,7 +129,11 @@ fn raw_targets_are_patched_wherever_the_input_is_split() {
         assert_eq!(passed, requests_for(b"/{a#{?!b!`"), "{size}");
         // h2 refuses stream 1.
         for stream in [3, 5, 7, 9, 11] {
-            assert_eq!(findings.take_target(stream).unwrap().as_str(), "/%3Ca%3E%60?%22b%22`", "{size} {stream}");
+            assert_eq!(
+                findings.take_target(stream).unwrap().as_str(),
+                "/%3Ca%3E%60?%22b%22`",
+                "{size} {stream}"
+            );
         }
         assert!(findings.targets.borrow().is_empty() && findings.notes.borrow().is_empty());
     }
@@ -109,7 +151,11 @@ fn patches_of_damaged_input_do_not_depend_on_how_it_is_split() {
             let index = random.usize(PREFACE.len()..input.len());
             input[index] ^= 1 << random.u8(..8);
         }
-        assert_eq!(filter(&input, random.usize(1..40)).0, filter(&input, input.len()).0, "{input:?}");
+        assert_eq!(
+            filter(&input, random.usize(1..40)).0,
+            filter(&input, input.len()).0,
+            "{input:?}"
+        );
     }
 }
 
@@ -123,10 +169,23 @@ fn what_is_over_a_bound_is_found() {
         frame(HEADERS, END_HEADERS | 1, 1, &[0xbe]),
         frame(HEADERS, END_HEADERS | 1, 3, &[0xbe, 0xbe]),
         frame(HEADERS, END_HEADERS, 5, BASE),
-        frame(HEADERS, END_HEADERS | 1, 5, &[&[0x40, 1, b'z', 0][..], &[0xbe; FIELDS_MAX]].concat()),
+        frame(
+            HEADERS,
+            END_HEADERS | 1,
+            5,
+            &[&[0x40, 1, b'z', 0][..], &[0xbe; FIELDS_MAX]].concat(),
+        ),
     ]);
-    assert_eq!(found, (vec![3, 5], vec!["head_size", "trailers", "trailers"], false));
-    let found = judge(&[frame(HEADERS, END_HEADERS, 1, &[BASE, FRAGMENT, &large, &[0xbe]].concat())]);
+    assert_eq!(
+        found,
+        (vec![3, 5], vec!["head_size", "trailers", "trailers"], false)
+    );
+    let found = judge(&[frame(
+        HEADERS,
+        END_HEADERS,
+        1,
+        &[BASE, FRAGMENT, &large, &[0xbe]].concat(),
+    )]);
     assert_eq!(found, (vec![1], vec!["head_size"], false));
 }
 
@@ -134,13 +193,36 @@ fn what_is_over_a_bound_is_found() {
 fn what_cannot_be_followed_is_lost() {
     let is_exhausted = |frames: &[Vec<u8>]| judge(frames).2;
     assert!(is_exhausted(&[frame(HEADERS, END_HEADERS, 1, &[0x80])]));
-    assert!(is_exhausted(&[frame(HEADERS, END_HEADERS | PADDED, 1, &[3, 0x82, 0])]));
-    assert!(is_exhausted(&[frame(HEADERS, END_HEADERS | PADDED, 1, &[])]));
-    assert!(is_exhausted(&[frame(HEADERS, END_HEADERS | PRIORITY, 1, &[0; 4])]));
-    let pieces =
-        || std::iter::once(frame(HEADERS, 0, 1, BASE)).chain(std::iter::repeat_n(frame(CONTINUATION, 0, 1, &[0; 8000]), 4));
+    assert!(is_exhausted(&[frame(
+        HEADERS,
+        END_HEADERS | PADDED,
+        1,
+        &[3, 0x82, 0]
+    )]));
+    assert!(is_exhausted(&[frame(
+        HEADERS,
+        END_HEADERS | PADDED,
+        1,
+        &[]
+    )]));
+    assert!(is_exhausted(&[frame(
+        HEADERS,
+        END_HEADERS | PRIORITY,
+        1,
+        &[0; 4]
+    )]));
+    let pieces = || {
+        std::iter::once(frame(HEADERS, 0, 1, BASE)).chain(std::iter::repeat_n(
+            frame(CONTINUATION, 0, 1, &[0; 8000]),
+            4,
+        ))
+    };
     assert!(!is_exhausted(&pieces().take(4).collect::<Vec<_>>()));
-    assert!(is_exhausted(&pieces().chain([frame(CONTINUATION, 0, 1, &[0; 8000])]).collect::<Vec<_>>()));
+    assert!(is_exhausted(
+        &pieces()
+            .chain([frame(CONTINUATION, 0, 1, &[0; 8000])])
+            .collect::<Vec<_>>()
+    ));
     let flood = |count: usize| vec![frame(HEADERS, END_HEADERS, 1, FRAGMENT); count];
     assert!(!is_exhausted(&flood(NOTES_MAX - 1)) && is_exhausted(&flood(NOTES_MAX)));
 }
@@ -148,7 +230,12 @@ fn what_cannot_be_followed_is_lost() {
 #[test]
 fn a_block_of_a_stream_that_depends_on_itself_is_not_read() {
     let itself = |flags, before: &[u8]| {
-        frame(HEADERS, END_HEADERS | PRIORITY | flags, 3, &[before, &[0x80, 0, 0, 3, 0, 0x44, 1, b'/']].concat())
+        frame(
+            HEADERS,
+            END_HEADERS | PRIORITY | flags,
+            3,
+            &[before, &[0x80, 0, 0, 3, 0, 0x44, 1, b'/']].concat(),
+        )
     };
     let found = judge(&[
         frame(HEADERS, END_HEADERS, 1, &[0x44, 2, b'/', b'#']),
@@ -174,20 +261,36 @@ fn a_block_is_open_until_its_end() {
     assert_eq!(after(&headers[5..9]), (true, false));
     assert_eq!(after(&headers[9..]), (true, false));
     assert_eq!(after(&frame(CONTINUATION, 0, 1, &[])), (true, false));
-    assert_eq!(after(&frame(CONTINUATION, END_HEADERS, 1, &[])), (false, true));
+    assert_eq!(
+        after(&frame(CONTINUATION, END_HEADERS, 1, &[])),
+        (false, true)
+    );
     // Another begins in the read in which one ends.
-    assert_eq!(after(&[frame(0, 0, 1, b"x"), frame(HEADERS, 0, 3, BASE)].concat()), (true, true));
+    assert_eq!(
+        after(&[frame(0, 0, 1, b"x"), frame(HEADERS, 0, 3, BASE)].concat()),
+        (true, true)
+    );
 }
 
 #[test]
 fn nothing_passes_behind_data_of_a_stream_that_nobody_opened() {
-    let (get, empty) = (frame(HEADERS, END_HEADERS, 3, BASE), |stream| frame(DATA, 0, stream, &[]));
+    let (get, empty) = (frame(HEADERS, END_HEADERS, 3, BASE), |stream| {
+        frame(DATA, 0, stream, &[])
+    });
     for (stream, is_idle) in [(0, false), (1, false), (3, false), (2, true), (5, true)] {
         let sound = [PREFACE, &get, &empty(stream)].concat();
         let mut blocks = Blocks::new(2000, 1000, Rc::default(), Instant::now());
         let passed = blocks.follow(&[&sound[..], &get].concat(), Instant::now(), |_| {});
-        assert_eq!(passed, sound.len() + if is_idle { 0 } else { get.len() }, "{stream}");
-        assert_eq!(blocks.joined.findings.end(), is_idle.then_some(Reason::PROTOCOL_ERROR), "{stream}");
+        assert_eq!(
+            passed,
+            sound.len() + if is_idle { 0 } else { get.len() },
+            "{stream}"
+        );
+        assert_eq!(
+            blocks.joined.findings.end(),
+            is_idle.then_some(Reason::PROTOCOL_ERROR),
+            "{stream}"
+        );
     }
 }
 
@@ -197,7 +300,14 @@ fn a_stream_is_malformed_until_it_is_asked_for() {
     for is_head in [true, false, false] {
         findings.note(Note { stream: 3, is_head });
     }
-    assert_eq!([findings.take_head(1), findings.take_head(3), findings.take_head(3)], [false, true, false]);
+    assert_eq!(
+        [
+            findings.take_head(1),
+            findings.take_head(3),
+            findings.take_head(3)
+        ],
+        [false, true, false]
+    );
     assert!(findings.take_trailers(3));
     findings.forget(3);
     assert!(!findings.take_trailers(3));
