@@ -48,7 +48,8 @@ fn names_after<'t>(text: &'t str, begin: &str) -> impl Iterator<Item = &'t str> 
 
 /// Blocks of one language: the line where each begins, and its text.
 fn blocks(page: &str, language: &str) -> Vec<(usize, String)> {
-    let (mut blocks, mut open) = (Vec::new(), None);
+    let mut blocks = Vec::new();
+    let mut open = None;
     for (line, number) in page.lines().zip(1..) {
         let fence = line.trim_start().strip_prefix("```");
         match (&mut open, fence) {
@@ -164,10 +165,8 @@ fn every_configuration_key_has_its_line() {
 
 #[test]
 fn every_metric_has_its_line() {
-    let (page, source) = (
-        read("docs/observability.md"),
-        read("src/observe/metrics.rs"),
-    );
+    let page = read("docs/observability.md");
+    let source = read("src/observe/metrics.rs");
     let mut help = String::new();
     let mut count = 0;
     for line in source.lines().map(str::trim) {
@@ -229,7 +228,8 @@ fn every_command_and_option_is_explained() {
 
 #[test]
 fn every_call_of_the_admin_api_has_its_line() {
-    let (page, source) = (read("docs/admin-api.md"), read("src/admin/mod.rs"));
+    let page = read("docs/admin-api.md");
+    let source = read("src/admin/mod.rs");
     let served = source.split_once("let not_served").unwrap().0;
     let paths: Vec<&str> = served
         .split("\"/")
@@ -297,7 +297,8 @@ fn every_field_of_a_resource_is_explained() {
 
 #[test]
 fn examples_parse() {
-    let (mut resources, mut configurations) = (0, 0);
+    let mut resources = 0;
+    let mut configurations = 0;
     for page in pages() {
         let text = fs::read_to_string(&page).unwrap();
         for (line, block) in blocks(&text, "toml") {

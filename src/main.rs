@@ -47,7 +47,8 @@ fn main() -> ExitCode {
 
 fn serve(arguments: &ServeArguments) -> anyhow::Result<ExitCode> {
     server::disable_huge_pages();
-    let (path, overrides) = (arguments.node.config.clone(), arguments.overrides());
+    let path = arguments.node.config.clone();
+    let overrides = arguments.overrides();
     let is_standalone = NodeConfig::is_absent(path.as_deref(), &overrides);
     let reread =
         Arc::new(move || NodeConfig::load_or_standalone(path.as_deref(), overrides.clone()));

@@ -81,7 +81,9 @@ pub(super) const FLOODS: [Flood; 8] = [
 
 impl Flood {
     pub(super) fn start(&self, attack: &Attack) -> JoinHandle<()> {
-        let (attack, bytes, turns) = (attack.clone(), self.bytes, self.turns);
+        let attack = attack.clone();
+        let bytes = self.bytes;
+        let turns = self.turns;
         let connections = self.connections;
         std::thread::spawn(move || {
             std::thread::scope(|scope| {

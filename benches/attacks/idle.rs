@@ -41,10 +41,8 @@ pub(super) async fn measure(targets: &[Arc<Target>], count: usize) {
 async fn open(target: &Target, count: usize) -> Vec<TcpStream> {
     let mut tasks = JoinSet::new();
     for share in 0..AT_ONCE {
-        let (address, mine) = (
-            target.address,
-            count / AT_ONCE + usize::from(share < count % AT_ONCE),
-        );
+        let address = target.address;
+        let mine = count / AT_ONCE + usize::from(share < count % AT_ONCE);
         tasks.spawn(async move {
             let mut held = Vec::new();
             for _ in 0..mine {

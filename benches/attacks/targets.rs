@@ -95,17 +95,16 @@ pub(super) async fn start() -> (JoinHandle<()>, Vec<Arc<Target>>) {
 async fn backend() -> (SocketAddr, JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let (small, large) = (
-        Bytes::from(vec![b'x'; 1024]),
-        Bytes::from(vec![b'x'; LARGE]),
-    );
+    let small = Bytes::from(vec![b'x'; 1024]);
+    let large = Bytes::from(vec![b'x'; LARGE]);
     let accepting = tokio::spawn(async move {
         loop {
             // A flood may take all of this process's files.
             let Ok((stream, _)) = listener.accept().await else {
                 continue;
             };
-            let (small, large) = (small.clone(), large.clone());
+            let small = small.clone();
+            let large = large.clone();
             let serve = service_fn(move |request: Request<Incoming>| {
                 let body = if request.uri().path() == "/large" {
                     large.clone()
@@ -160,7 +159,8 @@ async fn eventually<T, F: Future<Output = Option<T>>>(
 
 async fn raftgate(backend: SocketAddr) -> Target {
     let directory = directory("raftgate");
-    let (config, data) = (directory.join("node.toml"), directory.join("data"));
+    let config = directory.join("node.toml");
+    let data = directory.join("data");
     let text = format!(
         "node_id = 1\ndata_dir = {data:?}\nworkers = 1\nlog = \"warn\"\n[cluster]\nname = \"attacks\"\npeer_address = \"127.0.0.1:0\"\n\
          initial_members = {{ 1 = \"127.0.0.1:0\" }}\n[admin]\naddress = \"127.0.0.1:0\"\n[[listener]]\naddress = \"127.0.0.1:0\"\n"

@@ -87,7 +87,8 @@ async fn measure_size(size: usize, plan: Plan) {
     fill(&raftgate, size, backend).await;
     pin(std::process::id(), 1);
     (0..3).for_each(|index| pin(raftgate.processes.id(index), usize::from(index != MEASURED)));
-    let (mut still, mut busy) = (Vec::new(), Vec::new());
+    let mut still = Vec::new();
+    let mut busy = Vec::new();
     let before = memory(&raftgate);
     for _ in 0..rounds {
         still.push(round(&raftgate, size, length, 0).await);
@@ -112,7 +113,8 @@ async fn measure_size(size: usize, plan: Plan) {
         () = watched => unreachable!("it goes on for ever"),
     };
     print(size, "changes, on", vec![long], changing);
-    let (first, last) = (told[1], memory(&raftgate));
+    let first = told[1];
+    let last = memory(&raftgate);
     let told: Vec<u64> = told.into_iter().map(|kibibytes| kibibytes >> 10).collect();
     println!(
         "{size:>9} memory of the node, MiB: {told:?} at first, after the rounds and then by the minute; {} after {} s, {:+.1} % since the rounds",

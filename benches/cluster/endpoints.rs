@@ -115,23 +115,25 @@ async fn measure_fault(fault: Fault, is_haproxy: bool) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
-    let (failed, slow, slowest) = (
-        Arc::new(AtomicU64::new(0)),
-        Arc::new(AtomicU64::new(0)),
-        Arc::new(AtomicU64::new(0)),
-    );
+    let failed = Arc::new(AtomicU64::new(0));
+    let slow = Arc::new(AtomicU64::new(0));
+    let slowest = Arc::new(AtomicU64::new(0));
     let mut requests = JoinSet::new();
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / (RATE as u32 * 3));
-    let (begun, mut is_broken, mut count) = (Instant::now(), false, 0);
+    let begun = Instant::now();
+    let mut is_broken = false;
+    let mut count = 0;
     while begun.elapsed() < BEFORE + AFTER {
         ticks.tick().await;
         if !is_broken && begun.elapsed() >= BEFORE {
             is_broken = true;
             fail(fault, &mut backends[0], &client).await;
         }
-        let (client, url) = (client.clone(), urls[count % urls.len()].clone());
-        let (failed, slow, slowest) =
-            (Arc::clone(&failed), Arc::clone(&slow), Arc::clone(&slowest));
+        let client = client.clone();
+        let url = urls[count % urls.len()].clone();
+        let failed = Arc::clone(&failed);
+        let slow = Arc::clone(&slow);
+        let slowest = Arc::clone(&slowest);
         count += 1;
         requests.spawn(async move {
             let begun = Instant::now();

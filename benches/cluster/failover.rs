@@ -105,7 +105,8 @@ struct Writes {
 impl Writes {
     fn start<T: Target>(target: &Arc<T>, nodes: Vec<usize>) -> Writes {
         let stop = Arc::new(AtomicBool::new(false));
-        let (stopped, target) = (Arc::clone(&stop), Arc::clone(target));
+        let stopped = Arc::clone(&stop);
+        let target = Arc::clone(target);
         let task = tokio::spawn(async move {
             let mut writes = JoinSet::new();
             let mut ticks = tokio::time::interval(WRITE_INTERVAL);
@@ -187,7 +188,8 @@ async fn kill_leaders<T: Target>(what: &str, target: Arc<T>, trials: u64) {
 
 /// Leadership that moves on request: how long the call takes, and the gap in writes at all nodes.
 async fn transfer(target: Arc<Raftgate>, trials: u64) {
-    let (mut calls, mut gaps) = (Vec::new(), Vec::new());
+    let mut calls = Vec::new();
+    let mut gaps = Vec::new();
     for _ in 0..trials {
         let leader = leader(&*target).await;
         let writes = Writes::start(&target, vec![0, 1, 2]);

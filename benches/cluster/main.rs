@@ -69,9 +69,11 @@ where
     let operation = Arc::new(operation);
     let stop = Arc::new(AtomicBool::new(false));
     let mut tasks = JoinSet::new();
-    let (started, cpu_before) = (Instant::now(), processes.cpu_time());
+    let started = Instant::now();
+    let cpu_before = processes.cpu_time();
     for client in 0..clients {
-        let (operation, stop) = (Arc::clone(&operation), Arc::clone(&stop));
+        let operation = Arc::clone(&operation);
+        let stop = Arc::clone(&stop);
         tasks.spawn(async move {
             let mut times = Vec::new();
             while !stop.load(Ordering::Relaxed) {
@@ -99,7 +101,8 @@ where
 fn print_rounds(what: &str, mut rounds: Vec<Round>) -> f64 {
     rounds.sort_by(|a, b| a.rate.total_cmp(&b.rate));
     let median = &rounds[rounds.len() / 2];
-    let (low, high) = (rounds[0].rate, rounds[rounds.len() - 1].rate);
+    let low = rounds[0].rate;
+    let high = rounds[rounds.len() - 1].rate;
     let Round {
         rate,
         p50,
@@ -145,7 +148,8 @@ async fn measure_writes(
     length: Duration,
 ) {
     for clients in CLIENTS {
-        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        let mut ours = Vec::new();
+        let mut theirs = Vec::new();
         for _ in 0..rounds {
             let target = Arc::clone(raftgate);
             let write = move |client: usize, _| {
@@ -175,7 +179,8 @@ async fn measure_reads(
     rounds: u64,
     length: Duration,
 ) {
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for _ in 0..rounds {
         let target = Arc::clone(raftgate);
         let read = move |client: usize, _| {
@@ -266,10 +271,8 @@ fn difference((live, answered): (u128, u128)) -> Duration {
 async fn main() {
     // What clients speak TLS with; none is asked to.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let (rounds, length) = (
-        setting("ROUNDS", 3),
-        Duration::from_secs(setting("SECONDS_PER_ROUND", 5)),
-    );
+    let rounds = setting("ROUNDS", 3);
+    let length = Duration::from_secs(setting("SECONDS_PER_ROUND", 5));
     if std::env::args().any(|argument| argument == "failover") {
         return failover::measure(setting("TRIALS", 20)).await;
     }

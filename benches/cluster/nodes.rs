@@ -369,10 +369,8 @@ impl Etcd {
             .collect();
         let mut commands = Vec::new();
         for n in 1..=3 {
-            let (client, peer) = (
-                format!("http://{subnet}.{n}:2379"),
-                format!("http://{subnet}.{n}:2380"),
-            );
+            let client = format!("http://{subnet}.{n}:2379");
+            let peer = format!("http://{subnet}.{n}:2380");
             let mut command = Command::new("etcd");
             command
                 .arg("--name")

@@ -173,10 +173,8 @@ pub(crate) async fn measure(changes: u64) {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let directory = directory("traefik");
-    let (issued, tls_file) = (
-        rcgen::generate_simple_self_signed(["bench".to_owned()]).unwrap(),
-        directory.join("tls.yaml"),
-    );
+    let issued = rcgen::generate_simple_self_signed(["bench".to_owned()]).unwrap();
+    let tls_file = directory.join("tls.yaml");
     let certificate =
         json!({"certFile": issued.cert.pem(), "keyFile": issued.signing_key.serialize_pem()});
     fs::write(

@@ -75,11 +75,9 @@ async fn measure_size(size: usize, backend: SocketAddr) {
         started.elapsed(),
     );
     raftgate.wait_ready(MEASURED).await;
-    let (stop, failed, sent) = (
-        Arc::new(AtomicBool::new(false)),
-        Arc::new(AtomicU64::new(0)),
-        Arc::new(AtomicU64::new(0)),
-    );
+    let stop = Arc::new(AtomicBool::new(false));
+    let failed = Arc::new(AtomicU64::new(0));
+    let sent = Arc::new(AtomicU64::new(0));
     let traffic = tokio::spawn(traffic(
         raftgate.proxy(MEASURED),
         size,

@@ -53,7 +53,8 @@ pub(crate) async fn measure(minutes: u64) {
     let filled = stretch(&raftgate, Some(FILLING_RATE), TO_FILL).await;
     stop.store(true, Ordering::Relaxed);
     let changes = filling.await.unwrap();
-    let (before, after) = (before as f64 / 1024.0, memory(&raftgate) as f64 / 1024.0);
+    let before = before as f64 / 1024.0;
+    let after = memory(&raftgate) as f64 / 1024.0;
     println!(
         "{changes} changes at first, {} requests failed: {before:.1} MiB before, {after:.1} after",
         filled.failed
@@ -80,7 +81,8 @@ pub(crate) async fn measure(minutes: u64) {
     let mut first = None;
     let mut last = 0;
     for minute in 1..=minutes {
-        let (begun, cpu) = (Instant::now(), raftgate.processes.cpu_time_of(MEASURED));
+        let begun = Instant::now();
+        let cpu = raftgate.processes.cpu_time_of(MEASURED);
         let stretch = stretch(&raftgate, Some(rate), Duration::from_secs(60)).await;
         let cpu = (raftgate.processes.cpu_time_of(MEASURED) - cpu).as_secs_f64()
             / begun.elapsed().as_secs_f64();

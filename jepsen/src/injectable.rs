@@ -81,10 +81,8 @@ mod tests {
             };
             super::refused(&request, settings, workload)
         };
-        let (namespaces, loopback) = (
-            settings(Isolation::Namespaces),
-            settings(Isolation::Loopback),
-        );
+        let namespaces = settings(Isolation::Namespaces);
+        let loopback = settings(Isolation::Loopback);
         for (names, settings, words) in [
             ("kill-leader,delay", &namespaces, "--isolation loopback"),
             ("power-cut-all", &loopback, "run as root"),

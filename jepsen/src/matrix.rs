@@ -95,10 +95,8 @@ impl fmt::Display for Totals {
         let median = recoveries
             .get(recoveries.len() / 2)
             .map_or_else(|| "-".to_owned(), |median| format!("{median:.2} s"));
-        let (failed, excused) = (
-            sum("proxied requests failed"),
-            sum("proxied requests failed and excused"),
-        );
+        let failed = sum("proxied requests failed");
+        let excused = sum("proxied requests failed and excused");
         let outcomes = self
             .outcomes
             .iter()
@@ -178,8 +176,10 @@ impl Matrix {
     /// Runs all; after each test the table so far stands in the store too.
     pub(crate) async fn run(&self, ground: &TestEnvironment) -> anyhow::Result<ExitCode> {
         let requests = self.requests()?;
-        let (mut worst, mut broken) = (Outcome::Pass, 0);
-        let (mut totals, mut rows) = (Totals::default(), Vec::new());
+        let mut worst = Outcome::Pass;
+        let mut broken = 0;
+        let mut totals = Totals::default();
+        let mut rows = Vec::new();
         std::fs::create_dir_all(&ground.store)?;
         for request in &requests {
             match runner::run(request, ground).await {

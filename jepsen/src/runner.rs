@@ -90,7 +90,8 @@ pub(crate) async fn run(request: &Request, ground: &TestEnvironment) -> anyhow::
         environment,
         ..
     } = ground.settings.clone();
-    let (binary, isolation) = (Some(binary), Some(isolation.into()));
+    let binary = Some(binary);
+    let isolation = Some(isolation.into());
     request.save(
         &directory,
         Circumstances {

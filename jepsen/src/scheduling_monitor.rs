@@ -28,8 +28,9 @@ impl SchedulingMonitor {
     /// Notes times by the recorder's clock.
     pub(crate) fn start(recorder: &Arc<Recorder>) -> anyhow::Result<SchedulingMonitor> {
         let (stalls, stop): (Arc<Mutex<Vec<Stall>>>, Arc<AtomicBool>) = Default::default();
-        let (kept, stopped, recorder) =
-            (Arc::clone(&stalls), Arc::clone(&stop), Arc::clone(recorder));
+        let kept = Arc::clone(&stalls);
+        let stopped = Arc::clone(&stop);
+        let recorder = Arc::clone(recorder);
         let watch = move || {
             let mut before = recorder.elapsed();
             while !stopped.load(Ordering::Relaxed) {

@@ -42,7 +42,9 @@ pub(super) fn is_one(name: &str, value: &str) -> bool {
 /// Whether a name ends as `_PORT_9081_TCP` does.
 fn is_of_port(name: &str) -> bool {
     let mut words = name.rsplitn(4, '_');
-    let (protocol, number, word) = (words.next(), words.next(), words.next());
+    let protocol = words.next();
+    let number = words.next();
+    let word = words.next();
     protocol.is_some_and(|protocol| PROTOCOLS.contains(&protocol))
         && number.is_some_and(is_port)
         && word == Some("PORT")

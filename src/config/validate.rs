@@ -217,7 +217,8 @@ fn cluster(file: ClusterFile, node_id: Option<u64>) -> Checked<ClusterConfig> {
         let message = format!("is missing; peers cannot reach this node at {peer_address}");
         return Err(ConfigError::key("cluster.advertise", message));
     }
-    let (advertise, join) = (file.advertise, file.join);
+    let advertise = file.advertise;
+    let join = file.join;
     Ok(ClusterConfig {
         name,
         peer_address,

@@ -57,7 +57,8 @@ impl Pair {
 
     /// What was made, and until when it holds.
     fn tell(&self, issued: &Issued) {
-        let (certificate, key) = (self.certificate.display(), self.key.display());
+        let certificate = self.certificate.display();
+        let key = self.key.display();
         out(format!(
             "{certificate} and {key}, valid until {}",
             styled(STRONG, issued.validity)
@@ -143,7 +144,9 @@ fn issue(
 
 /// What to put into a node's configuration.
 fn for_node(id: u64, cluster: &str, dir: &Path, pair: &Pair) -> String {
-    let (ca, cert, key) = (dir.join("ca.pem"), &pair.certificate, &pair.key);
+    let ca = dir.join("ca.pem");
+    let cert = &pair.certificate;
+    let key = &pair.key;
     format!(
         "The configuration of the node, which needs these two files and {}:\n\nnode_id = {id}\n[cluster]\nname = {cluster:?}\ntls = {{ ca = \
          {ca:?}, cert = {cert:?}, key = {key:?} }}\n[admin]\ntls = {{ cert = {cert:?}, key = {key:?}, client_ca = {ca:?} }}\n\nThe same \
@@ -154,11 +157,9 @@ fn for_node(id: u64, cluster: &str, dir: &Path, pair: &Pair) -> String {
 
 /// How to call with it.
 fn for_caller(dir: &Path, pair: &Pair) -> String {
-    let (ca, cert, key) = (
-        dir.join("ca.pem"),
-        pair.certificate.display(),
-        pair.key.display(),
-    );
+    let ca = dir.join("ca.pem");
+    let cert = pair.certificate.display();
+    let key = pair.key.display();
     format!(
         "To call with it:\n\nraftgate --server https://HOST:9081 --ca {} --cert {cert} --key {key} cluster status\n\nRAFTGATE_SERVER, \
          RAFTGATE_CA, RAFTGATE_CERT and RAFTGATE_KEY say the same.",

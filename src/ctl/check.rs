@@ -54,14 +54,12 @@ pub fn check_resources(
             )
         }
     }
-    let (names, noun) = (
-        paths.iter().map(|path| path.display()).join(", "),
-        if items.len() == 1 {
-            "resource"
-        } else {
-            "resources"
-        },
-    );
+    let names = paths.iter().map(|path| path.display()).join(", ");
+    let noun = if items.len() == 1 {
+        "resource"
+    } else {
+        "resources"
+    };
     out(format!("{names}: {} valid {noun}", items.len()));
     Ok(())
 }

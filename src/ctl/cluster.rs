@@ -95,10 +95,8 @@ fn removal_warnings(status: &Value, id: u64) -> Vec<String> {
             plain(removed, "peerAddress")
         ));
     }
-    let (sound, majority) = (
-        others.iter().filter(|member| is_sound(member)).count(),
-        others.len() / 2 + 1,
-    );
+    let sound = others.iter().filter(|member| is_sound(member)).count();
+    let majority = others.len() / 2 + 1;
     if sound <= majority {
         let condition = if sound == majority {
             "if one more fails, "

@@ -95,7 +95,8 @@ impl Item {
 
     /// Writes it as a JSON object that begins with the fields `before`.
     pub(super) fn write(&self, before: &str, text: &mut String) {
-        let (kind, name) = (json!(self.kind), json!(self.name));
+        let kind = json!(self.kind);
+        let name = json!(self.name);
         text.push_str(&format!(
             r#"{{{before}"kind":{kind},"name":{name},"spec":{}}}"#,
             self.spec
@@ -444,7 +445,8 @@ fn resource_of(resource: Value) -> Result<Item, String> {
         Some(_) => Err(format!("`{key}`: expected a string")),
         None => Err(format!("`{key}` is missing")),
     };
-    let (kind, name) = (text("kind")?, text("name")?);
+    let kind = text("kind")?;
+    let name = text("name")?;
     let spec = fields
         .remove("spec")
         .ok_or_else(|| format!("{kind} {name}: `spec` is missing"))?;
@@ -595,7 +597,8 @@ mod tests {
     fn places_of_the_request_become_places_of_the_files() {
         let mut kept = Kept::default();
         let resource = |name| format!("{{kind: Route, name: {name}, spec: {{}}}}");
-        let (a, b) = (resource("a"), resource("b"));
+        let a = resource("a");
+        let b = resource("b");
         for (name, text) in [
             (
                 "f.yaml",

@@ -74,11 +74,9 @@ pub(super) async fn explain(
     let listener = answer
         .get("request")
         .map_or("?", |request| text(request, "listener"));
-    let (method, url, revision) = (
-        text(question, "method"),
-        text(question, "url"),
-        plain(&answer, "revision"),
-    );
+    let method = text(question, "method");
+    let url = text(question, "url");
+    let revision = plain(&answer, "revision");
     out(format!(
         "{method} {url} at listener {listener}, at revision {revision}"
     ));
@@ -147,7 +145,8 @@ pub(super) async fn explain(
 /// What the proxy does with the request.
 fn verdict(answer: &Value) -> String {
     if let Some(refused) = answer.get("refused").filter(|refused| !refused.is_null()) {
-        let (status, detail) = (plain(refused, "status"), text(refused, "detail"));
+        let status = plain(refused, "status");
+        let detail = text(refused, "detail");
         let summary = if answer["outcome"].is_null() {
             "no rule is tried"
         } else {
@@ -212,7 +211,8 @@ fn backend_line(backend: &Value) -> String {
 
 fn mirror_line(mirror: &Value) -> String {
     let fraction = mirror.get("fraction").unwrap_or(&Value::Null);
-    let (numerator, denominator) = (plain(fraction, "numerator"), plain(fraction, "denominator"));
+    let numerator = plain(fraction, "numerator");
+    let denominator = plain(fraction, "denominator");
     let share = if numerator == denominator {
         "all".to_owned()
     } else {

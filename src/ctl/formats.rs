@@ -98,7 +98,8 @@ impl Sink for Discard {
 /// What to say of a document that configures another gateway.
 pub(super) fn other_gateway(fields: &Map<String, Value>) -> Option<String> {
     let text = |key| fields.get(key).and_then(Value::as_str).unwrap_or_default();
-    let (version, kind) = (text("apiVersion"), text("kind"));
+    let version = text("apiVersion");
+    let kind = text("kind");
     let has_any = |keys: &[&str]| {
         kind.is_empty()
             && !fields.contains_key("spec")

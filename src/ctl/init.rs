@@ -239,12 +239,10 @@ impl Plan<'_> {
         let members = (1..=self.nodes)
             .map(|id| format!("{id} = \"{}\"", self.addresses(id, PEER_PORT)[1]))
             .join(", ");
-        let (nodes, data, log, off) = (
-            self.nodes,
-            in_toml(&data),
-            in_toml(&log),
-            if self.tls { "" } else { "# " },
-        );
+        let nodes = self.nodes;
+        let data = in_toml(&data);
+        let log = in_toml(&log);
+        let off = if self.tls { "" } else { "# " };
         format!(
             r#"# Node {id} of {nodes}. docs/configuration.md has every key, and `raftgate check FILE` tests a change.
 # Routes are not in this file: `raftgate route set` and `raftgate apply` send them to any node.

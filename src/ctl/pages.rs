@@ -119,7 +119,9 @@ mod tests {
     #[test]
     fn pages_are_printed_as_their_whole() {
         let item = |name: &str| json!({"name": name, "spec": {"text": "one\ntwo", "list": [1, {"a": []}], "none": {}}});
-        let (a, b, c) = (item("a"), item("longer"), item("c"));
+        let a = item("a");
+        let b = item("longer");
+        let c = item("c");
         for pages in [
             vec![],
             vec![&[][..]],

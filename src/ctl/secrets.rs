@@ -38,7 +38,8 @@ fn export(node: &NodeArguments, file: &Path) -> anyhow::Result<()> {
         config.data_dir.display()
     );
     let keys = ClusterKeys::open(&config.data_dir, Arc::default())?;
-    let (id, key_file) = (keys.export(file)?, &config.secrets.key_file);
+    let id = keys.export(file)?;
+    let key_file = &config.secrets.key_file;
     let Some(id) = id else {
         match key_file {
             Some(key_file) => {

@@ -50,7 +50,8 @@ pub(super) async fn run(options: Options) {
     let mut overlap: Option<(Instant, u64)> = None;
     loop {
         ticks.tick().await;
-        let (node, live) = (&options.node, &options.live);
+        let node = &options.node;
+        let live = &options.live;
         let next = match node.leading_term() {
             Some(term) => Role::Leader(term),
             None if node.has_leader() => Role::Nobody,
@@ -135,12 +136,10 @@ impl Drop for Running {
 
 impl Sources {
     fn new(target: Target, options: Options) -> Sources {
-        let (seen, wanted, taken, sources) = (
-            State::default(),
-            BTreeMap::new(),
-            BTreeMap::new(),
-            BTreeMap::new(),
-        );
+        let seen = State::default();
+        let wanted = BTreeMap::new();
+        let taken = BTreeMap::new();
+        let sources = BTreeMap::new();
         Sources {
             target,
             options,
@@ -321,7 +320,8 @@ fn start(
     let spec = parse_discovery(&serde_json::from_slice(&resource.spec).ok()?)
         .ok()?
         .spec;
-    let (name, created_revision) = (resource.key.name.clone(), resource.created_revision);
+    let name = resource.key.name.clone();
+    let created_revision = resource.created_revision;
     let status = RegistryStatus {
         name: name.as_str().to_owned(),
         ..RegistryStatus::default()

@@ -88,7 +88,8 @@ impl Source {
         let mut client = tokio::task::JoinSet::new();
         client.spawn(registries::follow(self.spec.registry.clone(), access));
         self.follow_services();
-        let (mut next_write, mut waiting) = (Instant::now(), Vec::new());
+        let mut next_write = Instant::now();
+        let mut waiting = Vec::new();
         loop {
             let now = Instant::now();
             let is_changed = self.known.values().any(|known| known.is_changed);
@@ -137,7 +138,8 @@ impl Source {
         self.known.retain(|service, _| wanted.contains(service));
         let state = self.target.state();
         for service in wanted {
-            let (source, is_names) = (self.source(&service), service == NAMES);
+            let source = self.source(&service);
+            let is_names = service == NAMES;
             self.known.entry(service).or_insert_with(|| {
                 let present = state.endpoints().of(&source);
                 let present = present
@@ -178,7 +180,9 @@ impl Source {
         match report.answer {
             Ok(found) => {
                 known.instances.list(by_id(found.instances), Instant::now());
-                (known.is_listed, known.error, known.is_changed) = (true, None, true);
+                known.is_listed = true;
+                known.error = None;
+                known.is_changed = true;
                 known.problem = found.problem;
                 let now = SystemTime::now()
                     .duration_since(UNIX_EPOCH)
@@ -217,7 +221,8 @@ impl Source {
 
     /// Writes what differs from State. What is written is compared again after the next interval, for it may have been refused.
     async fn write(&mut self) {
-        let (state, now) = (self.target.state(), Instant::now());
+        let state = self.target.state();
+        let now = Instant::now();
         let mut changes = Vec::new();
         let mut bytes = 0;
         for service in self
@@ -454,7 +459,8 @@ fn difference(
         .filter(|id| !used.contains_key(**id))
         .map(|id| (*id).to_owned())
         .collect();
-    let (mut put, mut bytes) = (Vec::new(), 0);
+    let mut put = Vec::new();
+    let mut bytes = 0;
     for (id, instance) in &used {
         let (document, is_cut) = instance.document();
         if present.get(id.as_str()) == Some(&&document) || document.is_empty() {

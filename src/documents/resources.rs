@@ -30,8 +30,9 @@ pub(super) struct Budget {
 impl Budget {
     pub(super) fn new(limits: Limits, values_left: usize) -> Budget {
         let bytes = Cell::new(limits.resource_bytes_max);
-        let (values, values_granted, values_left) =
-            (Cell::new(0), Cell::new(0), Cell::new(values_left));
+        let values = Cell::new(0);
+        let values_granted = Cell::new(0);
+        let values_left = Cell::new(values_left);
         let budget = Budget {
             limits,
             bytes,

@@ -164,7 +164,8 @@ impl<R: Read> Cutter<R> {
                     self.text.push(b'\n');
                 }
                 Line::End if self.text.len() <= self.bytes_max => {
-                    (self.has_begun, self.has_content) = (false, false);
+                    self.has_begun = false;
+                    self.has_content = false;
                     return Ok(Some(std::mem::take(&mut self.text)));
                 }
                 Line::Prefix | Line::End => {}

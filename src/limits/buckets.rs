@@ -38,7 +38,8 @@ impl Marks {
     }
 
     fn set(&self, set: usize) -> bool {
-        let (word, bit) = (&self.0[set / 64], 1 << (set % 64));
+        let word = &self.0[set / 64];
+        let bit = 1 << (set % 64);
         word.load(SeqCst) & bit == 0 && word.fetch_or(bit, SeqCst) & bit == 0
     }
 
@@ -234,7 +235,8 @@ impl Buckets {
         let mut collect = |index: usize| {
             let set = &self.sets[index];
             for (key, unsent) in set.keys.iter().zip(&set.unsent) {
-                let (key, nanos) = (key.load(SeqCst), unsent.swap(0, SeqCst));
+                let key = key.load(SeqCst);
+                let nanos = unsent.swap(0, SeqCst);
                 if key != 0 && nanos != 0 {
                     taken.push(Taken { key, nanos });
                 }

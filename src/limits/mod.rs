@@ -110,7 +110,8 @@ fn pack(members: u32, heard: u32) -> u64 {
 impl Limits {
     /// Makes keys that nobody outside the cluster can work out. What is counted before that is forgotten.
     pub fn seed(&self, cluster: u128) {
-        let (high, low) = ((cluster >> 64) as u64, cluster as u64);
+        let high = (cluster >> 64) as u64;
+        let low = cluster as u64;
         self.seed.get_or_init(|| (high, low));
     }
 
@@ -132,7 +133,8 @@ impl Limits {
 
     fn charge(&self, rate: Rate) -> Charge {
         let packed = self.members.load(Relaxed);
-        let (members, heard) = (packed >> 32, packed & u64::from(u32::MAX));
+        let members = packed >> 32;
+        let heard = packed & u64::from(u32::MAX);
         let is_majority = 2 * heard > members;
         let cost = if is_majority {
             rate.cost
@@ -196,7 +198,8 @@ impl Limits {
 
     /// Another member took this.
     pub fn add(&self, taken: impl IntoIterator<Item = Taken>, now: Instant) {
-        let (buckets, now) = (self.buckets.get_or_init(Buckets::new), self.nanos(now));
+        let buckets = self.buckets.get_or_init(Buckets::new);
+        let now = self.nanos(now);
         taken
             .into_iter()
             .filter(|taken| taken.key != 0)
@@ -205,7 +208,8 @@ impl Limits {
 
     /// Another member's buckets are as empty as this.
     pub fn empty_to(&self, levels: impl IntoIterator<Item = Taken>, now: Instant) {
-        let (buckets, now) = (self.buckets.get_or_init(Buckets::new), self.nanos(now));
+        let buckets = self.buckets.get_or_init(Buckets::new);
+        let now = self.nanos(now);
         levels
             .into_iter()
             .filter(|level| level.key != 0)

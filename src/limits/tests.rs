@@ -14,7 +14,9 @@ fn key(number: u64) -> u64 {
 #[test]
 fn a_bucket_gives_what_it_holds_and_what_comes_back() {
     let limits = Limits::default();
-    let (rate, began, key) = (Rate::new(100, 60 * SECOND, 100), Instant::now(), key(1));
+    let rate = Rate::new(100, 60 * SECOND, 100);
+    let began = Instant::now();
+    let key = key(1);
     for left in (0..100).rev() {
         let verdict = limits.take(key, rate, began);
         assert_eq!((verdict.passes, verdict.left), (true, left));
@@ -47,7 +49,8 @@ fn a_bucket_gives_what_it_holds_and_what_comes_back() {
 #[test]
 fn threads_that_ask_at_once_get_no_more() {
     let limits = Limits::default();
-    let (rate, now) = (Rate::new(1000, 86_400 * SECOND, 1000), Instant::now());
+    let rate = Rate::new(1000, 86_400 * SECOND, 1000);
+    let now = Instant::now();
     for round in 0..20 {
         let count = || {
             (0..1000)
@@ -68,7 +71,8 @@ fn threads_that_ask_at_once_get_no_more() {
 #[test]
 fn more_keys_than_there_is_room_for_drop_the_fullest() {
     let limits = Limits::default();
-    let (rate, now) = (Rate::new(10, 60 * SECOND, 10), Instant::now());
+    let rate = Rate::new(10, 60 * SECOND, 10);
+    let now = Instant::now();
     let emptied = key(0);
     (0..10).for_each(|_| assert!(limits.take(emptied, rate, now).passes));
     (1..400_000).for_each(|number| assert!(limits.take(key(number), rate, now).passes));
@@ -82,7 +86,8 @@ fn more_keys_than_there_is_room_for_drop_the_fullest() {
 #[test]
 fn what_was_collected_is_sent_once() {
     let limits = Limits::default();
-    let (rate, now) = (Rate::new(10, 10 * SECOND, 10), Instant::now());
+    let rate = Rate::new(10, 10 * SECOND, 10);
+    let now = Instant::now();
     limits.take(key(1), rate, now);
     assert_eq!(limits.collect(true), [], "a tenth is not urgent");
     limits.take(key(1), rate, now);
@@ -114,7 +119,8 @@ fn what_was_collected_is_sent_once() {
             nanos: 4 * second
         }]
     );
-    let (other, now) = (Limits::default(), Instant::now());
+    let other = Limits::default();
+    let now = Instant::now();
     other.add(
         [Taken {
             key: key(1),
@@ -147,7 +153,8 @@ fn what_was_collected_is_sent_once() {
 
 #[test]
 fn a_node_that_is_cut_off_gives_its_part() {
-    let (rate, now) = (Rate::new(90, SECOND, 90), Instant::now());
+    let rate = Rate::new(90, SECOND, 90);
+    let now = Instant::now();
     for (members, heard, passes) in [
         (3, 3, 90),
         (3, 2, 90),
@@ -168,7 +175,8 @@ fn a_node_that_is_cut_off_gives_its_part() {
     }
     let limits = Limits::default();
     limits.set_members(3, 1);
-    let (one, now) = (Rate::new(1, SECOND, 1), Instant::now());
+    let one = Rate::new(1, SECOND, 1);
+    let now = Instant::now();
     assert!(
         limits.take(key(2), one, now).passes,
         "nobody gets a part of a request"
@@ -188,11 +196,14 @@ fn several_nodes_keep_one_limit() {
     for run in 0..40 {
         let nodes: Vec<Limits> = (0..NODES).map(|_| Limits::default()).collect();
         nodes.iter().for_each(|node| node.set_members(3, 3));
-        let (requests, burst) = (random.u64(20..200), random.u64(20..200));
+        let requests = random.u64(20..200);
+        let burst = random.u64(20..200);
         let rate = Rate::new(requests, SECOND, burst);
-        let (began, is_polite) = (Instant::now(), run % 2 == 0);
+        let began = Instant::now();
+        let is_polite = run % 2 == 0;
         // Of the one bucket that a polite client keeps to.
-        let (own, mut passed) = (Limits::default(), 0);
+        let own = Limits::default();
+        let mut passed = 0;
         let polite = Rate::new(requests * 9 / 10, SECOND, burst * 7 / 10);
         let mut at = 0;
         for milli in 0..5000_u64 {
@@ -239,7 +250,8 @@ fn several_nodes_keep_one_limit() {
 #[test]
 fn only_overdrawn_levels_are_adopted() {
     let limits = Limits::default();
-    let (rate, now) = (Rate::new(10, 10 * SECOND, 10), Instant::now());
+    let rate = Rate::new(10, 10 * SECOND, 10);
+    let now = Instant::now();
     limits.take(key(1), rate, now);
     for (seconds, left) in [(10, 9), (11, 0)] {
         limits.adopt_overdrawn(

@@ -417,7 +417,8 @@ pub(crate) mod tests {
 
     #[test]
     fn a_certificate_is_told_by_who_verified_it() {
-        let (ours, sent) = ("Hash=1", "Hash=2;Subject=\"CN=admin\"");
+        let ours = "Hash=1";
+        let sent = "Hash=2;Subject=\"CN=admin\"";
         let claims = format!("X-Forwarded-Client-Cert: {sent}");
         let kept = format!("x-forwarded-client-cert: {sent}");
         let both = format!("{kept}, {ours}");

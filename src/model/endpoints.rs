@@ -300,7 +300,8 @@ impl Endpoints {
         term: u64,
         versions: Vec<(EndpointSource, u64)>,
     ) {
-        (self.version, self.term) = (version, term);
+        self.version = version;
+        self.term = term;
         self.restoring = versions.into_iter().collect();
     }
 

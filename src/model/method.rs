@@ -119,10 +119,8 @@ mod tests {
 
     #[test]
     fn methods_pass_that_are_written_as_methods_are() {
-        let (longest, longer) = (
-            "X".repeat(METHOD_CHARS_MAX),
-            "X".repeat(METHOD_CHARS_MAX + 1),
-        );
+        let longest = "X".repeat(METHOD_CHARS_MAX);
+        let longer = "X".repeat(METHOD_CHARS_MAX + 1);
         let passed = [
             "GET",
             "PROPFIND",

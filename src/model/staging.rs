@@ -141,7 +141,8 @@ impl Staging {
     }
 
     fn over_limit(&self, chunk: &Chunk, is_new: bool) -> Option<Refusal> {
-        let (operations, bytes) = (chunk.operations.len(), byte_count(&chunk.operations));
+        let operations = chunk.operations.len();
+        let bytes = byte_count(&chunk.operations);
         let longest = chunk
             .operations
             .iter()

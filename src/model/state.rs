@@ -491,12 +491,10 @@ impl State {
         omitted: Option<ChangeCounts>,
     ) {
         self.revision = self.revision.next();
-        let (revision, at, actor, digest) = (
-            self.revision,
-            command.proposed_at,
-            command.actor.clone(),
-            self.digest(),
-        );
+        let revision = self.revision;
+        let at = command.proposed_at;
+        let actor = command.actor.clone();
+        let digest = self.digest();
         self.history.push(HistoryEntry {
             revision,
             at,
@@ -531,7 +529,8 @@ impl State {
         {
             return self.refused(refusal);
         }
-        let (next, at) = (self.revision.next(), command.proposed_at);
+        let next = self.revision.next();
+        let at = command.proposed_at;
         let keeps = upload.operation_count() <= TRANSACTION_OPERATIONS_MAX
             && upload.byte_count() <= TRANSACTION_BYTES_MAX;
         let (changes, omitted) = match keeps {
@@ -711,7 +710,8 @@ impl State {
             return None;
         }
         let after = wanted.map(|(created_revision, spec)| {
-            let (key, spec) = (operation.key().clone(), spec.clone());
+            let key = operation.key().clone();
+            let spec = spec.clone();
             Arc::new(Resource {
                 key,
                 created_revision,
@@ -756,7 +756,8 @@ impl State {
     /// Does what no command did, as a fault would.
     #[cfg(test)]
     pub(crate) fn tamper(&mut self) {
-        let (key, spec) = (first_key(Kind::Route).unwrap(), b"{}".as_slice().into());
+        let key = first_key(Kind::Route).unwrap();
+        let spec = b"{}".as_slice().into();
         self.apply_operation(&Operation::Put { key, spec }, self.revision, self.clock);
     }
 

@@ -172,7 +172,8 @@ fn open(path: &Path) -> io::Result<WholeLines<File>> {
 /// Whether the last process could not finish its last line. A file that may not be read is taken as whole.
 fn ends_within_line(path: &Path) -> bool {
     let read_last = || -> io::Result<[u8; 1]> {
-        let (mut file, mut last) = (File::open(path)?, [0]);
+        let mut file = File::open(path)?;
+        let mut last = [0];
         file.seek(SeekFrom::End(-1))?;
         file.read_exact(&mut last)?;
         Ok(last)
@@ -187,7 +188,8 @@ fn write_all<W: Write>(
     prepare: impl Fn(&mut WholeLines<W>),
     dropped: &Counter,
 ) {
-    let (mut lines, errors) = (Vec::with_capacity(PIECE_BYTES), LogThrottle::default());
+    let mut lines = Vec::with_capacity(PIECE_BYTES);
+    let errors = LogThrottle::default();
     while let Ok(first) = waiting.recv() {
         std::thread::sleep(GATHER);
         let mut next = Some(first);

@@ -61,12 +61,11 @@ pub struct SchedulingMonitor {
 impl SchedulingMonitor {
     /// Starts it.
     pub fn start(metrics: &Metrics) -> io::Result<SchedulingMonitor> {
-        let (gap, stop) = (SchedulingGap::default(), Arc::new(AtomicBool::new(false)));
-        let (noted, stopped, histogram) = (
-            gap.clone(),
-            Arc::clone(&stop),
-            metrics.scheduling_gap.clone(),
-        );
+        let gap = SchedulingGap::default();
+        let stop = Arc::new(AtomicBool::new(false));
+        let noted = gap.clone();
+        let stopped = Arc::clone(&stop);
+        let histogram = metrics.scheduling_gap.clone();
         let thread = thread::Builder::new()
             .name("canary".to_owned())
             .spawn(move || {

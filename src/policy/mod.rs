@@ -455,10 +455,9 @@ impl<S: AuthService> Judge<'_, S> {
         let Some(settings) = &policy.spec.rate_limit else {
             return Verdict::Passes;
         };
-        let (callers, now) = (
-            &self.passed.callers,
-            *self.counted_at[usize::from(settings.needs_caller())].get_or_insert_with(Instant::now),
-        );
+        let callers = &self.passed.callers;
+        let now =
+            *self.counted_at[usize::from(settings.needs_caller())].get_or_insert_with(Instant::now);
         let ask = |policy, settings, counts| {
             rate_limits::ask(
                 &self.checks.limits,

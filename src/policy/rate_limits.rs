@@ -98,7 +98,9 @@ pub struct LimitUsage {
 
 /// How much of each rate limit of `table` is used.
 pub fn limit_usage<'t>(limits: &Limits, table: &'t Snapshot) -> Vec<(&'t Name, LimitUsage)> {
-    let (mut usages, mut rates, mut owners) = (Vec::new(), Vec::new(), Vec::new());
+    let mut usages = Vec::new();
+    let mut rates = Vec::new();
+    let mut owners = Vec::new();
     for policy in table.all_policies() {
         let Some(settings) = &policy.spec.rate_limit else {
             continue;

@@ -95,7 +95,8 @@ async fn ask(
         certificate: certificate.as_ref(),
         consumers: table.consumers(),
     };
-    let (chain, checks) = (matched.policies("l", None), Checks::default());
+    let chain = matched.policies("l", None);
+    let checks = Checks::default();
     let decided = decide(&chain, &question, &checks, &NobodyAsked).await;
     let steps = explain(&chain, &question, &checks).await;
     let refuses = steps.iter().any(|step| step.verdict.starts_with("refuses"));
@@ -133,7 +134,8 @@ async fn one_method_suffices_and_a_wrong_credential_never_does() {
     let mut exempt = methods.clone();
     exempt["exemptAddresses"] = json!(["192.0.2.0/24"]);
     let exempt = table(json!({"authentication": exempt}), json!({}));
-    let (right, wrong) = (basic("ada:engine"), basic("ada:steam"));
+    let right = basic("ada:engine");
+    let wrong = basic("ada:steam");
     let certificate = |uri: &str, host: &str| {
         let names = |name: &str| {
             if name.is_empty() {
@@ -364,7 +366,8 @@ fn with(name: &str, value: Value) -> Value {
 
 #[tokio::test]
 async fn good_tokens_pass_and_bad_ones_get_one_answer() {
-    let (signer, stranger) = (Signer::new("k1"), Signer::new("k1"));
+    let signer = Signer::new("k1");
+    let stranger = Signer::new("k1");
     let jwt = json!({
         "issuer": ISSUER, "audiences": ["orders"], "keys": {"keys": [signer.jwk()]}, "cookie": "session",
         "groupsClaim": "/realm_access/roles", "claimHeaders": {"X-Email": "email", "X-Roles": "/realm_access/roles", "X-None": "none"},
@@ -536,14 +539,16 @@ async fn tokens_in_other_places_and_for_a_second_audience() {
 
 #[tokio::test]
 async fn keys_are_asked_for_when_a_token_names_a_new_one() {
-    let (old, new) = (Signer::new("old"), Signer::new("new"));
+    let old = Signer::new("old");
+    let new = Signer::new("new");
     let table = table(
         json!({"authentication": {"jwt": [{"issuer": ISSUER, "audiences": ["orders"]}]}}),
         json!({}),
     );
     let source = table.token_issuers().next().unwrap().clone();
     let checks = Arc::new(Checks::default());
-    let (headers, method) = (HeaderMap::new(), Method::GET);
+    let headers = HeaderMap::new();
+    let method = Method::GET;
     let view = RequestView {
         listener: "l",
         host: "a",

@@ -87,7 +87,8 @@ impl Publisher {
         live: Arc<Live>,
         metrics: Metrics,
     ) {
-        let (published, prepared) = (State::default(), None);
+        let published = State::default();
+        let prepared = None;
         let local_endpoints = live.local_endpoints();
         PublisherTask {
             states,
@@ -298,7 +299,8 @@ impl PublisherTask {
             None => old.updated(&self.published, &state),
         };
         next.has_local_endpoints = has_local_endpoints;
-        let (revision, counts) = (next.revision, next.counts());
+        let revision = next.revision;
+        let counts = next.counts();
         self.note_certificates(&old, &next);
         crash_point("table-built");
         self.live.store(Arc::new(next));

@@ -75,7 +75,8 @@ impl Leases {
 
     /// The leader takes renewals of other nodes, and its own.
     pub(super) fn take(&self, renewed: impl IntoIterator<Item = EndpointKey>) {
-        let (mut table, now) = (lock(&self.table), Instant::now());
+        let mut table = lock(&self.table);
+        let now = Instant::now();
         for key in renewed {
             if let Some(lease) = table.leases.get_mut(&key) {
                 lease.until = now + lease.ttl;
@@ -290,10 +291,8 @@ mod tests {
     #[test]
     fn a_lease_ends_without_renewal_and_with_its_service() {
         let name = Name::new("s").unwrap();
-        let (key, mut state) = (
-            ResourceKey::new(Kind::Service, name.clone()),
-            State::default(),
-        );
+        let key = ResourceKey::new(Kind::Service, name.clone());
+        let mut state = State::default();
         let put = Operation::Put {
             key: key.clone(),
             spec: Bytes::from_static(b"{}"),
@@ -326,7 +325,8 @@ mod tests {
                 changes: vec![change],
             }),
         );
-        let (leases, start) = (Leases::default(), Instant::now());
+        let leases = Leases::default();
+        let start = Instant::now();
         let ended = |term, state: &State, seconds| {
             let mut ended =
                 lock(&leases.table).ended(term, state, start + Duration::from_secs(seconds));

@@ -68,7 +68,8 @@ impl Node {
     pub async fn start(options: NodeOptions) -> Result<Node, StartError> {
         let config = raft_config(&options.cluster_name, options.settings)?;
         let opened = options.opened;
-        let (known, failure) = (opened.identity.get().cloned(), opened.failure);
+        let known = opened.identity.get().cloned();
+        let failure = opened.failure;
         if known.is_none() {
             check_empty(options.node_id, opened.is_empty, &options.initial_members)?;
         }
@@ -485,7 +486,8 @@ fn raft_config(name: &str, settings: RaftSettings) -> Result<Arc<Config>, StartE
 }
 
 async fn start_raft(shared: &Arc<Shared>, core: Core) -> Result<Raft, StartError> {
-    let (identity, peers) = (Arc::clone(&shared.identity), Arc::clone(&shared.peers));
+    let identity = Arc::clone(&shared.identity);
+    let peers = Arc::clone(&shared.peers);
     let network = NetworkFactory {
         identity,
         peers,

@@ -227,35 +227,37 @@ pub(super) async fn run(shared: Arc<Shared>, sharing: Arc<CountSharing>) {
     let mut calls = JoinSet::new();
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut tick, mut dropped) = (0_u32, 0);
+    let mut tick = 0_u32;
+    let mut dropped = 0;
     let mut sent_at = tokio::time::Instant::now();
     let mut is_urgent = false;
     loop {
         let only_urgent = tokio::select! {
-            () = shared.stopping.cancelled() => return,
-            Some(called) = calls.join_next() => {
-                if let Err(error) = called {
-                    tracing::error!(%error, "a message about rate limits failed");
-                    sharing.members().clear();
-                }
-                None
-            }
-            _ = ticks.tick() => {
-                tick = tick.wrapping_add(1);
-                shared.note_heard(&sharing.limits);
-                let now = sharing.limits.dropped();
-                shared.metrics.rate_limit_dropped_keys.inc_by(now - std::mem::replace(&mut dropped, now));
-                tick.is_multiple_of(TICKS_OF_INTERVAL).then_some(false)
-            }
-            () = sharing.limits.is_urgent(), if !is_urgent => {
-                is_urgent = true;
-                None
-            }
-            () = sleep_until(sent_at + PAUSE), if is_urgent => {
-                (is_urgent, sent_at) = (false, tokio::time::Instant::now());
-                Some(true)
-            }
-        };
+                    () = shared.stopping.cancelled() => return,
+                    Some(called) = calls.join_next() => {
+                        if let Err(error) = called {
+                            tracing::error!(%error, "a message about rate limits failed");
+                            sharing.members().clear();
+                        }
+                        None
+                    }
+                    _ = ticks.tick() => {
+                        tick = tick.wrapping_add(1);
+                        shared.note_heard(&sharing.limits);
+                        let now = sharing.limits.dropped();
+                        shared.metrics.rate_limit_dropped_keys.inc_by(now - std::mem::replace(&mut dropped, now));
+                        tick.is_multiple_of(TICKS_OF_INTERVAL).then_some(false)
+                    }
+                    () = sharing.limits.is_urgent(), if !is_urgent => {
+                        is_urgent = true;
+                        None
+                    }
+                    () = sleep_until(sent_at + PAUSE), if is_urgent => {
+                        is_urgent = false;
+        sent_at = tokio::time::Instant::now();
+                        Some(true)
+                    }
+                };
         // Older members would not know what this is about.
         if shared.states.borrow().feature_level() < RATE_LIMIT_LEVEL {
             continue;
@@ -266,7 +268,8 @@ pub(super) async fn run(shared: Arc<Shared>, sharing: Arc<CountSharing>) {
             .unwrap_or_default();
         sharing.note(&others, &taken);
         for (id, request) in sharing.messages() {
-            let (shared, sharing) = (Arc::clone(&shared), Arc::clone(&sharing));
+            let shared = Arc::clone(&shared);
+            let sharing = Arc::clone(&sharing);
             calls.spawn(async move { sharing.send(&shared, id, request).await });
         }
     }

@@ -228,7 +228,8 @@ impl ClusterKeys {
         else {
             return Ok(());
         };
-        (key.is_shared, stored.shared) = (true, true);
+        key.is_shared = true;
+        stored.shared = true;
         self.replace(keys)?;
         self.seal_with_first();
         Ok(())
@@ -349,7 +350,8 @@ mod tests {
                 keyring,
             )
         };
-        let (name, plain) = (Name::new("a").unwrap(), "secret");
+        let name = Name::new("a").unwrap();
+        let plain = "secret";
         let place = SecretLocation {
             kind: Kind::Certificate,
             name: &name,

@@ -292,7 +292,8 @@ mod tests {
 
     #[test]
     fn what_is_sealed_opens_in_its_place_alone() {
-        let (a, b) = (Name::new("a").unwrap(), Name::new("b").unwrap());
+        let a = Name::new("a").unwrap();
+        let b = Name::new("b").unwrap();
         let ring = Keyring::of_bytes(&[1, 2]);
         let sealed = ring.seal(place(&a, "f"), PLAIN, None).unwrap();
         assert_eq!(
@@ -356,7 +357,8 @@ mod tests {
     fn the_same_secret_stays_sealed_as_it_is_until_the_key_changes() {
         let name = Name::new("a").unwrap();
         let at = place(&name, "f");
-        let (old, both) = (Keyring::of_bytes(&[1]), Keyring::of_bytes(&[2, 1]));
+        let old = Keyring::of_bytes(&[1]);
+        let both = Keyring::of_bytes(&[2, 1]);
         let sealed = old.seal(at, PLAIN, None).unwrap();
         assert_eq!(old.seal(at, PLAIN, Some(&sealed)).unwrap(), sealed);
         assert_ne!(
@@ -395,7 +397,8 @@ mod tests {
 
     #[test]
     fn equal_secrets_have_unlike_digests_in_unlike_places() {
-        let (a, b) = (Name::new("a").unwrap(), Name::new("b").unwrap());
+        let a = Name::new("a").unwrap();
+        let b = Name::new("b").unwrap();
         let ring = Keyring::of_bytes(&[1]);
         let digest = |name| ring.seal(place(name, "f"), PLAIN, None).unwrap().digest;
         assert_ne!(digest(&a), digest(&b));

@@ -28,7 +28,8 @@ impl Bound {
     pub(super) async fn take(config: &NodeConfig) -> Result<Bound, ServerError> {
         let peer = listen("cluster.peer_address", config.cluster.peer_address).await?;
         let admin = listen("admin.address", config.admin.address).await?;
-        let (mut sites, mut listeners) = (Vec::new(), Vec::new());
+        let mut sites = Vec::new();
+        let mut listeners = Vec::new();
         for group in Group::all(&config.listeners) {
             let (site, bound) = group.bind(config.workers)?;
             sites.push(site);
@@ -101,7 +102,8 @@ impl Group {
 
     /// Whether it is what stands at `site`, perhaps with other options. A port that the system chose belongs to the listener's name.
     pub(super) fn is_of(&self, site: &Site) -> bool {
-        let (own, there) = (&self.listeners[0], &site.listeners[0]);
+        let own = &self.listeners[0];
+        let there = &site.listeners[0];
         own.address == there.address && (own.address.port() != 0 || own.name == there.name)
     }
 
@@ -193,7 +195,8 @@ pub(super) struct Addresses {
 impl Addresses {
     /// Writes `addresses.json` into `dir`: whole or not at all, so that a reader never sees half of it.
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
-        let (path, temporary) = (dir.join("addresses.json"), dir.join("addresses.json.new"));
+        let path = dir.join("addresses.json");
+        let temporary = dir.join("addresses.json.new");
         fs::write(
             &temporary,
             format!("{}\n", serde_json::to_string_pretty(self)?),

@@ -40,7 +40,8 @@ impl Certificates {
         config: &NodeConfig,
         metrics: &Metrics,
     ) -> Result<Certificates, ServerError> {
-        let (peer, admin) = (config.cluster.tls.clone(), config.admin.tls.clone());
+        let peer = config.cluster.tls.clone();
+        let admin = config.admin.tls.clone();
         let cluster = config.cluster.name.clone();
         let read = task::spawn_blocking(move || {
             let peer = peer.map(|files| read_peer(files, &cluster)).transpose();

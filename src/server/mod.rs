@@ -145,7 +145,8 @@ pub async fn run_announced(
     announce: impl FnOnce(&NodeConfig),
 ) -> Result<(), ServerError> {
     limit_files(&config)?;
-    let (mut hangups, rotations) = (signals::hangups()?, signals::Rotations::new()?);
+    let mut hangups = signals::hangups()?;
+    let rotations = signals::Rotations::new()?;
     let mut server = Server::start(config).await?;
     server.sinks.reopen_on(rotations);
     let outcome = tokio::select! {
@@ -303,7 +304,10 @@ impl Server {
         });
         let admin = AdminThreads::start(bound.admin, secured, state)
             .map_err(system("the admin API's threads"))?;
-        let (gate, listeners, sites, proxy) = (Some(gate), bound.listeners, bound.sites, None);
+        let gate = Some(gate);
+        let listeners = bound.listeners;
+        let sites = bound.sites;
+        let proxy = None;
         Ok(Server {
             config,
             node,

@@ -84,7 +84,8 @@ impl Backup {
             path: path.to_path_buf(),
             source,
         })?;
-        let (found, known) = (state.feature_level(), FEATURE_LEVEL_MAX);
+        let found = state.feature_level();
+        let known = FEATURE_LEVEL_MAX;
         if found > known {
             return Err(BackupError::FeatureLevel {
                 path: path.to_path_buf(),

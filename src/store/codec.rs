@@ -111,7 +111,8 @@ pub(crate) fn unseal_bytes<'a>(
     let ([found, stored @ ..], body) = bytes
         .split_first_chunk::<SEAL_BYTES>()
         .ok_or(CodecError::Short(bytes.len()))?;
-    let (expected, computed) = (u32::from_le_bytes(*stored), checksum(*found, context, body));
+    let expected = u32::from_le_bytes(*stored);
+    let computed = checksum(*found, context, body);
     if expected != computed {
         return Err(CodecError::Checksum {
             found: computed,

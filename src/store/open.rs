@@ -310,7 +310,8 @@ fn open_identity(options: &StoreOptions) -> Result<IdentityFile, OpenError> {
             });
         }
         if present.cluster_name != options.cluster_name {
-            let (found, configured) = (present.cluster_name.clone(), options.cluster_name.clone());
+            let found = present.cluster_name.clone();
+            let configured = options.cluster_name.clone();
             return Err(OpenError::OtherCluster {
                 path,
                 found,
@@ -399,7 +400,9 @@ fn check(
     mark: DiskMark,
     snapshot: Option<LogId>,
 ) -> Result<(), String> {
-    let (first, last, purged) = (log.tail.first_index(), log.tail.last(), log.tail.purged());
+    let first = log.tail.first_index();
+    let last = log.tail.last();
+    let purged = log.tail.purged();
     let show =
         |log_id: Option<LogId>| log_id.map_or("nothing".to_owned(), |log_id| log_id.to_string());
     let mark_purged = mark.purged.map(LogId::from);
@@ -441,10 +444,8 @@ fn check(
             show(snapshot)
         ));
     }
-    let (vote_term, last_term) = (
-        vote.map_or(0, |vote| vote.leader_id.term),
-        last.map_or(0, |last| last.leader_id.term),
-    );
+    let vote_term = vote.map_or(0, |vote| vote.leader_id.term);
+    let last_term = last.map_or(0, |last| last.leader_id.term);
     if vote_term < last_term {
         return Err(format!(
             "the vote is of term {vote_term}, the log of term {last_term}"

@@ -171,7 +171,8 @@ mod tests {
     fn nodes_that_are_asked_at_different_times_meet_at_every_rate() {
         for rate in [1, 7, 40, 900, 8_000] {
             // The one was asked some time before the other, and they apply in other batches.
-            let (earlier, later) = (after(100 + 3 * rate, 3), after(100 + 4 * rate, 5));
+            let earlier = after(100 + 3 * rate, 3);
+            let later = after(100 + 4 * rate, 5);
             let shared = earlier
                 .told()
                 .into_iter()

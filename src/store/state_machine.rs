@@ -167,10 +167,8 @@ impl StateMachine {
         feature_level_max: u32,
         snapshots: Snapshots,
     ) -> StateMachine {
-        let (applied, states) = (
-            watch::Sender::new(current.clone()),
-            watch::Sender::new(current.state.clone()),
-        );
+        let applied = watch::Sender::new(current.clone());
+        let states = watch::Sender::new(current.state.clone());
         let samples = Samples::default();
         samples.after_batch(&current);
         StateMachine {
@@ -220,7 +218,8 @@ impl StateMachine {
 
     /// What a later version agreed on cannot be followed by this one.
     fn check_level(&self, state: &State) -> io::Result<()> {
-        let (level, known) = (state.feature_level(), self.feature_level_max);
+        let level = state.feature_level();
+        let known = self.feature_level_max;
         if level <= known {
             return Ok(());
         }
@@ -367,11 +366,9 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let file = match newest {
             Some(newest) => newest,
             None => {
-                let (directory, of, meta) = (
-                    self.snapshots.directory.clone(),
-                    self.of.clone(),
-                    meta.clone(),
-                );
+                let directory = self.snapshots.directory.clone();
+                let of = self.of.clone();
+                let meta = meta.clone();
                 let file = self
                     .snapshots
                     .blocking(move || directory.write(&meta, &of.state))

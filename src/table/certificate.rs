@@ -167,10 +167,8 @@ impl Chain {
             numbered.map(|(der, number)| parse(der).ok_or(CertificateError::NotX509 { number }));
         let parsed = parsed.collect::<Result<Vec<_>, _>>()?;
         let leaf = parsed.first().ok_or(CertificateError::ChainEmpty)?;
-        let (not_before, not_after) = (
-            leaf.validity().not_before.timestamp(),
-            leaf.validity().not_after.timestamp(),
-        );
+        let not_before = leaf.validity().not_before.timestamp();
+        let not_after = leaf.validity().not_after.timestamp();
         let usage = leaf.extended_key_usage().ok().flatten();
         let is_for_servers = usage.is_none_or(|usage| usage.value.any || usage.value.server_auth);
         let hosts = hosts(leaf);

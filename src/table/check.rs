@@ -165,9 +165,11 @@ mod tests {
     }
 
     fn check_all(snapshot: &Snapshot, state: &State, count: usize) -> Result<usize, String> {
-        let (mut after, mut pieces) = (None, 1);
+        let mut after = None;
+        let mut pieces = 1;
         while let Some(next) = snapshot.check(state, after.as_ref(), count)? {
-            (after, pieces) = (Some(next), pieces + 1);
+            after = Some(next);
+            pieces = pieces + 1;
         }
         Ok(pieces)
     }

@@ -138,8 +138,8 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
         },
         Kind::Policy => match parse_policy(&document) {
             Ok(parsed) => {
-                let (name, created_revision) =
-                    (resource.key.name.clone(), resource.created_revision);
+                let name = resource.key.name.clone();
+                let created_revision = resource.created_revision;
                 (
                     Compiled::Policy(Arc::new(Policy {
                         name,
@@ -153,8 +153,8 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
         },
         Kind::Consumer => match parse_consumer(&document) {
             Ok(parsed) => {
-                let (name, created_revision) =
-                    (resource.key.name.clone(), resource.created_revision);
+                let name = resource.key.name.clone();
+                let created_revision = resource.created_revision;
                 (
                     Compiled::Consumer(Arc::new(Consumer {
                         name,

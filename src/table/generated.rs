@@ -263,7 +263,8 @@ mod tests {
                 (table.counts(), table.check(state, None, 100)),
                 (rebuilt.counts(), Ok(None))
             );
-            let (table, rebuilt) = (Arc::new(table.clone()), Arc::new(rebuilt));
+            let table = Arc::new(table.clone());
+            let rebuilt = Arc::new(rebuilt);
             move |path: &str| {
                 let found = table
                     .find(&view(path))

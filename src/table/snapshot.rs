@@ -236,10 +236,8 @@ impl Snapshot {
         let Some(candidate) = announced.or_else(|| self.winner(request)) else {
             return Err(self);
         };
-        let (rule, match_index) = (
-            Arc::clone(&candidate.rule),
-            usize::from(candidate.match_index),
-        );
+        let rule = Arc::clone(&candidate.rule);
+        let match_index = usize::from(candidate.match_index);
         Ok(Matched::new(self, rule, match_index, request.path))
     }
 
@@ -532,8 +530,10 @@ impl Snapshot {
         for route in serving() {
             self.guards.insert(route);
         }
-        (self.index, self.routes, self.bound, self.pattern_count) =
-            (index, by_key, bound, pattern_count);
+        self.index = index;
+        self.routes = by_key;
+        self.bound = bound;
+        self.pattern_count = pattern_count;
     }
 
     fn carry_out(&mut self, verdicts: Vec<Verdict>) {

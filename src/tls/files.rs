@@ -127,8 +127,10 @@ pub(super) fn identity(
     key: &Path,
     provider: &CryptoProvider,
 ) -> Result<Arc<CertifiedKey>, FileError> {
-    let (cert, key) = (Reader::new("cert", cert), Reader::new("key", key));
-    let (chain, private) = (cert.certificates()?, key.private_key()?);
+    let cert = Reader::new("cert", cert);
+    let key = Reader::new("key", key);
+    let chain = cert.certificates()?;
+    let private = key.private_key()?;
     let identity =
         CertifiedKey::from_der(chain, private, provider).map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => key.error(Problem::OtherKey(cert.path.clone())),

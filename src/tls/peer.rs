@@ -187,10 +187,8 @@ impl PeerTls {
 impl Current {
     fn read(files: &PeerFiles, cluster: &str) -> Result<Current, FileError> {
         let provider = provider();
-        let (ca, cert) = (
-            Reader::new("ca", &files.ca),
-            Reader::new("cert", &files.cert),
-        );
+        let ca = Reader::new("ca", &files.ca);
+        let cert = Reader::new("cert", &files.cert);
         let roots = ca.roots()?;
         let identity = identity(&files.cert, &files.key, &provider)?;
         let leaf = identity

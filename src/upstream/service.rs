@@ -115,7 +115,8 @@ impl Upstreams {
     /// service has others.
     #[cold]
     pub fn note_error(&self, service: &Service, endpoint: &Rc<Endpoint>, reason: &dyn ToString) {
-        let (policy, now) = (&service.spec.health_check().passive, Instant::now());
+        let policy = &service.spec.health_check().passive;
+        let now = Instant::now();
         if !endpoint.health().note_error(policy, now) {
             return;
         }
@@ -131,7 +132,9 @@ impl Upstreams {
             .ejecting
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let (mut all, mut ejected, mut others) = (0_usize, 1_usize, 0_usize);
+        let mut all = 0_usize;
+        let mut ejected = 1_usize;
+        let mut others = 0_usize;
         for (_, other) in runtime.weighted() {
             all += 1;
             ejected += usize::from(other.exclusion() == Some(Exclusion::Ejected));
@@ -307,13 +310,11 @@ impl Runtime {
                 .get(&new.id)
                 .map_or_else(|| make(new), |known| Rc::clone(known))
         });
-        let (endpoints, weights) = (
-            endpoints.collect(),
-            resolved
-                .iter()
-                .map(|endpoint| endpoint.weight)
-                .collect::<Vec<_>>(),
-        );
+        let endpoints = endpoints.collect();
+        let weights = resolved
+            .iter()
+            .map(|endpoint| endpoint.weight)
+            .collect::<Vec<_>>();
         let priorities = resolved.iter().map(|endpoint| endpoint.priority).collect();
         let lowest = resolved
             .iter()
@@ -471,7 +472,8 @@ impl Runtime {
     /// An endpoint that is not in `tried`, by weight, if there is one.
     #[cold]
     fn select_by_weight(&mut self, tried: &[Rc<Endpoint>]) -> Option<Rc<Endpoint>> {
-        let (is_panic, point) = (self.is_panic(), self.points.next_point());
+        let is_panic = self.is_panic();
+        let point = self.points.next_point();
         let is_new = |endpoint: &Rc<Endpoint>| !is_in(endpoint, tried);
         let by_weight = |endpoints: Vec<(u32, &Rc<Endpoint>)>| {
             let index = choose(endpoints.iter().map(|(weight, _)| *weight), point)?;

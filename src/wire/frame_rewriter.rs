@@ -142,10 +142,8 @@ mod tests {
             (reset(9, 0), reset(9, INTERNAL_ERROR)),
         ];
         let (came, mended): (Vec<_>, Vec<_>) = table.into_iter().unzip();
-        let (came, mended) = (
-            [b"preface".to_vec(), came.concat()].concat(),
-            [b"preface".to_vec(), mended.concat()].concat(),
-        );
+        let came = [b"preface".to_vec(), came.concat()].concat();
+        let mended = [b"preface".to_vec(), mended.concat()].concat();
         for size in [1, 2, 5, 9, 10, 13, 30, came.len()] {
             let mut mender = FrameRewriter::new(7);
             let mut bytes = came.clone();
@@ -160,7 +158,8 @@ mod tests {
                 "{size}"
             );
         }
-        let (mut mender, mut bytes) = (FrameRewriter::new(7), came);
+        let mut mender = FrameRewriter::new(7);
+        let mut bytes = came;
         mender.mend(&mut bytes);
         assert_eq!(bytes, mended);
     }

@@ -93,7 +93,8 @@ impl Frames {
                 }
                 let [high, middle, low, ..] = self.head;
                 self.length = usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low);
-                (self.left, self.head_length) = (self.length, 0);
+                self.left = self.length;
+                self.head_length = 0;
                 if self.length > 0 {
                     continue;
                 }

@@ -67,9 +67,14 @@ impl<I> Clone for Http2Io<I> {
 impl<I: AsyncWrite + Unpin> Http2Io<I> {
     /// Around `io`, from which so many bytes come before the first frame.
     pub fn new(io: I, preface_bytes: usize) -> Http2Io<I> {
-        let (turn, waiting, mender) = (None, BytesMut::new(), FrameRewriter::new(preface_bytes));
-        let (read_error, has_read, is_heard, is_unflushed, inserted) =
-            (None, false, false, false, &[][..]);
+        let turn = None;
+        let waiting = BytesMut::new();
+        let mender = FrameRewriter::new(preface_bytes);
+        let read_error = None;
+        let has_read = false;
+        let is_heard = false;
+        let is_unflushed = false;
+        let inserted = &[][..];
         Http2Io(Rc::new(RefCell::new(Inner {
             read_error,
             io,
@@ -86,7 +91,8 @@ impl<I: AsyncWrite + Unpin> Http2Io<I> {
     /// Lets the connection read for one more turn. Whoever polls it does so before; where a turn ends early, the task is woken.
     pub fn begin_turn(&self) {
         let mut inner = self.0.borrow_mut();
-        (inner.turn, inner.has_read) = (Some(Instant::now()), false);
+        inner.turn = Some(Instant::now());
+        inner.has_read = false;
     }
 
     /// Sends `frame`, once h2 is between two of its own: with what the present poll of the connection writes, or the next.
@@ -176,7 +182,8 @@ impl<I: AsyncRead + Unpin> AsyncRead for Http2Io<I> {
         match ready!(Pin::new(&mut inner.io).poll_read(cx, buffer)) {
             Ok(()) => {
                 inner.mender.mend(&mut buffer.filled_mut()[before..]);
-                (inner.has_read, inner.is_heard) = (true, true);
+                inner.has_read = true;
+                inner.is_heard = true;
                 Poll::Ready(Ok(()))
             }
             Err(error) => {

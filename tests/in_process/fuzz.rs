@@ -294,10 +294,8 @@ fn likely_match(choices: &mut Choices<'_>) -> Value {
 }
 
 fn likely_call(choices: &mut Choices<'_>) -> Value {
-    let (service, method) = (
-        choices.text(&["a", "b", "a.b", ".a", "_1"]),
-        choices.text(&["a", "b", "B", "_"]),
-    );
+    let service = choices.text(&["a", "b", "a.b", ".a", "_1"]);
+    let method = choices.text(&["a", "b", "B", "_"]);
     let mut found = match choices.number(5) {
         0 => json!({"method": {"service": service, "method": method}}),
         4 => {

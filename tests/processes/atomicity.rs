@@ -16,7 +16,8 @@ const ANSWERS_A_MOVE: u64 = 3;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_path_moves_from_one_backend_to_another_as_a_whole() {
-    let (a, b) = (Backend::start("a").await, Backend::start("b").await);
+    let a = Backend::start("a").await;
+    let b = Backend::start("b").await;
     let cluster = Cluster::start().await;
     cluster.put(0, "/v1/services/a", &a.service()).await;
     cluster.put(0, "/v1/services/b", &b.service()).await;
@@ -51,7 +52,8 @@ async fn a_path_moves_from_one_backend_to_another_as_a_whole() {
         .collect();
     let names = ["old", "new"];
     for turn in 0..MOVES {
-        let (from, to) = (names[turn % 2], names[(turn + 1) % 2]);
+        let from = names[turn % 2];
+        let to = names[(turn + 1) % 2];
         let service = if turn % 2 == 0 { "b" } else { "a" };
         let move_it = json!({"operations": [
             {"op": "delete", "kind": "Route", "name": from},

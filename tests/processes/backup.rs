@@ -77,11 +77,13 @@ async fn a_backup_under_load_is_one_revision_and_begins_a_new_cluster() {
         .unwrap();
 
     // Several into one file, by way of a link that is there already: one of them is there, whole, and the link is still one.
-    let (link, device) = (cluster.path().join("link"), cluster.path().join("device"));
+    let link = cluster.path().join("link");
+    let device = cluster.path().join("device");
     std::os::unix::fs::symlink("same.backup", &link).unwrap();
     std::os::unix::fs::symlink("/dev/null", &device).unwrap();
     let into = |file: &Path| format!("backup {}", file.display());
-    let (first, second) = (into(&link), into(&link));
+    let first = into(&link);
+    let second = into(&link);
     let both = tokio::join!(cluster.command(0, &first), cluster.command(1, &second));
     assert_eq!((both.0.0, both.1.0), (Some(0), Some(0)), "{both:?}");
     assert!(fs::symlink_metadata(&link).unwrap().is_symlink());

@@ -14,7 +14,8 @@ use crate::harness::{Backend, Cluster, route};
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: .ci/long runs it"]
 async fn posts_a_minute_apart_meet_no_closing_connection() {
-    let (cluster, backend) = (Cluster::start_single("").await, Backend::start("").await);
+    let cluster = Cluster::start_single("").await;
+    let backend = Backend::start("").await;
     cluster.put(0, "/v1/services/s", &backend.service()).await;
     cluster.put(0, "/v1/routes/r", &route("/", "s")).await;
     let post_twice = async |pause: Duration| {

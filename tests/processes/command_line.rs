@@ -33,10 +33,8 @@ async fn members_that_are_down_or_removed() {
             &["is a healthy voter", "node 3 removed", "!Type"],
         )
         .await;
-    let (readyz, proxy) = (
-        cluster.nodes[2].admin("/readyz"),
-        cluster.nodes[2].proxy("/"),
-    );
+    let readyz = cluster.nodes[2].admin("/readyz");
+    let proxy = cluster.nodes[2].proxy("/");
     let script = format!("gone() {{ ! curl -f {readyz}; }}; soon gone; curl -si {readyz} {proxy}");
     cluster
         .expect(

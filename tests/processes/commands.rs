@@ -76,7 +76,8 @@ async fn serves(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_route_changes_in_what_is_named_alone() {
     let cluster = start().await;
-    let (java, py) = (Backend::start("java").await, Backend::start("py").await);
+    let java = Backend::start("java").await;
+    let py = Backend::start("py").await;
     succeeds(
         &cluster,
         &format!(
@@ -207,10 +208,8 @@ async fn routes_of_two_gateways_serve_where_they_are_bound() {
     );
 
     // Of two for the same requests the older one must serve, as in Kubernetes.
-    let (old, young) = (
-        route("z-old", "external", 2023),
-        route("a-new", "external", 2026),
-    );
+    let old = route("z-old", "external", 2023);
+    let young = route("a-new", "external", 2026);
     let apply = format!("{apply} --gateway external=other");
     // Of several the oldest is named first: in that order they have to be applied.
     fs::write(

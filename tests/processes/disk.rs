@@ -41,7 +41,8 @@ int fdatasync(int fd) { return act() ? -1 : (int)syscall(SYS_fdatasync, fd); }
 
 /// Builds the library.
 fn shim(directory: &Path) -> PathBuf {
-    let (source, library) = (directory.join("shim.c"), directory.join("shim.so"));
+    let source = directory.join("shim.c");
+    let library = directory.join("shim.so");
     fs::write(&source, SHIM).unwrap();
     let built = Command::new("cc")
         .args(["-shared", "-fPIC", "-O1", "-o"])

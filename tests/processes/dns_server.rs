@@ -33,7 +33,8 @@ impl DnsServer {
             rustix::process::geteuid().is_root(),
             "only root may listen on port 53"
         );
-        let (host, dir) = (cluster.nodes[0].host.clone(), cluster.path().join("dns"));
+        let host = cluster.nodes[0].host.clone();
+        let dir = cluster.path().join("dns");
         fs::create_dir(&dir).unwrap();
         // BIND listens only at addresses that an interface has by name.
         let has_address = program != "named" || address_of_loopback("add", &host);
@@ -49,7 +50,9 @@ impl DnsServer {
     }
 
     pub(crate) fn start(&mut self) {
-        let (host, dir, options) = (&self.host, self.dir.display(), &self.options);
+        let host = &self.host;
+        let dir = self.dir.display();
+        let options = &self.options;
         let arguments = match self.program {
             "dnsmasq" => format!(
                 "--keep-in-foreground --conf-file=/dev/null --no-resolv --no-hosts --user=root --pid-file= --local-ttl=1 --bind-interfaces \

@@ -179,7 +179,8 @@ async fn another_working_directory_forms_no_second_cluster() {
 #[ignore = "needs bash"]
 async fn a_node_that_joins_at_an_admin_address_learns_the_right_one() {
     let cluster = Cluster::start_single("").await;
-    let (member, own) = (&cluster.nodes[0].host, &cluster.nodes[1].host);
+    let member = &cluster.nodes[0].host;
+    let own = &cluster.nodes[1].host;
     let join = format!(
         "raftgate serve --join {member}:9081 --peer-address {own}:0 --admin-address {own}:0 --address {own}:0"
     );

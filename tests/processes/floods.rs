@@ -89,13 +89,11 @@ async fn flood(url: &str, method: Method, body: &str, at_once: usize, calls: usi
     let body = bytes::Bytes::copy_from_slice(body.as_bytes());
     let mut callers = JoinSet::new();
     for _ in 0..at_once {
-        let (client, made, url, method, body) = (
-            client.clone(),
-            Arc::clone(&made),
-            url.to_owned(),
-            method.clone(),
-            body.clone(),
-        );
+        let client = client.clone();
+        let made = Arc::clone(&made);
+        let url = url.to_owned();
+        let method = method.clone();
+        let body = body.clone();
         callers.spawn(async move {
             let mut answers = Answers::default();
             while made.fetch_add(1, Ordering::Relaxed) < total {
@@ -202,10 +200,8 @@ async fn large_transactions_in_great_number_are_served_or_refused_early_in_bound
         600,
     )
     .await;
-    let (served, refused) = (
-        answers.count(StatusCode::OK),
-        answers.count(StatusCode::SERVICE_UNAVAILABLE),
-    );
+    let served = answers.count(StatusCode::OK);
+    let refused = answers.count(StatusCode::SERVICE_UNAVAILABLE);
     let peak = memory_peak_mib(node.pid());
     eprintln!(
         "{served} served, {refused} refused, {} in all; peak {peak} MiB",

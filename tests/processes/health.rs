@@ -15,7 +15,8 @@ async fn an_endpoint_that_gets_no_requests_is_told_everywhere() {
     cluster.prepare_single("health", "");
     cluster.nodes[0].start();
     cluster.wait_ready(0).await;
-    let (good, gone) = (Backend::start("good").await, Backend::start("gone").await);
+    let good = Backend::start("good").await;
+    let gone = Backend::start("gone").await;
     let dead = gone.address.clone();
     drop(gone);
     let spec = json!({

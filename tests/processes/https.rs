@@ -150,10 +150,9 @@ async fn listeners_take_up_tls_and_change_it_at_sighup() {
     );
 
     // Clients are asked who they are, and the authority who vouches for them is another one then, in the same file.
-    let (file, ((first, by_first), (second, by_second))) = (
-        cluster.path().join("clients.pem"),
-        (known(&client), known(&client)),
-    );
+    let file = cluster.path().join("clients.pem");
+    let (first, by_first) = known(&client);
+    let (second, by_second) = known(&client);
     let asking = format!("tls = {{ client_ca = \"{}\" }}", file.display());
     for (count, authority, expected) in [
         (2, first, [false, true, false]),
@@ -210,9 +209,11 @@ async fn listeners_take_up_tls_and_change_it_at_sighup() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_ca_of_a_bundle_counts_however_its_files_were_joined() {
     let cluster = with_key(&[]).await;
-    let (node, backend) = (&cluster.nodes[0], Backend::start("secure").await);
+    let node = &cluster.nodes[0];
+    let backend = Backend::start("secure").await;
     let (client, certificate, server_ca) = made_with_ca("shop.example");
-    let ((first, by_first), (second, by_second)) = (known(&client), known(&client));
+    let (first, by_first) = known(&client);
+    let (second, by_second) = known(&client);
     cluster.put(0, "/v1/services/s", &backend.service()).await;
     cluster.put(0, "/v1/certificates/shop", &certificate).await;
     let mut inner = route("/", "s");

@@ -93,12 +93,11 @@ async fn listeners_come_change_and_go_without_a_lost_request() {
         .put(NODE, "/v1/routes/one?wait=live", &route("/", "one"))
         .await;
     let host = cluster.nodes[NODE].host.clone();
-    let (first, second) = (
-        cluster.nodes[NODE].proxy("/"),
-        format!("http://{host}:8082/"),
-    );
+    let first = cluster.nodes[NODE].proxy("/");
+    let second = format!("http://{host}:8082/");
     let traffic = [Traffic::start(first.clone(), expect_body("one"))];
-    let (open, fresh) = (one_connection(), one_connection());
+    let open = one_connection();
+    let fresh = one_connection();
     assert_eq!(
         ask(&open, &first).await,
         Some((StatusCode::OK, true, false))
@@ -185,10 +184,12 @@ struct Slow {
 
 impl Slow {
     async fn behind(cluster: &Cluster) -> Slow {
-        let (came, go) = (Arc::new(Notify::new()), Arc::new(Semaphore::new(0)));
+        let came = Arc::new(Notify::new());
+        let go = Arc::new(Semaphore::new(0));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let (told, wait) = (Arc::clone(&came), Arc::clone(&go));
+        let told = Arc::clone(&came);
+        let wait = Arc::clone(&go);
         let slow = move || async move {
             told.notify_one();
             let _ = wait.acquire().await;
@@ -249,7 +250,8 @@ async fn a_configuration_with_a_fault_changes_nothing() {
     cluster
         .put(NODE, "/v1/routes/one?wait=live", &route("/", "one"))
         .await;
-    let (open, url) = (one_connection(), cluster.nodes[NODE].proxy("/"));
+    let open = one_connection();
+    let url = cluster.nodes[NODE].proxy("/");
     let _taken = std::net::TcpListener::bind(format!("{}:8083", cluster.nodes[NODE].host)).unwrap();
     for (count, (options, port, words)) in [
         ("debug_haeders = true", 8082, "debug_haeders"),

@@ -45,7 +45,8 @@ async fn a_write_is_served_by_the_node_that_answered_it() {
         .await;
     // Each node in turn: the leader, and followers that forward the write.
     for number in 0..60 {
-        let (path, name) = (format!("/own/{number}"), format!("/v1/routes/r{number}"));
+        let path = format!("/own/{number}");
+        let name = format!("/v1/routes/r{number}");
         let asked = || {
             cluster
                 .client

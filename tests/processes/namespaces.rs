@@ -100,7 +100,8 @@ fn prepare(
     place: &str,
     wrapper: Vec<String>,
 ) -> Node {
-    let (dir, host) = (directory.join(format!("node{number}")), host(number));
+    let dir = directory.join(format!("node{number}"));
+    let host = host(number);
     let tls = dir.join("tls");
     fs::create_dir_all(&tls).unwrap();
     replace(&tls.join("ca.pem"), &ca.ca());
@@ -147,10 +148,8 @@ async fn nodes_on_a_real_network_need_certificates_and_nothing_else() {
     let namespaces = Namespaces::create(4).unwrap();
     let directory = TempDir::with_prefix("raftgate-").unwrap();
     let path = |name: &str| -> PathBuf { directory.path().join(name) };
-    let (authority, other) = (
-        Authority::create(path("certs")),
-        Authority::create(path("other")),
-    );
+    let authority = Authority::create(path("certs"));
+    let other = Authority::create(path("other"));
     let members: Vec<String> = (1..=3)
         .map(|number| format!("{number} = \"{}:7081\"", host(number)))
         .collect();

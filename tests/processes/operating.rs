@@ -169,10 +169,8 @@ fn attribute<'a>(attributes: &'a [KeyValue], key: &str) -> &'a str {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash and curl"]
 async fn spans_follow_the_conventions_and_only_accepted_ones_count() {
-    let (listener, (sender, mut requests)) = (
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-        mpsc::unbounded_channel(),
-    );
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (sender, mut requests) = mpsc::unbounded_channel();
     let mut cluster = Cluster::prepare_light();
     cluster.prepare_single(
         "spans",
@@ -209,10 +207,8 @@ async fn spans_follow_the_conventions_and_only_accepted_ones_count() {
         .unwrap();
     assert_eq!(request.metadata().get("token").unwrap(), "a b=");
     let spans = &request.get_ref().resource_spans[0];
-    let (resource, span) = (
-        &spans.resource.as_ref().unwrap().attributes,
-        &spans.scope_spans[0].spans[0],
-    );
+    let resource = &spans.resource.as_ref().unwrap().attributes;
+    let span = &spans.scope_spans[0].spans[0];
     assert_eq!(
         ["team", "service.name"].map(|key| attribute(resource, key)),
         ["a,b", "edge"]

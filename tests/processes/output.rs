@@ -56,10 +56,8 @@ async fn counted(cluster: &Cluster, name: &str) -> Option<u64> {
 }
 
 fn check_whole(output: &Output) {
-    let (entries, log) = (
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr),
-    );
+    let entries = String::from_utf8_lossy(&output.stdout);
+    let log = String::from_utf8_lossy(&output.stderr);
     assert!(
         entries
             .lines()

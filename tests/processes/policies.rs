@@ -58,7 +58,8 @@ async fn the_examples_of_the_manual_let_in_whom_they_say() {
     );
 
     let proxy = cluster.nodes[0].proxy("");
-    let (proxy, server) = (proxy.trim_end_matches('/'), cluster.nodes[0].admin(""));
+    let proxy = proxy.trim_end_matches('/');
+    let server = cluster.nodes[0].admin("");
     let server = server.trim_start_matches("http://").trim_end_matches('/');
     let mut tried = 0;
     for block in blocks(&page, "sh") {
@@ -165,7 +166,8 @@ async fn the_examples_of_the_manual_let_in_whom_they_say() {
 async fn tokens_of_a_real_provider_pass_while_it_changes_keys_and_while_it_is_away() {
     let mut cluster = Cluster::prepare_light();
     let keys = |name: &str| cluster.path().join(name);
-    let (first, second) = (keys("first.json"), keys("second.json"));
+    let first = keys("first.json");
+    let second = keys("second.json");
     let (running, issuer) = provider(&first, 0, None);
     cluster.prepare_single("tokens", "");
     cluster.nodes[0].start();
@@ -199,7 +201,8 @@ async fn tokens_of_a_real_provider_pass_while_it_changes_keys_and_while_it_is_aw
             .status()
             .as_u16()
     };
-    let (reader, writer) = (token("orders:read").await, token("orders:write").await);
+    let reader = token("orders:read").await;
+    let writer = token("orders:write").await;
     assert_eq!(
         [ask(&reader).await, ask(&writer).await, ask("x.y.z").await],
         [200, 403, 401]

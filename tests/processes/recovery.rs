@@ -53,7 +53,8 @@ async fn a_lone_survivor_goes_on_as_a_new_cluster_with_everything_acknowledged()
     let last = *acknowledged.revisions.iter().max().unwrap();
     let (revision, _) = cluster.wait_agreement(&[0, 1, 2], last).await;
     let survivor = (cluster.leader(0).await + 1) % 3;
-    let (returning, lost) = ((survivor + 1) % 3, (survivor + 2) % 3);
+    let returning = (survivor + 1) % 3;
+    let lost = (survivor + 2) % 3;
     let old_id = cluster.get(survivor, "/v1/cluster").await.unwrap()["clusterId"]
         .as_str()
         .unwrap()
@@ -70,10 +71,8 @@ async fn a_lone_survivor_goes_on_as_a_new_cluster_with_everything_acknowledged()
     for index in [survivor, returning, lost] {
         cluster.nodes[index].kill();
     }
-    let (data, aside) = (
-        cluster.nodes[returning].data_dir(),
-        cluster.path().join("aside"),
-    );
+    let data = cluster.nodes[returning].data_dir();
+    let aside = cluster.path().join("aside");
     fs::rename(&data, &aside).unwrap();
     fs::remove_dir_all(cluster.nodes[lost].data_dir()).unwrap();
 
@@ -222,7 +221,8 @@ async fn a_mount_point_and_a_directory_in_somebody_elses_are_recovered_where_the
         .to_owned();
     cluster.nodes.iter_mut().for_each(Node::kill);
 
-    let (mounted, owned) = (cluster.nodes[0].data_dir(), cluster.nodes[1].data_dir());
+    let mounted = cluster.nodes[0].data_dir();
+    let owned = cluster.nodes[1].data_dir();
     let aside = cluster.path().join("aside");
     fs::rename(&mounted, &aside).unwrap();
     fs::create_dir(&mounted).unwrap();

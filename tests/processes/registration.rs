@@ -27,7 +27,8 @@ async fn addresses(cluster: &Cluster, index: usize) -> Option<Vec<String>> {
 #[tokio::test(flavor = "multi_thread")]
 async fn registered_endpoints_are_served_everywhere_until_they_stop_renewing() {
     let mut cluster = Cluster::start().await;
-    let (one, two) = (Backend::start("one").await, Backend::start("two").await);
+    let one = Backend::start("one").await;
+    let two = Backend::start("two").await;
     cluster
         .put(0, "/v1/services/orders", &json!({"endpoints": []}))
         .await;
@@ -173,10 +174,8 @@ async fn a_registration_that_waits_is_served_by_all_nodes() {
     cluster
         .put(0, "/v1/routes/orders?wait=live", &route("/", "orders"))
         .await;
-    let (path, body) = (
-        format!("{PATH}/a?wait=live"),
-        json!({"address": backend.address}),
-    );
+    let path = format!("{PATH}/a?wait=live");
+    let body = json!({"address": backend.address});
     let is_taken = || async {
         cluster
             .call(0, Method::PUT, &path, &body)

@@ -93,7 +93,8 @@ async fn save_history(cluster: &Cluster) -> PathBuf {
     );
     let mut texts = vec![list.to_string()];
     for revision in revisions {
-        let (kept, number) = (!revision["changes"].is_null(), &revision["revision"]);
+        let kept = !revision["changes"].is_null();
+        let number = &revision["revision"];
         let one = cluster
             .client
             .get(cluster.nodes[0].admin(&format!("/v1/revisions/{number}")))
@@ -142,7 +143,8 @@ pub(crate) async fn new_key(path: &Path) {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_byte_of_a_private_key_stays_on_any_disk() {
     let mut cluster = Cluster::prepare();
-    let (shared, other) = (cluster.path().join("key"), cluster.path().join("other-key"));
+    let shared = cluster.path().join("key");
+    let other = cluster.path().join("other-key");
     new_key(&shared).await;
     new_key(&other).await;
     for (index, node) in cluster.nodes.iter_mut().enumerate() {
@@ -375,10 +377,8 @@ async fn members_without_a_key_file_make_a_key_and_share_it() {
     // Who comes later gets the key, and so does a cluster that is made of a backup.
     let joined = cluster.join(0);
     served(&cluster, &[joined]).await;
-    let (backup, key) = (
-        cluster.path().join("all.backup"),
-        cluster.path().join("exported"),
-    );
+    let backup = cluster.path().join("all.backup");
+    let key = cluster.path().join("exported");
     let (code, text) = cluster
         .command(0, &format!("backup {}", backup.display()))
         .await;

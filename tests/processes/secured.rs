@@ -180,7 +180,8 @@ async fn files_that_do_not_fit_are_refused_with_key_and_file() {
     let (cluster, authority) = Cluster::prepare_secured();
     let tls = cluster.tls_dir(0);
     let good = |name: &str| fs::read_to_string(tls.join(name)).unwrap();
-    let (cert, key) = (good("node.pem"), good("node-key.pem"));
+    let cert = good("node.pem");
+    let key = good("node-key.pem");
     let other = |name: &str| fs::read_to_string(authority.path(name)).unwrap();
     let script = [
         (

@@ -79,10 +79,8 @@ impl Cluster {
 
     /// The same with its own network and mounts, where the default ports are free. Each command must succeed.
     pub(crate) async fn expect_isolated(&self, script: &str, parts: &[&str]) {
-        let (wrapper, begin) = (
-            ["unshare", "--map-root-user", "--net", "--mount"],
-            "unset RAFTGATE_SERVER; ip link set lo up",
-        );
+        let wrapper = ["unshare", "--map-root-user", "--net", "--mount"];
+        let begin = "unset RAFTGATE_SERVER; ip link set lo up";
         let (code, text) = run(self, &wrapper, begin).await;
         assert_eq!(
             code,

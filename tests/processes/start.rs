@@ -104,7 +104,8 @@ async fn stopped_cluster() -> Cluster {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_foreign_data_directory_is_refused() {
     let cluster = stopped_cluster().await;
-    let (one, two) = (cluster.nodes[0].data_dir(), cluster.nodes[1].data_dir());
+    let one = cluster.nodes[0].data_dir();
+    let two = cluster.nodes[1].data_dir();
     rewrite(
         &cluster.nodes[0].config_file(),
         &format!("{one:?}"),

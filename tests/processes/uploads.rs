@@ -22,7 +22,8 @@ fn configuration(services: &[Value], service: &str) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "large input: .ci/run runs it"]
 async fn a_large_configuration_is_live_as_a_whole_though_the_leader_dies() {
-    let (a, b) = (Backend::start("a").await, Backend::start("b").await);
+    let a = Backend::start("a").await;
+    let b = Backend::start("b").await;
     let mut cluster = Cluster::start_with(Load::Alone).await;
     let services = [("a", &a), ("b", &b)]
         .map(|(name, backend)| json!({"kind": "Service", "name": name, "spec": backend.service()}));
@@ -41,7 +42,8 @@ async fn a_large_configuration_is_live_as_a_whole_though_the_leader_dies() {
     // What the first and the last route answered, by revision.
     let seen: Arc<Mutex<BTreeMap<u64, Vec<String>>>> = Arc::default();
     let leader = cluster.leader(0).await;
-    let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
+    let first = (leader + 1) % 3;
+    let second = (leader + 2) % 3;
     let traffic: Vec<Traffic> = [
         (first, 0),
         (first, ROUTES - 1),

@@ -64,7 +64,8 @@ impl Writer {
     fn start_with(bases: Vec<String>, is_idempotent: bool) -> Writer {
         let stop = Arc::new(AtomicBool::new(false));
         let count = Arc::new(AtomicU64::new(0));
-        let (stopped, counted) = (Arc::clone(&stop), Arc::clone(&count));
+        let stopped = Arc::clone(&stop);
+        let counted = Arc::clone(&count);
         let task = tokio::spawn(async move {
             // A client of its own for each node, and short deadlines: a dead node must not hold up the others' writes.
             let client = builder(&ClientFiles::default())
@@ -87,7 +88,8 @@ impl Writer {
                     continue;
                 };
                 let base = bases[node].clone();
-                let (client, counted) = (client.clone(), Arc::clone(&counted));
+                let client = client.clone();
+                let counted = Arc::clone(&counted);
                 tasks.spawn(async move {
                     let mut request = client
                         .put(format!("{base}/v1/routes/{name}"))

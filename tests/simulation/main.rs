@@ -156,11 +156,9 @@ fn main() -> ExitCode {
         println!("test {name} ... {}", if passed { "ok" } else { "FAILED" });
         failed += usize::from(!passed);
     }
-    let (word, passed, left_out) = (
-        if failed == 0 { "ok" } else { "FAILED" },
-        chosen.len() - failed,
-        CHECKS.len() - chosen.len(),
-    );
+    let word = if failed == 0 { "ok" } else { "FAILED" };
+    let passed = chosen.len() - failed;
+    let left_out = CHECKS.len() - chosen.len();
     println!("test result: {word}. {passed} passed; {failed} failed; {left_out} filtered out");
     if failed == 0 {
         ExitCode::SUCCESS

@@ -44,7 +44,8 @@ pub(crate) fn make(random: &mut fastrand::Rng, nodes: &[NodeId]) -> Vec<(Duratio
         let end = at + Duration::from_millis(random.u64(30..2_500));
         let mut order = nodes.clone();
         random.shuffle(&mut order);
-        let (one, other) = (order[0], order[1]);
+        let one = order[0];
+        let other = order[1];
         match random.u8(..10) {
             0..4 => {
                 let count = [1, 1, 2, nodes.len()][random.usize(..4)];

@@ -91,7 +91,8 @@ impl Record {
             seen => self.note(node, format_args!("answer {attempt}: {seen:?}")),
         }
         let attempt = &mut self.inner().attempts[attempt];
-        (attempt.end, attempt.seen) = (Some(now()), seen);
+        attempt.end = Some(now());
+        attempt.seen = seen;
     }
 
     /// A node holds or serves `revision` with this digest.

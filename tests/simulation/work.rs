@@ -51,7 +51,8 @@ pub(crate) fn run_all(work: &Work) -> (BTreeMap<u64, String>, Report) {
             )
         })
         .collect();
-    let (mut failed, mut report) = (BTreeMap::new(), Report::default());
+    let mut failed = BTreeMap::new();
+    let mut report = Report::default();
     for (seeds, mut child) in children {
         let mut next = seeds.start;
         for line in BufReader::new(child.stdout.take().unwrap()).lines() {

@@ -240,13 +240,12 @@ impl World<'_> {
             let Some((node, live)) = &*running else {
                 return format!("node {} does not run", place.id);
             };
-            let (status, applied) = (node.status(), node.applied().borrow().clone());
-            let (leader, revision, log_id, table) = (
-                status.leader,
-                applied.state.revision(),
-                applied.log_id,
-                live.load().revision,
-            );
+            let status = node.status();
+            let applied = node.applied().borrow().clone();
+            let leader = status.leader;
+            let revision = applied.state.revision();
+            let log_id = applied.log_id;
+            let table = live.load().revision;
             let failed = node.storage_failed().borrow().clone();
             format!(
                 "node {}: leader {leader:?}, {log_id:?}, revision {revision}, table {table}, storage {failed:?}",

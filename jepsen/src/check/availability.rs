@@ -65,16 +65,16 @@ pub(crate) fn check(
         excused: 0,
     };
     let cold_starts = cold_starts(operations, faults);
-    let (mut in_faults, mut in_changes) = (0, 0);
-    let (mut of_faults, mut of_changes) = (Vec::new(), Vec::new());
+    let mut in_faults = 0;
+    let mut in_changes = 0;
+    let mut of_faults = Vec::new();
+    let mut of_changes = Vec::new();
     for operation in operations {
         let Op::Request { key, .. } = operation.invoke.op else {
             continue;
         };
-        let (begin, end) = (
-            operation.invoke.time,
-            operation.end.map_or(last, |end| end.time),
-        );
+        let begin = operation.invoke.time;
+        let end = operation.end.map_or(last, |end| end.time);
         if operation.end.is_none() && end < begin + PATIENCE_NANOS {
             continue;
         }

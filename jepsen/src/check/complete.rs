@@ -96,7 +96,8 @@ pub(super) fn of_worst_stall<'a>(stalls: impl Iterator<Item = &'a Stall>) -> Str
     let Some(worst) = stalls.max_by_key(|stall| stall.length) else {
         return String::new();
     };
-    let (length, begin) = (seconds(worst.length) * 1e3, seconds(worst.begin));
+    let length = seconds(worst.length) * 1e3;
+    let begin = seconds(worst.begin);
     format!(
         "; the machine kept the suite itself waiting for up to {length:.0} ms (at {begin:.1} s)"
     )

@@ -135,7 +135,8 @@ impl<'a> Faults<'a> {
                 .filter(|end| end.kind == Kind::Fail)
                 .map_or(u64::MAX, |end| end.time);
             let begin = operation.invoke.time;
-            let (class, downs) = (class_of(name), Down::all_in(detail));
+            let class = class_of(name);
+            let downs = Down::all_in(detail);
             windows.push(Window {
                 name,
                 class,

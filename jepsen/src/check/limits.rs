@@ -79,14 +79,17 @@ fn allowance(windows: &[Window<'_>], time: f64, nodes: u32) -> f64 {
 
 /// The burst that one bucket would have needed for the flood, and when.
 fn burst_needed(samples: &[Sample], windows: &[Window<'_>], nodes: u32) -> (f64, f64) {
-    let (mut level, mut before, mut worst) = (0.0_f64, 0.0, (0.0, 0.0));
+    let mut level = 0.0_f64;
+    let mut before = 0.0;
+    let mut worst = (0.0, 0.0);
     for sample in samples
         .iter()
         .filter(|sample| sample.role == Role::Flood && sample.passed)
     {
         let leaked =
             (sample.time - before) * f64::from(RATE) * allowance(windows, sample.time, nodes);
-        (level, before) = ((level - leaked).max(0.0) + 1.0, sample.time);
+        level = (level - leaked).max(0.0) + 1.0;
+        before = sample.time;
         if level > worst.0 {
             worst = (level, sample.time);
         }
@@ -182,10 +185,8 @@ fn judge(samples: &[Sample], windows: &[Window<'_>], nodes: u32) -> Verdict {
         .into_iter()
         .all(was_seen)
     {
-        (outcome, detail) = (
-            Outcome::Unknown,
-            "no client under and over the limit was seen outside of faults".to_owned(),
-        );
+        outcome = Outcome::Unknown;
+        detail = "no client under and over the limit was seen outside of faults".to_owned();
     }
     Verdict {
         name: LIMITS.to_owned(),
@@ -201,7 +202,8 @@ mod tests {
 
     /// From 5 s to 10 s.
     fn fault(name: &'static str, nodes: &'static [u32]) -> Vec<Window<'static>> {
-        let (begin, end) = (5_000_000_000, 10_000_000_000);
+        let begin = 5_000_000_000;
+        let end = 10_000_000_000;
         vec![Window {
             name,
             class: class_of(name),

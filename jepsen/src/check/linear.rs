@@ -181,7 +181,8 @@ fn by_route(operations: &[Operation<'_>], effects: &Effects<'_>) -> BTreeMap<Key
         {
             for (key, item) in keys.iter().zip(&seen.items) {
                 revisions.extend(item.map(|(own, _)| (*key, own)));
-                let (begin, end) = (operation.begin(), operation.finish());
+                let begin = operation.begin();
+                let end = operation.finish();
                 routes.entry(*key).or_default().push(Timed {
                     begin,
                     end,

@@ -26,7 +26,8 @@ pub(crate) fn digests(operations: &[Operation<'_>]) -> Finding {
             Some((digest, by)) => {
                 compared += 1;
                 if *digest != seen.digest {
-                    let (one, other) = (by.place(), operation.place());
+                    let one = by.place();
+                    let other = operation.place();
                     violations.push(format!(
                         "revision {} has digest {digest} ({one}) and {} ({other})",
                         seen.revision, seen.digest
@@ -146,7 +147,8 @@ fn across_lives(answers: &[Served<'_>], faults: &Faults<'_>, violations: &mut Ve
         let life = lives.entry((answer.node, answer.life)).or_insert(new);
         life.last = life.last.max(answer.end.time);
         if answer.revision > life.revision {
-            (life.revision, life.place) = (answer.revision, answer.end.index);
+            life.revision = answer.revision;
+            life.place = answer.end.index;
         }
     }
     for answer in &ended {

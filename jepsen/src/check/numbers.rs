@@ -92,7 +92,8 @@ fn latencies(operations: &[Operation<'_>], faults: &Faults<'_>, name: &str) -> V
         let (Op::Request { .. }, Some(end)) = (operation.op(), operation.end) else {
             continue;
         };
-        let (begin, end) = (operation.invoke.time, end.time);
+        let begin = operation.invoke.time;
+        let end = end.time;
         if windows().any(|window| window.overlaps(begin, end)) {
             latencies.push(Duration::from_nanos(end.saturating_sub(begin)).as_secs_f64());
         }

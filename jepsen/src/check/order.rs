@@ -113,7 +113,8 @@ fn sweep(operations: &[Operation<'_>], effects: &Effects<'_>, found: &mut Found)
         // A changing write is judged below, once, from its first attempt on: a retry is told the revision that it made long ago.
         if !changed {
             let stale = at_begin[at].filter(|(least, _)| revision < *least).map(|(least, by)| {
-                let (place, before) = (operation.place(), operations[by].place());
+                let place = operation.place();
+let before = operations[by].place();
                 format!("stale: {place} was answered at revision {revision}, after {before} was at {least}")
             });
             found.read(operation, stale);

@@ -36,7 +36,8 @@ pub(crate) fn check(
     }
     let mut violations = Vec::new();
     let mut lost = HashSet::new();
-    let (mut looked_at, mut pairs) = (HashSet::new(), 0);
+    let mut looked_at = HashSet::new();
+    let mut pairs = 0;
     for (node, (read, seen)) in &last {
         let items: HashSet<(Key, Value)> = seen
             .items

@@ -216,7 +216,8 @@ impl Client {
 
     async fn send(&self, request: reqwest::RequestBuilder) -> Result<Answer, Failure> {
         let answer = request.send().await.map_err(|error| Failure::of(&error))?;
-        let (status, headers) = (answer.status(), answer.headers().clone());
+        let status = answer.status();
+        let headers = answer.headers().clone();
         let bytes = answer.bytes().await.map_err(|error| Failure::of(&error))?;
         Ok(Answer {
             status,

@@ -91,7 +91,8 @@ pub(super) async fn join(outer: TcpStream, inner: TcpStream, there: &State, back
     let _ = (outer.set_nodelay(true), inner.set_nodelay(true));
     let (mut outer_read, mut outer_write) = outer.into_split();
     let (mut inner_read, mut inner_write) = inner.into_split();
-    let (there, back) = (Way::new(there), Way::new(back));
+    let there = Way::new(there);
+    let back = Way::new(back);
     // Whichever ends first takes the other with it: no half of a connection goes on.
     let (end, target, other) = tokio::select! {
         end = there.pump(&mut outer_read, &mut inner_write) => (end, &mut inner_write, &back),

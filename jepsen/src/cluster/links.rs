@@ -144,7 +144,8 @@ fn owner(addresses: (SocketAddr, SocketAddr), processes: &BTreeMap<u32, u32>) ->
 /// The inode of the socket with these addresses, from the text of `/proc/net/tcp`. Both count: to another side the kernel gives one local port
 /// out once more, and one that was closed stays in the table.
 fn inode(table: &str, (local, remote): (SocketAddr, SocketAddr)) -> Option<u64> {
-    let (local, remote) = (written(local)?, written(remote)?);
+    let local = written(local)?;
+    let remote = written(remote)?;
     let mut rows = table
         .lines()
         .map(|line| line.split_whitespace().collect::<Vec<_>>());

@@ -341,7 +341,8 @@ impl Cluster {
     }
 
     async fn unrecovered(&self) -> Option<String> {
-        let (mut leaders, mut tables) = (BTreeMap::new(), BTreeMap::new());
+        let mut leaders = BTreeMap::new();
+        let mut tables = BTreeMap::new();
         for id in self.members() {
             let (status, ready) =
                 tokio::join!(self.get(id, "/v1/cluster"), self.get(id, "/readyz/control"));

@@ -138,7 +138,8 @@ fn script(node: u32, rules: &Rules) -> String {
 
 /// The rules for what a node sends to the peers of a pair, in one transaction.
 fn directions((one, other): (u32, u32), direction: Direction) -> String {
-    let (one, other) = (host(one), host(other));
+    let one = host(one);
+    let other = host(other);
     let chain = match direction {
         Direction::Right => String::new(),
         Direction::Reset => format!(

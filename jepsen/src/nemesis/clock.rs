@@ -20,7 +20,8 @@ pub(super) async fn jump(act: &mut Act<'_>) -> Result<(), FaultError> {
     let seconds =
         act.rng.i64(JUMP_SECONDS.0..=JUMP_SECONDS.1) * if act.rng.bool() { 1 } else { -1 };
     act.begin(format!("{seconds:+} s"));
-    let (cluster, id) = (act.cluster(), act.nodes[0]);
+    let cluster = act.cluster();
+    let id = act.nodes[0];
     set(cluster, id, seconds)?;
     let seen = shows(cluster, id, seconds).await;
     if seen {

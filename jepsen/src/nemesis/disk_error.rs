@@ -26,7 +26,8 @@ pub(super) async fn fail(act: &mut Act<'_>) -> Result<(), FaultError> {
     // A disk that breaks while a process starts is another fault: that process may end.
     act.wait_ready(act.nodes[0]).await?;
     act.begin("EXT4_IOC_SHUTDOWN, and the process goes on");
-    let (cluster, id) = (act.cluster(), act.nodes[0]);
+    let cluster = act.cluster();
+    let id = act.nodes[0];
     cluster.node(id).disk.switch()?.cut()?;
     let seen = see_it_fail(act).await;
     // However the look at it went: the process has to live on.
@@ -47,7 +48,8 @@ pub(super) async fn fail(act: &mut Act<'_>) -> Result<(), FaultError> {
 
 /// Waits until the node says that its storage failed, and holds it to that for as long as the fault lasts.
 async fn see_it_fail(act: &mut Act<'_>) -> Result<(), FaultError> {
-    let (cluster, id) = (act.cluster(), act.nodes[0]);
+    let cluster = act.cluster();
+    let id = act.nodes[0];
     if !cluster.node(id).disk.is_dead() {
         return Err(FaultError::Missed(format!(
             "the disk of node {id} still takes writes"
@@ -124,7 +126,8 @@ fn wrong(id: u32, first: &Standing, now: Option<&Standing>) -> Option<String> {
         ));
     };
     if now.last_log_index > first.last_log_index {
-        let (first, now) = (first.last_log_index, now.last_log_index);
+        let first = first.last_log_index;
+        let now = now.last_log_index;
         return Some(format!(
             "the log of node {id} went on after its storage had failed: from {first:?} to {now:?}"
         ));

@@ -37,7 +37,8 @@ pub(super) async fn power_cut(act: &mut Act<'_>) -> Result<(), FaultError> {
 /// One try, after which all nodes run again. Gives why it was not one cut, where it was not.
 async fn cut_and_restart(act: &mut Act<'_>) -> Result<Option<String>, FaultError> {
     act.begin("EXT4_IOC_SHUTDOWN without a flush of the journal");
-    let (cluster, recorder) = (act.cluster(), &act.stage.scene.recorder);
+    let cluster = act.cluster();
+    let recorder = &act.stage.scene.recorder;
     let mut switches = Vec::new();
     for &id in &act.nodes {
         switches.push(cluster.node(id).disk.switch()?);
@@ -111,10 +112,8 @@ fn cut_all(switches: Vec<Switch>) -> anyhow::Result<Vec<Cut>> {
 
 /// The longest time that may have passed between two of the cuts, by the threads that made them: whoever waits for them may itself be late.
 fn spread(cuts: &[Cut]) -> Duration {
-    let (first, last) = (
-        cuts.iter().map(|(begin, _)| *begin).min(),
-        cuts.iter().map(|(_, end)| *end).max(),
-    );
+    let first = cuts.iter().map(|(begin, _)| *begin).min();
+    let last = cuts.iter().map(|(_, end)| *end).max();
     first
         .zip(last)
         .map_or(Duration::ZERO, |(first, last)| last - first)
@@ -136,7 +135,8 @@ pub(super) async fn fill(act: &mut Act<'_>) -> Result<(), FaultError> {
     let victims = victims(act).await?;
     act.claim(victims)?;
     act.begin("");
-    let (cluster, id) = (act.cluster(), act.nodes[0]);
+    let cluster = act.cluster();
+    let id = act.nodes[0];
     let disk = &cluster.node(id).disk;
     let filled = disk.fill().await;
     if filled.is_ok() {

@@ -23,7 +23,8 @@ pub(super) async fn tear(act: &mut Act<'_>) -> Result<(), FaultError> {
     let victims = victims(act).await?;
     act.claim(victims)?;
     act.begin("");
-    let (cluster, id) = (act.cluster(), act.nodes[0]);
+    let cluster = act.cluster();
+    let id = act.nodes[0];
     let node = cluster.node(id);
     act.kill(id).await?;
     let kept = keep(&node.data()).await?;
@@ -49,7 +50,8 @@ pub(super) async fn wipe(act: &mut Act<'_>) -> Result<(), FaultError> {
     let victims = victims(act).await?;
     act.claim(victims)?;
     act.begin("");
-    let (cluster, id) = (act.cluster(), act.nodes[0]);
+    let cluster = act.cluster();
+    let id = act.nodes[0];
     let node = cluster.node(id);
     act.kill(id).await?;
     let kept = keep(&node.data()).await?;

@@ -63,7 +63,8 @@ pub(super) async fn change(act: &mut Act<'_>) -> Result<(), FaultError> {
     let took = removed?;
     let growths = growths(&before, &peak);
     if let Some((id, growth)) = growths.iter().find(|(_, growth)| **growth > GROWTH_MAX_KIB) {
-        let (growth, most) = (growth / 1024, GROWTH_MAX_KIB / 1024);
+        let growth = growth / 1024;
+        let most = GROWTH_MAX_KIB / 1024;
         return Err(FaultError::Product(format!(
             "the memory of node {id} grew by {growth} MiB, more than {most} MiB"
         )));
@@ -213,10 +214,8 @@ mod tests {
             Some(1234)
         );
         assert_eq!(resident_kib("Name:\tx\n"), None);
-        let (before, peak) = (
-            BTreeMap::from([(1, 100), (2, 100), (3, 100)]),
-            BTreeMap::from([(1, 150), (2, 90)]),
-        );
+        let before = BTreeMap::from([(1, 100), (2, 100), (3, 100)]);
+        let peak = BTreeMap::from([(1, 150), (2, 90)]);
         assert_eq!(
             growths(&before, &peak),
             BTreeMap::from([(1, 50), (2, 0), (3, 0)])

@@ -25,10 +25,8 @@ pub(super) async fn swap(act: &mut Act<'_>) -> Result<(), FaultError> {
     act.begin(format!(
         "the peer addresses of nodes {one} and {other} are swapped for node {sender}"
     ));
-    let (clusters, before) = (
-        ids(cluster, &act.nodes).await,
-        refusals(cluster, &met).await,
-    );
+    let clusters = ids(cluster, &act.nodes).await;
+    let before = refusals(cluster, &met).await;
     cluster
         .network
         .direct(sender, (one, other), Direction::Reset)

@@ -70,7 +70,9 @@ pub(super) async fn restart_leader(act: &mut Act<'_>) -> Result<(), FaultError> 
     let victims = victims(act).await?;
     act.claim(victims)?;
     act.begin("SIGKILL while writes are in flight, and a start at once");
-    let (cluster, id, recorder) = (act.cluster(), act.nodes[0], &act.stage.scene.recorder);
+    let cluster = act.cluster();
+    let id = act.nodes[0];
+    let recorder = &act.stage.scene.recorder;
     let in_flight = wait_for(WRITE_PATIENCE, || async {
         Some(recorder.writes_in_flight()).filter(|&writes| writes > 0)
     })
@@ -183,7 +185,8 @@ async fn restart_one_by_one(act: &Act<'_>, program: &Path) -> Result<String, Fau
     let now = || u64::try_from(recorder.elapsed().as_millis()).unwrap_or(u64::MAX);
     let mut told = Vec::new();
     for id in act.nodes.clone() {
-        let (began, begin) = (Instant::now(), now());
+        let began = Instant::now();
+        let begin = now();
         act.signal(id, Signal::TERM).await?;
         let code = cluster.node(id).wait(STOP_PATIENCE).await;
         let stopped = began.elapsed();

@@ -52,7 +52,8 @@ pub(super) async fn flap(act: &mut Act<'_>) -> Result<(), FaultError> {
     act.begin("");
     let network = &act.cluster().network;
     let began = Instant::now();
-    let (mut splits, mut met) = (0, Met::default());
+    let mut splits = 0;
+    let mut met = Met::default();
     while began.elapsed() < act.planned.length && !act.stage.is_over() {
         let side = act.shuffled(None);
         let (one, other) = side.split_at(act.rng.usize(1..=side.len() / 2));
@@ -186,7 +187,8 @@ fn rules(fault: Fault, leader: u32, others: &[u32], rng: &mut Rng) -> Rules {
 
 /// What the leader sends, or what is sent to it, to or from one or more others.
 fn one_way(leader: u32, others: &[u32], rule: Rule, rng: &mut Rng) -> Rules {
-    let (met, outward) = (&others[..rng.usize(1..=others.len())], rng.bool());
+    let met = &others[..rng.usize(1..=others.len())];
+    let outward = rng.bool();
     met.iter()
         .map(|&other| {
             (
@@ -223,7 +225,8 @@ pub(super) async fn fall_behind(act: &mut Act<'_>) -> Result<(), FaultError> {
     let leader = act.leader().await?;
     let victims: Vec<u32> = act.shuffled(Some(leader)).into_iter().take(1).collect();
     act.claim(victims)?;
-    let (cluster, behind) = (act.cluster(), act.nodes[0]);
+    let cluster = act.cluster();
+    let behind = act.nodes[0];
     let others = without(&cluster.members(), &act.nodes);
     act.begin("");
     let installed_before = cluster

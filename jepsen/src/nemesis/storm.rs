@@ -19,7 +19,8 @@ const LEAST_A_SECOND: f64 = 100.0;
 /// Many writers without a pause between their writes.
 pub(super) async fn swap(act: &mut Act<'_>) -> Result<(), FaultError> {
     let scene = &act.stage.scene;
-    let (keys, together) = (scene.keys(), scene.workload == Workload::Txn);
+    let keys = scene.keys();
+    let together = scene.workload == Workload::Txn;
     act.nodes = scene.cluster.members();
     act.begin(format!("{WRITERS} writers without pauses"));
     let began = Instant::now();
@@ -28,11 +29,9 @@ pub(super) async fn swap(act: &mut Act<'_>) -> Result<(), FaultError> {
     for _ in 0..WRITERS {
         let mut client = scene.client()?;
         let number = FIRST_NUMBER + act.rng.u32(..1 << 24);
-        let (mut choice, keys, members) = (
-            Choice::new(act.planned.seed, number),
-            keys.clone(),
-            act.nodes.clone(),
-        );
+        let mut choice = Choice::new(act.planned.seed, number);
+        let keys = keys.clone();
+        let members = act.nodes.clone();
         let stage = act.stage.clone();
         writers.spawn(async move {
             let mut made = 0u32;

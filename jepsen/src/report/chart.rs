@@ -208,7 +208,8 @@ impl Chart {
 
     /// The whole picture.
     pub(crate) fn finish(self, title: &str) -> String {
-        let (width, height) = (LEFT + WIDTH + RIGHT, self.bottom() + 30.0);
+        let width = LEFT + WIDTH + RIGHT;
+        let height = self.bottom() + 30.0;
         let head = format!(
             r#"<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" viewBox="0 0 {width} {height}" "#
         );
@@ -222,8 +223,10 @@ impl Chart {
     }
 
     fn shade(&mut self, window: &Window<'_>, top: f64) {
-        let (begin, end) = (seconds(window.begin), seconds(window.end).min(self.seconds));
-        let (x, width) = (self.x(begin), (self.x(end) - self.x(begin)).max(1.0));
+        let begin = seconds(window.begin);
+        let end = seconds(window.end).min(self.seconds);
+        let x = self.x(begin);
+        let width = (self.x(end) - self.x(begin)).max(1.0);
         push(
             &mut self.body,
             format_args!(

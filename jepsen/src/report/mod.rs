@@ -180,7 +180,8 @@ mod tests {
 
     #[test]
     fn a_test_comes_back_from_its_directory() {
-        let (test, story) = (register(), story());
+        let test = register();
+        let story = story();
         let directory = tempfile::tempdir().unwrap();
         let results = crate::check::judge(&test, &story.events);
         write_all(directory.path(), &story);
@@ -335,7 +336,8 @@ mod tests {
 
     #[test]
     fn pictures_show_faults_and_are_well_formed() {
-        let (test, story) = (register(), story());
+        let test = register();
+        let story = story();
         let (operations, _) = operation::pair(&story.events);
         let faults = Faults::gather(&operations);
         let results = crate::check::judge(&test, &story.events);
@@ -364,7 +366,8 @@ mod tests {
             long.ok(0, history_builder::write(&[(1, revision)], revision));
         }
         let (operations, _) = operation::pair(&long.events);
-        let (test, faults) = (register(), Faults::gather(&operations));
+        let test = register();
+        let faults = Faults::gather(&operations);
         let results = Results {
             verdicts: Vec::new(),
             numbers: Vec::new(),

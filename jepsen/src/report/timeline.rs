@@ -74,8 +74,10 @@ pub(crate) fn draw(
         ),
     );
     for window in &faults.windows {
-        let (left, right) = (x(window.begin), x(window.end));
-        let (width, name) = ((right - left).max(2.0), escape(&name_of(window)));
+        let left = x(window.begin);
+        let right = x(window.end);
+        let width = (right - left).max(2.0);
+        let name = escape(&name_of(window));
         let shade = format_args!(
             "<rect x=\"{left:.1}\" y=\"0\" width=\"{width:.1}\" height=\"{height:.0}\" fill=\"{}\" fill-opacity=\"0.25\"><title>{name}</title></rect>\n",
             colour_of(window)
@@ -95,8 +97,10 @@ pub(crate) fn draw(
     for operation in drawn {
         let row = rows.get(&operation.invoke.process).copied().unwrap_or(0);
         let end = operation.end.map_or(length, |end| end.time);
-        let (left, top) = (x(operation.invoke.time), TOP_PX + f64::from(row) * ROW_PX);
-        let (width, class) = ((x(end) - left).max(2.0), class_of(operation));
+        let left = x(operation.invoke.time);
+        let top = TOP_PX + f64::from(row) * ROW_PX;
+        let width = (x(end) - left).max(2.0);
+        let class = class_of(operation);
         let bar = format_args!(
             "<rect class=\"{class}\" x=\"{left:.1}\" y=\"{top:.0}\" width=\"{width:.1}\" height=\"{:.0}\"><title>{}</title></rect>\n",
             ROW_PX - 2.0,
@@ -121,11 +125,9 @@ fn head(test: &Test, results: &Results) -> String {
         ),
     );
     for verdict in &results.verdicts {
-        let (name, outcome, detail) = (
-            escape(&verdict.name),
-            outcome_name(verdict.outcome),
-            escape(&verdict.detail),
-        );
+        let name = escape(&verdict.name);
+        let outcome = outcome_name(verdict.outcome);
+        let detail = escape(&verdict.detail);
         push(
             &mut head,
             format_args!("<tr><td>{name}</td><td>{outcome}</td><td>{detail}</td></tr>\n"),
@@ -148,10 +150,8 @@ fn outcome_name(outcome: Outcome) -> &'static str {
 fn rows(operations: &[&Operation<'_>], length: u64) -> (HashMap<Process, u32>, u32) {
     let mut spans: HashMap<Process, (u64, u64)> = HashMap::new();
     for operation in operations {
-        let (begin, end) = (
-            operation.invoke.time,
-            operation.end.map_or(length, |end| end.time),
-        );
+        let begin = operation.invoke.time;
+        let end = operation.end.map_or(length, |end| end.time);
         let span = spans
             .entry(operation.invoke.process)
             .or_insert((begin, end));

@@ -118,7 +118,9 @@ pub(crate) async fn set_up(cluster: &Cluster) -> anyhow::Result<()> {
 /// renewal without a response it does so before its next change.
 pub(super) async fn run(scene: TestContext, instance: u32) {
     let mut choice = Choice::new(scene.seed, FIRST_INSTANCE + instance);
-    let (mut turn, mut drains, mut identity) = (instance as usize, false, instance);
+    let mut turn = instance as usize;
+    let mut drains = false;
+    let mut identity = instance;
     // Renewals since it was away: the first may come while the leader removes it.
     let mut renewals = 0;
     while !scene.stopped() {
@@ -312,10 +314,8 @@ fn compare(log: &EndpointLog, node: u32, status: &Json) {
 /// before.
 pub(crate) async fn conclude(scene: &TestContext) -> Vec<String> {
     let expected: BTreeMap<String, bool> = LAST.map(|identity| (address(identity), false)).into();
-    let (begun, mut last) = (
-        Instant::now(),
-        "the last endpoints were not looked at".to_owned(),
-    );
+    let begun = Instant::now();
+    let mut last = "the last endpoints were not looked at".to_owned();
     while begun.elapsed() < SETTLE_PATIENCE && !last.is_empty() {
         last.clear();
         for node in scene.cluster.members() {

@@ -92,10 +92,8 @@ async fn passes(client: &Client, cluster: &Cluster, node: u32, role: Role) -> Op
         .send()
         .await
         .ok()?;
-    let (status, passed) = (
-        response.status(),
-        response.headers().contains_key(BACKEND_HEADER),
-    );
+    let status = response.status();
+    let passed = response.headers().contains_key(BACKEND_HEADER);
     // Read so that the connection is used again; the headers have decided.
     let _ = response.bytes().await;
     (passed || status == StatusCode::TOO_MANY_REQUESTS).then_some(passed)

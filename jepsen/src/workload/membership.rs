@@ -102,7 +102,8 @@ pub(super) async fn run(scene: TestContext) {
 
 fn choose(choice: &mut Choice, members: &[u32], spare: Option<u32>) -> Change {
     let member = choice.one_of(members).unwrap_or(1);
-    let (may_shrink, turn) = (members.len() > MEMBERS_MIN, choice.key(4));
+    let may_shrink = members.len() > MEMBERS_MIN;
+    let turn = choice.key(4);
     match (spare, turn) {
         (Some(spare), 0) => Change::Grow { spare },
         (Some(spare), 1 | 2) => Change::Replace { member, spare },
@@ -267,7 +268,8 @@ mod tests {
     fn changes_keep_three_members_and_use_each_spare_once() {
         for seed in 0..50 {
             let mut choice = Choice::new(seed, OPERATOR);
-            let (mut members, mut spares) = (vec![1, 2, 3], vec![7, 6, 5, 4]);
+            let mut members = vec![1, 2, 3];
+            let mut spares = vec![7, 6, 5, 4];
             for _ in 0..40 {
                 match choose(&mut choice, &members, spares.last().copied()) {
                     Change::Grow { spare } => members.push(spare),

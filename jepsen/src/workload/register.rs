@@ -18,7 +18,8 @@ pub(super) async fn run(scene: TestContext, mut client: Client, mut choice: Choi
     // What this client saw last of each key.
     let mut revisions: BTreeMap<Key, u64> = BTreeMap::new();
     while !scene.stopped() {
-        let (key, members) = (choice.key(KEYS), scene.cluster.members());
+        let key = choice.key(KEYS);
+        let members = scene.cluster.members();
         let Some(node) = choice.one_of(&members) else {
             return;
         };

@@ -114,7 +114,8 @@ impl Cursor {
             Format::Json => {
                 chunk.push_str(if self.begun { ",\n" } else { "{\"items\":[\n" });
                 // Neither kinds nor names have a character that JSON escapes.
-                let (kind, name) = (resource.key.kind, &resource.key.name);
+                let kind = resource.key.kind;
+                let name = &resource.key.name;
                 let spec = shown(kind, &resource.spec);
                 chunk.push_str(&format!(
                     r#"{{"kind":"{kind}","name":"{name}","spec":{spec}}}"#

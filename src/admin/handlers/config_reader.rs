@@ -193,7 +193,8 @@ struct Reader {
 impl Reading {
     /// Reads all of `text`. Blocks.
     pub(crate) fn run(self, text: impl Read, format: Format) -> Result<DesiredConfig, Problem> {
-        let (base, prune) = (self.base.clone(), self.prune);
+        let base = self.base.clone();
+        let prune = self.prune;
         let wanted = DesiredConfig {
             base,
             prune,

@@ -83,7 +83,8 @@ pub(crate) async fn put(
         .map_err(|error| unreadable(&error))?;
     let mut upload = Upload::new(&shared, &call);
     let (batches, received) = mpsc::channel(1);
-    let (live, listeners) = (Arc::clone(&shared.admin.live), shared.admin.listeners());
+    let live = Arc::clone(&shared.admin.live);
+    let listeners = shared.admin.listeners();
     let reading = Reading {
         base: base.clone(),
         live,
@@ -402,7 +403,9 @@ impl Drop for Upload {
         if self.chunk_count == 0 {
             return;
         }
-        let (shared, call, id) = (Arc::clone(&self.shared), self.call.clone(), self.id);
+        let shared = Arc::clone(&self.shared);
+        let call = self.call.clone();
+        let id = self.id;
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
                 let call = Call {

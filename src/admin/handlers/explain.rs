@@ -50,11 +50,9 @@ pub(crate) async fn post(
     let mut explanation = snapshot.explain(&view);
     if refusal.is_some() {
         // The proxy asks no rule.
-        (
-            explanation.outcome,
-            explanation.candidates,
-            explanation.truncated,
-        ) = (None, Vec::new(), false);
+        explanation.outcome = None;
+        explanation.candidates = Vec::new();
+        explanation.truncated = false;
         explanation.unmatched = None;
     }
     let mut answer = serde_json::to_value(&explanation).map_err(|error| {

@@ -311,7 +311,8 @@ mod tests {
 
     /// A table with a certificate for this host.
     fn table_for(host: &str) -> Snapshot {
-        let (keyring, name) = (Arc::new(Keyring::of_bytes(&[1])), Name::new("c").unwrap());
+        let keyring = Arc::new(Keyring::of_bytes(&[1]));
+        let name = Name::new("c").unwrap();
         let key = rcgen::KeyPair::generate().unwrap();
         let certificate = rcgen::CertificateParams::new(vec![host.to_owned()])
             .unwrap()

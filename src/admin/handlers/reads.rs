@@ -96,7 +96,8 @@ impl Wanted {
             hostname: parameters.get("hostname").map(str::to_ascii_lowercase),
         };
         if let Some(token) = parameters.get("continue") {
-            (wanted.first, wanted.after) = (false, Some(wanted.name_in(token)?));
+            wanted.first = false;
+            wanted.after = Some(wanted.name_in(token)?);
         }
         Ok(wanted)
     }

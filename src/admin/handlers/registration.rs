@@ -58,7 +58,8 @@ pub(crate) async fn put(
     }
     let key = (source.clone(), id.clone());
     let present = state.endpoints().get(&key);
-    let (mut status, mut change) = (StatusCode::OK, Change::none(&state));
+    let mut status = StatusCode::OK;
+    let mut change = Change::none(&state);
     if present != Some(&document) {
         let is_full = present.is_none()
             && (state.endpoints().count_of(&source) >= ENDPOINTS_PER_SOURCE_MAX

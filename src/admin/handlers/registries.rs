@@ -28,13 +28,11 @@ pub(crate) async fn list(
 ) -> Result<Response, Problem> {
     only_local(&request)?;
     let (node_id, registries) = shared.admin.cluster.registries().unzip();
-    let (table, state) = (
-        shared.admin.live.load(),
-        shared
-            .admin
-            .live
-            .with_local_endpoints(shared.admin.cluster.state()),
-    );
+    let table = shared.admin.live.load();
+    let state = shared
+        .admin
+        .live
+        .with_local_endpoints(shared.admin.cluster.state());
     let with_routes = |status: &RegistryStatus| {
         let mut value = registry(status);
         let name = Name::new(&status.name).ok();

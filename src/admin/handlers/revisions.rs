@@ -168,12 +168,10 @@ fn head(entry: &HistoryEntry) -> String {
     let counts = entry.counts();
     let counts =
         json!({"created": counts.created, "updated": counts.updated, "deleted": counts.deleted});
-    let (revision, at, actor, digest) = (
-        entry.revision,
-        time(entry.at),
-        json!(entry.actor),
-        entry.digest,
-    );
+    let revision = entry.revision;
+    let at = time(entry.at);
+    let actor = json!(entry.actor);
+    let digest = entry.digest;
     format!(
         r#"{{"revision":{revision},"at":"{at}","actor":{actor},"digest":"{digest}","counts":{counts}"#
     )

@@ -154,7 +154,8 @@ fn way(state: &State, to: Revision) -> Result<Way, Problem> {
         .difference(to, state.revision())
         .ok_or_else(|| no_longer_kept(state))?;
     let can_restore = state.feature_level() >= RESTORE_LEVEL;
-    let (mut operations, mut younger) = (Vec::with_capacity(changes.len()), Vec::new());
+    let mut operations = Vec::with_capacity(changes.len());
+    let mut younger = Vec::new();
     for Change { key, before, after } in changes {
         operations.push(match before {
             None => Operation::Delete { key },

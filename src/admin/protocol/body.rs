@@ -227,13 +227,12 @@ mod tests {
 
     #[tokio::test]
     async fn long_work_is_done_two_pieces_at_a_time() {
-        let (begin, present) = (
-            Arc::new(std::sync::Barrier::new(2)),
-            Arc::new(std::sync::atomic::AtomicUsize::new(0)),
-        );
+        let begin = Arc::new(std::sync::Barrier::new(2));
+        let present = Arc::new(std::sync::atomic::AtomicUsize::new(0));
         let mut calls = tokio::task::JoinSet::new();
         for _ in 0..8 {
-            let (begin, present) = (Arc::clone(&begin), Arc::clone(&present));
+            let begin = Arc::clone(&begin);
+            let present = Arc::clone(&present);
             calls.spawn(offload(usize::MAX, move || {
                 let others = present.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
                 // Pairs: neither can end before the other has begun.

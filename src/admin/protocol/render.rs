@@ -56,7 +56,8 @@ pub(crate) fn change_word(was_there: bool, is_there: bool) -> &'static str {
 /// `createdRevision` before and after a change, if the resource is there on both sides and is older or younger after it: with an identical spec
 /// nothing else tells what changed.
 pub(crate) fn created_change(before: Option<Revision>, after: Option<Revision>) -> Option<Value> {
-    let (before, after) = (before?, after?);
+    let before = before?;
+    let after = after?;
     (before != after).then(|| json!({"before": before, "after": after}))
 }
 

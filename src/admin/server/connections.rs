@@ -117,8 +117,9 @@ impl Activity {
     /// A call begins.
     pub(crate) fn begin(self: &Arc<Self>) -> ActiveCall {
         let mut calls = self.calls();
-        (calls.under_way, calls.since, calls.has_any_come) =
-            (calls.under_way + 1, Instant::now(), true);
+        calls.under_way = calls.under_way + 1;
+        calls.since = Instant::now();
+        calls.has_any_come = true;
         ActiveCall {
             activity: Arc::clone(self),
             is_waiting: false,
@@ -170,7 +171,8 @@ impl Drop for ActiveCall {
     fn drop(&mut self) {
         self.set_waiting(false);
         let mut calls = self.activity.calls();
-        (calls.under_way, calls.since) = (calls.under_way - 1, Instant::now());
+        calls.under_way = calls.under_way - 1;
+        calls.since = Instant::now();
     }
 }
 
@@ -246,7 +248,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn who_takes_no_answer_gives_way_after_a_while_and_who_watches_stays() {
         let mut crowd = Connections::default();
-        let (taking_nothing, watching) = (crowd.join(), crowd.join());
+        let taking_nothing = crowd.join();
+        let watching = crowd.join();
         let mut answer = TrackedBody::new(Body::from("ok"), taking_nothing.begin());
         assert!(answer.frame().await.is_some());
         let nothing_yet = futures_util::stream::pending::<Result<Bytes, std::io::Error>>();

@@ -75,7 +75,8 @@ pub async fn serve(
     let stopping = CancellationToken::new();
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX.min(descriptors::kept() / 2)));
     let mut connections = JoinSet::new();
-    let (mut handshakes, mut crowd) = (HandshakeLimit::default(), Connections::default());
+    let mut handshakes = HandshakeLimit::default();
+    let mut crowd = Connections::default();
     let mut shutdown = pin!(shutdown);
     loop {
         let accepted = tokio::select! {
@@ -201,7 +202,8 @@ async fn calls(
         if let Some(caller) = &caller {
             request.extensions_mut().insert(caller.clone());
         }
-        let (call, answer) = (calls.begin(), router.clone().call(request));
+        let call = calls.begin();
+        let answer = router.clone().call(request);
         async move {
             answer
                 .await

@@ -374,7 +374,8 @@ impl Api {
 }
 
 fn listener(name: &str, port: u16, hostname: Option<&str>) -> Listener {
-    let (name, hostname) = (name.to_owned(), hostname.map(str::to_owned));
+    let name = name.to_owned();
+    let hostname = hostname.map(str::to_owned);
     let address = ([127, 0, 0, 1], port).into();
     Listener {
         name,

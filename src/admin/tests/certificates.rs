@@ -241,7 +241,8 @@ async fn what_says_nothing_new_makes_no_revision() {
 #[tokio::test]
 async fn what_cannot_serve_is_refused_by_field() {
     let api = Api::with_keys(&[1]);
-    let (a, b) = (Made::new(&["a.com"]), Made::new(&["b.com"]));
+    let a = Made::new(&["a.com"]);
+    let b = Made::new(&["b.com"]);
     assert_eq!(api.put("/v1/certificates/a", &a.spec()).await.status, 201);
     let digest = api.get("/v1/certificates/a").await.body["spec"]["privateKey"].clone();
     let sealed = json!({"sealed": "AAAA", "keyId": "k", "secretDigest": "d"});
@@ -361,7 +362,8 @@ async fn what_cannot_serve_is_refused_by_field() {
 
 #[tokio::test]
 async fn a_node_without_the_key_seals_nothing_and_says_what_to_configure() {
-    let (with, without) = (Api::with_keys(&[1]), Api::open());
+    let with = Api::with_keys(&[1]);
+    let without = Api::open();
     let made = Made::new(&["a.com"]);
     let refused = without.put("/v1/certificates/a", &made.spec()).await;
     assert!(
@@ -588,7 +590,8 @@ async fn a_retry_with_a_key_is_known_again_and_gives_nothing_away() {
             .nth(1)
             .map(|rest| rest.chars().take(60).collect::<String>())
     };
-    let (one, two) = (sums(&api), sums(&other));
+    let one = sums(&api);
+    let two = sums(&other);
     assert_eq!((one.len(), two.len()), (3, 1));
     assert!(
         sum_of(&two[0]).is_some() && one.iter().all(|text| sum_of(text) != sum_of(&two[0])),

@@ -8,10 +8,8 @@ use crate::model::limits::FEATURE_LEVEL_MAX;
 async fn a_service_that_follows_dns_addresses_without_a_port_gets_a_warning() {
     let api = Api::open();
     raise(&api, FEATURE_LEVEL_MAX);
-    let (dns, consul) = (
-        json!({"type": "DNS"}),
-        json!({"type": "Consul", "addresses": ["http://127.0.0.1:8500"]}),
-    );
+    let dns = json!({"type": "DNS"});
+    let consul = json!({"type": "Consul", "addresses": ["http://127.0.0.1:8500"]});
     assert_eq!(api.put("/v1/discoveries/dns", &dns).await.status, 201);
     assert_eq!(api.put("/v1/discoveries/consul", &consul).await.status, 201);
     // The service's `discovery`, what its registry becomes in the same write, and whether there is a warning.

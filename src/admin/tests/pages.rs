@@ -53,7 +53,9 @@ async fn walk(
     query: &str,
     mut between: impl FnMut(&str),
 ) -> (Vec<String>, Vec<usize>) {
-    let (mut names, mut lengths, mut token) = (Vec::new(), Vec::new(), String::new());
+    let mut names = Vec::new();
+    let mut lengths = Vec::new();
+    let mut token = String::new();
     loop {
         let page = api
             .get(&format!("/v1/{}?{query}{token}", kind.plural()))
@@ -174,7 +176,9 @@ async fn pages_stand_firm_while_resources_come_and_go() {
                 .map(|name| put(kind, name, "h.example"))
                 .collect(),
         );
-        let (mut gone, mut behind, mut ahead) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        let mut gone = BTreeSet::new();
+        let mut behind = BTreeSet::new();
+        let mut ahead = BTreeSet::new();
         let between = |last: &str| {
             let index: usize = last[1..]
                 .split('-')

@@ -21,10 +21,8 @@ async fn history_tells_who_changed_what_before_and_after() {
         ],
         false,
     ));
-    let (ci, ops) = (
-        [("authorization", "Bearer one")],
-        [("authorization", "Bearer two")],
-    );
+    let ci = [("authorization", "Bearer one")];
+    let ops = [("authorization", "Bearer two")];
     let get = async |path: &str| api.send(&format!("GET {path}"), &ops, "").await;
     let both = json!({"operations": [put_operation("Service", "a", &service(2)), put_operation("Route", "r", &route("/", "a"))]});
     for (call, caller, body, status) in [
@@ -42,7 +40,8 @@ async fn history_tells_who_changed_what_before_and_after() {
         .iter()
         .map(|item| (item["revision"].as_u64(), item["actor"].as_str()))
         .collect();
-    let (ci, ops) = (Some("ci"), Some("ops"));
+    let ci = Some("ci");
+    let ops = Some("ops");
     assert_eq!(
         told,
         [(Some(4), ops), (Some(3), ci), (Some(2), ci), (Some(1), ops)],
@@ -151,7 +150,8 @@ async fn a_revision_that_is_too_large_to_be_kept_is_counted() {
 async fn a_private_key_is_in_neither_history_nor_backup() {
     let api = Api::with_keys(&[1]);
     raise(&api, 2);
-    let (first, second) = (Made::new(&["a.com"]), Made::new(&["a.com"]));
+    let first = Made::new(&["a.com"]);
+    let second = Made::new(&["a.com"]);
     for made in [&first, &second] {
         assert!(api.put("/v1/certificates/a", &made.spec()).await.status < 300);
     }

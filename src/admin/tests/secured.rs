@@ -32,7 +32,9 @@ struct Served {
 
 impl Served {
     async fn start(callers: Callers) -> Served {
-        let (api, pki, metrics) = (Api::new(callers), Pki::new(), Metrics::new());
+        let api = Api::new(callers);
+        let pki = Pki::new();
+        let metrics = Metrics::new();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let tls = Arc::new(AdminTls::load(pki.admin()).unwrap());
@@ -80,10 +82,8 @@ impl Served {
 
 #[tokio::test(start_paused = true)]
 async fn connections_that_ask_nothing_are_closed_whatever_began_on_them() {
-    let (api, listener) = (
-        Api::new(Callers::new([], true)),
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-    );
+    let api = Api::new(Callers::new([], true));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(serve(
         listener,
@@ -115,7 +115,8 @@ async fn connections_that_ask_nothing_are_closed_whatever_began_on_them() {
 #[tokio::test]
 async fn a_certificate_or_a_token_says_who_calls() {
     let served = Served::start(Callers::new([("ci".to_owned(), "s3cret".to_owned())], true)).await;
-    let (alice, nobody) = (served.client(Some("alice")), served.client(None));
+    let alice = served.client(Some("alice"));
+    let nobody = served.client(None);
     let put = |client: &reqwest::Client, token: Option<&str>| {
         let request = client.put(served.url("/v1/services/a"));
         let number = 9000 + u16::try_from(served.api.revision()).unwrap();

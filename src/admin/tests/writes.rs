@@ -99,10 +99,8 @@ async fn what_a_configuration_or_a_rollback_deletes_is_told_as_deleted() {
         items(&[("a", 1), ("b", 1), ("c", 1)]),
     )
     .await;
-    let (key, wanted) = (
-        [("idempotency-key", "config")],
-        items(&[("c", 2), ("d", 1)]),
-    );
+    let key = [("idempotency-key", "config")];
+    let wanted = items(&[("c", 2), ("d", 1)]);
     let expected = [
         ("c", "updated"),
         ("d", "created"),
@@ -127,10 +125,8 @@ async fn what_a_configuration_or_a_rollback_deletes_is_told_as_deleted() {
         ("c", "updated"),
         ("d", "deleted"),
     ];
-    let (key, back) = (
-        [("idempotency-key", "rollback")],
-        json!({"toRevision": 1}).to_string(),
-    );
+    let key = [("idempotency-key", "rollback")];
+    let back = json!({"toRevision": 1}).to_string();
     for (query, headers) in [("?dryRun=true", &[][..]), ("", &key), ("", &key)] {
         let answer = api
             .send(&format!("POST /v1/rollback{query}"), headers, back.clone())

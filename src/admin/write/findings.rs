@@ -82,12 +82,17 @@ pub(crate) fn document(
     let kind = key.kind;
     check_placeholders(kind, spec, pointer)?;
     let spec = &*with_ascii_hosts(kind, spec);
-    let (mut pattern_count, mut protocol, mut named, mut admitted) = (0, None, Vec::new(), None);
-    let (mut route, mut listeners) = (None, Vec::new());
-    let (mut sealed, mut had_plain_secret) = (None, false);
+    let mut pattern_count = 0;
+    let mut protocol = None;
+    let mut named = Vec::new();
+    let mut admitted = None;
+    let mut route = None;
+    let mut listeners = Vec::new();
+    let mut sealed = None;
+    let mut had_plain_secret = false;
     let mut shown_credentials = Vec::new();
-    let (mut limit_captures, mut missing_ports) =
-        (LimitCaptures::default(), MissingPorts::default());
+    let mut limit_captures = LimitCaptures::default();
+    let mut missing_ports = MissingPorts::default();
     let (warnings, references) = match kind {
         Kind::Route | Kind::GrpcRoute => {
             let is_grpc = kind == Kind::GrpcRoute;

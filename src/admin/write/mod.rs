@@ -226,7 +226,8 @@ pub(crate) async fn await_live(
     wishes: &WriteOptions,
     done: WriteResult,
 ) -> WriteResult {
-    let (revision, deadline) = (done.revision, call.deadline);
+    let revision = done.revision;
+    let deadline = call.deadline;
     let has_table = || shared.admin.live.load().published_at().is_some();
     if wishes.wait_live {
         let (members, warnings) =

@@ -39,7 +39,8 @@ pub fn check_resources(
     if !errors.is_empty() {
         return Err(errors);
     }
-    let (mut warnings, table) = (check.findings.own_warnings(), Snapshot::empty());
+    let mut warnings = check.findings.own_warnings();
+    let table = Snapshot::empty();
     warnings.add(check.findings.of_routes(&table, None));
     Ok(warnings.lines())
 }
@@ -57,7 +58,9 @@ impl Check {
             &format!("/items/{index}"),
             &["kind", "name", "spec"],
         )?;
-        let (key, spec, pointer) = (fields.key()?, &resource["spec"], fields.path("spec"));
+        let key = fields.key()?;
+        let spec = &resource["spec"];
+        let pointer = fields.path("spec");
         if !self.seen.insert(key.clone()) {
             return Err(vec![at(fields.path("name"), format!("duplicate {key}"))]);
         }

@@ -46,7 +46,8 @@ pub(crate) async fn advise(
             Operation::Delete { key } if key.kind != Kind::Service => Some(key.clone()),
             Operation::Put { .. } | Operation::Delete { .. } | Operation::Restore { .. } => None,
         });
-    let (state, gone) = (shared.admin.cluster.state(), gone(&content.operations));
+    let state = shared.admin.cluster.state();
+    let gone = gone(&content.operations);
     let rest = OtherResources {
         state,
         gone,
@@ -67,7 +68,8 @@ async fn dangling_references(
     if gone.is_empty() {
         return Ok(told);
     }
-    let (table, gone) = (shared.admin.live.load(), gone.clone());
+    let table = shared.admin.live.load();
+    let gone = gone.clone();
     // Certificates of the same write may take over.
     if content.findings.certificates.is_empty() {
         let listeners = shared.admin.listeners();
@@ -152,7 +154,8 @@ pub(crate) async fn warnings(
     mut findings: Findings,
     rest: OtherResources,
 ) -> Result<Warnings, Problem> {
-    let (table, shared) = (shared.admin.live.load(), Arc::clone(shared));
+    let table = shared.admin.live.load();
+    let shared = Arc::clone(shared);
     let cost = match table.opens_contest(findings.outlines()) {
         true => usize::MAX,
         false => findings.outlines().len() * OUTLINE_BYTES + findings.route_bytes,

@@ -77,7 +77,10 @@ pub(in crate::ctl) async fn whole(body: Incoming) -> Option<Bytes> {
 
 pub(in crate::ctl) fn client(servers: &[&str]) -> Client {
     let server = servers.iter().map(|server| (*server).to_owned()).collect();
-    let (token, ca, cert, key) = (None, None, None, None);
+    let token = None;
+    let ca = None;
+    let cert = None;
+    let key = None;
     Client::new(&Connection {
         server,
         token,
@@ -149,7 +152,8 @@ fn file(count: usize, pad: usize, end: &'static str) -> (Reading, Arc<AtomicUsiz
 /// Waits until nothing more is read.
 async fn at_rest(given: &AtomicUsize) -> usize {
     let end = Instant::now() + DEADLINE;
-    let (mut before, mut polls) = (0, 0);
+    let mut before = 0;
+    let mut polls = 0;
     while polls < 50 {
         assert!(Instant::now() < end, "it does not come to rest");
         sleep(Duration::from_millis(10)).await;
@@ -224,7 +228,8 @@ async fn a_larger_one_is_read_no_faster_than_it_is_taken() {
     let (seen, mut calls) = mpsc::unbounded_channel();
     let (open, gate) = watch::channel(false);
     let address = serve(move |target, body| {
-        let (seen, mut gate) = (seen.clone(), gate.clone());
+        let seen = seen.clone();
+        let mut gate = gate.clone();
         async move {
             gate.wait_for(|is_open| *is_open).await.unwrap();
             let body: Value = serde_json::from_slice(&whole(body).await?).unwrap();
@@ -305,13 +310,11 @@ async fn a_reader_that_dies_is_no_end_of_the_files() {
     let address =
         serve(|_, body| async move { whole(body).await.map(|_| (StatusCode::OK, json!({}))) })
             .await;
-    let (parts, given) = (
-        (0..60_000).map(|n| {
-            assert!(n < 40_000, "this reader dies");
-            format!("--- {{kind: Service, name: s{n}, spec: {{}}}}\n")
-        }),
-        Arc::new(AtomicUsize::new(0)),
-    );
+    let parts = (0..60_000).map(|n| {
+        assert!(n < 40_000, "this reader dies");
+        format!("--- {{kind: Service, name: s{n}, spec: {{}}}}\n")
+    });
+    let given = Arc::new(AtomicUsize::new(0));
     let text = Made {
         parts,
         part: Cursor::new(String::new()),

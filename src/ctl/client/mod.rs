@@ -440,7 +440,9 @@ mod tests {
     use super::*;
 
     fn connection(server: Vec<String>) -> Connection {
-        let (ca, cert, key) = (None, None, None);
+        let ca = None;
+        let cert = None;
+        let key = None;
         Connection {
             server,
             token: Some("secret".to_owned()),
@@ -504,7 +506,8 @@ mod tests {
             .await
             .unwrap();
         assert_eq!(answer["revision"], 7);
-        let (first, second) = (first.await.unwrap(), second.await.unwrap());
+        let first = first.await.unwrap();
+        let second = second.await.unwrap();
         assert_eq!(key_of(&first), key_of(&second));
         assert!(
             second.contains("authorization: Bearer secret")

@@ -90,7 +90,8 @@ mod tests {
         let alive = Directory::make(parent.path()).unwrap();
         // A killed process keeps its files and loses its locks.
         let killed = parent.path().join("raftgate-demo-killed");
-        let (linked, foreign) = (parent.path().join("linked"), parent.path().join("raftgate"));
+        let linked = parent.path().join("linked");
+        let foreign = parent.path().join("raftgate");
         for path in [&killed, &linked, &foreign] {
             fs::create_dir(path).unwrap();
             fs::write(path.join("node1.toml"), "").unwrap();

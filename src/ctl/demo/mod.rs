@@ -155,7 +155,8 @@ async fn watch(screen: &Screen, nodes: &mut Nodes) -> anyhow::Result<()> {
             .await
         {
             Ok(revision) => {
-                let (took, pid) = (started.elapsed().as_millis(), nodes.node(index).pid());
+                let took = started.elapsed().as_millis();
+                let pid = nodes.node(index).pid();
                 let up = styled(GOOD, "up:");
                 screen.say(format!("{up} node {id} serves revision {revision} again, {took} ms after its start (pid {pid})"));
             }

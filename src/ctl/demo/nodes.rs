@@ -48,7 +48,10 @@ impl Node {
     /// A client of this node alone.
     pub(super) fn client(&self) -> anyhow::Result<Client> {
         let server = vec![self.admin.to_string()];
-        let (token, ca, cert, key) = (None, None, None, None);
+        let token = None;
+        let ca = None;
+        let cert = None;
+        let key = None;
         let connection = Connection {
             server,
             token,

@@ -99,7 +99,8 @@ async fn register(
     nodes: &Nodes,
     backend: &Backend,
 ) -> anyhow::Result<bool> {
-    let (node, path) = (nodes.node(1), "/registered");
+    let node = nodes.node(1);
+    let path = "/registered";
     let client = node.client()?;
     client
         .write(

@@ -70,10 +70,8 @@ impl Reading<'_> {
         if group.as_deref().is_some_and(|group| group != GROUP)
             || kind.as_deref().is_some_and(|kind| kind != "Gateway")
         {
-            let (group, kind) = (
-                group.as_deref().unwrap_or(GROUP),
-                kind.as_deref().unwrap_or("Gateway"),
-            );
+            let group = group.as_deref().unwrap_or(GROUP);
+            let kind = kind.as_deref().unwrap_or("Gateway");
             if is_named {
                 self.ignore(
                     &format!("{path}/kind"),

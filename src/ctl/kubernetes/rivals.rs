@@ -200,7 +200,8 @@ fn spelled(of_match: &Value) -> String {
     let text =
         |value: &Value, key: &str, default: &str| value[key].as_str().unwrap_or(default).to_owned();
     let path = &of_match["path"];
-    let (path_type, mut path) = (text(path, "type", "PathPrefix"), text(path, "value", "/"));
+    let path_type = text(path, "type", "PathPrefix");
+    let mut path = text(path, "value", "/");
     if path_type == "PathPrefix" {
         // Whole elements count: `/a/` is `/a`.
         path.truncate(path.trim_end_matches('/').len());
@@ -268,7 +269,8 @@ mod tests {
         let orders = json!({"path": {"type": "PathPrefix", "value": "/orders"}, "headers": [{"name": "A", "value": "1"}, {"name": "b", "value": "2"}]});
         let spelled = json!({"path": {"value": "/orders/"}, "headers": [{"name": "B", "value": "2"}, {"name": "a", "type": "Exact", "value": "1"}]});
         let exact = json!({"path": {"type": "Exact", "value": "/orders"}});
-        let (old, young) = (year(2023), year(2026));
+        let old = year(2023);
+        let young = year(2026);
         for (other, is_met) in [
             (spec(&["a.com"], &[], &spelled), true),
             (spec(&["b.com", "a.com"], &["public"], &spelled), true),

@@ -54,7 +54,8 @@ pub(super) fn change_route(
         bail!("route {name} has no rule yet: set its service with --to");
     }
     let rule = only(&mut spec, "rules", name)?;
-    let (path_before, backends_before) = (path(rule), backends(rule));
+    let path_before = path(rule);
+    let backends_before = backends(rule);
     let of_match = only(rule, "matches", name)?;
     if let Some(value) = &arguments.path {
         change_path(of_match, value, name)?;

@@ -155,10 +155,12 @@ mod tests {
     /// A route that others change before each of the first `others` writes.
     async fn contested(others: u64) -> (anyhow::Result<()>, Vec<Value>) {
         let revision = Arc::new(AtomicU64::new(1));
-        let (written, seen) = (Arc::new(Mutex::new(Vec::new())), Arc::clone(&revision));
+        let written = Arc::new(Mutex::new(Vec::new()));
+        let seen = Arc::clone(&revision);
         let writes = Arc::clone(&written);
         let address = serve_all(move |target, body| {
-            let (revision, writes) = (Arc::clone(&seen), Arc::clone(&writes));
+            let revision = Arc::clone(&seen);
+let writes = Arc::clone(&writes);
             async move {
                 if target.starts_with("GET /v1/routes/") {
                     let revision = revision.load(Ordering::SeqCst);

@@ -236,7 +236,8 @@ impl Pace {
     async fn wait(&mut self) {
         let gained = (self.since.elapsed().as_secs_f64() / BURST_REFILL.as_secs_f64()) as u32;
         if gained > 0 {
-            (self.left, self.since) = ((self.left + gained).min(BURST), Instant::now());
+            self.left = (self.left + gained).min(BURST);
+            self.since = Instant::now();
         }
         if self.left == 0 {
             tokio::time::sleep_until(self.since + BURST_REFILL).await;

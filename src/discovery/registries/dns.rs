@@ -36,7 +36,8 @@ async fn follow_name(
     access: Access,
     service: String,
 ) {
-    let (mut retry, mut seen) = (Retry::default(), Seen::default());
+    let mut retry = Retry::default();
+    let mut seen = Seen::default();
     let is_srv = dns.is_always_srv || Dns::is_srv_name(&service);
     loop {
         let found = match &secured {
@@ -102,7 +103,9 @@ impl Seen {
             .services(name)
             .await
             .map_err(|error| error.to_string())?;
-        let (mut instances, mut problem, mut without_address) = (Vec::new(), None, None);
+        let mut instances = Vec::new();
+        let mut problem = None;
+        let mut without_address = None;
         for record in found {
             let (addresses, ttl_of_target) = self
                 .addresses(resolver, &record.target)
@@ -220,7 +223,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_family_that_fails_keeps_its_addresses_and_is_asked_again_soon() {
-        let (mut seen, address) = (Seen::default(), IpAddr::from([10, 0, 0, 1]));
+        let mut seen = Seen::default();
+        let address = IpAddr::from([10, 0, 0, 1]);
         assert_eq!(
             seen.addresses(&Server(Some(address)), "a.test").await,
             Ok((vec![address], Duration::from_secs(10)))
@@ -233,7 +237,8 @@ mod tests {
 
     #[test]
     fn addresses_are_kept_as_long_as_asked_for() {
-        let (mut seen, start) = (Seen::default(), Instant::now());
+        let mut seen = Seen::default();
+        let start = Instant::now();
         let mut ports = |found: &[u16], keep, seconds| {
             let found = found
                 .iter()

@@ -322,7 +322,8 @@ impl Session {
 
     /// Reads all values at one revision, and gives that revision.
     async fn read_all(&self, access: &Access, values: &mut Values) -> Result<i64, String> {
-        let (mut revision, mut key) = (0, Bytes::from(values.prefix.clone()));
+        let mut revision = 0;
+        let mut key = Bytes::from(values.prefix.clone());
         loop {
             let request = RangeRequest {
                 key,

@@ -129,8 +129,8 @@ async fn follow_once(
     let (mut replies, mut pushes, _stream) = open_stream(nacos, grpc).await?;
     let mut health = tokio::time::interval_at(Instant::now() + HEALTH_INTERVAL, HEALTH_INTERVAL);
     health.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut subscribe_again, mut list_again) =
-        (Instant::now() + SUBSCRIBE_INTERVAL, Instant::now());
+    let mut subscribe_again = Instant::now() + SUBSCRIBE_INTERVAL;
+    let mut list_again = Instant::now();
     loop {
         let mut wanted = access.services.borrow_and_update().clone();
         let mut wake = subscribe_again;

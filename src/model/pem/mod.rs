@@ -129,10 +129,8 @@ impl Block<'_> {
             return Err(PemError { line, problem });
         }
         // In the one spelling that the library reads.
-        let (begin, end) = (
-            format!("-----BEGIN {}-----\n", self.label),
-            format!("\n-----END {}-----\n", self.label),
-        );
+        let begin = format!("-----BEGIN {}-----\n", self.label);
+        let end = format!("\n-----END {}-----\n", self.label);
         let mut text = Zeroizing::new(Vec::with_capacity(
             begin.len() + self.body.len() + end.len(),
         ));

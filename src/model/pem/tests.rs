@@ -30,7 +30,8 @@ static CA: LazyLock<Made> = LazyLock::new(|| made("ca.example"));
 
 #[test]
 fn every_spelling_gives_all_certificates() {
-    let (leaf, ca) = (LEAF.certificate.trim_end(), CA.certificate.trim_end());
+    let leaf = LEAF.certificate.trim_end();
+    let ca = CA.certificate.trim_end();
     let both = format!("{leaf}\n{ca}\n");
     let indented = both
         .lines()
@@ -107,7 +108,8 @@ fn every_spelling_gives_all_certificates() {
 
 #[test]
 fn what_cannot_be_read_is_named_with_its_line() {
-    let (leaf, ca) = (LEAF.certificate.trim_end(), CA.certificate.trim_end());
+    let leaf = LEAF.certificate.trim_end();
+    let ca = CA.certificate.trim_end();
     let lines = leaf.lines().count();
     let half = |text: &str| {
         text.lines()

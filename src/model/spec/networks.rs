@@ -14,7 +14,8 @@ pub struct Networks {
 impl Networks {
     /// The set of all `networks`.
     pub fn of(networks: impl IntoIterator<Item = IpNet>) -> Networks {
-        let (mut v4, mut v6) = (Vec::new(), Vec::new());
+        let mut v4 = Vec::new();
+        let mut v6 = Vec::new();
         for network in networks {
             match network {
                 IpNet::V4(network) => {

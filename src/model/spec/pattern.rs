@@ -78,7 +78,8 @@ impl Pattern {
             })?;
         let regex = compiled(&KNOWN, text)?;
         let is_literal = matches!(tree.kind(), HirKind::Literal(_));
-        let (form, literal) = (Form::Whole(regex), leading_literal(&tree).into());
+        let form = Form::Whole(regex);
+        let literal = leading_literal(&tree).into();
         Ok(Pattern {
             text: text.into(),
             form,

@@ -602,7 +602,8 @@ fn a_kind_that_a_node_does_not_know_keeps_the_digest() {
         state
     };
     for (kind, code) in [(Kind::GrpcRoute, 3), (Kind::Certificate, 4)] {
-        let (new, old) = (state_with(kind), state_with(Kind::Unknown(code)));
+        let new = state_with(kind);
+        let old = state_with(Kind::Unknown(code));
         assert_eq!(
             (new.digest(), new.state_digest(), new.len()),
             (old.digest(), old.state_digest(), 4)

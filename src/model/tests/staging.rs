@@ -261,7 +261,8 @@ fn what_is_staged_is_bounded() {
         refusal(state.apply(&staged(0, UploadId([99; 16]), 0, puts(0..1)))),
         Refusal::StagingFull
     );
-    let (mut sequence, full) = (1, puts(0..TRANSACTION_OPERATIONS_MAX));
+    let mut sequence = 1;
+    let full = puts(0..TRANSACTION_OPERATIONS_MAX);
     let last = loop {
         match state.apply(&staged(0, UploadId([1; 16]), sequence, full.clone())) {
             Outcome::Applied { .. } => sequence += 1,

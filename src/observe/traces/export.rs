@@ -73,7 +73,8 @@ impl ExportTask {
         let mut batch = Vec::new();
         while let Some(first) = waiting.recv().await {
             let gather = async {
-                let (mut next, mut bytes) = (Some(first), 0);
+                let mut next = Some(first);
+                let mut bytes = 0;
                 while let Some(span) = next {
                     let span = self.encoder.span(span);
                     bytes += span.encoded_len();

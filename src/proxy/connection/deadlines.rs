@@ -145,7 +145,8 @@ mod tests {
 
     #[test]
     fn idle_connections_make_room_where_there_is_none() {
-        let (long, short) = (Duration::from_secs(620), Duration::from_secs(5));
+        let long = Duration::from_secs(620);
+        let short = Duration::from_secs(5);
         for (idle_timeout, idle_for, is_full, expected) in [
             (long, 59, true, long),
             (long, 60, false, long),

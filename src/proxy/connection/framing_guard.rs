@@ -42,7 +42,9 @@ impl<I> FramingGuard<I> {
     pub(super) fn new(io: Watched<I>, connection: &Rc<ClientConnection>) -> FramingGuard<I> {
         let follower = FramingChecker::new(connection.listener().options.header_bytes_max);
         let connection = Rc::clone(connection);
-        let (refusal, early, interim) = (None, None, Bytes::new());
+        let refusal = None;
+        let early = None;
+        let interim = Bytes::new();
         FramingGuard {
             io,
             connection,

@@ -87,7 +87,8 @@ impl Peer {
     ) -> Option<Rc<Peer>> {
         let forwarded_for = HeaderValue::try_from(address.to_string()).ok()?;
         let is_trusted = listener.options.trusts(address);
-        let (worker, listener) = (Rc::clone(worker), Rc::clone(listener));
+        let worker = Rc::clone(worker);
+        let listener = Rc::clone(listener);
         Some(Rc::new(Peer {
             worker,
             listener,
@@ -147,7 +148,8 @@ impl ClientConnection {
         protocol: Protocol,
         parent: Option<Rc<ClientConnection>>,
     ) -> ClientConnection {
-        let (options, now) = (&peer.listener.options, peer.worker.now());
+        let options = &peer.listener.options;
+        let now = peer.worker.now();
         let pace = options
             .body_rate_min
             .map(|rate| Box::new(MinRate::new(rate, options.body_rate_window, now)));
@@ -515,11 +517,9 @@ mod tests {
 
     #[test]
     fn a_connection_at_rest_is_small() {
-        let (task, exchange, own) = (
-            size(serve::<TcpStream>),
-            size_of_exchange(exchange::serve),
-            size_of::<ClientConnection>(),
-        );
+        let task = size(serve::<TcpStream>);
+        let exchange = size_of_exchange(exchange::serve);
+        let own = size_of::<ClientConnection>();
         assert!(task + own <= 1536, "{task} bytes of a task, {own} beside");
         // It is kept between the requests of a connection that is not at rest.
         assert!(exchange <= 5 * 1024, "{exchange} bytes of an exchange");

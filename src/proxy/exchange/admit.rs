@@ -119,7 +119,8 @@ pub(super) fn set_client_headers(
     authority: &Authority,
     present: HeaderSet,
 ) {
-    let (is_trusted, secured) = (connection.is_trusted(), connection.secured());
+    let is_trusted = connection.is_trusted();
+    let secured = connection.secured();
     let client = secured
         .and_then(|secured| secured.client.as_ref())
         .map(|client| &client.element);

@@ -168,7 +168,8 @@ mod tests {
                 })
                 .record(0.0);
         };
-        let (one, same) = (name(1), name(1));
+        let one = name(1);
+        let same = name(1);
         for name in [&one, &same, &one] {
             count(Some(name), StatusCode::OK);
         }
@@ -213,7 +214,8 @@ mod tests {
         let metrics = Metrics::new();
         let workers = [Counters::new(&metrics), Counters::new(&metrics)];
         for number in 0..COUNTED_ROUTES_MAX + 50 {
-            let (kind, status) = ("Route", StatusCode::OK);
+            let kind = "Route";
+            let status = StatusCode::OK;
             let route = name(number);
             workers[number % 2]
                 .handle(Labels {

@@ -81,10 +81,8 @@ impl ExchangeRecord {
         connection.begin_exchange();
         connection.worker().metrics.requests_active.inc();
         let worker = connection.worker();
-        let (logs, traces) = (
-            worker.sinks.access_log.is_some(),
-            worker.sinks.traces.as_ref(),
-        );
+        let logs = worker.sinks.access_log.is_some();
+        let traces = worker.sinks.traces.as_ref();
         let parent = if logs || traces.is_some() {
             TraceParent::of(request.headers())
         } else {
@@ -319,20 +317,17 @@ impl ExchangeRecord {
 
     /// One request to the access log and, where it is sampled, to its trace.
     fn tell(&mut self, mut fields: LogFields, duration: f64) {
-        let (pattern, version) = (fields.pattern.take(), fields.version);
-        let (method, state) = (
-            std::mem::take(&mut fields.method),
-            std::mem::take(&mut fields.trace_state),
-        );
+        let pattern = fields.pattern.take();
+        let version = fields.version;
+        let method = std::mem::take(&mut fields.method);
+        let state = std::mem::take(&mut fields.trace_state);
         let entry = self.entry(fields, duration);
         let sinks = &self.connection.worker().sinks;
         if let (Some(traces), Some(trace)) =
             (&sinks.traces, self.trace.filter(|trace| trace.is_sampled))
         {
-            let (scheme, ended) = (
-                client_info::scheme(self.connection.secured().is_some()),
-                SystemTime::now(),
-            );
+            let scheme = client_info::scheme(self.connection.secured().is_some());
+            let ended = SystemTime::now();
             let version = match version {
                 Version::HTTP_2 => "2",
                 Version::HTTP_10 => "1.0",

@@ -112,11 +112,10 @@ impl AuthServices<'_> {
         let certificate = self.matched.snapshot.client_certificate(service);
         let certificate = certificate
             .map_err(|_| "the client certificate of the authorization service is missing")?;
-        let (upstreams, connect_timeout) = (
-            &self.connection.worker().upstreams,
-            service.spec.connect_timeout,
-        );
-        let (mut tried, mut reuse) = (Vec::new(), Reuse::Any);
+        let upstreams = &self.connection.worker().upstreams;
+        let connect_timeout = service.spec.connect_timeout;
+        let mut tried = Vec::new();
+        let mut reuse = Reuse::Any;
         loop {
             let endpoint = upstreams.endpoint(service, certificate, &tried);
             let endpoint =
@@ -177,10 +176,8 @@ impl AuthServices<'_> {
             .uri
             .query()
             .map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
-        let (mut sent, mut uri) = (
-            head.headers.clone(),
-            Uri::from(PathAndQuery::try_from(target).ok()?),
-        );
+        let mut sent = head.headers.clone();
+        let mut uri = Uri::from(PathAndQuery::try_from(target).ok()?);
         for name in &settings.allowed_response_headers {
             if !sent.contains_key(name) {
                 sent.extend(

@@ -165,7 +165,8 @@ pub(crate) async fn forward(
             let waited = within(connection, None, pin!(tokio::time::sleep(next.wait))).await;
             waited.ok_or_else(|| ProxyError::no_answer_in_time(&service.id.name))?;
         }
-        (request, may_reuse) = (next.request, next.may_reuse);
+        request = next.request;
+        may_reuse = next.may_reuse;
         request.body_mut().hold_anew();
     }
 }
@@ -369,7 +370,8 @@ impl Attempts<'_> {
             .inc();
         self.connection.note_informed();
         if !self.options.is_http10 {
-            let (version, headers) = (interim.version(), interim.headers_mut());
+            let version = interim.version();
+            let headers = interim.headers_mut();
             let present = HeaderSet::of(headers);
             headers::prepare_answer(
                 headers,

@@ -70,10 +70,8 @@ pub(super) async fn serve(
     let present = HeaderSet::of(request.headers());
     let mut record = ExchangeRecord::begin(&connection, &request, present);
     let is_grpc = is_grpc(request.method(), request.headers());
-    let (is_chunked, is_http10) = (
-        present.has(HeaderSet::TRANSFER_ENCODING),
-        request.version() == Version::HTTP_10,
-    );
+    let is_chunked = present.has(HeaderSet::TRANSFER_ENCODING);
+    let is_http10 = request.version() == Version::HTTP_10;
     let mut options = &connection.listener().options;
     let mut response_headers = ResponseHeaders::default();
     let ran = run(
@@ -256,9 +254,11 @@ async fn run<'c>(
         caller,
         record,
     )?;
-    let (options, takes_trailers) = (prepared.options, prepared.takes_trailers);
+    let options = prepared.options;
+    let takes_trailers = prepared.takes_trailers;
 
-    let (rule, request) = (&matched.rule.rule, prepared.request);
+    let rule = &matched.rule.rule;
+    let request = prepared.request;
     let (response, deadline) = match &backend.service.spec.overload {
         None => forward(connection, rule, &backend, request, &options, None, record).await?,
         Some(policy) => {

@@ -25,7 +25,8 @@ pub(super) async fn forward_limited(
     options: &SendOptions,
     record: &mut ExchangeRecord,
 ) -> Result<Forwarded, ProxyError> {
-    let (service, worker) = (&backend.service, connection.worker());
+    let service = &backend.service;
+    let worker = connection.worker();
     let admission = admit(worker, service, policy)
         .await
         .map_err(|refused| ProxyError::over_limit(&service.id.name, refused))?;

@@ -72,7 +72,8 @@ impl ResponseHeaders {
 
     /// A `CORS` filter of the rule, which is nearer than any policy.
     pub(super) fn share_by_rule(&mut self, sharing: Sharing) {
-        (self.sharing, self.is_shared_by_rule) = (Some(Box::new(sharing)), true);
+        self.sharing = Some(Box::new(sharing));
+        self.is_shared_by_rule = true;
     }
 
     /// Takes what the policies of `chain` say, in place of what was said before the service was known.
@@ -186,7 +187,8 @@ pub(super) async fn enforce(
             };
         }
     };
-    (response_headers.cookies, response_headers.limits) = (cookies, limits);
+    response_headers.cookies = cookies;
+    response_headers.limits = limits;
     if let Some(caller) = callers.first() {
         record.note_caller(caller);
     }

@@ -461,7 +461,8 @@ mod tests {
 
     #[test]
     fn codes_count_for_every_method_and_failures_for_idempotent_ones() {
-        let (policy, now) = (policy(&[503], 2), Instant::now());
+        let policy = policy(&[503], 2);
+        let now = Instant::now();
         for (method, status, expected) in [
             (Method::GET, 503, true),
             (Method::POST, 503, true),
@@ -506,7 +507,8 @@ mod tests {
 
     #[test]
     fn attempts_and_the_deadline_bound_the_re_tries() {
-        let (policy, now) = (policy(&[503], 2), Instant::now());
+        let policy = policy(&[503], 2);
+        let now = Instant::now();
         let mut retries = Retries::new(Some(&policy), None, false);
         for expected in [true, true, false] {
             let remains = exposed(&retries, Method::GET);

@@ -43,12 +43,11 @@ impl TraceParent {
         if !is_valid || !ends || values.next().is_some() {
             return None;
         }
-        let (trace_id, parent) = (
-            TraceId::from_hex(trace).ok()?,
-            SpanId::from_hex(parent).ok()?,
-        );
+        let trace_id = TraceId::from_hex(trace).ok()?;
+        let parent = SpanId::from_hex(parent).ok()?;
         let flags = u8::from_str_radix(flags, 16).ok()?;
-        let (is_sampled, is_random) = (flags & 1 != 0, flags & 2 != 0);
+        let is_sampled = flags & 1 != 0;
+        let is_random = flags & 2 != 0;
         (trace_id != TraceId::INVALID && parent != SpanId::INVALID).then_some(TraceParent {
             trace_id,
             parent,
@@ -164,7 +163,8 @@ mod tests {
 
     #[test]
     fn only_a_valid_traceparent_names_a_trace() {
-        let (trace, parent) = ("4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7");
+        let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
+        let parent = "00f067aa0ba902b7";
         let known = |is_sampled| {
             Some((
                 TraceId::from_hex(trace).unwrap(),

@@ -394,7 +394,8 @@ impl Head {
                     self.named(&rest[..count])?;
                 } else {
                     self.keep_name(&rest[..count]);
-                    let (name, length) = (self.name, self.name_bytes);
+                    let name = self.name;
+                    let length = self.name_bytes;
                     self.named(name.get(..length).unwrap_or_default())?;
                 }
                 return Ok(count + self.go(ParserState::Value));

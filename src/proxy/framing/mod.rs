@@ -93,7 +93,8 @@ impl FramingChecker {
     /// the flaw has to be. After a refusal nothing passes any more.
     pub fn follow(&mut self, bytes: &[u8]) -> Result<(), Refusal> {
         let mut began = None;
-        let (mut at, mut unescaped) = (0, 0);
+        let mut at = 0;
+        let mut unescaped = 0;
         self.head.unescaped.clear();
         while at < bytes.len() {
             if self.is_between_messages() {
@@ -102,7 +103,8 @@ impl FramingChecker {
             match self.step(&bytes[at..]) {
                 Ok(count) => {
                     self.head.unescaped.shift(unescaped, at);
-                    (at, unescaped) = (at + count, self.head.unescaped.places().len());
+                    at = at + count;
+                    unescaped = self.head.unescaped.places().len();
                 }
                 Err((sound, flaw)) => {
                     let refusal = self.refuse(began, at + sound, flaw);

@@ -42,7 +42,8 @@ impl BoundListener {
 
     /// Replaces its options, and the listeners that share its address.
     pub fn set(&mut self, options: ListenerOptions, sharing: Vec<ListenerOptions>) {
-        (self.options, self.sharing) = (options, sharing);
+        self.options = options;
+        self.sharing = sharing;
     }
 
     /// Lets clients connect. The proxy does this when it starts to serve the listener; calling it before then reports an error early.
@@ -131,7 +132,8 @@ fn bind_with(
 ) -> Result<BoundListener, BindError> {
     match reserve(address, workers.max(1), socket) {
         Ok((address, sockets)) => {
-            let (addresses, loads) = (PerAddressLimit::default(), ConnectionCounts::new(workers));
+            let addresses = PerAddressLimit::default();
+            let loads = ConnectionCounts::new(workers);
             Ok(BoundListener {
                 options,
                 sharing: Vec::new(),

@@ -127,7 +127,8 @@ mod tests {
         for count in 1..=40 {
             let other = loads.less_loaded_than(0).unwrap_or(0);
             held.push(loads.add(other));
-            let (most, least) = (loads.of(0), loads.of(1));
+            let most = loads.of(0);
+            let least = loads.of(1);
             assert!(
                 most <= least + least / UNEVENNESS + 1,
                 "{most} and {least} of {count}"

@@ -60,8 +60,9 @@ impl Listener {
             .iter()
             .map(|options| options.with_certificates_of(live))
             .collect();
-        let (address, addresses, loads) =
-            (bound.address, bound.addresses.clone(), bound.loads.clone());
+        let address = bound.address;
+        let addresses = bound.addresses.clone();
+        let loads = bound.loads.clone();
         let (is_replaced, drained) = Default::default();
         Listener {
             options,
@@ -82,10 +83,12 @@ impl Listener {
         sharing: Vec<ListenerOptions>,
     ) -> Listener {
         self.is_replaced.set(true);
-        let (address, addresses, loads) =
-            (self.address, self.addresses.clone(), self.loads.clone());
-        let (worker, is_replaced, drained) =
-            (self.worker, Cell::new(false), Arc::clone(&self.drained));
+        let address = self.address;
+        let addresses = self.addresses.clone();
+        let loads = self.loads.clone();
+        let worker = self.worker;
+        let is_replaced = Cell::new(false);
+        let drained = Arc::clone(&self.drained);
         Listener {
             options,
             sharing,

@@ -164,7 +164,8 @@ fn a_head_that_trickles_behind_a_request_is_cut_too() {
 pub(super) fn a_connection_that_was_at_rest_serves_on() {
     let backend = Backend::answering(OK);
     let gateway = Gateway::to(&backend);
-    let (mut resting, mut waking) = (gateway.connect(), gateway.connect());
+    let mut resting = gateway.connect();
+    let mut waking = gateway.connect();
     // One has sent the beginning of its next request already.
     for (client, more) in [(&mut resting, ""), (&mut waking, "GE")] {
         client.send(&format!(
@@ -200,7 +201,8 @@ pub(super) fn a_client_that_does_not_read_keeps_its_answer_however_long_that_tak
         "x".repeat(16_000_000)
     );
     let gateway = Gateway::to(&Backend::answering(&large));
-    let (mut slow, mut other) = (gateway.connect(), gateway.connect());
+    let mut slow = gateway.connect();
+    let mut other = gateway.connect();
     slow.send(GET);
     other.send("GET /other HTTP/1.1\r\nHost: a\r\n\r\n");
     assert!(other.answer().ends_with("xxxx"));
@@ -313,7 +315,8 @@ fn a_drain_finishes_what_is_under_way() {
         stream.write_all(OK.as_bytes()).is_ok()
     });
     let mut gateway = Gateway::to(&backend);
-    let (mut busy, mut idle) = (gateway.connect(), gateway.connect());
+    let mut busy = gateway.connect();
+    let mut idle = gateway.connect();
     idle.send(GET);
     assert_eq!(status(&idle.answer()), 200);
     busy.send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n");

@@ -139,7 +139,8 @@ fn huffman_digits(mut bits: &str) -> u16 {
     while bits.len() >= 5 {
         let short = u16::from_str_radix(&bits[..5], 2).unwrap();
         if short <= 2 {
-            (number, bits) = (number * 10 + short, &bits[5..]);
+            number = number * 10 + short;
+            bits = &bits[5..];
             continue;
         }
         let Some(long) = bits
@@ -151,7 +152,8 @@ fn huffman_digits(mut bits: &str) -> u16 {
         if !(0x19..=0x1f).contains(&long) {
             break;
         }
-        (number, bits) = (number * 10 + long - 0x19 + 3, &bits[6..]);
+        number = number * 10 + long - 0x19 + 3;
+        bits = &bits[6..];
     }
     number
 }

@@ -306,7 +306,8 @@ impl Run {
 
     fn check(&mut self, block: &Block, form: &str, found: &Outcome, expected: &Outcome) {
         if found != expected {
-            let (found, wanted) = (block.with(found), block.with(expected));
+            let found = block.with(found);
+            let wanted = block.with(expected);
             let end = |text: &str| text.rsplit("\n---\n").next().unwrap_or_default().to_owned();
             self.failures.push(format!(
                 "\n{}\n{form}: expected\n{}\nfound\n{}",

@@ -140,10 +140,8 @@ impl Gateway {
         let address = relay
             .as_ref()
             .map_or(bound.address(), |relay| relay.address);
-        let (live, metrics) = (
-            Arc::new(Live::with_keyring(authority::keyring())),
-            Metrics::new(),
-        );
+        let live = Arc::new(Live::with_keyring(authority::keyring()));
+        let metrics = Metrics::new();
         let options = ProxyOptions {
             listeners: vec![bound],
             live: Arc::clone(&live),
@@ -452,7 +450,8 @@ fn spawn_acceptor(
         for stream in listener.incoming() {
             let Ok(stream) = stream else { return };
             stream.set_read_timeout(Some(PATIENCE)).unwrap();
-            let (serve, index) = (Arc::clone(&serve), count.fetch_add(1, Ordering::SeqCst));
+            let serve = Arc::clone(&serve);
+            let index = count.fetch_add(1, Ordering::SeqCst);
             std::thread::spawn(move || serve(index, stream));
         }
     });

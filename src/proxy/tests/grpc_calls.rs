@@ -276,7 +276,8 @@ pub(super) fn calls_are_mirrored_to_services_that_carry_them() {
         .build()
         .unwrap();
     runtime.block_on(async {
-        let ((address, _), (shadow, shadowed)) = (start().await, start().await);
+        let (address, _) = start().await;
+let (shadow, shadowed) = start().await;
         let at = |address: SocketAddr| json!({"protocol": "h2c", "endpoints": [{"address": address.to_string()}]});
         let mirror = |service: &str| json!({"type": "RequestMirror", "requestMirror": {"backendRef": {"name": service}}});
         let mut mirrored = route("t.Echo", "echo");

@@ -87,7 +87,8 @@ fn statuses_eject_only_if_the_service_says_so_and_never_the_last_endpoint() {
         (json!({}), 20),
         (json!({"passive": {"consecutiveErrors": 3}}), 3),
     ] {
-        let (busy, good) = (Backend::answering(BUSY), Backend::answering(OK));
+        let busy = Backend::answering(BUSY);
+        let good = Backend::answering(OK);
         let gateway = gateway(&[&busy, &good], policy);
         let failed = (0..40)
             .filter(|_| status(&gateway.ask(POST)) == 503)
@@ -178,7 +179,8 @@ fn a_grpc_server_says_whether_it_serves() {
     let mut active = json!({"type": "GRPC", "service": "orders", "interval": "100ms", "unhealthyAfter": 1, "healthyAfter": 1});
     active["headers"] = json!([{"name": "x-token", "value": "t"}]);
     let mut spec = service(&[address]);
-    (spec["protocol"], spec["healthCheck"]) = (json!("h2c"), json!({"active": active}));
+    spec["protocol"] = json!("h2c");
+    spec["healthCheck"] = json!({"active": active});
     let gateway = Gateway::start(
         ListenerOptions::default(),
         &[(Service, "s", spec), (Route, "r", route_to("s"))],

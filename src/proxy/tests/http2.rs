@@ -124,7 +124,8 @@ impl Echo {
             .unwrap();
         let address = listener.local_addr().unwrap();
         let (seen, connections): (Arc<Mutex<Vec<Seen>>>, Arc<Mutex<usize>>) = Default::default();
-        let (sink, count) = (Arc::clone(&seen), Arc::clone(&connections));
+        let sink = Arc::clone(&seen);
+        let count = Arc::clone(&connections);
         runtime.spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 *count.lock().unwrap() += 1;
@@ -163,7 +164,8 @@ async fn echo(
     let Ok(collected) = incoming.collect().await else {
         return Ok(Response::new(body("")));
     };
-    let (trailers, bytes) = (collected.trailers().cloned(), collected.to_bytes());
+    let trailers = collected.trailers().cloned();
+    let bytes = collected.to_bytes();
     seen.lock().unwrap().push(Seen {
         head,
         body: bytes.clone(),
@@ -603,9 +605,11 @@ pub(super) fn streams_past_the_limit_of_the_backend_get_another_connection() {
             let Ok((stream, _)) = listener.accept().await else {
                 return;
             };
-            let (arrived, hold) = (arrived.clone(), Arc::clone(&hold));
+            let arrived = arrived.clone();
+            let hold = Arc::clone(&hold);
             let service = service_fn(move |request: Request<Incoming>| {
-                let (arrived, hold) = (arrived.clone(), Arc::clone(&hold));
+                let arrived = arrived.clone();
+                let hold = Arc::clone(&hold);
                 async move {
                     if request.uri().path() == "/held" {
                         arrived.send(connection).unwrap();

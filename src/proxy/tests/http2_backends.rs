@@ -139,7 +139,8 @@ fn an_offer_of_another_protocol_is_passed_over_where_http2_is_spoken() {
 
 #[test]
 fn a_request_with_an_offer_is_copied_as_any_other() {
-    let (copies, of_http1) = (Backend::answering(OK), Backend::answering(OK));
+    let copies = Backend::answering(OK);
+    let of_http1 = Backend::answering(OK);
     let of_http2 = h2c(&[backend(|stream| head(stream, true, &[(":status", "200")]))]);
     for answering in [of_http2, service(&[of_http1.address])] {
         let mirror =
@@ -338,7 +339,8 @@ fn one_malformed_answer_costs_no_other_request_its_own() {
     let asked = Arc::new(AtomicUsize::new(0));
     // The last of them is answered in a way that h2 ends the connection for; then nobody is answered before all have come again.
     let backend = Backend::raw(move |stream| {
-        let (mut wire, mut waiting) = (begin(stream).unwrap(), Vec::new());
+        let mut wire = begin(stream).unwrap();
+        let mut waiting = Vec::new();
         wire.stream
             .set_read_timeout(Some(Duration::from_millis(5)))
             .unwrap();

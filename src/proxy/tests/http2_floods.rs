@@ -324,7 +324,8 @@ pub(super) fn frames_that_carry_nothing_end_the_connection() {
             wire.send(&get(1, "/"));
             assert_eq!(wire.outcome(1), Outcome::Status(200));
             let many = bytes.repeat(100);
-            let (mut sent, mut code) = (0, None);
+            let mut sent = 0;
+            let mut code = None;
             while sent < 2000 && code.is_none() && wire.send(&many) {
                 sent += 1;
                 if is_read && sent % 10 == 0 {

@@ -413,7 +413,8 @@ fn small_frames_that_wait_for_a_backend_end_no_connection() {
     let gateway = gateway(move |mut wire| {
         // A window of nothing for each request, until the other one is answered.
         wire.send(&frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]));
-        let (mut count, mut answered) = (0, 0);
+        let mut count = 0;
+        let mut answered = 0;
         while let Some(came) = next(&mut wire, &[HEADERS, DATA]) {
             count += if came.kind == DATA {
                 came.payload.len()

@@ -56,7 +56,8 @@ pub(super) fn connections_are_spread_over_the_workers() {
         open.push(wire);
         let counts: Vec<usize> = (0..4).map(|worker| loads.of(worker)).collect();
         assert_eq!(counts.iter().sum::<usize>(), number);
-        let (least, most) = (counts.iter().min().unwrap(), counts.iter().max().unwrap());
+        let least = counts.iter().min().unwrap();
+        let most = counts.iter().max().unwrap();
         assert!(most - least <= 1 + least / 8, "{counts:?}");
     }
     drop(open);
@@ -112,7 +113,8 @@ fn new_options_are_for_new_connections_and_open_ones_end_in_peace() {
         stream.write_all(OK.as_bytes()).is_ok()
     });
     let mut gateway = Gateway::with(telling(), &backend);
-    let (mut client, mut wire) = (gateway.connect(), Wire::open(gateway.address));
+    let mut client = gateway.connect();
+    let mut wire = Wire::open(gateway.address);
     client.send(GET);
     assert!(tells(&client.answer()));
     wire.send(&get(1, "/slow"));
@@ -162,7 +164,8 @@ fn a_tunnel_outlives_a_change_of_its_listener() {
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: custom/1\r\n\r\n");
     assert_eq!(status(&client.until("\r\n\r\n")), 101);
-    let (address, before) = (gateway.address, gateway.metrics.requests_active.get());
+    let address = gateway.address;
+    let before = gateway.metrics.requests_active.get();
     gateway
         .handle
         .as_mut()

@@ -45,10 +45,8 @@ fn hanging() -> Backend {
 
 #[test]
 fn a_copy_is_what_the_rules_filters_made_and_its_answer_is_dropped() {
-    let (backend, copies) = (
-        Backend::answering(OK),
-        Backend::answering("HTTP/1.1 500 No\r\nX-Copy: 1\r\nContent-Length: 3\r\n\r\nbad"),
-    );
+    let backend = Backend::answering(OK);
+    let copies = Backend::answering("HTTP/1.1 500 No\r\nX-Copy: 1\r\nContent-Length: 3\r\n\r\nbad");
     let rewrite = |prefix: &str| json!({"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": prefix}}});
     let set = |value: &str| json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "X-Env", "value": value}]}});
     let fields = json!({
@@ -66,7 +64,8 @@ fn a_copy_is_what_the_rules_filters_made_and_its_answer_is_dropped() {
             count(&gateway, "copies", "sent") == round
         });
     }
-    let (original, copy) = (&backend.seen()[0].bytes, &copies.seen()[0].bytes);
+    let original = &backend.seen()[0].bytes;
+    let copy = &copies.seen()[0].bytes;
     assert!(
         original.starts_with("POST /own/a/x ") && field(original, "x-env") == Some("own"),
         "{original}"
@@ -89,7 +88,8 @@ fn a_copy_is_what_the_rules_filters_made_and_its_answer_is_dropped() {
 
 #[test]
 fn a_mirror_sees_what_the_filters_before_it_made() {
-    let (backend, copies) = (Backend::answering(OK), Backend::answering(OK));
+    let backend = Backend::answering(OK);
+    let copies = Backend::answering(OK);
     let add = |value: &str| json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"add": [{"name": "X-Env", "value": value}]}});
     let rewrite = json!({"type": "URLRewrite", "urlRewrite": {"hostname": "other.example", "path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/rule"}}});
     let fields = json!({"filters": [mirror_to("copies"), add("first"), mirror_to("copies"), rewrite, mirror_to("copies")]});
@@ -126,7 +126,8 @@ fn a_mirror_sees_what_the_filters_before_it_made() {
 
 #[test]
 pub(super) fn a_chunked_body_is_copied_with_its_trailers() {
-    let (backend, copies) = (Backend::answering(OK), Backend::answering(OK));
+    let backend = Backend::answering(OK);
+    let copies = Backend::answering(OK);
     let gateway = gateway(&backend, &copies, json!({"filters": [mirror_to("copies")]}));
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n5\r\nfirst\r\n");
@@ -144,7 +145,8 @@ pub(super) fn a_chunked_body_is_copied_with_its_trailers() {
 
 #[test]
 fn a_mirror_that_hangs_delays_nobody() {
-    let (backend, copies) = (Backend::answering(OK), hanging());
+    let backend = Backend::answering(OK);
+    let copies = hanging();
     let gateway = gateway(
         &backend,
         &copies,
@@ -166,7 +168,8 @@ fn a_mirror_that_hangs_delays_nobody() {
 
 #[test]
 fn a_service_that_hangs_takes_a_bounded_number_of_copies_and_leaves_others_their_places() {
-    let (backend, copies) = (Backend::answering(OK), hanging());
+    let backend = Backend::answering(OK);
+    let copies = hanging();
     let gateway = gateway(
         &backend,
         &copies,
@@ -184,7 +187,8 @@ fn a_service_that_hangs_takes_a_bounded_number_of_copies_and_leaves_others_their
 /// Most of it is there before a connection for the copy is.
 #[test]
 fn a_copy_of_an_upload_that_comes_at_once_is_whole() {
-    let (backend, copies) = (Backend::answering(OK), Backend::answering(OK));
+    let backend = Backend::answering(OK);
+    let copies = Backend::answering(OK);
     let gateway = gateway(&backend, &copies, json!({"filters": [mirror_to("copies")]}));
     let body = "x".repeat(300_000);
     let answer = gateway.ask(&format!(
@@ -204,7 +208,8 @@ fn a_copy_of_an_upload_that_comes_at_once_is_whole() {
 pub(super) fn a_mirror_that_lags_is_dropped_and_the_request_goes_on() {
     let length: usize = 16 * 1024 * 1024;
     let backend = Backend::raw(move |mut stream| {
-        let (mut chunk, mut left) = (vec![0; 64 * 1024], length);
+        let mut chunk = vec![0; 64 * 1024];
+        let mut left = length;
         while left > 0 {
             match stream.read(&mut chunk) {
                 Ok(bytes) if bytes > 0 => left = left.saturating_sub(bytes),
@@ -228,7 +233,8 @@ pub(super) fn a_mirror_that_lags_is_dropped_and_the_request_goes_on() {
 #[test]
 fn shares_say_which_requests_are_copied() {
     let share = |name: &str, field: &str, share: Value| json!({"type": "RequestMirror", "requestMirror": {"backendRef": {"name": name}, field: share}});
-    let (backend, copies) = (Backend::answering(OK), Backend::answering(OK));
+    let backend = Backend::answering(OK);
+    let copies = Backend::answering(OK);
     let fields = json!({"filters": [
         share("copies", "percent", json!(0)),
         share("half", "fraction", json!({"numerator": 1, "denominator": 2})),
@@ -274,7 +280,8 @@ fn a_copy_is_made_once_a_request_and_not_a_try() {
 
 #[test]
 pub(super) fn a_copy_of_a_request_that_breaks_off_breaks_off() {
-    let (backend, copies) = (Backend::answering(OK), Backend::answering(OK));
+    let backend = Backend::answering(OK);
+    let copies = Backend::answering(OK);
     let gateway = gateway(&backend, &copies, json!({"filters": [mirror_to("copies")]}));
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\npart");

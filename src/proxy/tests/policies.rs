@@ -121,11 +121,9 @@ fn refusals_say_how_to_ask_and_no_more() {
             "GET / HTTP/1.1\r\nHost: a\r\nOrigin: https://a.example\r\n{more}\r\n"
         ))
     };
-    let (none, wrong, denied) = (
-        ask(""),
-        ask("X-API-Key: x\r\n"),
-        ask(&format!("X-API-Key: {KEY}\r\n")),
-    );
+    let none = ask("");
+    let wrong = ask("X-API-Key: x\r\n");
+    let denied = ask(&format!("X-API-Key: {KEY}\r\n"));
     assert_eq!(
         [status(&none), status(&wrong), status(&denied)],
         [401, 401, 403]
@@ -296,7 +294,8 @@ pub(super) fn asking(auth: &Backend, backend: &Backend, mut settings: Value) -> 
 
 #[test]
 fn the_connection_to_an_authorization_service_is_reused() {
-    let (auth, backend) = (Backend::answering(OK), Backend::answering(OK));
+    let auth = Backend::answering(OK);
+    let backend = Backend::answering(OK);
     let gateway = asking(&auth, &backend, json!({}));
     for _ in 0..20 {
         assert_eq!(
@@ -472,7 +471,8 @@ fn an_authorization_service_judges_what_the_backend_gets() {
         "GET /public/%2e%2e/admin?a=1&key={KEY} HTTP/1.1\r\nHost: a\r\nX-Consumer: root\r\nX-API-Key: {KEY}\r\n\r\n"
     );
     assert_eq!(status(&gateway.ask(&request)), 200);
-    let (asked, seen) = (&auth.seen()[0].bytes, &backend.seen()[0].bytes);
+    let asked = &auth.seen()[0].bytes;
+    let seen = &backend.seen()[0].bytes;
     assert!(
         asked.starts_with("GET /admin?a=1 ") && seen.starts_with("GET /admin?a=1 "),
         "{asked}{seen}"
@@ -542,7 +542,8 @@ fn exempt_addresses_get_past_a_maintenance_page() {
 
 #[test]
 fn an_authorization_service_has_health_and_a_breaker() {
-    let (backend, closing) = (Backend::answering(OK), Backend::with(|_, _, _| false));
+    let backend = Backend::answering(OK);
+    let closing = Backend::with(|_, _, _| false);
     let auth = Backend::answering(
         "HTTP/1.1 200 OK\r\nX-Role: a\r\nX-Role: b\r\nContent-Length: 0\r\n\r\n",
     );

@@ -21,7 +21,8 @@ fn publishes_after_the_gate_and_follows() {
     put(&mut state, &[(Route, "r", route_to("s"))]);
     let (states, followed) = watch::channel(state.clone());
     let (begin, gate) = oneshot::channel();
-    let (live, metrics) = (Arc::new(Live::new()), Metrics::new());
+    let live = Arc::new(Live::new());
+    let metrics = Metrics::new();
     let publisher = Publisher::start(followed, gate, Arc::clone(&live), metrics.clone()).unwrap();
     std::thread::sleep(Duration::from_millis(50));
     assert_eq!(
@@ -66,7 +67,8 @@ async fn a_slow_start_is_no_divergence() {
     put(&mut state, &[(Route, "r", route_to("s"))]);
     let (_states, followed) = watch::channel(state);
     let (begin, gate) = oneshot::channel();
-    let (live, metrics) = (Arc::new(Live::new()), Metrics::new());
+    let live = Arc::new(Live::new());
+    let metrics = Metrics::new();
     tokio::spawn(Publisher::follow(
         followed,
         gate,
@@ -111,7 +113,8 @@ fn what_changes_before_the_gate_opens_is_in_the_first_table() {
     );
     let (states, followed) = watch::channel(state.clone());
     let (begin, gate) = oneshot::channel();
-    let (live, metrics) = (Arc::new(Live::new()), Metrics::new());
+    let live = Arc::new(Live::new());
+    let metrics = Metrics::new();
     let _publisher = Publisher::start(followed, gate, Arc::clone(&live), metrics.clone()).unwrap();
     for number in 0..20 {
         put(
@@ -201,7 +204,8 @@ fn a_table_that_is_not_what_it_was_made_of_raises_the_alarm_and_is_built_anew() 
     );
     let (_states, followed) = watch::channel(state.clone());
     let (begin, gate) = oneshot::channel();
-    let (live, metrics) = (Arc::new(Live::new()), Metrics::new());
+    let live = Arc::new(Live::new());
+    let metrics = Metrics::new();
     let _publisher = Publisher::start(followed, gate, Arc::clone(&live), metrics.clone()).unwrap();
     begin.send(()).unwrap();
     wait_for("the first table", || {
@@ -212,7 +216,8 @@ fn a_table_that_is_not_what_it_was_made_of_raises_the_alarm_and_is_built_anew() 
     let mut other = State::default();
     put(&mut other, &[(Service, "s", json!({"endpoints": []}))]);
     let mut wrong = Snapshot::build(&other);
-    (wrong.revision, wrong.digest) = (state.revision(), state.digest());
+    wrong.revision = state.revision();
+    wrong.digest = state.digest();
     live.store(Arc::new(wrong));
     wait_for("the alarm", || {
         live.divergence()
@@ -259,10 +264,8 @@ fn the_expiry_of_each_certificate_is_told_while_it_is_served() {
     );
     let (states, followed) = watch::channel(state.clone());
     let (begin, gate) = oneshot::channel();
-    let (live, metrics) = (
-        Arc::new(Live::with_keyring(Arc::clone(&keyring))),
-        Metrics::new(),
-    );
+    let live = Arc::new(Live::with_keyring(Arc::clone(&keyring)));
+    let metrics = Metrics::new();
     let _publisher = Publisher::start(followed, gate, Arc::clone(&live), metrics.clone()).unwrap();
     begin.send(()).unwrap();
     let expiries = || -> Vec<String> {
@@ -329,7 +332,8 @@ fn no_request_is_served_by_parts_of_two_tables() {
     let done = Arc::new(AtomicBool::new(false));
     let asking: Vec<_> = (0..2)
         .map(|_| {
-            let (mut client, done) = (gateway.connect(), Arc::clone(&done));
+            let mut client = gateway.connect();
+            let done = Arc::clone(&done);
             std::thread::spawn(move || {
                 let mut count = 0_u32;
                 while !done.load(Ordering::SeqCst) {

@@ -106,10 +106,8 @@ fn a_consumer_has_the_highest_quota_of_its_groups() {
 
 #[test]
 fn tokens_with_one_claim_share_a_bucket() {
-    let (backend, key) = (
-        Backend::answering(OK),
-        Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap(),
-    );
+    let backend = Backend::answering(OK);
+    let key = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
     let mut policy = limit(1, &["claim:/org/id"]);
     let keys = json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(key.public_key())}]});
     policy["authentication"] = json!({"jwt": [{"issuer": "https://login.example", "keys": keys}]});

@@ -183,7 +183,8 @@ fn who_waits_for_the_backend_owes_nothing() {
         stream.write_all(OK.as_bytes()).is_ok()
     });
     let gateway = Gateway::with(hurried(), &backend);
-    let (mut events, mut slow) = (gateway.connect(), gateway.connect());
+    let mut events = gateway.connect();
+    let mut slow = gateway.connect();
     events.send("GET /events HTTP/1.1\r\nHost: a\r\n\r\n");
     assert!(events.until("first").ends_with("first"));
     // Another client shows how long that is.

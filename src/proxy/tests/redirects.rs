@@ -30,7 +30,8 @@ fn to_new() -> Value {
 
 #[test]
 fn a_redirect_keeps_scheme_and_port_of_the_client() {
-    let (trusting, strict) = (gateway(true, &to_new()), gateway(false, &to_new()));
+    let trusting = gateway(true, &to_new());
+    let strict = gateway(false, &to_new());
     let table = [
         (
             "Host: shop.test\r\n",

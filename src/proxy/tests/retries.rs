@@ -231,7 +231,8 @@ fn a_silent_endpoint_is_left_out_by_all_workers_and_found_again() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("access.log");
     let (log, _writer) = AccessLog::open(Some(&path), Metrics::new().access_log_dropped).unwrap();
-    let (backend, silent) = (Backend::answering(OK), Silent::new());
+    let backend = Backend::answering(OK);
+    let silent = Silent::new();
     let mut spec = service(&[silent.address, backend.address]);
     spec["connectTimeout"] = json!("300ms");
     let bound = bind(
@@ -305,7 +306,8 @@ fn what_cannot_be_reached_is_unavailable_if_the_rule_has_retries() {
 fn what_cannot_be_sent_again_is_not_trusted_to_an_idle_connection() {
     let backend = Backend::answering(OK);
     let gateway = Gateway::to(&backend);
-    let (body, long) = ("x".repeat(70_000), "x".repeat(1_100_000));
+    let body = "x".repeat(70_000);
+    let long = "x".repeat(1_100_000);
     let known = |method: &str, body: &str| {
         format!(
             "{method} / HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{body}",
@@ -597,7 +599,8 @@ fn each_backend_is_given_time_to_ask_for_a_body() {
 
 #[test]
 fn a_retry_takes_nobodys_turn() {
-    let (busy, good) = (Backend::answering(BUSY), Backend::answering(OK));
+    let busy = Backend::answering(BUSY);
+    let good = Backend::answering(OK);
     let rules = json!({"rules": [{"backendRefs": [{"name": "s"}], "retry": {"codes": [503], "backoff": "0s"}}]});
     let documents = [
         (Service, "s", service(&[busy.address, good.address])),

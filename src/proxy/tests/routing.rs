@@ -130,7 +130,8 @@ fn a_trusted_proxy_is_believed() {
 
 /// A gateway that sends what matches `header` to one backend, and all else to another; both.
 fn choosing(options: ListenerOptions, header: serde_json::Value) -> (Gateway, Backend, Backend) {
-    let (chosen, other) = (Backend::answering(OK), Backend::answering(OK));
+    let chosen = Backend::answering(OK);
+    let other = Backend::answering(OK);
     let rules = json!({"rules": [
         {"matches": [{"headers": [header]}], "backendRefs": [{"name": "chosen"}]},
         {"backendRefs": [{"name": "other"}]},
@@ -327,7 +328,8 @@ fn filters_change_requests_and_answers() {
 
 #[test]
 fn a_backends_filters_run_after_the_rules_and_for_its_share_alone() {
-    let (plain, changed) = (Backend::answering(OK), Backend::answering(OK));
+    let plain = Backend::answering(OK);
+    let changed = Backend::answering(OK);
     let set = |value: &str| json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "X-Env", "value": value}]}});
     let add = |value: &str| json!({"type": "ResponseHeaderModifier", "responseHeaderModifier": {"add": [{"name": "X-By", "value": value}]}});
     let rewrite = |hostname: &str, prefix: &str| {
@@ -394,11 +396,9 @@ fn redirects_answer_at_once() {
 
 #[test]
 fn shares_follow_weights_and_endpoints_take_turns() {
-    let (one, two, three) = (
-        Backend::answering(OK),
-        Backend::answering(OK),
-        Backend::answering(OK),
-    );
+    let one = Backend::answering(OK);
+    let two = Backend::answering(OK);
+    let three = Backend::answering(OK);
     let rules = json!({"rules": [{"backendRefs": [{"name": "big", "weight": 3}, {"name": "small", "weight": 1}]}]});
     let documents = [
         (Service, "big", service(&[one.address, two.address])),
@@ -423,10 +423,8 @@ fn shares_follow_weights_and_endpoints_take_turns() {
 
 #[test]
 fn a_changed_table_serves_the_next_request() {
-    let (old, new) = (
-        Backend::answering(OK),
-        Backend::answering("HTTP/1.1 203 OK\r\nContent-Length: 0\r\n\r\n"),
-    );
+    let old = Backend::answering(OK);
+    let new = Backend::answering("HTTP/1.1 203 OK\r\nContent-Length: 0\r\n\r\n");
     let options = ListenerOptions {
         debug_headers: true,
         ..ListenerOptions::default()

@@ -104,7 +104,8 @@ impl Run {
             .iter()
             .position(|line| *line == "---")
             .unwrap_or_else(|| panic!("{lines:?} has no ---"));
-        let (request, expected) = (&lines[..middle], &lines[middle + 1..]);
+        let request = &lines[..middle];
+        let expected = &lines[middle + 1..];
         let before: Vec<usize> = table
             .backends
             .iter()

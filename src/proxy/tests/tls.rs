@@ -254,10 +254,8 @@ fn a_connection_serves_the_hosts_of_the_listener_it_was_made_to() {
         ..defaults()
     };
     let all = || listener("all", None);
-    let (wild, exact) = (
-        || listener("wild", Some("*.example.com")),
-        || listener("exact", Some("a.example.com")),
-    );
+    let wild = || listener("wild", Some("*.example.com"));
+    let exact = || listener("exact", Some("a.example.com"));
     // The name of the handshake, "" for none, and for each host what is answered.
     type Row<'a> = (&'a str, &'a [(&'a str, u16)]);
     let three: &[Row<'_>] = &[
@@ -367,7 +365,8 @@ fn a_connection_serves_the_hosts_of_the_listener_it_was_made_to() {
 fn a_certificate_changes_under_a_thousand_connections() {
     const CONNECTIONS: usize = 1000;
     let backend = Backend::answering(OK);
-    let (old, new) = (issue(&["a.example"]), issue(&["a.example"]));
+    let old = issue(&["a.example"]);
+    let new = issue(&["a.example"]);
     let documents = |issued| [(Certificate, "a", document("a", issued, true))];
     let mut gateway = Gateway::with(defaults(), &backend);
     gateway.put(&documents(&old));

@@ -39,7 +39,8 @@ fn error(answer: &str) -> (&str, &str) {
 
 #[test]
 fn requests_go_to_a_verified_endpoint_over_kept_connections() {
-    let (authority, backend) = (Authority::another(), Backend::answering(OK));
+    let authority = Authority::another();
+    let backend = Backend::answering(OK);
     let front = Front::before(
         backend.address,
         &Terms::new(&authority.issue_as(NAME, |_| ()), HTTP1),
@@ -170,11 +171,9 @@ fn what_cannot_be_trusted_gets_no_request() {
             )
         },
     ];
-    let (authority, other, backend) = (
-        Authority::another(),
-        Authority::another(),
-        Backend::answering(OK),
-    );
+    let authority = Authority::another();
+    let other = Authority::another();
+    let backend = Backend::answering(OK);
     for refusal in table {
         let issued = (refusal.issuer)(&authority, &other);
         let mut terms = Terms::new(&issued, HTTP1);
@@ -260,7 +259,8 @@ fn an_endpoint_may_show_a_certificate_that_is_trusted_itself() {
         200
     );
     // Another's, of the same name.
-    let (trusted, shown) = (self_signed(NAME, |_| ()), self_signed(NAME, |_| ()));
+    let trusted = self_signed(NAME, |_| ());
+    let shown = self_signed(NAME, |_| ());
     let front = Front::before(backend.address, &Terms::new(&shown, HTTP1));
     let answer = gateway(front.service_with(
         "https",
@@ -288,7 +288,8 @@ fn self_signed(name: &str, change: impl FnOnce(&mut CertificateParams)) -> Issue
 
 #[test]
 fn a_client_certificate_that_is_demanded_and_missing_is_named() {
-    let (authority, backend) = (Authority::another(), Backend::answering(OK));
+    let authority = Authority::another();
+    let backend = Backend::answering(OK);
     let issued = authority.issue_as(NAME, |_| ());
     for (protocol, alpn) in [("https", HTTP1), ("h2", &["h2"])] {
         for versions in [[&TLS12], [&TLS13]] {
@@ -362,7 +363,8 @@ fn endpoints_that_speak_no_tls_are_told_apart() {
 
 #[test]
 fn the_name_is_the_endpoints_own_where_the_service_has_none() {
-    let (authority, backend) = (Authority::another(), Backend::answering(OK));
+    let authority = Authority::another();
+    let backend = Backend::answering(OK);
     let by_ip = Front::before(
         backend.address,
         &Terms::new(&authority.issue_as("127.0.0.1", |_| ()), HTTP1),
@@ -388,7 +390,8 @@ fn the_name_is_the_endpoints_own_where_the_service_has_none() {
 
 #[test]
 fn without_cas_of_its_own_a_service_trusts_the_machines() {
-    let (authority, backend) = (Authority::another(), Backend::answering(OK));
+    let authority = Authority::another();
+    let backend = Backend::answering(OK);
     let front = Front::before(
         backend.address,
         &Terms::new(&authority.issue_as(NAME, |_| ()), HTTP1),
@@ -413,7 +416,8 @@ fn without_cas_of_its_own_a_service_trusts_the_machines() {
 
 #[test]
 fn sessions_are_resumed() {
-    let (authority, backend) = (Authority::another(), Backend::answering(CLOSING));
+    let authority = Authority::another();
+    let backend = Backend::answering(CLOSING);
     let issued = authority.issue_as(NAME, |_| ());
     for versions in [[&TLS12], [&TLS13]] {
         let front = Front::before(
@@ -436,11 +440,9 @@ fn sessions_are_resumed() {
 
 #[test]
 fn an_endpoint_without_tls_is_passed_over() {
-    let (authority, other, backend) = (
-        Authority::another(),
-        Authority::another(),
-        Backend::answering(OK),
-    );
+    let authority = Authority::another();
+    let other = Authority::another();
+    let backend = Backend::answering(OK);
     let good = Front::before(
         backend.address,
         &Terms::new(&authority.issue_as(NAME, |_| ()), HTTP1),
@@ -465,13 +467,11 @@ fn an_endpoint_without_tls_is_passed_over() {
 
 #[test]
 fn a_connection_that_was_closed_meanwhile_is_not_an_error() {
-    let (authority, backend) = (
-        Authority::another(),
-        Backend::with(|_, _, stream| {
-            stream.write_all(OK.as_bytes()).unwrap();
-            false
-        }),
-    );
+    let authority = Authority::another();
+    let backend = Backend::with(|_, _, stream| {
+        stream.write_all(OK.as_bytes()).unwrap();
+        false
+    });
     let issued = authority.issue_as(NAME, |_| ());
     for truncates in [false, true] {
         let front = Front::before(
@@ -531,7 +531,8 @@ fn an_answer_that_is_cut_off_does_not_pass_as_whole() {
 
 #[test]
 fn a_change_of_the_ca_drains_the_connections_of_before() {
-    let (old, new) = (Authority::another(), Authority::another());
+    let old = Authority::another();
+    let new = Authority::another();
     let (release, released) = mpsc::channel::<()>();
     let released = std::sync::Mutex::new(released);
     let backend = Backend::with(move |_, request, stream| {
@@ -606,11 +607,13 @@ fn a_change_of_the_ca_drains_the_connections_of_before() {
 
 #[test]
 fn no_request_fails_while_settings_change() {
-    let (authority, backend) = (Authority::another(), Backend::answering(OK));
+    let authority = Authority::another();
+    let backend = Backend::answering(OK);
     let issued = authority.issue_as(NAME, |_| ());
     let front = Front::before(backend.address, &Terms::new(&issued, HTTP1));
     let mut gateway = gateway(front.service("https", &authority));
-    let (address, done) = (gateway.address, mpsc::channel::<()>());
+    let address = gateway.address;
+    let done = mpsc::channel::<()>();
     let (stop, stopped) = done;
     let client = std::thread::spawn(move || {
         let mut stream = std::net::TcpStream::connect(address).unwrap();
@@ -661,7 +664,8 @@ fn no_request_fails_while_settings_change() {
 
 #[test]
 fn a_request_that_breaks_off_does_not_pass_as_whole() {
-    let (authority, backend) = (Authority::another(), Backend::answering(OK));
+    let authority = Authority::another();
+    let backend = Backend::answering(OK);
     let front = Front::before(
         backend.address,
         &Terms::new(&authority.issue_as(NAME, |_| ()), HTTP1),
@@ -681,11 +685,9 @@ fn a_request_that_breaks_off_does_not_pass_as_whole() {
 
 #[test]
 fn copies_go_over_tls_too() {
-    let (authority, backend, copies) = (
-        Authority::another(),
-        Backend::answering(OK),
-        Backend::answering(OK),
-    );
+    let authority = Authority::another();
+    let backend = Backend::answering(OK);
+    let copies = Backend::answering(OK);
     let front = Front::before(
         copies.address,
         &Terms::new(&authority.issue_as(NAME, |_| ()), HTTP1),

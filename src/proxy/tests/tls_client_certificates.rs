@@ -23,12 +23,11 @@ fn showing(front: &Front, protocol: &str, authority: &Authority) -> Value {
 
 #[test]
 fn a_certificate_is_shown_where_it_is_demanded() {
-    let (authority, backend) = (Authority::another(), Backend::answering(OK));
-    let (issued, shown, other) = (
-        authority.issue_as(NAME, |_| ()),
-        authority.issue_as(NAME, |_| ()),
-        Authority::another().issue_as(NAME, |_| ()),
-    );
+    let authority = Authority::another();
+    let backend = Backend::answering(OK);
+    let issued = authority.issue_as(NAME, |_| ());
+    let shown = authority.issue_as(NAME, |_| ());
+    let other = Authority::another().issue_as(NAME, |_| ());
     for versions in [[&TLS12], [&TLS13]] {
         let terms = Terms {
             clients: Some(&authority),
@@ -82,11 +81,9 @@ fn a_changed_certificate_drains_the_connections_of_before() {
         std::io::Write::write_all(stream, OK.as_bytes()).is_ok()
     });
     let authority = Authority::another();
-    let (issued, first, second) = (
-        authority.issue_as(NAME, |_| ()),
-        authority.issue_as(NAME, |_| ()),
-        authority.issue_as(NAME, |_| ()),
-    );
+    let issued = authority.issue_as(NAME, |_| ());
+    let first = authority.issue_as(NAME, |_| ());
+    let second = authority.issue_as(NAME, |_| ());
     let front = Front::before(
         backend.address,
         &Terms {
@@ -134,14 +131,13 @@ fn a_changed_certificate_drains_the_connections_of_before() {
 
 #[test]
 fn streams_end_over_the_connection_that_they_began_on() {
-    let (authority, backend) = (Authority::another(), Echo::start());
-    let (issued, certificates) = (
+    let authority = Authority::another();
+    let backend = Echo::start();
+    let issued = authority.issue_as(NAME, |_| ());
+    let certificates = [
         authority.issue_as(NAME, |_| ()),
-        [
-            authority.issue_as(NAME, |_| ()),
-            authority.issue_as(NAME, |_| ()),
-        ],
-    );
+        authority.issue_as(NAME, |_| ()),
+    ];
     let front = Front::before(
         backend.address,
         &Terms {
@@ -195,7 +191,8 @@ fn streams_end_over_the_connection_that_they_began_on() {
 
 #[test]
 fn without_its_certificate_a_service_gets_no_request() {
-    let (authority, backend) = (Authority::another(), Backend::answering(OK));
+    let authority = Authority::another();
+    let backend = Backend::answering(OK);
     let front = Front::before(
         backend.address,
         &Terms::new(&authority.issue_as(NAME, |_| ()), HTTP1),

@@ -70,7 +70,8 @@ const FORGED: &str = "X-Forwarded-Client-Cert: Hash=0;URI=spiffe://x/admin\r\nCo
 
 #[test]
 fn a_required_certificate_must_be_there_and_good() {
-    let (authority, other) = (Authority::new("clients"), Authority::new("others"));
+    let authority = Authority::new("clients");
+    let other = Authority::new("others");
     let backend = Backend::answering(OK);
     let gateway = gateway(asking(&authority, ClientAuth::Require), &backend);
     let good = authority.client("web", "spiffe://x/web", DAY);
@@ -102,7 +103,8 @@ fn a_required_certificate_must_be_there_and_good() {
 
 #[test]
 fn a_requested_certificate_may_be_missing_but_not_bad() {
-    let (authority, other) = (Authority::new("clients"), Authority::new("others"));
+    let authority = Authority::new("clients");
+    let other = Authority::new("others");
     let backend = Backend::answering(OK);
     let gateway = gateway(asking(&authority, ClientAuth::Request), &backend);
     assert_eq!(ask(&gateway, None, true, FORGED), 200);
@@ -131,7 +133,8 @@ const PATTERN: &str =
 #[test]
 fn a_rule_may_match_on_who_the_client_is() {
     let authority = Authority::new("clients");
-    let (admin, other) = (Backend::answering(OK), Backend::answering(OK));
+    let admin = Backend::answering(OK);
+    let other = Backend::answering(OK);
     let mut gateway = gateway(asking(&authority, ClientAuth::Request), &other);
     let by_certificate = json!({"rules": [{
         "matches": [{"headers": [{"type": "RegularExpression", "name": "X-Forwarded-Client-Cert", "value": PATTERN}]}],
@@ -142,10 +145,8 @@ fn a_rule_may_match_on_who_the_client_is() {
         (Route, "admin", by_certificate),
     ]);
     let counts = || (admin.seen().len(), other.seen().len());
-    let (who, somebody) = (
-        authority.client("ops", "spiffe://x/admin", DAY),
-        authority.client("web", "spiffe://x/web", DAY),
-    );
+    let who = authority.client("ops", "spiffe://x/admin", DAY);
+    let somebody = authority.client("web", "spiffe://x/web", DAY);
     let pretender = authority.client("web", "spiffe://x/web;URI=spiffe://x/admin;", DAY);
     for (identity, fields, expected) in [
         (Some(&who), "", (1, 0)),

@@ -186,7 +186,8 @@ pub(super) struct Front {
 
 impl Front {
     pub(super) fn before(backend: SocketAddr, terms: &Terms<'_>) -> Front {
-        let (acceptor, truncates) = (TlsAcceptor::from(Arc::new(terms.config())), terms.truncates);
+        let acceptor = TlsAcceptor::from(Arc::new(terms.config()));
+        let truncates = terms.truncates;
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let front = Front {

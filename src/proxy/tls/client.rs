@@ -65,7 +65,8 @@ pub(super) fn certificate_of(certificate: &CertificateDer<'_>) -> ClientCertific
             ..ClientCertificate::default()
         };
     };
-    let (mut uris, mut hosts) = (Vec::new(), Vec::new());
+    let mut uris = Vec::new();
+    let mut hosts = Vec::new();
     let alternative = parsed.subject_alternative_name().ok().flatten();
     for name in alternative
         .iter()

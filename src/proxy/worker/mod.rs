@@ -344,7 +344,8 @@ struct Places {
 
 impl Places {
     fn listen(&mut self, listener: Listener, socket: std::net::TcpListener) {
-        let (address, place) = (listener.address, ListenerSlot::new(listener));
+        let address = listener.address;
+        let place = ListenerSlot::new(listener);
         self.accepting.spawn_local(accept_all(
             Rc::clone(&self.worker),
             Rc::clone(&place),

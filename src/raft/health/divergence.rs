@@ -312,7 +312,8 @@ impl Shared {
 
     /// Compares what `peer` told of its past with this node's own.
     pub(crate) fn compare(&self, peer: NodeId, samples: &[Sample]) {
-        let (own, state) = (self.node_id(), self.states.borrow().clone());
+        let own = self.node_id();
+        let state = self.states.borrow().clone();
         let past = Past {
             samples: &self.samples,
             state: &state,

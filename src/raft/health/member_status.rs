@@ -55,10 +55,8 @@ pub(crate) struct Report {
 
 impl Report {
     fn read(message: pb::StatusResponse) -> Result<Report, WireError> {
-        let (revision, digest) = (
-            Revision(message.revision),
-            wire::read_digest(&message.digest)?,
-        );
+        let revision = Revision(message.revision);
+        let digest = wire::read_digest(&message.digest)?;
         let applied = wire::read_optional_log_id(message.applied.as_ref())?;
         let state_digest = wire::read_digest(&message.state_digest)?;
         let mut samples = message

@@ -109,7 +109,8 @@ impl Shared {
                 || (self.leader_with_quorum().is_some()
                     && others.iter().all(|(_, report)| has(report)))
             {
-                let (keys, id) = (Arc::clone(&sharing.keys), key.id.clone());
+                let keys = Arc::clone(&sharing.keys);
+                let id = key.id.clone();
                 match self.blocking.run(move || keys.confirm(&id)).await {
                     Ok(()) => tracing::info!(
                         key = key.id,

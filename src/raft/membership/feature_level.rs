@@ -26,7 +26,8 @@ impl Shared {
         }
         for (id, report) in self.poll_others().await? {
             if report.feature_level_max < level {
-                let (version, known) = (report.version, report.feature_level_max);
+                let version = report.version;
+                let known = report.feature_level_max;
                 return Err(MemberError::Conflict(format!(
                     "node {id} runs version {version}, which knows feature levels up to {known}: upgrade it first"
                 )));

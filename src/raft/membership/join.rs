@@ -71,8 +71,8 @@ impl Candidate {
         }
         let incarnation = wire::read_incarnation(&request.incarnation);
         let incarnation = incarnation.map_err(|error| MemberError::Refused(error.to_string()))?;
-        let (peer_address, admin_address) =
-            (request.peer_address.clone(), request.admin_address.clone());
+        let peer_address = request.peer_address.clone();
+        let admin_address = request.admin_address.clone();
         let node_id = Some(request.node_id).filter(|&id| id != 0);
         Ok(Candidate {
             node_id,
@@ -93,6 +93,10 @@ enum Judged {
     /// It may come in as this id.
     Admit(NodeId),
 }
+
+/// The fix for a node whose ID cannot join.
+const NEW_ID_ADVICE: &str = "join under a new ID. Remove `node_id`; with TLS the certificate in \
+    `cluster.tls.cert` sets the ID, so replace it and its key (raftgate certs node)";
 
 fn judge(
     candidate: &Candidate,
@@ -139,11 +143,10 @@ fn judge(
                 + 1,
         )),
         Some(id) if members.contains_key(&id) => refused(format!(
-            "node {id} is a member with another data directory: remove it (raftgate cluster remove {id}) and join under a new id; \
-             without node_id the cluster gives one"
+            "node {id} is a member with another data directory: remove it (raftgate cluster remove {id}) and {NEW_ID_ADVICE}"
         )),
         Some(id) if removed(id) => refused(format!(
-            "node {id} was removed, and ids are never used again: join under a new id; without node_id the cluster gives one"
+            "node {id} was removed, and IDs are never used again: {NEW_ID_ADVICE}"
         )),
         Some(id) => Ok(Judged::Admit(id)),
     }

@@ -33,11 +33,9 @@ pub(crate) fn dialer(identity: Arc<PeerTls>, metrics: &Metrics) -> Dialer {
     let strangers = Arc::new(RejectedPeers::new("peer_out", metrics));
     let connector = connector();
     Dialer::new(CONNECT_TIMEOUT + HANDSHAKE_TIMEOUT, move |uri, node| {
-        let (mut connector, strangers, identity) = (
-            connector.clone(),
-            Arc::clone(&strangers),
-            Arc::clone(&identity),
-        );
+        let mut connector = connector.clone();
+        let strangers = Arc::clone(&strangers);
+        let identity = Arc::clone(&identity);
         async move {
             let stream = connector
                 .call(uri.clone())
@@ -83,7 +81,8 @@ async fn accept(
     strangers: Arc<RejectedPeers>,
     known: mpsc::Sender<Connection>,
 ) {
-    let (mut tasks, mut handshakes) = (JoinSet::new(), HandshakeLimit::default());
+    let mut tasks = JoinSet::new();
+    let mut handshakes = HandshakeLimit::default();
     loop {
         let accepted = tokio::select! {
             () = known.closed() => return,
@@ -98,8 +97,9 @@ async fn accept(
                 continue;
             }
         };
-        let (identity, strangers, known) =
-            (Arc::clone(&identity), Arc::clone(&strangers), known.clone());
+        let identity = Arc::clone(&identity);
+        let strangers = Arc::clone(&strangers);
+        let known = known.clone();
         let place = handshakes.begin();
         tasks.spawn(async move {
             match place.hold(shake_hands(stream, &identity)).await {

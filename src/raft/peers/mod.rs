@@ -228,10 +228,8 @@ mod tests {
     #[tokio::test]
     async fn what_no_connection_took_any_more_was_never_sent() {
         let (stream, _other) = tokio::io::duplex(1024);
-        let (executor, stream) = (
-            hyper_util::rt::TokioExecutor::new(),
-            hyper_util::rt::TokioIo::new(stream),
-        );
+        let executor = hyper_util::rt::TokioExecutor::new();
+        let stream = hyper_util::rt::TokioIo::new(stream);
         let (mut sender, connection) = hyper::client::conn::http2::handshake(executor, stream)
             .await
             .unwrap();

@@ -37,7 +37,8 @@ pub(crate) fn dialer(metrics: &Metrics) -> Dialer {
     let strangers = Arc::new(RejectedPeers::new("peer_out", metrics));
     let connector = connector();
     Dialer::new(CONNECT_TIMEOUT, move |uri, _| {
-        let (mut connector, strangers) = (connector.clone(), Arc::clone(&strangers));
+        let mut connector = connector.clone();
+        let strangers = Arc::clone(&strangers);
         async move {
             let address = uri.authority().map(ToString::to_string).unwrap_or_default();
             let stream = connector

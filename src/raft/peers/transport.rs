@@ -142,12 +142,14 @@ impl Dialer {
         endpoint: Endpoint,
         node: Option<NodeId>,
     ) -> (Channel, LiveConnections) {
-        let (dialer, connections) = (self.clone(), LiveConnections::default());
+        let dialer = self.clone();
+        let connections = LiveConnections::default();
         let counted = connections.clone();
         let channel = endpoint
             .connect_timeout(self.timeout)
             .connect_with_connector_lazy(tower::service_fn(move |address: Uri| {
-                let (connection, counted) = ((dialer.connect)(address, node), counted.clone());
+                let connection = (dialer.connect)(address, node);
+                let counted = counted.clone();
                 async move {
                     let connection = connection.await?;
                     Ok::<_, io::Error>(TokioIo::new(Connection {

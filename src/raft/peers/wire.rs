@@ -352,10 +352,8 @@ pub(crate) fn sample(sample: &Sample) -> pb::Sample {
 pub(crate) fn read_sample(message: &pb::Sample) -> Result<Sample, WireError> {
     let log_id = read_optional_log_id(message.log_id.as_ref())?
         .ok_or(WireError("sample without a log id"))?;
-    let (state_digest, digest) = (
-        read_digest(&message.state_digest)?,
-        read_digest(&message.digest)?,
-    );
+    let state_digest = read_digest(&message.state_digest)?;
+    let digest = read_digest(&message.digest)?;
     Ok(Sample {
         log_id,
         state_digest,

@@ -126,7 +126,8 @@ impl Lane {
     /// What the next batch takes; nothing where nobody waits for an answer any more.
     fn take(&self) -> Vec<Waiting> {
         let mut queue = self.queue();
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while let Some(next) = queue.waiting.front() {
             bytes += next.command.len();
             if batch.len() == BATCH_COUNT_MAX || (bytes > BATCH_BYTES_MAX && !batch.is_empty()) {
@@ -190,7 +191,8 @@ impl Shared {
         let (answer, answered) = oneshot::channel();
         let (number, start) = lane.push(command, deadline, answer, admitted);
         if start {
-            let (shared, lane) = (Arc::clone(self), Arc::clone(&lane));
+            let shared = Arc::clone(self);
+            let lane = Arc::clone(&lane);
             let batches = async move {
                 while lane.goes_on() {
                     shared.send_next(leader, &lane).await;
@@ -209,7 +211,8 @@ impl Shared {
 
     /// Waits for what becomes of a command until its deadline.
     pub(crate) async fn outcome(&self, mut ticket: Ticket) -> Answer {
-        let (leader, deadline) = (ticket.leader, ticket.deadline);
+        let leader = ticket.leader;
+        let deadline = ticket.deadline;
         loop {
             let look = deadline.min(Instant::now() + LOOK_INTERVAL);
             if let Ok(answer) = tokio::time::timeout_at(look, &mut ticket.answered).await {

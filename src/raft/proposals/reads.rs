@@ -123,7 +123,8 @@ mod tests {
         let gate = Arc::new(Semaphore::new(0));
         let stopping = CancellationToken::new();
         let round = {
-            let (begun, gate) = (Arc::clone(&begun), Arc::clone(&gate));
+            let begun = Arc::clone(&begun);
+            let gate = Arc::clone(&gate);
             move || {
                 let index = begun.fetch_add(1, Ordering::SeqCst) + 1;
                 let gate = Arc::clone(&gate);

@@ -70,7 +70,8 @@ async fn a_wiped_node_does_not_come_back_while_the_others_start() {
         for id in 1..=3 {
             cluster.stop_node(id).await;
         }
-        let (wiped, aside) = (cluster.data_dir(2), cluster.directory.path().join("aside"));
+        let wiped = cluster.data_dir(2);
+        let aside = cluster.directory.path().join("aside");
         std::fs::rename(&wiped, &aside).unwrap();
         // It asks the others again and again, from the moment on at which they answer.
         cluster.start_node(2).await;

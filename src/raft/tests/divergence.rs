@@ -25,11 +25,10 @@ impl Stream {
             .values()
             .map(|running| running.node.clone())
             .collect();
-        let (stop, written) = (
-            Arc::new(AtomicBool::new(false)),
-            Arc::new(AtomicU64::new(0)),
-        );
-        let (stopped, counted) = (Arc::clone(&stop), Arc::clone(&written));
+        let stop = Arc::new(AtomicBool::new(false));
+        let written = Arc::new(AtomicU64::new(0));
+        let stopped = Arc::clone(&stop);
+        let counted = Arc::clone(&written);
         let task = tokio::spawn(async move {
             for (write, node) in nodes.iter().cycle().enumerate() {
                 if stopped.load(Ordering::Relaxed) {

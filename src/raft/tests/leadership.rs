@@ -60,16 +60,15 @@ async fn leadership_is_handed_over_under_writes() {
     let written = Arc::new(AtomicU64::new(0));
     let mut writers = JoinSet::new();
     for writer in 0..16_u64 {
-        let (node, stop, written) = (
-            cluster.node(writer % 3 + 1),
-            stop.clone(),
-            Arc::clone(&written),
-        );
+        let node = cluster.node(writer % 3 + 1);
+        let stop = stop.clone();
+        let written = Arc::clone(&written);
         writers.spawn(async move {
             let mut count = 0_u64;
             while !stop.is_cancelled() {
                 count += 1;
-                let (name, key) = (format!("w{writer}"), format!("{writer}-{count}"));
+                let name = format!("w{writer}");
+                let key = format!("{writer}-{count}");
                 let command = put(&[(name.as_str(), spec(&key))], Some(&key));
                 node.propose(command, Instant::now() + SOON).await.unwrap();
                 written.fetch_add(1, Ordering::Relaxed);
@@ -237,10 +236,8 @@ async fn what_waits_for_a_connection_to_a_dead_leader_is_not_applied_and_never_u
             "{millis} ms: {error:?}"
         );
     }
-    let (node, deadline) = (
-        cluster.node(follower),
-        Instant::now() + Duration::from_millis(300),
-    );
+    let node = cluster.node(follower);
+    let deadline = Instant::now() + Duration::from_millis(300);
     let error = node
         .change_member(MemberChange::Remove(leader), deadline)
         .await

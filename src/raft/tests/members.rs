@@ -298,7 +298,8 @@ async fn a_lost_disk_is_refused_and_replaced_by_its_own_steps() {
 async fn a_change_that_would_leave_no_majority_is_refused() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    let (away, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let away = leader % 3 + 1;
+    let other = (leader + 1) % 3 + 1;
     cluster.stop_node(away).await;
     let refused = cluster.change(leader, MemberChange::Remove(other)).await;
     assert!(

@@ -138,11 +138,9 @@ impl Cluster {
             .await
             .unwrap()
             .unwrap();
-        let (log, failure, tamper) = (
-            opened.closer.clone(),
-            opened.failure.clone(),
-            opened.tamper.clone(),
-        );
+        let log = opened.closer.clone();
+        let failure = opened.failure.clone();
+        let tamper = opened.tamper.clone();
         let brake = opened.brake.clone();
         let peer_address = peer_listener.local_addr().unwrap().to_string();
         let transport = match self.identities.get(&label) {
@@ -550,10 +548,8 @@ async fn many_writers_at_every_node_make_revisions_without_gaps() {
     let cluster = Cluster::start(3).await;
     let mut writers = tokio::task::JoinSet::new();
     for writer in 0..WRITERS {
-        let (node, reader) = (
-            cluster.node(writer % 3 + 1),
-            cluster.node((writer + 1) % 3 + 1),
-        );
+        let node = cluster.node(writer % 3 + 1);
+        let reader = cluster.node((writer + 1) % 3 + 1);
         writers.spawn(async move {
             let mut revisions = Vec::new();
             for write in 0..WRITES {

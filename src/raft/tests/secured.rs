@@ -122,7 +122,8 @@ async fn a_message_of_another_node_than_the_certificates_is_refused_and_counted(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_with_and_without_tls_and_of_another_ca_tell_each_other_apart() {
     let mut cluster = Cluster::prepare(3).await;
-    let (pki, other) = (Pki::new(), Pki::new());
+    let pki = Pki::new();
+    let other = Pki::new();
     cluster.identities.insert(1, identity(&pki, 1));
     cluster.identities.insert(3, identity(&other, 3));
     for id in 1..=3 {

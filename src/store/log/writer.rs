@@ -256,7 +256,9 @@ impl Writer {
         crash_point("append-marked");
         self.advisor.add_log_bytes(self.batch_bytes as u64);
         debug!(last = ?self.last, bytes = self.batch_bytes, waiters = self.waiters.len(), "log synced");
-        (self.batch_bytes, self.has_appends, self.committed_due) = (0, false, None);
+        self.batch_bytes = 0;
+        self.has_appends = false;
+        self.committed_due = None;
         if let Some(last) = self.last {
             self.shared.tail().evict(last.index);
         }
@@ -337,10 +339,8 @@ impl Writer {
     /// are none. A crash must not leave a part of an entry at the end of the log: that is damage to the next start.
     fn remove_from_end(&self, first: u64) -> io::Result<bool> {
         let mut keys = self.database.keys(first..=u64::MAX, REMOVED_KEYS, true)?;
-        let (newest, oldest) = (
-            keys.first().and_then(|key| index_of(key)),
-            keys.last().and_then(|key| index_of(key)),
-        );
+        let newest = keys.first().and_then(|key| index_of(key));
+        let oldest = keys.last().and_then(|key| index_of(key));
         if let (Some(newest), Some(oldest)) = (newest, oldest)
             && keys.len() == REMOVED_KEYS
         {

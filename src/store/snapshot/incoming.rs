@@ -72,7 +72,8 @@ impl IncomingSnapshot {
         expected_crc: u32,
     ) -> Result<SnapshotFile, ReceiveError> {
         if (self.byte_count, self.crc) != (expected_bytes, expected_crc) {
-            let (found_bytes, found_crc) = (self.byte_count, self.crc);
+            let found_bytes = self.byte_count;
+            let found_crc = self.crc;
             return Err(ReceiveError::Differs {
                 found_bytes,
                 expected_bytes,

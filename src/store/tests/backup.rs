@@ -39,7 +39,8 @@ fn names(dir: &Path) -> Vec<String> {
 #[tokio::test]
 async fn a_backup_begins_a_new_cluster_in_an_empty_directory() {
     let parent = TempDir::new().unwrap();
-    let (file, data) = (parent.path().join("b"), parent.path().join("new/data"));
+    let file = parent.path().join("b");
+    let data = parent.path().join("new/data");
     let state = state();
     write_backup(&state, fs::File::create(&file).unwrap()).unwrap();
     let missing = restore(&file, &data).unwrap();
@@ -127,7 +128,8 @@ fn a_restore_that_fails_leaves_the_directory_as_it_was() {
     let file = parent.path().join("b");
     write_backup(&state(), fs::File::create(&file).unwrap()).unwrap();
     // Something that cannot be removed, nor written to, stands where the snapshots go, whoever runs this.
-    let (dir, missing) = (parent.path().join("data"), parent.path().join("none"));
+    let dir = parent.path().join("data");
+    let missing = parent.path().join("none");
     fs::create_dir(&dir).unwrap();
     std::os::unix::fs::symlink("/proc/self/snapshots", dir.join("snapshots")).unwrap();
     fs::create_dir(dir.join("vote")).unwrap();
@@ -143,7 +145,8 @@ fn a_restore_that_fails_leaves_the_directory_as_it_was() {
 #[test]
 fn a_backup_that_is_cut_short_or_changed_is_refused() {
     let parent = TempDir::new().unwrap();
-    let (file, dir) = (parent.path().join("b"), parent.path().join("data"));
+    let file = parent.path().join("b");
+    let dir = parent.path().join("data");
     let mut whole = Vec::new();
     write_backup(&state(), &mut whole).unwrap();
     let refused = |bytes: &[u8]| {

@@ -317,7 +317,8 @@ fn flip_bit(path: &Path, offset: u64) {
 
 #[tokio::test]
 async fn a_snapshot_travels_and_is_checked() {
-    let (from, to) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let from = TempDir::new().unwrap();
+    let to = TempDir::new().unwrap();
     closed_store(from.path(), 30, &[10, 20]).await;
     let sender = open(options(from.path())).unwrap();
     let snapshot = sender.snapshots.newest().unwrap();

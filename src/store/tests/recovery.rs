@@ -50,7 +50,8 @@ fn membership(voters: &[NodeId]) -> Entry {
 }
 
 fn identity() -> Identity {
-    let (cluster_id, incarnation) = (ClusterId([1; 16]), Incarnation([2; 16]));
+    let cluster_id = ClusterId([1; 16]);
+    let incarnation = Incarnation([2; 16]);
     Identity {
         cluster_id,
         cluster_name: "test".to_owned(),
@@ -246,10 +247,8 @@ async fn old_content_that_cannot_be_kept_beside_the_directory_is_kept_in_it() {
 #[tokio::test]
 async fn what_an_earlier_version_was_cut_off_at_goes_on() {
     let parent = TempDir::new().unwrap();
-    let (dir, new) = (
-        parent.path().join("data"),
-        parent.path().join("data.recovering"),
-    );
+    let dir = parent.path().join("data");
+    let new = parent.path().join("data.recovering");
     survivor_of(&dir, &[1, 2, 3]).await;
     let recovered = recover(&dir);
     check_recovered(&dir, recovered.cluster_id).await;
@@ -271,7 +270,8 @@ async fn what_an_earlier_version_was_cut_off_at_goes_on() {
 #[tokio::test]
 async fn a_directory_behind_a_link_is_replaced_where_it_stands() {
     let parent = TempDir::new().unwrap();
-    let (dir, link) = (parent.path().join("disk"), parent.path().join("data"));
+    let dir = parent.path().join("disk");
+    let link = parent.path().join("data");
     survivor_of(&dir, &[1, 2, 3]).await;
     std::os::unix::fs::symlink("disk", &link).unwrap();
     let recovered = recover(&link);

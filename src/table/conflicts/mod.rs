@@ -126,7 +126,8 @@ impl RouteConflicts {
         }
         let extent = self.extent(route);
         self.count(extent, Extent::Absent);
-        let (mut doubtful, mut touched) = (BTreeMap::new(), Touched::new());
+        let mut doubtful = BTreeMap::new();
+        let mut touched = Touched::new();
         for attachment in Attachment::all_of(route) {
             if let Some(waiting) = self.waiting.remove(&attachment) {
                 self.unblock(&waiting.blocker, &attachment);
@@ -292,10 +293,12 @@ impl RouteConflicts {
         if self.waiting.is_empty() {
             return Extent::Everywhere;
         }
-        let (mut waits, mut serves) = (false, false);
+        let mut waits = false;
+        let mut serves = false;
         for attachment in Attachment::all_of(route) {
             let is_waiting = self.waiting.contains_key(&attachment);
-            (waits, serves) = (waits || is_waiting, serves || !is_waiting);
+            waits = waits || is_waiting;
+            serves = serves || !is_waiting;
         }
         match (waits, serves) {
             (false, _) => Extent::Everywhere,

@@ -141,7 +141,8 @@ impl Snapshot {
         outline: &RouteOutline,
         old: Option<&Arc<CompiledRoute>>,
     ) -> Arc<CompiledRoute> {
-        let (hostnames, listeners) = (outline.hostnames.clone(), outline.listeners.clone());
+        let hostnames = outline.hostnames.clone();
+        let listeners = outline.listeners.clone();
         self.as_written(
             &outline.key,
             RouteSpec {

@@ -120,7 +120,8 @@ impl Snapshot {
                 .iter()
                 .map(|candidate| report_other_path(candidate, request.path))
                 .collect();
-            (truncated, other_path) = (closest.truncated, closest.candidates.into_iter().next());
+            truncated = closest.truncated;
+            other_path = closest.candidates.into_iter().next();
         }
         let unmatched = outcome.is_none().then(|| {
             self.why_unmatched(request, !patterns.is_empty(), other_path.as_ref())

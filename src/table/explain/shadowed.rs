@@ -65,8 +65,10 @@ fn takers(index: &Index, candidate: &Candidate) -> impl Iterator<Item = Resource
 }
 
 fn covers(first: &Candidate, second: &Candidate) -> bool {
-    let (wide, narrow) = (first.route_match(), second.route_match());
-    let (there, here) = (&first.rule.scope.listeners, &second.rule.scope.listeners);
+    let wide = first.route_match();
+    let narrow = second.route_match();
+    let there = &first.rule.scope.listeners;
+    let here = &second.rule.scope.listeners;
     // Templates in one position differ only in the names of their parameters.
     let is_same_path =
         wide.path.match_type == PathMatchType::PathTemplate || first.pattern() == second.pattern();

@@ -98,8 +98,10 @@ impl Index {
     /// The index of these candidates: what adding them one by one makes, in less time.
     pub(super) fn of(candidates: impl Iterator<Item = Candidate>) -> Index {
         let mut index = Index::default();
-        let (mut exact, mut prefixes, mut templates, mut expressions) =
-            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let mut exact = Vec::new();
+        let mut prefixes = Vec::new();
+        let mut templates = Vec::new();
+        let mut expressions = Vec::new();
         for candidate in candidates {
             let place = IndexPosition::of(&candidate);
             let list = match place.kind {
@@ -108,7 +110,8 @@ impl Index {
                 PathMatchType::PathTemplate => &mut templates,
                 PathMatchType::RegularExpression => &mut expressions,
             };
-            let (key, host) = (place.key, index.count(&place));
+            let key = place.key;
+            let host = index.count(&place);
             list.push((key, Placed { candidate, host }));
         }
         index.exact = gathered(exact, Bucket::One, Bucket::insert);
@@ -122,7 +125,8 @@ impl Index {
     pub(super) fn insert(&mut self, candidate: Candidate) {
         let place = IndexPosition::of(&candidate);
         let host = self.count(&place);
-        let (kind, key) = (place.kind, place.key);
+        let kind = place.kind;
+        let key = place.key;
         let placed = Placed { candidate, host };
         match self.buckets_mut(kind) {
             Some(buckets) => add(buckets, key, placed, Bucket::One, Bucket::insert),

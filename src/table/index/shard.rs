@@ -174,12 +174,14 @@ fn is_same(one: &str, other: &str) -> bool {
 
 /// Whether the end of a path is one that the end of a template stands for, as the walk of a trie with this template alone finds.
 pub(crate) fn fits(template: &str, path: &str) -> bool {
-    let (mut template, mut path) = (template.as_bytes(), path.as_bytes());
+    let mut template = template.as_bytes();
+    let mut path = path.as_bytes();
     while let [b'/', element @ ..] = template {
         let [b'/', value @ ..] = path else {
             return false;
         };
-        let (template_length, path_length) = (length(element), length(value));
+        let template_length = length(element);
+        let path_length = length(value);
         match element {
             [b'{', b'*', ..] => return !value.is_empty(),
             [b'{', ..] if path_length == 0 => return false,
@@ -187,7 +189,8 @@ pub(crate) fn fits(template: &str, path: &str) -> bool {
             _ if element.get(..template_length) != value.get(..path_length) => return false,
             _ => {}
         }
-        (template, path) = (&element[template_length..], &value[path_length..]);
+        template = &element[template_length..];
+        path = &value[path_length..];
     }
     path.is_empty()
 }
@@ -341,7 +344,8 @@ pub(crate) fn captures<'a>(
             let (text, template_next) = split(template)?;
             let (value, path_next) = split(path)?;
             let whole = &path[1..];
-            (template, path) = (template_next, path_next);
+            template = template_next;
+            path = path_next;
             let Some(name) = text
                 .strip_prefix('{')
                 .map(|name| name.trim_end_matches('}'))

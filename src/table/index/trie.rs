@@ -344,7 +344,8 @@ mod tests {
     #[test]
     fn it_holds_what_was_put_in_and_older_copies_stay() {
         let mut rng = Rng::with_seed(1);
-        let (mut trie, mut expected) = (HashTrie::default(), BTreeMap::new());
+        let mut trie = HashTrie::default();
+        let mut expected = BTreeMap::new();
         let mut kept = Vec::new();
         for number in 0..6_000 {
             if rng.u8(..3) == 0

@@ -222,10 +222,8 @@ fn what_does_not_compile_says_why_and_serves_nobody() {
 
 #[test]
 fn chains_and_keys_are_read_or_the_field_is_named() {
-    let (leaf, other) = (
-        made(&["b.com", "A.com", "*.a.com", "b.com"]),
-        made(&["o.com"]),
-    );
+    let leaf = made(&["b.com", "A.com", "*.a.com", "b.com"]);
+    let other = made(&["o.com"]);
     let chain = Chain::read(&format!("text before\n{}{}", leaf.chain, other.chain)).unwrap();
     assert_eq!(chain.hosts, ["*.a.com", "a.com", "b.com"]);
     assert!(chain.not_before < chain.not_after);
@@ -248,7 +246,8 @@ fn chains_and_keys_are_read_or_the_field_is_named() {
             "{error}"
         );
     }
-    let (key, chain_of) = (&leaf.key, |more: &str| format!("{}{more}", leaf.chain));
+    let key = &leaf.key;
+    let chain_of = |more: &str| format!("{}{more}", leaf.chain);
     for (pem, label) in [
         (chain_of(key), "`PRIVATE KEY`"),
         (format!("{key}{}", leaf.chain), "`PRIVATE KEY`"),
@@ -304,8 +303,10 @@ fn chains_and_keys_are_read_or_the_field_is_named() {
 
 #[test]
 fn a_chain_is_whole_however_its_files_were_joined() {
-    let (leaf, issuer) = (made(&["a.com"]), made(&["ca"]));
-    let (first, second) = (leaf.chain.trim_end(), issuer.chain.trim_end());
+    let leaf = made(&["a.com"]);
+    let issuer = made(&["ca"]);
+    let first = leaf.chain.trim_end();
+    let second = issuer.chain.trim_end();
     for chain in [
         format!("{first}{second}"),
         format!("\u{feff}{first}\n\u{feff}{second}"),
@@ -534,7 +535,8 @@ fn a_certificate_that_is_not_what_it_was_made_of_is_found() {
 #[test]
 fn damaged_certificates_and_keys_are_refused_and_never_a_panic() {
     let good = made(&["a.com", "*.b.com"]);
-    let (chain, key) = (Chain::read(&good.chain).unwrap(), good.key.as_bytes());
+    let chain = Chain::read(&good.chain).unwrap();
+    let key = good.key.as_bytes();
     let der = |pem: &str| {
         STANDARD
             .decode(
@@ -550,7 +552,8 @@ fn damaged_certificates_and_keys_are_refused_and_never_a_panic() {
             STANDARD.encode(der)
         )
     };
-    let (mut read, mut usable) = (0, 0);
+    let mut read = 0;
+    let mut usable = 0;
     let certificate = der(&good.chain);
     for (index, bit) in (0..certificate.len()).flat_map(|index| [(index, 1), (index, 0x80)]) {
         let mut changed = certificate.clone();

@@ -626,10 +626,8 @@ fn a_snapshot_of_changes_is_that_of_the_state() {
             for host in ["a.com", "x.b.com", "h"] {
                 for path in ["/", "/a", "/a/b", "/c", "/a/b/c", "/a/c/"] {
                     for request in [get(host, path), grpc(host, path)] {
-                        let (found, expected) = (
-                            snapshot.explain(&request.view()),
-                            scratch.explain(&request.view()),
-                        );
+                        let found = snapshot.explain(&request.view());
+                        let expected = scratch.explain(&request.view());
                         assert_eq!(found, expected, "seed {seed}");
                     }
                 }

@@ -33,7 +33,8 @@ fn outline(operation: &Operation) -> Option<Option<RouteOutline>> {
 
 #[test]
 fn a_forecast_comes_true() {
-    let (mut told, mut displaced) = (0, 0);
+    let mut told = 0;
+    let mut displaced = 0;
     for seed in seeds(40) {
         let mut rng = Rng::with_seed(seed);
         let mut state = State::default();

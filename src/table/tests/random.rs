@@ -142,7 +142,8 @@ fn call_match(service: &str, method: &str) -> RouteMatch {
 
 /// The paths that services and methods of the same alphabet become.
 fn random_grpc_match(rng: &mut Rng) -> RouteMatch {
-    let (service, method) = (pick(rng, &ELEMENTS), pick(rng, &ELEMENTS));
+    let service = pick(rng, &ELEMENTS);
+    let method = pick(rng, &ELEMENTS);
     let mut conditions = match rng.u8(..5) {
         0 => path_match(PathMatchType::Exact, &format!("/{service}/{method}")),
         3 => call_match(pick(rng, &NAMES), pick(rng, &NAMES)),
@@ -426,7 +427,8 @@ fn the_first_template_is_the_one_that_matchit_finds() {
         let mut router = matchit::Router::new();
         let mut routes = Vec::new();
         for index in 0..rng.usize(1..12) {
-            let (name, template) = (format!("r{index}"), random_template(&mut rng));
+            let name = format!("r{index}");
+            let template = random_template(&mut rng);
             if router
                 .insert(template.clone(), format!("{name}/0/0"))
                 .is_ok()

@@ -101,7 +101,8 @@ pub(super) fn judged(routes: &[TestRoute]) -> (Vec<Attachment<'_>>, Vec<Attachme
 }
 
 fn share_a_host(one: &TestRoute, other: &TestRoute) -> bool {
-    let (hosts, others) = (&one.spec.hostnames, &other.spec.hostnames);
+    let hosts = &one.spec.hostnames;
+    let others = &other.spec.hostnames;
     hosts.is_empty()
         || others.is_empty()
         || hosts.iter().any(|a| others.iter().any(|b| intersect(a, b)))

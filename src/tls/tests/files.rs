@@ -15,7 +15,8 @@ use crate::tls::{
 
 #[test]
 fn a_file_that_cannot_be_used_is_named_with_its_key_and_the_fix() {
-    let (pki, other) = (Pki::new(), Pki::new());
+    let pki = Pki::new();
+    let other = Pki::new();
     let good = pki.node("test", 1, &["127.0.0.1"]);
     let file = |name: &str, text: &str| {
         let path = pki.path(name);
@@ -111,7 +112,8 @@ fn a_file_that_cannot_be_used_is_named_with_its_key_and_the_fix() {
 
 #[test]
 fn files_are_read_whole_however_they_were_joined() {
-    let (pki, other) = (Pki::new(), Pki::new());
+    let pki = Pki::new();
+    let other = Pki::new();
     let good = pki.node("test", 1, &["127.0.0.1"]);
     let text = |path: &std::path::Path| fs::read_to_string(path).unwrap().trim_end().to_owned();
     let joined = |name: &str, first: &std::path::Path, second: &std::path::Path| {

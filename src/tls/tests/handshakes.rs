@@ -45,7 +45,8 @@ async fn meet(
 
 #[tokio::test]
 async fn peers_know_each_other_by_ca_host_and_node() {
-    let (pki, other) = (Pki::new(), Pki::new());
+    let pki = Pki::new();
+    let other = Pki::new();
     let one = Arc::new(pki.peer(1));
     let two = pki.peer(2);
     let (accepted, connected) = meet(Arc::clone(&one), &two, "127.0.0.1", Some(1)).await;

@@ -91,10 +91,8 @@ impl Pki {
 }
 
 fn write(dir: &Path, name: &str, issued: &Issued) -> (PathBuf, PathBuf) {
-    let (cert, key) = (
-        dir.join(format!("{name}.pem")),
-        dir.join(format!("{name}-key.pem")),
-    );
+    let cert = dir.join(format!("{name}.pem"));
+    let key = dir.join(format!("{name}-key.pem"));
     fs::write(&cert, &issued.certificate).unwrap();
     fs::write(&key, &*issued.key).unwrap();
     (cert, key)

@@ -155,7 +155,8 @@ impl RequestBody {
             return RequestBody::Empty;
         }
         let allowed = bytes_max.map(|limit| (limit, limit));
-        let (progress, trailers) = (BodyProgress::new(), trailers());
+        let progress = BodyProgress::new();
+        let trailers = trailers();
         RequestBody::Stream(Box::new(Stream {
             incoming,
             trailers,

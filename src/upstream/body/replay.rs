@@ -49,7 +49,8 @@ impl Kept {
 
     /// Adds to it where there is room. All of the body has this `length` at least.
     fn keep(&mut self, data: &[u8], length: usize) -> bool {
-        let (own, all) = (self.bytes.len() + data.len(), KEPT_BYTES.get() + data.len());
+        let own = self.bytes.len() + data.len();
+        let all = KEPT_BYTES.get() + data.len();
         let has_room = own <= self.bytes_max && all <= all_max(own);
         if has_room {
             if self.bytes.is_empty() {

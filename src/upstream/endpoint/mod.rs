@@ -333,7 +333,8 @@ impl Endpoint {
     }
 
     fn begin_opening(self: &Rc<Self>, connect_timeout: Duration) -> Opening {
-        let (number, endpoint) = (self.spare.number(), Rc::clone(self));
+        let number = self.spare.number();
+        let endpoint = Rc::clone(self);
         let (told, opened) = oneshot::channel();
         let task = spawn_local(async move {
             let opened = endpoint

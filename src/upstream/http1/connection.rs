@@ -98,7 +98,8 @@ impl Http1 {
             };
             let head = incoming.take_head(|| outgoing.take_room(), is_to_head, on_interim)?;
             if let Some(head) = head {
-                (self.content, self.is_kept) = (head.content, head.is_kept);
+                self.content = head.content;
+                self.is_kept = head.is_kept;
                 if head.response.status() == StatusCode::SWITCHING_PROTOCOLS && !outgoing.is_done()
                 {
                     if !outgoing.has_content() {

@@ -46,7 +46,8 @@ pub(super) struct Incoming {
 
 impl Incoming {
     pub(super) fn new() -> Incoming {
-        let (buffer, input) = (BytesMut::new(), Bytes::new());
+        let buffer = BytesMut::new();
+        let input = Bytes::new();
         Incoming {
             buffer,
             searched: 0,

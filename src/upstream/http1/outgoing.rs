@@ -270,7 +270,8 @@ impl Outgoing {
             self.before.extend_from_slice(&data);
             self.before.extend_from_slice(after);
         } else {
-            (self.data, self.after) = (data, after);
+            self.data = data;
+            self.after = after;
         }
         Ok(())
     }
@@ -325,7 +326,8 @@ impl Outgoing {
         if count == 0 {
             return Poll::Ready(Err(io::Error::from(io::ErrorKind::WriteZero).into()));
         }
-        (self.is_exposed, self.is_unflushed) = (true, true);
+        self.is_exposed = true;
+        self.is_unflushed = true;
         self.advance(count);
         Poll::Ready(Ok(()))
     }

@@ -157,7 +157,8 @@ impl Progress {
         self.is_unanswered = matches!(found, Err(LookupError::Failed(_)));
         let error = match found {
             Ok(answer) => {
-                (self.failures, self.missing_since) = (0, None);
+                self.failures = 0;
+                self.missing_since = None;
                 let ttl = if answer.ttl.is_zero() {
                     TTL_OF_ZERO
                 } else {
@@ -213,7 +214,8 @@ mod tests {
 
     #[test]
     fn errors_change_nothing_and_missing_names_are_held_for_a_minute() {
-        let (start, mut progress) = (Instant::now(), Progress::default());
+        let start = Instant::now();
+        let mut progress = Progress::default();
         let failed = || Err(LookupError::Failed("no answer".into()));
         for (after, wait) in [
             (0, 1),
@@ -243,7 +245,8 @@ mod tests {
 
     #[test]
     fn the_system_is_asked_every_half_minute() {
-        let (start, mut progress) = (Instant::now(), Progress::default());
+        let start = Instant::now();
+        let mut progress = Progress::default();
         let asked = (0..90)
             .filter(|&after| progress.begins_system_lookup(start + seconds(after)))
             .collect::<Vec<_>>();

@@ -176,7 +176,8 @@ impl EndpointHealth {
         excluded: &Arc<ExcludedEndpoints>,
     ) -> Arc<EndpointHealth> {
         Arc::new_cyclic(|health| {
-            let (service, endpoint) = (service.clone(), endpoint.clone());
+            let service = service.clone();
+            let endpoint = endpoint.clone();
             let owner = Owner {
                 service,
                 endpoint,
@@ -285,7 +286,8 @@ impl EndpointHealth {
         if details.unreachable.is_some() {
             return false;
         }
-        let (since, reason) = (SystemTime::now(), reason.to_string());
+        let since = SystemTime::now();
+        let reason = reason.to_string();
         details.unreachable = Some(Unreachable {
             since,
             began: now,
@@ -390,7 +392,8 @@ impl EndpointHealth {
     /// Ends an ejection, and forgets earlier ones: another policy judges from now on.
     pub(in crate::upstream) fn pardon(&self) {
         let mut details = self.lock();
-        (details.ejected, details.ejections) = (None, (0, None));
+        details.ejected = None;
+        details.ejections = (0, None);
         self.errors.store(0, Ordering::Relaxed);
         self.publish(&details);
     }
@@ -498,7 +501,8 @@ mod tests {
 
     #[test]
     fn probes_follow_at_growing_intervals_and_one_caller_makes_each() {
-        let (health, start) = (EndpointHealth::default(), Instant::now());
+        let health = EndpointHealth::default();
+        let start = Instant::now();
         assert!(!health.is_excluded() && !health.begins_probe(start + seconds(99)));
         assert!(health.note_failed(start, start, &"refused"));
         assert!(
@@ -531,11 +535,9 @@ mod tests {
 
     #[test]
     fn errors_in_a_row_eject_for_longer_each_time() {
-        let (health, policy, mut now) = (
-            EndpointHealth::default(),
-            PassiveCheck::DEFAULT,
-            Instant::now(),
-        );
+        let health = EndpointHealth::default();
+        let policy = PassiveCheck::DEFAULT;
+        let mut now = Instant::now();
         for _ in 0..3 {
             assert!((0..4).all(|_| !health.note_error(&policy, now)));
             health.note_answer();
@@ -629,7 +631,8 @@ mod tests {
 
     #[test]
     fn the_strongest_reason_counts_and_the_others_stay() {
-        let (health, now) = (EndpointHealth::default(), Instant::now());
+        let health = EndpointHealth::default();
+        let now = Instant::now();
         health.await_check();
         health.eject(&PassiveCheck::DEFAULT, &"reset", now, 0.0);
         assert_eq!(health.exclusion(), Some(Exclusion::Ejected));

@@ -135,7 +135,8 @@ mod tests {
     async fn a_name_is_shared_as_long_as_somebody_uses_it() {
         let (new, mut told) = mpsc::unbounded_channel();
         let names = HostNames::new(new);
-        let (one, other) = (names.name("a"), names.name("a"));
+        let one = names.name("a");
+        let other = names.name("a");
         assert!(Arc::ptr_eq(&one, &other) && one.is_pending() && one.addresses().is_none());
         assert!(told.recv().await.unwrap().upgrade().is_some() && told.is_empty());
         let addresses: Arc<[IpAddr]> = Arc::from([Ipv4Addr::LOCALHOST.into()]);

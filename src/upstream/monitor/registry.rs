@@ -257,10 +257,8 @@ mod tests {
             address: address.into(),
             ip: None,
         });
-        let (one, other) = (
-            registry.health(&service(1), &first),
-            registry.health(&service(1), &first),
-        );
+        let one = registry.health(&service(1), &first);
+        let other = registry.health(&service(1), &first);
         assert!(
             Arc::ptr_eq(&one, &other) && !Arc::ptr_eq(&one, &registry.health(&service(1), &second))
         );

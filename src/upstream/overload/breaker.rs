@@ -210,7 +210,8 @@ mod tests {
 
     #[test]
     fn it_opens_by_the_share_of_errors_in_the_window() {
-        let (mut breaker, start) = (Breaker::default(), Instant::now());
+        let mut breaker = Breaker::default();
+        let start = Instant::now();
         assert_eq!(
             send(&mut breaker, 19, true, start),
             19,
@@ -255,7 +256,8 @@ mod tests {
 
     #[test]
     fn probes_close_it_or_open_it_for_twice_as_long() {
-        let (mut breaker, mut now) = (Breaker::default(), Instant::now());
+        let mut breaker = Breaker::default();
+        let mut now = Instant::now();
         assert_eq!(send(&mut breaker, 99, true, now), 20);
         for pause in [5, 10, 20, 40, 60, 60] {
             assert_eq!(

@@ -73,10 +73,8 @@ impl ServiceLoad {
             ),
         };
         if let Some(policy) = &policy.breaker {
-            let (mut breaker, now) = (
-                self.breaker.lock().unwrap_or_else(PoisonError::into_inner),
-                Instant::now(),
-            );
+            let mut breaker = self.breaker.lock().unwrap_or_else(PoisonError::into_inner);
+            let now = Instant::now();
             if !breaker.admits(policy, now) {
                 return Err(Refused::Breaker(
                     breaker
@@ -136,13 +134,12 @@ impl Admission {
             .breaker
             .as_ref()
             .filter(|_| std::mem::take(&mut self.owes_outcome))?;
-        let (mut breaker, now) = (
-            self.load
-                .breaker
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner),
-            Instant::now(),
-        );
+        let mut breaker = self
+            .load
+            .breaker
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
         let was_open = breaker.open_until().is_some();
         breaker.note_outcome(policy, is_failure, now);
         breaker

@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn retries_are_a_share_of_requests_and_ten_a_second_always() {
-        let (mut budget, start) = (RetryBudget::default(), Instant::now());
+        let mut budget = RetryBudget::default();
+        let start = Instant::now();
         let retries = |budget: &mut RetryBudget, now| {
             (0..9_999)
                 .take_while(|_| budget.take_retry(20, now))

@@ -96,7 +96,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn as_many_as_may_are_served_and_wait() {
-        let (slots, second) = (Arc::new(Slots::default()), Duration::from_secs(1));
+        let slots = Arc::new(Slots::default());
+        let second = Duration::from_secs(1);
         let first = slots.take(1, Some(0), second).await.unwrap();
         assert!(
             slots.take(1, Some(0), second).await.is_none(),

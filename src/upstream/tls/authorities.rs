@@ -27,7 +27,8 @@ impl SystemAuthorities {
         let loaded = match self.loaded.get() {
             Some(loaded) => Arc::clone(loaded),
             None => {
-                let (load, loaded) = (self.load, Arc::clone(&self.loaded));
+                let load = self.load;
+                let loaded = Arc::clone(&self.loaded);
                 // What was read stays, also where nobody waits for it any more.
                 tokio::task::spawn_blocking(move || {
                     Arc::clone(loaded.get_or_init(|| Arc::new(read(load))))

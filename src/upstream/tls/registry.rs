@@ -39,10 +39,8 @@ impl TlsClients {
 
     /// With the CAs that `load` gives in place of the machine's.
     pub(super) fn with_system(load: fn() -> CertificateResult) -> TlsClients {
-        let (provider, system) = (
-            Arc::new(rustls::crypto::ring::default_provider()),
-            SystemAuthorities::new(load),
-        );
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let system = SystemAuthorities::new(load);
         TlsClients {
             provider,
             system,

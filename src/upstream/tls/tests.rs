@@ -102,10 +102,8 @@ async fn the_machines_cas_are_read_once_and_vouch() {
         .with_no_client_auth()
         .with_single_cert(vec![MACHINE.cert.der().clone()], key)
         .unwrap();
-    let (acceptor, listener) = (
-        TlsAcceptor::from(Arc::new(config)),
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-    );
+    let acceptor = TlsAcceptor::from(Arc::new(config));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let clients = TlsClients::with_system(loaded);
     for (number, hostname) in ["orders.internal", "other.internal", "orders.internal"]

@@ -45,7 +45,8 @@ impl Traffic {
     ) -> Traffic {
         let stop = Arc::new(AtomicBool::new(false));
         let good = Arc::new(AtomicU64::new(0));
-        let (stopped, counted) = (Arc::clone(&stop), Arc::clone(&good));
+        let stopped = Arc::clone(&stop);
+        let counted = Arc::clone(&good);
         let task = tokio::spawn(async move {
             let client = builder(&ClientFiles::default())
                 .timeout(Duration::from_secs(10))

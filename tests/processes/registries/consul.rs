@@ -17,7 +17,8 @@ async fn a_node_without_a_leader_asks_the_registry_itself() {
         Scenario::start(Kind::Consul, 1, json!({"guard": {"hold": "0s"}})).await;
     let second = Backend::start("second").await;
     scenario.kill_leader().await;
-    let (other, last) = (scenario.nodes[0], scenario.nodes[1]);
+    let other = scenario.nodes[0];
+    let last = scenario.nodes[1];
     scenario.leave_out(other).await;
     scenario.cluster.nodes[other].kill();
     scenario.registry.add(&second).await;
@@ -118,7 +119,8 @@ async fn more_services_than_consul_accepts_connections() {
 #[ignore = "slow, needs consul"]
 async fn a_restored_snapshot_is_followed() {
     let (mut scenario, first) = Scenario::start(Kind::Consul, 1, json!({})).await;
-    let (second, url) = (Backend::start("second").await, scenario.registry.url(0));
+    let second = Backend::start("second").await;
+    let url = scenario.registry.url(0);
     scenario
         .cluster
         .expect(
@@ -151,7 +153,8 @@ async fn a_restored_snapshot_is_followed() {
 #[ignore = "slow, needs consul"]
 async fn another_datacenter_is_reached_at_the_address_that_consul_gives() {
     let mut scenario = Scenario::prepare(Kind::Consul, 1).await;
-    let (at_lan, at_wan) = (Backend::start("lan").await, Backend::start("wan").await);
+    let at_lan = Backend::start("lan").await;
+    let at_wan = Backend::start("wan").await;
     let mut remote = Registry::apart(Kind::Consul, &scenario.cluster);
     remote.arguments = vec![
         "-datacenter=dc2".into(),
@@ -232,10 +235,8 @@ async fn changes_of_other_services_cause_one_query_a_second_at_most() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, needs consul"]
 async fn tokens_and_tls() {
-    let (mut scenario, first) = (
-        Scenario::prepare(Kind::Consul, 1).await,
-        Backend::start("first").await,
-    );
+    let mut scenario = Scenario::prepare(Kind::Consul, 1).await;
+    let first = Backend::start("first").await;
     let tls = scenario.certify();
     let settings = json!({
         "acl": {"enabled": true, "default_policy": "deny", "tokens": {"master": "root"}}, "primary_datacenter": "dc1",
@@ -243,8 +244,8 @@ async fn tokens_and_tls() {
     });
     scenario.cluster.write("consul.json", &settings.to_string());
     let registry = &mut scenario.registry;
-    (registry.arguments, registry.token) =
-        (vec!["-config-file=../../consul.json".into()], Some("root"));
+    registry.arguments = vec!["-config-file=../../consul.json".into()];
+    registry.token = Some("root");
     registry.start().await;
     registry.add(&first).await;
     let policy = json!({"Name": "read", "Rules": r#"service_prefix "" {policy = "read"} node_prefix "" {policy = "read"}"#});

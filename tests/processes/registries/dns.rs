@@ -32,7 +32,8 @@ async fn records_are_followed(program: &'static str, failing: &str) {
     for host in &hosts {
         backends.push(Backend::start_at(&format!("{host}:9000"), "found").await);
     }
-    let (a, b) = (&hosts[0], &hosts[1]);
+    let a = &hosts[0];
+    let b = &hosts[1];
     server.set_records(
         &format!("a A {a}\nb A {b}\n_orders._tcp SRV 1 5 9000 a\n_orders._tcp SRV 2 5 9000 b\n"),
         1,
@@ -86,14 +87,10 @@ async fn records_are_followed(program: &'static str, failing: &str) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash, curl and dnsmasq"]
 async fn srv_records_are_followed_past_a_target_that_fails() {
-    let (cluster, backend) = (
-        Cluster::start_single("").await,
-        Backend::start("found\n").await,
-    );
-    let (host, (_, port)) = (
-        &cluster.nodes[1].host,
-        backend.address.rsplit_once(':').unwrap(),
-    );
+    let cluster = Cluster::start_single("").await;
+    let backend = Backend::start("found\n").await;
+    let host = &cluster.nodes[1].host;
+    let (_, port) = backend.address.rsplit_once(':').unwrap();
     let script = format!(
         "dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --bind-interfaces --listen-address={host} --port=5353 \
              --local=/good.test/ --host-record=a.good.test,127.0.0.1 --srv-host=_s._tcp.good.test,{{a.good.test,refused.test}},{port} \

@@ -60,7 +60,8 @@ fn serve(server: &mut DnsServer, port: u32) {
 async fn bind_is_asked_with_a_key_and_a_client_certificate() {
     let (cluster, authority) = prepare().await;
     let mut bind = DnsServer::new("named", &cluster);
-    let (host, dir) = (&cluster.nodes[0].host, cluster.path().display());
+    let host = &cluster.nodes[0].host;
+    let dir = cluster.path().display();
     bind.options = format!("allow-query {{ key gate; }}; listen-on tls own {{ {host}; }};");
     bind.statements = format!(
         r#"key gate {{ algorithm hmac-sha256; secret "{SECRET}"; }};
@@ -125,7 +126,8 @@ async fn bind_is_asked_with_a_key_and_a_client_certificate() {
 async fn unbound_is_asked_over_tls_past_a_server_that_is_down() {
     let (cluster, authority) = prepare().await;
     let mut unbound = DnsServer::new("unbound", &cluster);
-    let (host, dir) = (&cluster.nodes[0].host, cluster.path().display());
+    let host = &cluster.nodes[0].host;
+    let dir = cluster.path().display();
     unbound.statements = format!(
         "interface: {host}@853 tls-service-pem: {dir}/node.pem tls-service-key: {dir}/node-key.pem\n"
     );

@@ -34,10 +34,8 @@ async fn run(scenario: &Scenario, script: &str) {
 async fn put_many(scenario: &Scenario, numbers: Range<usize>, port: u16, lease: u64) {
     let put = |number: usize| {
         let value = json!({"address": format!("127.1.{}.{}:{port}", number / 250, number % 250), "unused": "x".repeat(1000)});
-        let (key, value) = (
-            STANDARD.encode(format!("services/orders/{number}")),
-            STANDARD.encode(value.to_string()),
-        );
+        let key = STANDARD.encode(format!("services/orders/{number}"));
+        let value = STANDARD.encode(value.to_string());
         json!({"request_put": {"key": key, "value": value, "lease": lease}})
     };
     scenario
@@ -209,14 +207,10 @@ async fn compaction_and_a_restored_backup_are_followed() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, needs etcd"]
 async fn logins_that_expire_and_tls() {
-    let (mut scenario, first) = (
-        Scenario::prepare(Kind::Etcd, 1).await,
-        Backend::start("first").await,
-    );
-    let (tls, secure) = (
-        scenario.certify(),
-        format!("https://{}:2381", scenario.registry.hosts[0]),
-    );
+    let mut scenario = Scenario::prepare(Kind::Etcd, 1).await;
+    let first = Backend::start("first").await;
+    let tls = scenario.certify();
+    let secure = format!("https://{}:2381", scenario.registry.hosts[0]);
     let arguments = format!(
         "--listen-client-urls {},{secure} --cert-file ../../tls/node.pem --key-file ../../tls/node-key.pem --auth-token-ttl 2",
         scenario.registry.url(0)
@@ -308,7 +302,8 @@ async fn a_restart_of_ten_thousand_instances_keeps_the_log_small() {
             scenario.cluster.table(0).await,
         )
     };
-    let (before, start) = (measure().await, Instant::now());
+    let before = measure().await;
+    let start = Instant::now();
     let mut ticks = tokio::time::interval(Duration::from_millis(60));
     for number in 0..1_000 {
         ticks.tick().await;
@@ -321,7 +316,8 @@ async fn a_restart_of_ten_thousand_instances_keeps_the_log_small() {
         })
         .await;
     let after = measure().await;
-    let (entries, bytes) = (after.0 - before.0, after.1 - before.1);
+    let entries = after.0 - before.0;
+    let bytes = after.1 - before.1;
     eprintln!(
         "{entries} log entries, {bytes} bytes, from {:.0} to {:.0} MiB, complete after {lag:.1?}",
         before.2, after.2

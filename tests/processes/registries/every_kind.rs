@@ -166,11 +166,9 @@ impl Partition {
     }
 
     fn around(scenario: &Scenario, node: usize) -> Partition {
-        let (host, subnet, group) = (
-            &scenario.cluster.nodes[node].host,
-            scenario.cluster.host(0),
-            Partition::FIRST_GROUP + node,
-        );
+        let host = &scenario.cluster.nodes[node].host;
+        let subnet = scenario.cluster.host(0);
+        let group = Partition::FIRST_GROUP + node;
         let table = format!("table ip raftgate-{host}");
         let rules = format!(
             "{table} {{ chain out {{ type filter hook output priority 0; ip daddr {host} tcp dport 7081 drop; \
@@ -211,7 +209,8 @@ async fn faults_of_the_leader_lose_nothing(kind: Kind) {
     // The guard holds nothing but an empty list.
     let (mut scenario, first) =
         Scenario::start(kind, 1, json!({"guard": {"maxDropPercent": 100}})).await;
-    let (flapping, mut backends) = (Backend::start("flapping").await, vec![first]);
+    let flapping = Backend::start("flapping").await;
+    let mut backends = vec![first];
     Partition::prepare(&mut scenario).await;
     for fault in [
         Fault::Killed,
@@ -334,7 +333,8 @@ async fn any_member_of_the_registry_may_fail(kind: Kind) {
 
 async fn half_of_the_instances_vanish_at_once(kind: Kind) {
     let (mut scenario, first) = Scenario::start(kind, 1, json!({"guard": {"hold": "8s"}})).await;
-    let (host, mut staying) = (scenario.cluster.host(20), vec![first]);
+    let host = scenario.cluster.host(20);
+    let mut staying = vec![first];
     for _ in 1..10 {
         staying.push(Backend::start("staying").await);
         scenario.registry.add(staying.last().unwrap()).await;
@@ -375,10 +375,8 @@ async fn half_of_the_instances_vanish_at_once(kind: Kind) {
         scenario
             .wait_for_report("10 of its endpoints disappeared")
             .await;
-        let (client, url) = (
-            &scenario.cluster.client,
-            scenario.cluster.nodes[0].proxy("/"),
-        );
+        let client = &scenario.cluster.client;
+        let url = scenario.cluster.nodes[0].proxy("/");
         for _ in 0..40 {
             assert_ne!(
                 client.get(&url).send().await.unwrap().text().await.unwrap(),

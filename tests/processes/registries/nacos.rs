@@ -39,15 +39,14 @@ fn change(service: &Process, fields: &Value) {
 
 /// Puts a relay between the nodes and Nacos, which reports when the last push passed.
 pub(super) async fn watch_pushes(scenario: &Scenario) -> watch::Receiver<Instant> {
-    let (host, nacos) = (
-        scenario.cluster.host(30),
-        format!("{}:9848", scenario.registry.hosts[0]),
-    );
+    let host = scenario.cluster.host(30);
+    let nacos = format!("{}:9848", scenario.registry.hosts[0]);
     let listener = TcpListener::bind((host.as_str(), 9848)).await.unwrap();
     let (sender, pushes) = watch::channel(Instant::now());
     tokio::spawn(async move {
         while let Ok((mut node, _)) = listener.accept().await {
-            let (server, sender) = (TcpStream::connect(&nacos).await.unwrap(), sender.clone());
+            let server = TcpStream::connect(&nacos).await.unwrap();
+            let sender = sender.clone();
             node.set_nodelay(true)
                 .and(server.set_nodelay(true))
                 .unwrap();
@@ -112,15 +111,11 @@ async fn services_that_register_through_the_sdk_are_followed() {
             .await
     };
     eventually("Nacos has its user", log_in).await;
-    let (tls, address) = (
-        scenario.certify(),
-        format!("https://{}:18848", scenario.registry.hosts[0]),
-    );
+    let tls = scenario.certify();
+    let address = format!("https://{}:18848", scenario.registry.hosts[0]);
     let proxy = start_tls_proxy(&scenario);
-    let (first, second) = (
-        Backend::start("first").await,
-        Backend::start("second").await,
-    );
+    let first = Backend::start("first").await;
+    let second = Backend::start("second").await;
     let staying = register(&scenario, &first);
 
     scenario.follow(json!({})).await;

@@ -68,10 +68,8 @@ impl Scenario {
 
     /// Starts everything, with one instance that responds with `first`.
     pub(super) async fn start(kind: Kind, members: usize, fields: Value) -> (Scenario, Backend) {
-        let (mut scenario, first) = (
-            Scenario::prepare(kind, members).await,
-            Backend::start("first").await,
-        );
+        let mut scenario = Scenario::prepare(kind, members).await;
+        let first = Backend::start("first").await;
         scenario.registry.start().await;
         scenario.registry.add(&first).await;
         scenario.follow(fields).await;
@@ -93,10 +91,8 @@ impl Scenario {
 
     /// Makes `tls/node.pem` and `tls/node-key.pem` for the registry; gives the `tls` of a `Discovery` that trusts them.
     pub(super) fn certify(&self) -> Value {
-        let (authority, dir) = (
-            Authority::create(self.cluster.path().join("ca")),
-            self.cluster.path().join("tls"),
-        );
+        let authority = Authority::create(self.cluster.path().join("ca"));
+        let dir = self.cluster.path().join("tls");
         fs::create_dir(&dir).unwrap();
         authority.certify(1, &self.registry.hosts[0], &dir);
         json!({"caCertificates": authority.ca()})
@@ -232,7 +228,8 @@ impl Scenario {
     /// Gives the time until all nodes used this endpoint and no other, apart from those that the guard holds, and the number of those.
     /// `get discovery` must name them.
     pub(super) async fn wait_for_all_but_held(&self, backend: &Backend) -> (Duration, usize) {
-        let (start, mut held_count) = (Instant::now(), 0);
+        let start = Instant::now();
+        let mut held_count = 0;
         for &node in &self.nodes {
             // Gives up before a blocking query ends or a subscription is repeated, which would hide a lost change.
             held_count = eventually("the registry's set", || async {
@@ -261,7 +258,8 @@ impl Scenario {
 
     /// Fails if the endpoints of a node change within that time.
     pub(super) async fn stays(&self, seconds: u64) {
-        let (expected, start) = (self.weights(self.nodes[0]).await, Instant::now());
+        let expected = self.weights(self.nodes[0]).await;
+        let start = Instant::now();
         while start.elapsed().as_secs() < seconds {
             for &node in &self.nodes {
                 assert_eq!(self.weights(node).await, expected, "node {node}");
@@ -313,7 +311,8 @@ impl Scenario {
     /// The nodes have equal digests at equal versions, and no request has failed.
     pub(super) async fn finish(mut self) {
         let digests = eventually("one version of the endpoints", || async {
-            let (mut versions, mut digests) = (Vec::new(), Vec::new());
+            let mut versions = Vec::new();
+            let mut digests = Vec::new();
             for &node in &self.nodes {
                 let status = self.cluster.get(node, "/v1/cluster").await?;
                 versions.push(status["endpointsVersion"].as_u64()?);

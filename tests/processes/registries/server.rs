@@ -118,7 +118,8 @@ impl Registry {
     }
 
     fn command(&self, member: usize) -> Command {
-        let (host, url) = (&self.hosts[member], self.url(member));
+        let host = &self.hosts[member];
+        let url = self.url(member);
         let for_hosts = |text: fn(&String) -> String, separator| {
             self.hosts
                 .iter()
@@ -175,7 +176,8 @@ impl Registry {
         self.running
             .retain(|_, process| process.0.try_wait().unwrap().is_none());
         for member in 0..self.hosts.len() {
-            let (mut command, dir) = (self.command(member), self.dir.join(member.to_string()));
+            let mut command = self.command(member);
+            let dir = self.dir.join(member.to_string());
             self.running.entry(member).or_insert_with(|| {
                 fs::create_dir_all(&dir).unwrap();
                 let log = fs::File::create(dir.join("log")).unwrap();
@@ -246,10 +248,8 @@ impl Registry {
         );
         let (method, path, body) = match (self.kind, weight) {
             (Kind::Consul, Some(weight)) => {
-                let (port, weights) = (
-                    port.parse::<u16>().unwrap(),
-                    json!({"Passing": weight.max(1), "Warning": 1}),
-                );
+                let port = port.parse::<u16>().unwrap();
+                let weights = json!({"Passing": weight.max(1), "Warning": 1});
                 let body = json!({
                     "Node": ip, "Address": ip, "Service": {"Service": service, "ID": address, "Port": port, "Weights": weights},
                     "Check": {"Name": address, "ServiceID": address, "Status": if weight == 0 { "critical" } else { "passing" }},

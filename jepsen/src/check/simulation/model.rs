@@ -135,10 +135,8 @@ impl Model<'_> {
     }
 
     fn act(&mut self, at: usize) {
-        let (process, node) = (
-            Process::Client(self.clients[at].process),
-            Some(self.clients[at].node),
-        );
+        let process = Process::Client(self.clients[at].process);
+        let node = Some(self.clients[at].node);
         match self.clients[at].now.take() {
             None => {
                 self.clients[at].node = self.choose(NODES) + 1;
@@ -278,10 +276,8 @@ impl Model<'_> {
             }
             Op::Request { key, .. } => {
                 let value = self.tables[node.served].get(key).map(|(_, value)| *value);
-                let (status, backend) = (
-                    if value.is_some() { 200 } else { 404 },
-                    value.map(backend_of),
-                );
+                let status = if value.is_some() { 200 } else { 404 };
+                let backend = value.map(backend_of);
                 let revision = Some(node.served as u64);
                 let answer = Answered {
                     status,

@@ -461,10 +461,12 @@ fn no_recovery(events: &mut [Event], _: usize) -> bool {
     };
     for event in &mut events[last..] {
         if let (Op::Read { seen, .. }, Kind::Ok) = (&mut event.op, event.kind) {
-            (*seen, event.kind) = (None, Kind::Fail);
+            *seen = None;
+            event.kind = Kind::Fail;
         }
         if let (Op::ReadAll { seen }, Kind::Ok) = (&mut event.op, event.kind) {
-            (*seen, event.kind) = (None, Kind::Fail);
+            *seen = None;
+            event.kind = Kind::Fail;
         }
     }
     true

@@ -115,8 +115,10 @@ fn op(line: &Edn) -> Result<Op, Error> {
             let Some(status) = optional(line, "status")? else {
                 return Ok(Op::Request { key, answer: None });
             };
-            let (revision, backend) = (optional(line, "revision")?, text(line, "backend")?);
-            let (proxy_status, life) = (text(line, "proxy-status")?, number(line, "life")?);
+            let revision = optional(line, "revision")?;
+            let backend = text(line, "backend")?;
+            let proxy_status = text(line, "proxy-status")?;
+            let life = number(line, "life")?;
             Ok(Op::Request {
                 key,
                 answer: Some(Answered {

@@ -198,7 +198,9 @@ fn bcrypt_hash(text: &str) -> Result<HashedSecret, String> {
         return Err(format!("is SHA-1 without salt, which is not safe: {make}"));
     }
     let mut parts = hash.split('$').skip(1);
-    let (version, cost, rest) = (parts.next(), parts.next(), parts.next());
+    let version = parts.next();
+    let cost = parts.next();
+    let rest = parts.next();
     let is_bcrypt = version.is_some_and(|version| matches!(version, "2a" | "2b" | "2x" | "2y"))
         && parts.next().is_none();
     let is_base64 = |rest: &str| {

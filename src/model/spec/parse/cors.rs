@@ -146,7 +146,9 @@ fn entries<T: PartialEq>(
     report: &mut Report,
 ) -> Option<Entries<T>> {
     let fields = object.list(name, max, report);
-    let (mut known, mut has_all, mut all_read) = (Vec::with_capacity(fields.len()), false, true);
+    let mut known = Vec::with_capacity(fields.len());
+    let mut has_all = false;
+    let mut all_read = true;
     for field in &fields {
         match field.string(1..=ENTRY_BYTES_MAX, report) {
             Some("*") if fields.len() > 1 => field.fail(

@@ -154,15 +154,14 @@ fn method_pattern(
             .get(field)
             .map(|field| matches::pattern(&field, report))
     };
-    let (service, method) = (part("service"), part("method"));
+    let service = part("service");
+    let method = part("method");
     if service.is_none() && method.is_none() {
         cursor.fail(report, "names a service, a method or both");
         return None;
     }
-    let (service, method) = (
-        service.map_or(Some(None), |read| read.map(Some))?,
-        method.map_or(Some(None), |read| read.map(Some))?,
-    );
+    let service = service.map_or(Some(None), |read| read.map(Some))?;
+    let method = method.map_or(Some(None), |read| read.map(Some))?;
     let pattern = Arc::new(Pattern::of_call(service.as_deref(), method.as_deref()));
     let value = pattern.text().into();
     Some(PathMatch {

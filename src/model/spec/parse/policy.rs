@@ -139,10 +139,8 @@ fn listener(text: &str) -> Result<String, String> {
 
 fn address_rules(cursor: &Cursor<'_>, report: &mut Report) -> Option<AddressRules> {
     let object = cursor.object(&["allow", "deny"], &[], report)?;
-    let (allow, deny) = (
-        networks(&object, "allow", report),
-        networks(&object, "deny", report),
-    );
+    let allow = networks(&object, "allow", report);
+    let deny = networks(&object, "deny", report);
     if let Some(field) = object.get("allow").filter(is_empty_list) {
         field.fail(report, "must not be empty: leave it out to allow all");
     }

@@ -59,7 +59,8 @@ impl Report {
         name: &str,
         read: impl FnOnce(&mut Report) -> T,
     ) -> T {
-        let (before, path) = (self.errors.len(), path.to_string());
+        let before = self.errors.len();
+        let path = path.to_string();
         let value = read(self);
         for error in &mut self.errors[before..] {
             error.path = error.path.replacen(

@@ -46,7 +46,8 @@ pub(super) fn retry(cursor: &Cursor<'_>, report: &mut Report) -> Option<Retry> {
 
 /// The statuses, or nothing where one could not be read.
 fn codes(fields: &[Cursor<'_>], report: &mut Report) -> Option<Vec<StatusCode>> {
-    let (mut codes, mut is_good) = (Vec::with_capacity(fields.len()), true);
+    let mut codes = Vec::with_capacity(fields.len());
+    let mut is_good = true;
     for field in fields {
         let code = field
             .integer(400..=599, report)

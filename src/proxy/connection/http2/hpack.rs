@@ -222,7 +222,9 @@ impl Reader {
                 escaped: None,
             });
         }
-        let (mut has_hash, mut is_raw, mut escaped) = (false, false, None);
+        let mut has_hash = false;
+        let mut is_raw = false;
+        let mut escaped = None;
         let value_bytes = value.scan(|character| {
             has_hash |= character == b'#';
             is_raw |= !character.is_ascii() || raw_target::substitute(character).is_some();

@@ -45,7 +45,8 @@ const END: Symbol = Symbol {
 
 const fn ends() -> [(u32, u64); SYMBOLS.len()] {
     let mut ends = SYMBOLS;
-    let (mut index, mut end) = (0, 0);
+    let mut index = 0;
+    let mut end = 0;
     while index < SYMBOLS.len() {
         let (bits, count) = SYMBOLS[index];
         end += count << (32 - bits);
@@ -70,13 +71,15 @@ impl Symbol {
 
     /// `None` for [`END`].
     pub(super) fn character(self) -> Option<u8> {
-        let (mut before, mut start) = (0, 0);
+        let mut before = 0;
+        let mut start = 0;
         for ((_, count), (_, end)) in SYMBOLS
             .into_iter()
             .zip(ENDS)
             .take_while(|((bits, _), _)| *bits < self.bits)
         {
-            (before, start) = (before + count, end);
+            before = before + count;
+            start = end;
         }
         CHARACTERS
             .get((before + self.code - (start >> (32 - self.bits))) as usize)
@@ -106,9 +109,11 @@ pub(super) fn starts_with_colon(bytes: &[u8]) -> bool {
 
 /// Calls `visit` with each symbol and returns their number. `None` if the string is invalid.
 pub(super) fn scan(bytes: &[u8], mut visit: impl FnMut(Symbol)) -> Option<usize> {
-    let (mut count, mut rest) = (0, bytes.iter());
+    let mut count = 0;
+    let mut rest = bytes.iter();
     // The bits that are next, at the high end, and how many they are.
-    let (mut bits, mut held) = (0_u64, 0);
+    let mut bits = 0_u64;
+    let mut held = 0;
     loop {
         while held <= u64::BITS - u8::BITS
             && let Some(byte) = rest.next()
@@ -144,7 +149,9 @@ pub(super) fn decode(bytes: &[u8]) -> Option<Vec<u8>> {
 }
 
 pub(super) fn encode(text: &[u8]) -> Vec<u8> {
-    let (mut bytes, mut bits, mut held) = (Vec::new(), 0_u64, 0);
+    let mut bytes = Vec::new();
+    let mut bits = 0_u64;
+    let mut held = 0;
     for symbol in text.iter().copied().filter_map(Symbol::of) {
         (bits, held) = (bits << symbol.bits | symbol.code, held + symbol.bits);
         while held >= u8::BITS {

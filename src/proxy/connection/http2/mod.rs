@@ -194,7 +194,8 @@ where
     I: AsyncRead + AsyncWrite + Unpin,
 {
     let mut requests: server::Connection<_, _> = handshake.await?;
-    let (mut told, mut is_ended) = (None, false);
+    let mut told = None;
+    let mut is_ended = false;
     let mut next = poll_fn(|cx| {
         if connection.is_leaving.get() {
             let told = told.get_or_insert_with(|| {

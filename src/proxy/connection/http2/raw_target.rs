@@ -36,7 +36,8 @@ pub(super) fn rewrite(literal: &[u8], is_coded: bool) -> Option<(PathAndQuery, V
     if is_coded && huffman::encode(&text) != literal {
         return None;
     }
-    let (mut escaped, mut is_query) = (Vec::with_capacity(text.len()), false);
+    let mut escaped = Vec::with_capacity(text.len());
+    let mut is_query = false;
     for character in &mut text {
         is_query |= *character == b'?';
         match substitute(*character).filter(|_| !is_query || *character != b'`') {

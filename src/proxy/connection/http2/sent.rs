@@ -22,7 +22,8 @@ impl Sent {
         bytes: &[u8],
         mut note: impl FnMut(Reason),
     ) -> (usize, usize) {
-        let (mut bodies, mut body_bytes) = (0, 0);
+        let mut bodies = 0;
+        let mut body_bytes = 0;
         let end = &mut self.end;
         self.frames.follow(bytes, |head, part| {
             if head.kind == DATA && !part.bytes.is_empty() {
@@ -65,7 +66,8 @@ mod tests {
         ]
         .concat();
         for size in [1, 2, 5, 9, 13, written.len()] {
-            let (mut sent, mut found) = (Sent::default(), Vec::new());
+            let mut sent = Sent::default();
+            let mut found = Vec::new();
             let passed = written
                 .chunks(size)
                 .map(|part| sent.follow(part, |reason| found.push(reason)));

@@ -232,10 +232,8 @@ fn date() -> HeaderValue {
     WRITTEN.with_borrow_mut(|(written, value)| {
         if *written != second {
             let text = httpdate::fmt_http_date(now);
-            (*written, *value) = (
-                second,
-                HeaderValue::try_from(text).expect("a date is a valid value"),
-            );
+            *written = second;
+            *value = HeaderValue::try_from(text).expect("a date is a valid value");
         }
         value.clone()
     })

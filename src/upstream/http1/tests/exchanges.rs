@@ -133,7 +133,8 @@ async fn exchange(
         Ok(response) => {
             let status = response.status().as_u16();
             let mut body = response.into_body();
-            let (mut text, mut length) = (String::new(), body.size_hint().exact());
+            let mut text = String::new();
+            let mut length = body.size_hint().exact();
             while let Some(frame) = body.frame().await {
                 let Ok(frame) = frame else {
                     return format!("{status} {text}!");
@@ -969,7 +970,8 @@ fn less_is_read_at_once_as_long_as_nobody_takes_what_was_read() {
         while let Some(frame) = body.frame().await {
             let length = frame.unwrap().into_data().unwrap().len();
             assert!(length <= 80 * 1024, "{length}");
-            (bytes, largest) = (bytes + length, largest.max(length));
+            bytes = bytes + length;
+            largest = largest.max(length);
         }
         assert!(
             bytes == 8_000_000 && largest > 16 * 1024,

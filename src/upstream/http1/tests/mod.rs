@@ -73,7 +73,8 @@ pub(super) fn read<'a>(
     pieces: impl IntoIterator<Item = &'a [u8]>,
     is_to_head: bool,
 ) -> Result<Read, String> {
-    let (mut incoming, mut asked) = (Incoming::new(), 0);
+    let mut incoming = Incoming::new();
+    let mut asked = 0;
     let mut pieces = pieces.into_iter();
     let head = loop {
         let taken = incoming
@@ -118,6 +119,7 @@ pub(super) fn read<'a>(
     }
     assert!(content.is_done() && matches!(content, Content::Done));
     let is_all_read = incoming.input.is_empty() && rest.next().is_none();
-    (read.is_whole, read.is_usable) = (true, head.is_kept && is_all_read);
+    read.is_whole = true;
+    read.is_usable = head.is_kept && is_all_read;
     Ok(read)
 }

@@ -30,7 +30,8 @@ fn backend(end: &'static str) -> (String, Receiver<String>) {
 
 fn serve(mut stream: TcpStream, end: &str, got: &Sender<String>) {
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    let (mut bytes, mut chunk) = (Vec::new(), [0; 64 * 1024]);
+    let mut bytes = Vec::new();
+    let mut chunk = [0; 64 * 1024];
     while !bytes.ends_with(end.as_bytes()) {
         match stream.read(&mut chunk) {
             Ok(count) if count > 0 => bytes.extend_from_slice(&chunk[..count]),

@@ -79,10 +79,8 @@ fn frame(name: &str, content: &Value) -> Bytes {
 }
 
 async fn unary(State(nacos): State<Arc<Mutex<Nacos>>>, request: Bytes) -> Body {
-    let (mut nacos, payload) = (
-        nacos.lock().unwrap(),
-        Payload::decode(&request[5..]).unwrap(),
-    );
+    let mut nacos = nacos.lock().unwrap();
+    let payload = Payload::decode(&request[5..]).unwrap();
     let refusal = nacos
         .refusals
         .get(

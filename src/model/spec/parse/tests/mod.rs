@@ -863,7 +863,8 @@ fn good_services_are_resolved() {
     let empty = parse_service(&json!({}))
         .expect("a service may be empty")
         .spec;
-    let (protocol, connect_timeout) = (Protocol::Http1, Duration::from_secs(1));
+    let protocol = Protocol::Http1;
+    let connect_timeout = Duration::from_secs(1);
     assert_eq!(
         empty,
         ServiceSpec {

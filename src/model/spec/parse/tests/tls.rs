@@ -157,8 +157,10 @@ fn good_tls_is_resolved() {
 
 #[test]
 fn a_bundle_is_read_whole_and_what_is_stored_stays_good() {
-    let (one, other) = (authority(), authority());
-    let (one, other) = (one.trim_end(), other.trim_end());
+    let one = authority();
+    let other = authority();
+    let one = one.trim_end();
+    let other = other.trim_end();
     let count = |bundle: &str| {
         let parsed = parse_service(&over_tls(json!({"caCertificates": bundle})));
         match parsed.map(|parsed| parsed.spec.tls.unwrap().authorities.clone()) {

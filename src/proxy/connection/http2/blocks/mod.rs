@@ -161,8 +161,12 @@ impl Blocks {
         findings: Rc<Findings>,
         now: Instant,
     ) -> Blocks {
-        let (payload, block) = (Vec::new(), Vec::new());
-        let (reader, last_stream, is_open, has_ended) = (Reader::default(), 0, false, false);
+        let payload = Vec::new();
+        let block = Vec::new();
+        let reader = Reader::default();
+        let last_stream = 0;
+        let is_open = false;
+        let has_ended = false;
         let joined = Joined {
             reader,
             findings,
@@ -225,8 +229,10 @@ impl Blocks {
         now: Instant,
         mut refuse: impl FnMut(FramingError),
     ) -> usize {
-        let (flood_limit, last_opened, mut idle, mut lost) =
-            (&mut self.flood_limit, &mut self.last_opened, None, None);
+        let flood_limit = &mut self.flood_limit;
+        let last_opened = &mut self.last_opened;
+        let mut idle = None;
+        let mut lost = None;
         flood_limit.count_time(now);
         flood_limit.note_given_up(self.joined.findings.given_up.take());
         self.frames.follow(bytes, |head, part| {
@@ -313,7 +319,8 @@ impl Joined {
     ) -> Option<Box<Patch>> {
         if depends_on_itself(head, payload) {
             // h2 resets the stream and does not read the block, so that its table stays as it is.
-            (self.is_open, self.has_ended) = (false, true);
+            self.is_open = false;
+            self.has_ended = true;
             return None;
         }
         let Some((fragment, padding)) = without_padding(head.flags, payload) else {
@@ -342,7 +349,8 @@ impl Joined {
                 None
             };
         }
-        (self.is_open, self.has_ended) = (false, true);
+        self.is_open = false;
+        self.has_ended = true;
         let outline = match self.block.is_empty() {
             true => self.reader.read(fragment),
             false => {
@@ -401,7 +409,8 @@ fn without_padding(flags: u8, mut payload: &[u8]) -> Option<(&[u8], usize)> {
     let mut padding = 0;
     if flags & PADDED != 0 {
         let (length, rest) = payload.split_first()?;
-        (padding, payload) = (usize::from(*length), rest);
+        padding = usize::from(*length);
+        payload = rest;
     }
     if flags & PRIORITY != 0 {
         payload = payload.get(PRIORITY_BYTES..)?;

@@ -12,13 +12,12 @@ fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
 
 /// The streams that are malformed, why blocks are refused for their size, and whether the rest is lost, however the input is split.
 fn judge(frames: &[Vec<u8>]) -> (Vec<u32>, Vec<&'static str>, bool) {
-    let (input, now) = ([PREFACE, &frames.concat()[..]].concat(), Instant::now());
+    let input = [PREFACE, &frames.concat()[..]].concat();
+    let now = Instant::now();
     let verdicts = [1, 2, 3, 7, 10, 64, input.len()].map(|size| {
         let findings = Rc::new(Findings::default());
-        let (mut blocks, mut refused) = (
-            Blocks::new(1989, 1000, Rc::clone(&findings), now),
-            Vec::new(),
-        );
+        let mut blocks = Blocks::new(1989, 1000, Rc::clone(&findings), now);
+        let mut refused = Vec::new();
         input.chunks(size).for_each(|part| {
             blocks.follow(part, now, |flaw| refused.push(flaw.reason));
         });
@@ -42,10 +41,8 @@ fn judge(frames: &[Vec<u8>]) -> (Vec<u32>, Vec<&'static str>, bool) {
 
 #[test]
 fn malformed_streams_are_found_wherever_the_input_is_split() {
-    let (settings, data) = (
-        frame(4, 0, 0, &[]),
-        frame(0, 0, 3, &frame(HEADERS, END_HEADERS, 7, FRAGMENT)),
-    );
+    let settings = frame(4, 0, 0, &[]);
+    let data = frame(0, 0, 3, &frame(HEADERS, END_HEADERS, 7, FRAGMENT));
     let padded = [&[2, 0, 0, 0, 0, 9][..], FRAGMENT, &[0, 0]].concat();
     let found = judge(&[
         settings,
@@ -69,9 +66,12 @@ fn malformed_streams_are_found_wherever_the_input_is_split() {
 
 /// What h2 gets of `input`, read `size` bytes at a time.
 fn filter(input: &[u8], size: usize) -> (Vec<u8>, Rc<Findings>) {
-    let (findings, now) = (Rc::new(Findings::default()), Instant::now());
+    let findings = Rc::new(Findings::default());
+    let now = Instant::now();
     let mut blocks = Blocks::new(2000, 1000, Rc::clone(&findings), now);
-    let (mut reads, mut passed, mut space) = (input.chunks(size), Vec::new(), vec![0; size]);
+    let mut reads = input.chunks(size);
+    let mut passed = Vec::new();
+    let mut space = vec![0; size];
     loop {
         let mut buffer = ReadBuf::new(&mut space);
         if !blocks.flush(&mut buffer) {
@@ -274,9 +274,8 @@ fn a_block_is_open_until_its_end() {
 
 #[test]
 fn nothing_passes_behind_data_of_a_stream_that_nobody_opened() {
-    let (get, empty) = (frame(HEADERS, END_HEADERS, 3, BASE), |stream| {
-        frame(DATA, 0, stream, &[])
-    });
+    let get = frame(HEADERS, END_HEADERS, 3, BASE);
+    let empty = |stream| frame(DATA, 0, stream, &[]);
     for (stream, is_idle) in [(0, false), (1, false), (3, false), (2, true), (5, true)] {
         let sound = [PREFACE, &get, &empty(stream)].concat();
         let mut blocks = Blocks::new(2000, 1000, Rc::default(), Instant::now());
