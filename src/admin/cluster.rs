@@ -1,4 +1,5 @@
-//! What the admin API asks of the node: a trait, so that tests can have a cluster without a leader, or one that loses answers.
+//! The admin API's interface to the node. It is a trait so that tests can simulate a cluster that
+//! has no leader or loses responses.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::raft::{
     RegistryStatus,
 };
 
-/// Whether this node's proxy takes requests. `server` knows.
+/// The serving state of this node's proxy, set by `server`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Phase {
     /// No committed table is served yet.
@@ -22,28 +23,30 @@ pub enum Phase {
     Starting,
     /// A committed table is served.
     Serving,
-    /// The node is stopping: requests under way are finished, new ones should go elsewhere.
+    /// The node is stopping. In-flight requests complete, and new requests should go to another
+    /// node.
     Draining,
 }
 
-/// A listener, as far as it matters for matching.
+/// The listener settings that affect request matching.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listener {
-    /// Its name.
+    /// The listener's name.
     pub name: String,
-    /// Where it listens, as configured: listeners of one address share its requests.
+    /// The configured address. Listeners with the same address share its requests.
     pub address: SocketAddr,
-    /// The hosts that it takes; `None`: all.
+    /// The hostname pattern that the listener accepts, or `None` for all hosts.
     pub hostname: Option<String>,
-    /// Whether it speaks TLS.
+    /// Whether the listener uses TLS.
     pub tls: bool,
-    /// Networks whose senders are believed what they say of others.
+    /// The networks whose forwarding headers are trusted.
     pub trusted_proxies: Vec<(IpAddr, u8)>,
-    /// What it does with `%2f` in a path.
+    /// The handling of `%2f` in a path.
     pub escaped_slashes: EscapedSlashes,
 }
 
-/// A node of the cluster. [`Node`] is the one outside tests; its documentation says what each call promises.
+/// A cluster node. [`Node`] is the production implementation and documents the guarantees of each
+/// method.
 pub trait Cluster: Send + Sync + 'static {
     /// Proposes a command and waits for its outcome.
     fn propose(
@@ -51,15 +54,15 @@ pub trait Cluster: Send + Sync + 'static {
         command: Command,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Outcome, ProposeError>>;
-    /// A State that holds everything that was acknowledged before this call.
+    /// Returns a state that includes every write acknowledged before this call.
     fn read(&self, deadline: Instant) -> BoxFuture<'_, Result<State, ReadError>>;
-    /// This node's State as it stands.
+    /// Returns this node's current state, which may be stale.
     fn state(&self) -> State;
-    /// The cluster's id in hexadecimal; `None` until this node belongs to one.
+    /// Returns the cluster id in hexadecimal, or `None` until this node joins a cluster.
     fn cluster_id(&self) -> Option<Arc<str>>;
-    /// What this node knows of the cluster.
+    /// Returns this node's view of the cluster.
     fn status(&self) -> ClusterStatus;
-    /// Waits until every member that answers has published `revision`.
+    /// Waits until every reachable member has published `revision`.
     fn wait_live(&self, revision: Revision, deadline: Instant) -> BoxFuture<'_, Vec<MemberLive>>;
     /// Waits until every member that responds serves the endpoints of `version`.
     fn wait_endpoints_live(
@@ -67,24 +70,24 @@ pub trait Cluster: Send + Sync + 'static {
         version: u64,
         deadline: Instant,
     ) -> BoxFuture<'_, Vec<MemberLive>>;
-    /// Lets the node at `peer_address` in as a learner.
+    /// Adds the node at `peer_address` as a learner.
     fn add_member(
         &self,
         peer_address: String,
         id: Option<NodeId>,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<NodeId, MemberError>>;
-    /// Raises the level of features that commands may use.
+    /// Raises the feature level, which determines the commands that may be used.
     fn raise_feature_level(
         &self,
         level: u32,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<(), MemberError>>;
-    /// A registered endpoint is still there. Gives how long no leader has taken word of such renewals.
+    /// Renews a registered endpoint. Returns the time since a leader last acknowledged renewals.
     fn renew_endpoint(&self, key: EndpointKey) -> Duration;
-    /// The node that follows service registries, and what it said of them last.
+    /// Returns the node that watches the service registries and its latest status report.
     fn registries(&self) -> Option<(NodeId, Vec<RegistryStatus>)>;
-    /// Changes one member.
+    /// Promotes, demotes or removes a member, or makes it the leader.
     fn change_member(
         &self,
         change: MemberChange,

@@ -1,22 +1,25 @@
-//! The admin API: REST and JSON, on axum.
+//! The admin API: REST and JSON, built on axum.
 //!
-//! Every node serves every call. A read uses a state that [`crate::raft::Node::read`] proved to be up to date, or this node's own
-//! with `consistency=local`. A write is validated here, completely, and becomes one transaction that
-//! [`crate::raft::Node::propose`] takes to the leader. Errors found here are reported before anything is proposed, each with the
-//! path of its field; what `apply` rejects is an outcome on which all nodes agree.
+//! Every node serves every call. A read uses a state that [`crate::raft::Node::read`] has confirmed
+//! to be up to date, or the node's own state with `consistency=local`. A write is fully validated
+//! here and becomes one transaction, which [`crate::raft::Node::propose`] sends to the leader.
+//! Validation errors are reported with their field paths before anything is proposed. A rejection
+//! by `apply` is an outcome on which all nodes agree.
 //!
 //! | folder | purpose |
 //! |---|---|
-//! | `server` | connections, TLS, authentication, the check of origins |
-//! | `protocol` | headers and query of a call, bodies, documents, problem responses |
-//! | `handlers` | one module for each group of calls |
-//! | `write` | from a resource to an outcome: validation, encryption of secrets, warnings, proposal |
+//! | `server` | connections, TLS, authentication, origin checks |
+//! | `protocol` | request headers and queries, bodies, documents, problem responses |
+//! | `handlers` | one module per group of calls |
+//! | `write` | the write path: validation, encryption of secrets, warnings, proposal |
 //!
-//! Imports point down this table, except that [`router`] names the handlers. A configuration of any size is streamed:
-//! `config_upload` receives it, `config_reader` turns it into operations.
+//! Imports point down this table, except that [`router`] refers to the handlers. Configurations of
+//! any size are streamed: `config_upload` receives them, and `config_reader` turns them into
+//! operations.
 //!
-//! Planned calls return 501 with their name, never 404: a client can tell "not yet" from a wrong address. Absent on purpose:
-//! redirects to the leader (a client never needs to know the leader), and caches.
+//! Planned calls return 501 rather than 404, so that a client can distinguish them from a wrong
+//! path. There are deliberately no caches and no redirects to the leader, because a client never
+//! needs to know which node leads.
 
 mod cluster;
 mod handlers;
@@ -51,62 +54,64 @@ pub use write::offline::check_resources;
 
 use self::protocol::problem::Problem;
 
-/// What the admin API stands on.
+/// The parts of a node that the admin API depends on.
 #[derive(Clone)]
 pub struct AdminState {
-    /// The node; [`crate::raft::Node`] outside tests.
+    /// The cluster node, which is a [`crate::raft::Node`] except in tests.
     pub cluster: Arc<dyn Cluster>,
     /// The table that this node serves.
     pub live: Arc<Live>,
     /// This node's metrics.
     pub metrics: Metrics,
-    /// What it knows of endpoints.
+    /// This node's view of endpoint health.
     pub endpoints: Arc<EndpointRegistry>,
-    /// The keys that tokens of callers of services are verified with.
+    /// The issuer keys that verify the tokens of proxied requests.
     pub issuer_keys: Arc<IssuerKeys>,
-    /// What was counted for rate limits.
+    /// The rate limit counters.
     pub limits: Arc<Limits>,
-    /// Who may call.
+    /// The clients that may call the API.
     pub callers: Callers,
-    /// This node's listeners, for `/v1/explain`, and for warnings about routes that are bound to others.
+    /// This node's listeners, used by `/v1/explain` and to warn about routes bound to unknown
+    /// listeners.
     pub listeners: Receiver<Arc<[Listener]>>,
-    /// Whether the proxy takes requests.
+    /// The serving state of the proxy.
     pub phase: Receiver<Phase>,
 }
 
 impl AdminState {
-    /// The listeners as they are now.
+    /// Returns the current listeners.
     fn listeners(&self) -> Arc<[Listener]> {
         Arc::clone(&self.listeners.borrow())
     }
 }
 
-/// Threads for work that does not wait for anything else: a configuration that is read as it comes has one until it ends, and so has a backup.
+/// The number of blocking threads that the admin API needs so that no task waits for a thread. Each
+/// configuration upload and each backup occupies one until it ends.
 pub const BLOCKING_THREADS_MAX: usize = handlers::config_upload::CONFIGURATIONS_MAX
     + handlers::backup::BACKUPS_MAX
     + protocol::body::OFFLOADED_MAX;
 
-/// Calls under way. The rest is told to come again.
+/// The maximum number of in-flight calls. Additional calls get 503.
 const CALLS_MAX: usize = 1024;
 
-/// What all handlers share.
+/// The state shared by all handlers.
 struct Shared {
     admin: AdminState,
-    /// One permit a call under way.
+    /// One permit per in-flight call.
     calls: Semaphore,
-    /// One permit a byte that calls with bodies may take.
+    /// One permit per byte of memory that request bodies may use.
     bodies: Arc<Semaphore>,
-    /// One permit a configuration that is taken.
+    /// One permit per configuration upload.
     configurations: Semaphore,
-    /// One permit a backup that is written.
+    /// One permit per backup in progress.
     backups: Arc<Semaphore>,
-    /// Checks those that a question brings.
+    /// The credential and limit checks that `/v1/explain` uses.
     checks: Checks,
-    /// One permit a client that watches.
+    /// One permit per watch.
     watches: Arc<Semaphore>,
 }
 
-/// The admin API as a service.
+/// Builds the router of the admin API.
 pub fn router(admin: AdminState) -> Router {
     let bodies = Arc::new(Semaphore::new(protocol::body::BODIES_BYTES_MAX));
     let configurations = Semaphore::new(handlers::config_upload::CONFIGURATIONS_MAX);

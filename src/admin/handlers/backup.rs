@@ -1,6 +1,8 @@
-//! `GET /v1/backup`: all resources and their history at one revision, as a file for `raftgate restore` ([`crate::store::write_backup`]).
+//! `GET /v1/backup`: all resources and their history at one revision, as a file for
+//! `raftgate restore` ([`crate::store::write_backup`]).
 //!
-//! It is written while it is read, from a State that stands still, by a thread of its own. A body that breaks off never ends as if it were whole.
+//! A dedicated thread streams the backup from an immutable state. An interrupted body ends with an
+//! error, so a client cannot mistake it for a complete backup.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -25,16 +27,16 @@ use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::query::Parameters;
 use crate::store::write_backup;
 
-/// Backups that a node writes at one time.
+/// The maximum number of concurrent backups on a node.
 pub(crate) const BACKUPS_MAX: usize = 4;
 
-/// Pieces that wait to be sent.
+/// The maximum number of pieces queued for sending.
 const PIECES_MAX: usize = 4;
 
-/// How long a client may take none of them.
+/// The maximum time that a client may go without reading.
 const STALL_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// How long a backup may take in all: one that is read slowly keeps others from theirs.
+/// The time limit for a whole backup, so that slow clients cannot block other backups.
 const TIME_MAX: Duration = Duration::from_secs(600);
 
 /// `GET /v1/backup`
@@ -46,12 +48,12 @@ pub(crate) async fn get(
     let parameters = Parameters::read(request.uri(), &["consistency"])?;
     let Ok(permit) = Arc::clone(&shared.backups).try_acquire_owned() else {
         return Err(Problem::unavailable(
-            "this node writes as many backups as it does at one time",
+            "too many backups are in progress on this node; retry later",
         ));
     };
     let state = state_for(&shared, &call, &parameters).await?;
     let revision = state.revision();
-    let (pieces, taken) = mpsc::channel(PIECES_MAX);
+    let (pieces, receiver) = mpsc::channel(PIECES_MAX);
     let mut writer = PieceWriter {
         pieces,
         runtime: Handle::current(),
@@ -61,10 +63,10 @@ pub(crate) async fn get(
         let _permit = permit;
         let written = write_backup(&state, &mut writer).and_then(|()| writer.send(Piece::End));
         if let Err(error) = written {
-            tracing::warn!(%error, "a backup broke off");
+            tracing::warn!(%error, "a backup was interrupted");
         }
     });
-    let mut response = Body::from_stream(stream::unfold(taken, next)).into_response();
+    let mut response = Body::from_stream(stream::unfold(receiver, next)).into_response();
     let headers = response.headers_mut();
     headers.insert(
         header::CONTENT_TYPE,
@@ -78,25 +80,25 @@ pub(crate) async fn get(
     Ok(response)
 }
 
-/// What the thread hands over.
+/// A message from the writer thread to the response body.
 #[derive(Debug)]
 enum Piece {
     Data(Bytes),
-    /// All of it was handed over.
+    /// The backup is complete.
     End,
 }
 
 async fn next(
-    mut taken: mpsc::Receiver<Piece>,
+    mut receiver: mpsc::Receiver<Piece>,
 ) -> Option<(io::Result<Bytes>, mpsc::Receiver<Piece>)> {
-    match taken.recv().await {
-        Some(Piece::Data(data)) => Some((Ok(data), taken)),
+    match receiver.recv().await {
+        Some(Piece::Data(data)) => Some((Ok(data), receiver)),
         Some(Piece::End) => None,
-        None => Some((Err(io::Error::other("the backup broke off")), taken)),
+        None => Some((Err(io::Error::other("the backup was interrupted")), receiver)),
     }
 }
 
-/// Hands on what is written, as fast as it is taken.
+/// A writer that feeds the response body and blocks until the client catches up.
 struct PieceWriter {
     pieces: mpsc::Sender<Piece>,
     runtime: Handle,
@@ -113,11 +115,11 @@ impl PieceWriter {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(io::Error::new(
                 io::ErrorKind::BrokenPipe,
-                "the client is gone",
+                "the client disconnected",
             )),
             Err(_) => Err(io::Error::new(
                 io::ErrorKind::TimedOut,
-                "the client took nothing of it for 30 s, or not all of it in 10 minutes",
+                "the client stopped reading for 30 s or did not finish within 10 minutes",
             )),
         }
     }

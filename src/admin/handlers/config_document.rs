@@ -1,10 +1,11 @@
 //! `/v1/config`: the whole configuration as one document.
 //!
-//! The document is `{"items": [{"kind", "name", "spec"}, ...]}`, in JSON or YAML; a YAML body may also be a stream of documents, each of
-//! them such a document or one `{kind, name, spec}`. What `GET` answers, `PUT` takes, however large it is: in YAML, of which no more than a
-//! whole document can be read at one time, `GET` answers one document a resource.
+//! The document is `{"items": [{"kind", "name", "spec"}, ...]}`, in JSON or YAML. A YAML body may
+//! also be a stream of such documents or of single `{kind, name, spec}` documents. `PUT` accepts
+//! any `GET` response, regardless of its size. Because YAML can only be parsed one whole document
+//! at a time, `GET` returns one YAML document per resource.
 //!
-//! `GET` is here; [`super::config_upload`] is `PUT`.
+//! This module implements `GET`, and [`super::config_upload`] implements `PUT`.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -40,7 +41,7 @@ pub(crate) async fn get(
     let mut response = if already_has(request.headers(), &tag) {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        whole(state, answer_format(request.headers()))
+        stream_config(state, answer_format(request.headers()))
     };
     response.headers_mut().insert(header::ETAG, tag);
     response
@@ -52,14 +53,15 @@ pub(crate) async fn get(
     Ok(response)
 }
 
-/// The whole State as a stream of chunks: a million routes never stand in memory as one text.
-fn whole(state: State, format: Format) -> Response {
+/// Streams the whole state in chunks, so that a large configuration is never in memory as one
+/// string.
+fn stream_config(state: State, format: Format) -> Response {
     let start = Cursor {
         state,
         format,
         kinds: Kind::SERVED.into(),
         after: None,
-        begun: false,
+        has_items: false,
     };
     let body = Body::from_stream(stream::unfold(start, |cursor| async { cursor.next() }));
     let content_type = match format {
@@ -73,22 +75,22 @@ fn whole(state: State, format: Format) -> Response {
         .into_response()
 }
 
-/// Resources in one chunk.
+/// The number of resources per chunk.
 const CHUNK_ITEMS: usize = 64;
 
-/// Where the writing of a configuration stands.
+/// The current position in a configuration that is being streamed.
 struct Cursor {
     state: State,
     format: Format,
-    /// The kind that is written, and those to come. Empty at the end.
+    /// The current kind, followed by the remaining kinds. Empty when the stream is complete.
     kinds: VecDeque<Kind>,
     after: Option<ResourceKey>,
-    /// Whether an item was written.
-    begun: bool,
+    /// Whether at least one item has been written.
+    has_items: bool,
 }
 
 impl Cursor {
-    /// The next chunk.
+    /// Returns the next chunk and the advanced cursor.
     fn next(mut self) -> Option<(Result<String, Infallible>, Cursor)> {
         let kind = *self.kinds.front()?;
         let mut chunk = String::new();
@@ -112,8 +114,8 @@ impl Cursor {
     fn write(&mut self, resource: &Resource, chunk: &mut String) {
         match self.format {
             Format::Json => {
-                chunk.push_str(if self.begun { ",\n" } else { "{\"items\":[\n" });
-                // Neither kinds nor names have a character that JSON escapes.
+                chunk.push_str(if self.has_items { ",\n" } else { "{\"items\":[\n" });
+                // Kinds and names never contain characters that need JSON escaping.
                 let kind = resource.key.kind;
                 let name = &resource.key.name;
                 let spec = shown(kind, &resource.spec);
@@ -128,11 +130,11 @@ impl Cursor {
                 chunk.push_str(&serde_norway::to_string(&item).unwrap_or_default());
             }
         }
-        self.begun = true;
+        self.has_items = true;
     }
 
     fn end(&self, chunk: &mut String) {
-        chunk.push_str(match (self.format, self.begun) {
+        chunk.push_str(match (self.format, self.has_items) {
             (Format::Json, true) => "\n]}\n",
             (Format::Json, false) => "{\"items\":[]}\n",
             (Format::Yaml, true) => "",

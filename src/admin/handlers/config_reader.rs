@@ -1,8 +1,9 @@
-//! The blocking half of `PUT /v1/config`: from the text of a configuration to the operations that make it so.
+//! The blocking half of `PUT /v1/config`, which turns a configuration document into operations.
 //!
-//! One resource at a time is read, checked and compared with a State. What differs becomes an operation; operations are handed on in
-//! batches, each as large as one transaction. So what is held at one time does not grow with the text; what does grow is 16 bytes and a
-//! flag for each resource, by which resources that stand twice are found, and those that no longer stand there.
+//! Resources are parsed, validated and compared with the state one at a time. Each difference
+//! becomes an operation, and operations are sent on in batches the size of one transaction. Memory
+//! use therefore grows only by a 16-byte hash and a flag per resource. The hashes detect duplicate
+//! resources and resources that are missing from the document.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io::{self, Read};
@@ -25,55 +26,55 @@ use crate::model::spec::FieldError;
 use crate::model::{Digest, Kind, Operation, ResourceKey, State};
 use crate::table::Live;
 
-/// How much of one resource, or of one YAML document, is held at most.
+/// The size limits for a single resource and a single YAML document.
 const LIMITS: Limits = Limits {
     resource_bytes_max: 4 * 1024 * 1024,
     document_bytes_max: crate::admin::protocol::body::BODY_BYTES_MAX,
     values_max: 1_000_000,
 };
 
-/// After how many resources what gives no warning is forgotten.
+/// The number of resources after which findings that cannot produce a warning are dropped.
 const SETTLE_INTERVAL: usize = 1024;
 
-/// What a configuration is read for.
+/// The inputs and options for reading a configuration.
 pub(crate) struct Reading {
-    /// The State that it is compared with.
+    /// The state to compare the configuration with.
     pub(crate) base: State,
-    /// This node's table, which knows the regular expressions that are there.
+    /// This node's routing table, which counts the existing regular expressions.
     pub(crate) live: Arc<Live>,
     /// This node's listeners.
     pub(crate) listeners: Arc<[Listener]>,
-    /// Whether what it does not name goes.
+    /// Whether to delete resources that the configuration does not list.
     pub(crate) prune: bool,
-    /// Whether it is only told what would happen: then the first batch is kept, and the others are counted.
+    /// Whether this is a dry run, which keeps the first batch and only counts the other operations.
     pub(crate) dry_run: bool,
-    /// Takes the full batches.
+    /// The channel that receives full batches.
     pub(crate) batches: mpsc::Sender<Vec<Operation>>,
 }
 
-/// What a configuration comes to.
+/// The result of reading a configuration.
 #[derive(Debug)]
 pub(crate) struct DesiredConfig {
     base: State,
     prune: bool,
-    named: Named,
-    /// What was not handed on.
+    named: ListedResources,
+    /// The operations that have not been sent yet.
     pub(crate) pending: Batch,
-    /// Operations beyond `pending` that a dry run does not show.
+    /// The number of operations after `pending` that a dry run omits.
     pub(crate) omitted: usize,
-    /// What was met in the documents.
+    /// The facts collected from the documents, used for warnings and limit checks.
     pub(crate) findings: Findings,
-    /// Services and certificates that go.
+    /// The services and certificates to be deleted.
     pub(crate) gone: BTreeSet<ResourceKey>,
 }
 
 impl DesiredConfig {
-    /// Whether the configuration names this resource.
+    /// Returns true if the configuration lists this resource.
     pub(crate) fn names(&self, key: &ResourceKey) -> bool {
         self.named.get(key).is_some()
     }
 
-    /// How many of its resources were there as it wants them.
+    /// Returns the number of listed resources that needed no change.
     pub(crate) fn unchanged_count(&self) -> usize {
         self.named
             .0
@@ -82,7 +83,8 @@ impl DesiredConfig {
             .count()
     }
 
-    /// What else is to be done where others have made `state` of the State that this was compared with.
+    /// Returns the extra operations needed because concurrent writes have advanced the base state
+    /// to `state`.
     pub(crate) fn catch_up(&mut self, state: &State) -> Vec<Operation> {
         let mut operations = Vec::new();
         for (before, after) in state.changes_since(&self.base) {
@@ -90,9 +92,9 @@ impl DesiredConfig {
                 continue;
             };
             let operation = match self.named.get(key) {
-                // What it shall be is on its way already.
+                // An operation that sets the desired value is already queued.
                 Some(true) => None,
-                // It was as wanted.
+                // The base state had the desired value, so restore it.
                 Some(false) => self.base.get(key).map(|wanted| Operation::Put {
                     key: key.clone(),
                     spec: wanted.spec.clone(),
@@ -111,11 +113,11 @@ impl DesiredConfig {
     }
 }
 
-/// The resources that a configuration names, and whether an operation on each is on its way.
+/// The key hashes of the listed resources, each with a flag that is set if an operation is queued.
 #[derive(Debug, Default)]
-struct Named(HashMap<[u8; 16], bool>);
+struct ListedResources(HashMap<[u8; 16], bool>);
 
-impl Named {
+impl ListedResources {
     fn hash(key: &ResourceKey) -> [u8; 16] {
         let kind = u16::from(key.kind).to_le_bytes();
         let digest = Digest::of_parts([kind.as_slice(), key.name.as_str().as_bytes()]);
@@ -123,16 +125,16 @@ impl Named {
     }
 
     fn get(&self, key: &ResourceKey) -> Option<bool> {
-        self.0.get(&Named::hash(key)).copied()
+        self.0.get(&ListedResources::hash(key)).copied()
     }
 
-    /// False: it was named before.
+    /// Adds a key. Returns false if it is a duplicate.
     fn add(&mut self, key: &ResourceKey) -> bool {
-        self.0.insert(Named::hash(key), false).is_none()
+        self.0.insert(ListedResources::hash(key), false).is_none()
     }
 
     fn change(&mut self, key: &ResourceKey) {
-        self.0.insert(Named::hash(key), true);
+        self.0.insert(ListedResources::hash(key), true);
     }
 }
 
@@ -144,22 +146,22 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// What is in it.
+    /// Returns the operations in the batch.
     pub(crate) fn operations(&self) -> &[Operation] {
         &self.operations
     }
 
-    /// Whether nothing is in it.
+    /// Returns true if the batch has no operations.
     pub(crate) fn is_empty(&self) -> bool {
         self.operations.is_empty()
     }
 
-    /// All that is in it; nothing is left.
+    /// Removes and returns all operations.
     pub(crate) fn take(&mut self) -> Vec<Operation> {
         std::mem::take(self).operations
     }
 
-    /// Adds an operation. Where it has no room, gives what there was and begins anew.
+    /// Adds an operation. If it does not fit, starts a new batch and returns the full one.
     pub(crate) fn push(&mut self, operation: Operation) -> Option<Vec<Operation>> {
         let full = (!self.has_room(&operation)).then(|| self.take());
         self.byte_count += operation.byte_count();
@@ -173,11 +175,11 @@ impl Batch {
     }
 }
 
-/// Why reading ends early.
+/// The reason that reading stopped early.
 enum Halt {
-    /// There are as many faults as one answer tells.
-    Faulty,
-    /// Nobody takes the batches any more.
+    /// The number of errors has reached the limit for one response.
+    TooManyErrors,
+    /// The receiver of the batches was dropped.
     Abandoned,
 }
 
@@ -186,19 +188,19 @@ struct Reader {
     draft: Draft,
     wanted: DesiredConfig,
     resource_count: usize,
-    /// Regular expressions of the table that these replace.
+    /// The number of regular expressions in the table that the new resources replace.
     replaced_patterns: usize,
 }
 
 impl Reading {
-    /// Reads all of `text`. Blocks.
+    /// Reads `text` to the end, blocking the thread.
     pub(crate) fn run(self, text: impl Read, format: Format) -> Result<DesiredConfig, Problem> {
         let base = self.base.clone();
         let prune = self.prune;
         let wanted = DesiredConfig {
             base,
             prune,
-            named: Named::default(),
+            named: ListedResources::default(),
             pending: Batch::default(),
             omitted: 0,
             findings: Findings::default(),
@@ -218,12 +220,12 @@ impl Reading {
         };
         match read {
             Ok(count) => reader.finish(count),
-            Err(ReadError::Sink(Halt::Faulty)) => Err(reader.faults()),
+            Err(ReadError::Sink(Halt::TooManyErrors)) => Err(reader.into_problem()),
             Err(ReadError::Sink(Halt::Abandoned)) => {
                 Err(Problem::unavailable("the upload was cancelled"))
             }
             Err(ReadError::Io(error)) => {
-                Err(Problem::malformed(format!("the body broke off: {error}")))
+                Err(Problem::malformed(format!("the request body was interrupted: {error}")))
             }
             Err(ReadError::Syntax { message, .. }) => Err(Problem::malformed(format!(
                 "the body is not valid {language}: {message}"
@@ -236,13 +238,13 @@ impl Reading {
 impl Sink for Reader {
     type Error = Halt;
 
-    fn resource(&mut self, place: ResourceLocation, value: Value) -> Result<(), Halt> {
-        let pointer = pointer_of(place);
-        if let Err(errors) = self.take(place, &value, &pointer) {
+    fn resource(&mut self, location: ResourceLocation, value: Value) -> Result<(), Halt> {
+        let pointer = pointer_of(location);
+        if let Err(errors) = self.take(location, &value, &pointer) {
             self.draft.errors(errors);
         }
         if self.draft.error_count() >= ERRORS_MAX {
-            return Err(Halt::Faulty);
+            return Err(Halt::TooManyErrors);
         }
         self.resource_count += 1;
         if self.resource_count.is_multiple_of(SETTLE_INTERVAL) {
@@ -255,7 +257,7 @@ impl Sink for Reader {
         let operations = std::mem::take(&mut self.draft.content().operations);
         operations
             .into_iter()
-            .try_for_each(|operation| self.want(operation))
+            .try_for_each(|operation| self.queue(operation))
     }
 
     fn envelope(
@@ -271,7 +273,7 @@ impl Sink for Reader {
         match form {
             Form::List => self
                 .draft
-                .errors([at(pointer, "expected an object of items, found a list")]),
+                .errors([at(pointer, "expected an object with an items field, found a list")]),
             Form::Items => self.draft.errors(
                 Fields::read(&Value::Object(fields), &pointer, &["items"])
                     .err()
@@ -286,12 +288,12 @@ impl Sink for Reader {
 impl Reader {
     fn take(
         &mut self,
-        place: ResourceLocation,
+        location: ResourceLocation,
         value: &Value,
         pointer: &str,
     ) -> Result<(), Vec<FieldError>> {
-        if place.item.is_none() && value.get("kind").is_none() {
-            // A list of items does not come here: it is given away item by item.
+        if location.item.is_none() && value.get("kind").is_none() {
+            // `items` cannot be a list here, because the parser delivers lists item by item.
             let fields = Fields::read(value, pointer, &["items"])?;
             let items = fields.required("items").map_err(|error| vec![error])?;
             return Err(vec![at(
@@ -309,8 +311,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Hands an operation on, if it changes something.
-    fn want(&mut self, operation: Operation) -> Result<(), Halt> {
+    /// Queues an operation unless it changes nothing.
+    fn queue(&mut self, operation: Operation) -> Result<(), Halt> {
         let key = operation.key();
         self.count_replaced(key);
         if let Operation::Put { key, spec } = &operation
@@ -351,16 +353,16 @@ impl Reader {
 
     fn finish(mut self, document_count: usize) -> Result<DesiredConfig, Problem> {
         if document_count == 0 {
-            // An upload that was cut off must not pass for a wish to remove everything.
+            // A truncated upload must not be mistaken for a request to delete everything.
             self.draft.errors([at(
                 "",
                 "the body contains no document; write an empty configuration as items: []",
             )]);
         }
         if self.draft.error_count() > 0 {
-            return Err(self.faults());
+            return Err(self.into_problem());
         }
-        if self.wanted.prune && self.remove_the_rest().is_break() {
+        if self.wanted.prune && self.delete_unlisted().is_break() {
             return Err(Problem::unavailable("the upload was cancelled"));
         }
         let findings = std::mem::take(&mut self.draft.content().findings);
@@ -371,7 +373,7 @@ impl Reader {
         })
     }
 
-    fn remove_the_rest(&mut self) -> ControlFlow<()> {
+    fn delete_unlisted(&mut self) -> ControlFlow<()> {
         let base = self.wanted.base.clone();
         for key in Kind::SERVED
             .into_iter()
@@ -384,34 +386,35 @@ impl Reader {
             if is_referred_to(key.kind) {
                 self.wanted.gone.insert(key.clone());
             }
-            if self.want(Operation::Delete { key: key.clone() }).is_err() {
+            if self.queue(Operation::Delete { key: key.clone() }).is_err() {
                 return ControlFlow::Break(());
             }
         }
         ControlFlow::Continue(())
     }
 
-    fn faults(self) -> Problem {
+    fn into_problem(self) -> Problem {
         match self.draft.finish() {
             Err(problem) => problem,
-            Ok(_) => Problem::internal("a draft without faults was refused"),
+            Ok(_) => Problem::internal("a draft was rejected although it has no errors"),
         }
     }
 }
 
-/// The first document is spoken of as if it were alone: whether another follows is not known when it is read.
-fn pointer_of(place: ResourceLocation) -> String {
-    let document = if place.document == 0 {
+/// Returns the JSON pointer of a resource. The first document has no index, because it is read
+/// before the parser knows whether others follow.
+fn pointer_of(location: ResourceLocation) -> String {
+    let document = if location.document == 0 {
         String::new()
     } else {
-        format!("/{}", place.document)
+        format!("/{}", location.document)
     };
-    place
+    location
         .item
         .map_or(document.clone(), |item| format!("{document}/items/{item}"))
 }
 
-/// A body that comes piece by piece, as something to read from.
+/// A blocking [`Read`] adapter for a body that arrives through a channel.
 pub(crate) struct BodyReader {
     pieces: mpsc::Receiver<io::Result<Bytes>>,
     present: Bytes,

@@ -1,14 +1,19 @@
-//! `PUT /v1/config`: makes the configuration what a document says, in one revision, whoever else writes.
+//! `PUT /v1/config`: applies a configuration document in one revision, even with concurrent
+//! writers.
 //!
-//! The body is the document of [`super::config_document`], in JSON or YAML; a YAML body may also be a stream of documents, each of them such
-//! a document or one `{kind, name, spec}`. Without `prune` what it does not name stays.
+//! The body is the document described in [`super::config_document`], in JSON or YAML. A YAML body
+//! may also be a stream of such documents or of single `{kind, name, spec}` documents. Without
+//! `prune`, resources that the document does not list are kept.
 //!
-//! It is read as it comes ([`super::config_reader`]) and compared with a linearizable read; only what differs is proposed, so that
-//! applying a large file with one change is a small transaction. What is more than one transaction is staged in the log, batch by batch,
-//! and becomes live by one activation ([`CommandBody::Activate`]). Both are proposed on the condition that the State has not moved since;
-//! where it has, what others changed is caught up with, and they are proposed again.
+//! The body is parsed as it arrives ([`super::config_reader`]) and compared with a linearizable
+//! read. Only the differences are proposed, so a large file with one change results in a small
+//! transaction. Changes that exceed one transaction are staged in the log in batches and then
+//! activated together ([`CommandBody::Activate`]). Both the transaction and the activation require
+//! that the state is unchanged since the read. If it has changed, the handler accounts for the
+//! concurrent writes and proposes again.
 //!
-//! `Raftgate-Timeout` bounds each step of a large upload (the next piece of the body, the commit of a batch), [`UPLOAD_TIME_MAX`] all of it.
+//! `Raftgate-Timeout` limits each step of a large upload, such as receiving the next piece of the
+//! body or committing a batch. [`UPLOAD_TIME_MAX`] limits the whole upload.
 
 use std::io;
 use std::sync::Arc;
@@ -44,16 +49,17 @@ use crate::model::{
     Revision, State, Transaction, UploadId,
 };
 
-/// Configurations that a node takes at one time: each holds some batches in memory.
+/// The maximum number of concurrent uploads on a node. Each keeps a few batches in memory.
 pub(crate) const CONFIGURATIONS_MAX: usize = 16;
 
-/// How long an upload may take in all.
+/// The time limit for a whole upload.
 const UPLOAD_TIME_MAX: Duration = Duration::from_secs(600);
 
-/// What the time for an activation grows by with each operation: all of them are applied before it answers.
-const ACTIVATION_TIME_EACH: Duration = Duration::from_micros(50);
+/// The extra activation time allowed per operation, because an activation applies all operations
+/// before it responds.
+const ACTIVATION_TIME_PER_OPERATION: Duration = Duration::from_micros(50);
 
-/// Pieces of a body that wait to be read.
+/// The maximum number of body pieces queued for the parser.
 const PIECES_MAX: usize = 4;
 
 /// `PUT /v1/config?prune=true`
@@ -68,7 +74,7 @@ pub(crate) async fn put(
     let prune = parameters.flag("prune")?;
     let expected = state_condition(&parts.headers)?;
     let format = body_format(&parts.headers, &[Format::Json, Format::Yaml])?;
-    let wishes = WriteOptions::without_key(&parameters)?;
+    let options = WriteOptions::without_key(&parameters)?;
     let Ok(_permit) = shared.configurations.try_acquire() else {
         return Err(Problem::unavailable(
             "too many configurations are being sent to this node; retry later",
@@ -90,56 +96,57 @@ pub(crate) async fn put(
         live,
         listeners,
         prune,
-        dry_run: wishes.dry_run,
+        dry_run: options.dry_run,
         batches,
     };
-    let (mut wanted, body_sha256) =
-        take_in(body, format, reading, received, &mut upload, &mut pace).await?;
-    let wishes = wishes
+    let (mut desired, body_sha256) =
+        read_and_stage(body, format, reading, received, &mut upload, &mut pace).await?;
+    let options = options
         .keyed(&parts, &call.actor, body_sha256)?
-        .guarded(&shared, wanted.findings.had_plain_secret);
+        .guarded(&shared, desired.findings.had_plain_secret);
     let removed = (!prune).then(Vec::new);
     let rest = OtherResources {
         state: base.clone(),
-        gone: std::mem::take(&mut wanted.gone),
+        gone: std::mem::take(&mut desired.gone),
         removed,
     };
-    let aftermath = WriteWarnings::of(&shared, &wanted.findings);
-    let mut told = warnings(&shared, std::mem::take(&mut wanted.findings), rest).await?;
-    if wishes.strict && aftermath.is_some() {
+    let write_warnings = WriteWarnings::of(&shared, &desired.findings);
+    let mut all_warnings = warnings(&shared, std::mem::take(&mut desired.findings), rest).await?;
+    if options.strict && write_warnings.is_some() {
         let warning = "conflicts between Routes and GRPCRoutes cannot be checked before a write of more than 10,000 routes: \
                        write fewer at a time, or without strict";
-        told.add([warning.to_owned()]);
+        all_warnings.add([warning.to_owned()]);
     }
-    wishes.check_warnings(&told)?;
-    let done = make_so(
+    options.check_warnings(&all_warnings)?;
+    let result = apply_config(
         &shared,
         &mut pace,
         base,
-        &mut wanted,
+        &mut desired,
         upload,
         expected,
-        &wishes,
+        &options,
     )
     .await?;
-    // The results may be those of an earlier call with the same idempotency key: what that deleted is not named, and needs no operation any more.
-    let deleted = deleted(wanted.pending.operations());
-    let done = done
-        .with_deleted(|key| deleted.contains(key) || !wanted.names(key))
-        .with_unchanged(wanted.unchanged_count());
-    if let Some(aftermath) = aftermath {
-        let revision = (!wishes.dry_run).then_some(done.revision);
+    // The results may come from an earlier call with the same idempotency key. Resources that it
+    // deleted are neither listed in the document nor among the pending operations.
+    let deleted = deleted(desired.pending.operations());
+    let result = result
+        .with_deleted(|key| deleted.contains(key) || !desired.names(key))
+        .with_unchanged(desired.unchanged_count());
+    if let Some(write_warnings) = write_warnings {
+        let revision = (!options.dry_run).then_some(result.revision);
         let deadline = pace.step(Duration::ZERO).deadline;
-        let mut waiting = aftermath
-            .warnings(&shared, revision, deadline, move |key| wanted.names(key))
+        let mut conflict_warnings = write_warnings
+            .warnings(&shared, revision, deadline, move |key| desired.names(key))
             .await;
-        waiting.append(told);
-        told = waiting;
+        conflict_warnings.append(all_warnings);
+        all_warnings = conflict_warnings;
     }
-    Ok(done.answer(StatusCode::OK, &told.lines()))
+    Ok(result.response(StatusCode::OK, &all_warnings.lines()))
 }
 
-/// How long each step may take.
+/// The per-step and overall deadlines of an upload.
 pub(crate) struct Pace {
     call: Call,
     timeout: Duration,
@@ -156,15 +163,16 @@ impl Pace {
         }
     }
 
-    /// The call, with the deadline of a step that begins now and may take `longer` than others.
+    /// Starts a step and returns the call with that step's deadline, extended by `longer`.
     pub(crate) fn step(&mut self, longer: Duration) -> &Call {
         self.call.deadline = (Instant::now() + self.timeout + longer).min(self.end);
         &self.call
     }
 }
 
-/// Reads the body, and stages what is more than one transaction. Gives what is left, and the body's SHA-256.
-async fn take_in(
+/// Reads the body and stages every full batch. Returns the remaining changes and the SHA-256 of the
+/// body.
+async fn read_and_stage(
     body: Body,
     format: Format,
     reading: Reading,
@@ -172,24 +180,25 @@ async fn take_in(
     upload: &mut Upload,
     pace: &mut Pace,
 ) -> Result<(DesiredConfig, [u8; 32]), Problem> {
-    let (pieces, taken) = mpsc::channel(PIECES_MAX);
-    let reader = tokio::task::spawn_blocking(move || reading.run(BodyReader::new(taken), format));
+    let (pieces, receiver) = mpsc::channel(PIECES_MAX);
+    let reader = tokio::task::spawn_blocking(move || reading.run(BodyReader::new(receiver), format));
     let mut body_pace = Pace {
         call: pace.call.clone(),
         ..*pace
     };
     let pumped = pump(body, pieces, &mut body_pace);
     let staged = stage_all(batches, upload, pace);
-    // Each ends when one of the others does: their channels close.
+    // If one of the three ends, its channels close and the other two end as well.
     let (pumped, staged, read) = tokio::join!(pumped, staged, reader);
     let body_sha256 = pumped?;
     staged?;
-    let wanted =
+    let desired =
         read.map_err(|error| Problem::internal(format!("the reader failed: {error}")))??;
-    Ok((wanted, body_sha256))
+    Ok((desired, body_sha256))
 }
 
-/// Hands the body on piece by piece. Gives its SHA-256, or that of its beginning where the reader has seen enough.
+/// Forwards the body to the parser piece by piece. Returns the SHA-256 of the body, or of its
+/// beginning if the parser stopped early.
 async fn pump(
     mut body: Body,
     pieces: mpsc::Sender<io::Result<Bytes>>,
@@ -205,16 +214,17 @@ async fn pump(
                 };
                 hasher.update(&data);
                 if pieces.send(Ok(data)).await.is_err() {
-                    // The client learns why only if it can write on meanwhile; how that ends changes nothing.
+                    // Drain the body, because a client that is blocked writing never reads the
+                    // error response. The result does not matter.
                     let _ = timeout_at(pace.step(Duration::ZERO).deadline, discard(body)).await;
                     return Ok(hasher.finalize().into());
                 }
                 continue;
             }
-            Ok(Some(Err(error))) => Problem::malformed(format!("the body broke off: {error}")),
-            Err(_) => Problem::slow_request("the body did not go on within Raftgate-Timeout"),
+            Ok(Some(Err(error))) => Problem::malformed(format!("the request body was interrupted: {error}")),
+            Err(_) => Problem::slow_request("no more of the request body arrived within Raftgate-Timeout"),
         };
-        // A text that was cut off must not pass for a whole one.
+        // A truncated body must not be mistaken for a complete one.
         let _ = pieces.send(Err(io::ErrorKind::UnexpectedEof.into())).await;
         return Err(problem);
     }
@@ -231,13 +241,13 @@ async fn stage_all(
     Ok(())
 }
 
-/// What is staged of one configuration. What was begun and did not become live is discarded.
+/// The staged chunks of one configuration. They are discarded on drop unless they were activated.
 pub(crate) struct Upload {
     shared: Arc<Shared>,
     call: Call,
     id: UploadId,
     chunk_count: u32,
-    /// Of all chunks: puts, deletes.
+    /// The total numbers of puts and deletes in all chunks.
     counts: [u64; 2],
 }
 
@@ -268,7 +278,7 @@ impl Upload {
             sequence: self.chunk_count,
             operations,
         };
-        // From here on there may be something to discard.
+        // Count the chunk first, so that it is discarded even if the outcome is unknown.
         self.chunk_count += 1;
         let outcome = propose(
             &self.shared,
@@ -290,7 +300,8 @@ impl Upload {
         }
     }
 
-    /// Proposes all that is wanted: as one transaction, or as the rest of the upload and its activation.
+    /// Proposes the pending operations as one transaction or, if chunks are staged, as the last
+    /// chunk and an activation.
     async fn propose(
         &mut self,
         pending: &mut Batch,
@@ -301,7 +312,7 @@ impl Upload {
     ) -> Result<Outcome, Problem> {
         let precondition = Precondition::State { revision };
         if self.chunk_count == 0 {
-            // Where it is refused, it is proposed again with more.
+            // Copy the operations, because a rejected transaction is extended and proposed again.
             let operations = pending.operations().to_vec();
             let transaction = Transaction {
                 preconditions: vec![precondition],
@@ -333,8 +344,9 @@ impl Upload {
         idempotency: Option<IdempotencyKey>,
         attempt: u64,
     ) -> CommandBody {
-        // Nobody else knows the upload's id, so that it is a key as well: a lost answer is asked for again.
-        let own = || IdempotencyKey {
+        // The upload id is unique, so it can serve as an idempotency key. This makes it safe to
+        // retry after a lost response.
+        let default_key = || IdempotencyKey {
             scoped_key: format!("\0upload\0{}\0{attempt}", Uuid::from_bytes(self.id.0)),
             request_sha256: [0; 32],
         };
@@ -342,34 +354,36 @@ impl Upload {
             upload: self.id,
             chunk_count: self.chunk_count,
             preconditions: vec![precondition],
-            idempotency: Some(idempotency.unwrap_or_else(own)),
+            idempotency: Some(idempotency.unwrap_or_else(default_key)),
         })
     }
 
     fn activation_time(&self) -> Duration {
         let count = self.counts.iter().sum::<u64>();
-        ACTIVATION_TIME_EACH.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX))
+        ACTIVATION_TIME_PER_OPERATION.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX))
     }
 
-    /// It became live. Puts and deletes, where anything was staged.
+    /// Marks the upload as activated. Returns the numbers of puts and deletes if anything was
+    /// staged.
     fn finish(&mut self) -> Option<[u64; 2]> {
         (std::mem::take(&mut self.chunk_count) > 0).then_some(self.counts)
     }
 
-    /// Makes all that is wanted live, if the State stands at `expected` or else at `present`. `None`: others wrote since `present`, and the next
-    /// attempt is for what they changed as well.
+    /// Commits all changes if the state is at revision `expected`, or at `present` if `expected` is
+    /// `None`. Returns `None` if other clients have written since `present`. The next attempt must
+    /// then account for their changes.
     pub(crate) async fn conclude(
         &mut self,
         pending: &mut Batch,
         (expected, present): (Option<Revision>, Revision),
-        wishes: &WriteOptions,
+        options: &WriteOptions,
         attempt: u64,
         pace: &mut Pace,
     ) -> Result<Option<WriteResult>, Problem> {
-        let idempotency = wishes
+        let idempotency = options
             .idempotency
             .as_ref()
-            .map(|key| of_attempt(key, attempt));
+            .map(|key| attempt_key(key, attempt));
         let outcome = self
             .propose(
                 pending,
@@ -389,11 +403,11 @@ impl Upload {
         {
             return Ok(None);
         }
-        let done = done_of(outcome, Shape::Single)?;
+        let result = done_of(outcome, Shape::Single)?;
         let longer = self.activation_time();
-        let done = done.with_uploaded(self.finish());
+        let result = result.with_uploaded(self.finish());
         Ok(Some(
-            await_live(&self.shared, pace.step(longer), wishes, done).await,
+            await_live(&self.shared, pace.step(longer), options, result).await,
         ))
     }
 }
@@ -417,7 +431,8 @@ impl Drop for Upload {
                     .is_err()
                 {
                     tracing::warn!(
-                        "a cancelled upload could not be discarded: it expires by itself"
+                        "a cancelled upload could not be discarded; it will expire \
+                         automatically"
                     );
                 }
             });
@@ -425,35 +440,36 @@ impl Drop for Upload {
     }
 }
 
-async fn make_so(
+async fn apply_config(
     shared: &Shared,
     pace: &mut Pace,
     base: State,
-    wanted: &mut DesiredConfig,
+    desired: &mut DesiredConfig,
     mut upload: Upload,
     expected: Option<Revision>,
-    wishes: &WriteOptions,
+    options: &WriteOptions,
 ) -> Result<WriteResult, Problem> {
-    if wishes.dry_run {
+    if options.dry_run {
         let preconditions = vec![Precondition::State {
             revision: expected.unwrap_or(base.revision()),
         }];
         let transaction = Transaction {
             preconditions,
-            operations: wanted.pending.take(),
+            operations: desired.pending.take(),
             idempotency: None,
         };
-        let done = dry_run(pace.step(Duration::ZERO), transaction, base, Shape::Single).await?;
-        return Ok(done.with_omitted(wanted.omitted));
+        let result = dry_run(pace.step(Duration::ZERO), transaction, base, Shape::Single).await?;
+        return Ok(result.with_omitted(desired.omitted));
     }
-    // A request with an idempotency key is remembered even if it does nothing, so that its retry does nothing either.
+    // A request with an idempotency key is recorded even if it changes nothing, so that a retry
+    // changes nothing either.
     let is_idle =
-        upload.chunk_count == 0 && wanted.pending.is_empty() && wishes.idempotency.is_none();
+        upload.chunk_count == 0 && desired.pending.is_empty() && options.idempotency.is_none();
     if is_idle && expected.is_none_or(|expected| expected == base.revision()) {
         return Ok(await_live(
             shared,
             pace.step(Duration::ZERO),
-            wishes,
+            options,
             WriteResult::nothing(base.revision()),
         )
         .await);
@@ -461,17 +477,17 @@ async fn make_so(
     let mut present = base.revision();
     let last = pace.step(Duration::ZERO).deadline;
     for attempt in 0_u64.. {
-        if let Some(done) = upload
+        if let Some(result) = upload
             .conclude(
-                &mut wanted.pending,
+                &mut desired.pending,
                 (expected, present),
-                wishes,
+                options,
                 attempt,
                 pace,
             )
             .await?
         {
-            return Ok(done);
+            return Ok(result);
         }
         if Instant::now() >= last.max(pace.call.deadline) {
             break;
@@ -482,10 +498,10 @@ async fn make_so(
             .read(pace.call.deadline)
             .await
             .map_err(|error| unreadable(&error))?;
-        for full in wanted
+        for full in desired
             .catch_up(&state)
             .into_iter()
-            .filter_map(|operation| wanted.pending.push(operation))
+            .filter_map(|operation| desired.pending.push(operation))
             .collect::<Vec<_>>()
         {
             upload.stage(full, pace).await?;
@@ -493,13 +509,15 @@ async fn make_so(
         present = state.revision();
     }
     Err(Problem::unavailable(
-        "the configuration was changed by others each time before this one could be applied",
+        "concurrent writes changed the configuration before every attempt to apply this one; \
+         retry later",
     ))
 }
 
-/// The key of one attempt. A refused attempt is remembered as well: under one key the next one would be answered with that refusal. A
-/// retried request walks the same attempts and ends at the one that was applied.
-fn of_attempt(key: &IdempotencyKey, attempt: u64) -> IdempotencyKey {
+/// Returns the idempotency key for one attempt. Rejected attempts are recorded too, so with a
+/// single key every later attempt would get the same rejection. A retried request replays the same
+/// attempts and stops at the one that was applied.
+fn attempt_key(key: &IdempotencyKey, attempt: u64) -> IdempotencyKey {
     IdempotencyKey {
         scoped_key: format!("{}\0{attempt}", key.scoped_key),
         request_sha256: key.request_sha256,

@@ -1,4 +1,4 @@
-//! The endpoints of services as this node sees them.
+//! This node's view of the endpoints of a service.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub(crate) async fn list(
         .ok()
         .and_then(|name| table.service(&name));
     let found = found.ok_or_else(|| {
-        Problem::not_found(format!("this node serves no service {service:?}")).at(table.revision)
+        Problem::not_found(format!("service {service:?} does not exist on this node")).at(table.revision)
     })?;
     let statuses = shared.admin.endpoints.endpoints(found);
     let state = shared
@@ -80,7 +80,8 @@ pub(crate) async fn list(
     Ok(json_at(StatusCode::OK, table.revision, &body))
 }
 
-/// Why a service has no endpoint from its registry. If State has no instance, the node that reads the registry knows the cause.
+/// Explains why a service has no endpoints from its registry. If the state has no instances, the
+/// cause comes from the node that watches the registry.
 fn discovery_problem(shared: &Shared, service: &Service, state: &Resources) -> Option<String> {
     let (missing, wanted) =
         missing_instances(service, state).zip(service.spec.discovery.as_ref())?;
@@ -93,10 +94,10 @@ fn discovery_problem(shared: &Shared, service: &Service, state: &Resources) -> O
         .flatten()
         .find(|status| status.name == wanted.source.as_str())
     else {
-        return Some("no node reads the registry at present".to_owned());
+        return Some("no node is currently reading the registry".to_owned());
     };
     let prefix = format!("{}: ", wanted.service_name(&service.id.name));
-    // A status names only the first few services.
+    // A registry status lists the problems of only the first few services.
     Some(
         match status
             .problems
@@ -114,7 +115,7 @@ fn discovery_problem(shared: &Shared, service: &Service, state: &Resources) -> O
     )
 }
 
-/// The ids under which each address registered with a service.
+/// Returns the registration ids of each address of a service.
 fn registration_ids(state: &Resources, service: &Service) -> BTreeMap<String, Vec<String>> {
     let mut ids: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (id, document) in state.endpoints().of(&registrations_of(&service.id)) {
@@ -131,7 +132,7 @@ fn registration_ids(state: &Resources, service: &Service) -> BTreeMap<String, Ve
     ids
 }
 
-/// The registry that lists each address for a service, and what it says of it.
+/// Returns the registry and the reported status of each discovered address of a service.
 fn instance_statuses(
     state: &Resources,
     service: &Service,
@@ -164,7 +165,7 @@ fn instance_statuses(
         .collect()
 }
 
-/// Whether so few endpoints are healthy that the others get requests too.
+/// Returns true if so few endpoints are healthy that unhealthy ones also receive requests.
 fn is_panic(service: &Service, endpoints: &[EndpointStatus]) -> bool {
     let weighted = || endpoints.iter().filter(|endpoint| endpoint.weight > 0);
     let is_healthy = |endpoint: &&EndpointStatus| {
@@ -177,7 +178,7 @@ fn is_panic(service: &Service, endpoints: &[EndpointStatus]) -> bool {
     weighted().filter(is_healthy).count() * 100 < weighted().count() * percent
 }
 
-/// One endpoint.
+/// Renders an endpoint as JSON.
 pub(crate) fn endpoint(status: &EndpointStatus) -> Value {
     let exclusion = status.exclusion.as_ref();
     json!({

@@ -1,7 +1,10 @@
-//! Health and metrics.
+//! Health checks and metrics.
 //!
-//! `/readyz` speaks of the proxy: it stays ready without a quorum, for the last table is served; what is wrong with the control plane, and a
-//! listener that has no certificate, is a warning there, and so is an endpoint that gets no requests. `/readyz/control` speaks of the control plane alone. `/livez` only says that the process answers.
+//! - `/readyz` reports on the proxy. It stays ready without a quorum, because the last table is
+//!   still served. Control plane problems, listeners without a certificate and excluded endpoints
+//!   appear as warnings.
+//! - `/readyz/control` reports only on the control plane.
+//! - `/livez` only shows that the process responds.
 
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
@@ -21,12 +24,12 @@ use crate::raft::ClusterStatus;
 use crate::table::Snapshot;
 use crate::upstream::{EndpointId, EndpointRegistry, ExclusionReport};
 
-/// Committed entries that wait to be applied, above which a node counts as lagging.
+/// The number of committed but unapplied entries above which a node is considered lagging.
 const LAG_ENTRIES_MAX: u64 = 1000;
 
-/// Endpoints that have a metric of their own while they get no requests.
+/// The maximum number of excluded endpoints that get their own metric series.
 const EXCLUDED_SERIES_MAX: usize = 1_000;
-/// Endpoints that warnings name one by one.
+/// The maximum number of excluded endpoints that are listed individually in warnings.
 const EXCLUDED_MAX: usize = 20;
 
 /// `GET /livez`
@@ -45,7 +48,7 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, request: Request) 
         Phase::Draining => vec!["draining: this node is stopping".to_owned()],
     };
     let status = shared.admin.cluster.status();
-    // Its table will never change again.
+    // A removed node never receives another table update.
     reasons.extend(
         status
             .removed
@@ -123,7 +126,8 @@ pub(crate) async fn readyz_control(
     );
     match *shared.admin.phase.borrow() {
         Phase::Serving => {}
-        // What is committed is known once a leader has said so; a node that has just begun may look as if it had all.
+        // Only a leader can report the commit index, so a node that has just started may wrongly
+        // appear up to date.
         Phase::Starting => reasons.push("lagging: no committed table is served yet".to_owned()),
         Phase::Draining => reasons.push("draining: this node is stopping".to_owned()),
     }
@@ -143,10 +147,10 @@ fn report(shared: &Shared, reasons: &[String], warnings: &[String]) -> Response 
     json_at(status, revision, &body)
 }
 
-/// Listeners that speak TLS and that no client can reach, for the table holds no certificate that they could show. Which of a wildcard's hosts
-/// clients ask for is not known: any certificate may be meant for them.
+/// Returns a warning for each TLS listener that has no usable certificate. For a wildcard listener,
+/// any certificate counts, because the hosts that clients will request are unknown.
 fn without_certificate(listeners: &[Listener], table: &Snapshot) -> impl Iterator<Item = String> {
-    let is_bare = |listener: &&Listener| match listener
+    let lacks_certificate = |listener: &&Listener| match listener
         .hostname
         .as_deref()
         .filter(|hostname| !hostname.starts_with('*'))
@@ -155,13 +159,14 @@ fn without_certificate(listeners: &[Listener], table: &Snapshot) -> impl Iterato
         Some(host) => table.certificate_for(Some(host)).is_none(),
         None => table.counts().certificates == 0,
     };
-    listeners.iter().filter(is_bare).map(|listener| {
+    listeners.iter().filter(lacks_certificate).map(|listener| {
         let host = listener.hostname.as_deref().map(|hostname| format!(" for {hostname}")).unwrap_or_default();
-        format!("listener {:?} speaks TLS, and the table holds no certificate{host}: every handshake is refused", listener.name)
+        format!("listener {:?} uses TLS, but the table has no certificate{host}: every handshake is \
+             refused", listener.name)
     })
 }
 
-/// Certificates that this node cannot serve, in one line.
+/// Returns a one-line summary of the certificates that this node cannot serve.
 fn unopened(table: &Snapshot) -> Option<String> {
     let mut unopened = table
         .not_compiled()
@@ -176,7 +181,7 @@ fn unopened(table: &Snapshot) -> Option<String> {
     ))
 }
 
-/// Endpoints that get no requests of this node.
+/// Returns warnings for the endpoints that this node excludes from load balancing.
 fn excluded(
     endpoints: &EndpointRegistry,
     table: &Snapshot,
@@ -194,7 +199,7 @@ fn excluded(
             report.reason
         )
     };
-    let rest = more.map(|more| format!("{more} more endpoints get no requests (/metrics has all)"));
+    let rest = more.map(|more| format!("{more} more endpoints get no requests (see /metrics)"));
     excluded
         .into_iter()
         .take(EXCLUDED_MAX)
@@ -202,7 +207,7 @@ fn excluded(
         .chain(rest)
 }
 
-/// What is wrong with the control plane as this node sees it.
+/// Returns the control plane problems that this node knows of.
 fn control_reasons(status: &ClusterStatus, table: Option<Arc<str>>) -> Vec<String> {
     let mut reasons = Vec::new();
     if let Some(reason) = &status.storage_failed {
@@ -309,7 +314,7 @@ mod tests {
     };
     use crate::secrets::{Keyring, SecretLocation};
 
-    /// A table with a certificate for this host.
+    /// Builds a table with a certificate for `host`.
     fn table_for(host: &str) -> Snapshot {
         let keyring = Arc::new(Keyring::of_bytes(&[1]));
         let name = Name::new("c").unwrap();
@@ -345,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_without_a_certificate_is_told() {
+    fn warns_about_a_listener_without_a_certificate() {
         let listener = |name: &str, hostname: Option<&str>, tls| Listener {
             name: name.to_owned(),
             address: SocketAddr::from(([127, 0, 0, 1], 443)),
@@ -379,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn every_fault_of_the_control_plane_is_a_reason() {
+    fn every_control_plane_problem_is_reported() {
         let good = ClusterStatus {
             cluster_id: Some(Arc::from("c1")),
             leader: Some(1),

@@ -1,5 +1,6 @@
-//! Members of the cluster: `/v1/cluster/members` and `/v1/cluster/leader`. What each change means and when it is refused stands in
-//! [`crate::raft`]; every call is answered with the cluster as this node sees it after the change.
+//! Cluster membership: `/v1/cluster/members` and `/v1/cluster/leader`. [`crate::raft`] describes
+//! each change and when it is rejected. Every response contains this node's view of the cluster
+//! after the change.
 
 use std::sync::Arc;
 
@@ -22,7 +23,8 @@ use crate::model::NodeId;
 use crate::model::spec::FieldError;
 use crate::raft::{MemberChange, MemberError};
 
-/// `POST /v1/cluster/members`: `{"peerAddress", "id"?}` of a node that belongs to no cluster and waits. It becomes a learner.
+/// `POST /v1/cluster/members`: adds a node that is waiting to join as a learner. The body is
+/// `{"peerAddress", "id"?}`.
 pub(crate) async fn add(
     State(shared): State<Arc<Shared>>,
     Extension(call): Extension<Call>,
@@ -53,7 +55,7 @@ pub(crate) async fn add(
         .add_member(address.to_owned(), id, call.deadline)
         .await
         .map_err(not_changed)?;
-    Ok(shown(&shared, StatusCode::CREATED, Some(added)))
+    Ok(members_response(&shared, StatusCode::CREATED, Some(added)))
 }
 
 /// `PATCH /v1/cluster/members/{id}`: `{"role": "voter" | "learner"}`
@@ -77,7 +79,7 @@ pub(crate) async fn patch(
             ));
         }
     };
-    make(&shared, &call, change, Some(id)).await
+    apply_change(&shared, &call, change, Some(id)).await
 }
 
 /// `DELETE /v1/cluster/members/{id}`
@@ -89,10 +91,10 @@ pub(crate) async fn remove(
 ) -> Result<Response, Problem> {
     let id = id_of_path(&id)?;
     check(request.uri(), request.headers())?;
-    make(&shared, &call, MemberChange::Remove(id), None).await
+    apply_change(&shared, &call, MemberChange::Remove(id), None).await
 }
 
-/// `POST /v1/cluster/leader`: `{"id"}` of the voter that is to lead.
+/// `POST /v1/cluster/leader`: transfers leadership to the voter in `{"id"}`.
 pub(crate) async fn lead(
     State(shared): State<Arc<Shared>>,
     Extension(call): Extension<Call>,
@@ -104,10 +106,10 @@ pub(crate) async fn lead(
         .required("id")
         .and_then(|id| node_id(id, "/id"))
         .map_err(invalid)?;
-    make(&shared, &call, MemberChange::Lead(id), Some(id)).await
+    apply_change(&shared, &call, MemberChange::Lead(id), Some(id)).await
 }
 
-/// `POST /v1/cluster/feature-level`: `{"level"}` that commands may use from here on.
+/// `POST /v1/cluster/feature-level`: raises the feature level to `{"level"}`.
 pub(crate) async fn raise_feature_level(
     State(shared): State<Arc<Shared>>,
     Extension(call): Extension<Call>,
@@ -117,7 +119,7 @@ pub(crate) async fn raise_feature_level(
     let fields = Fields::read(&body, "", &["level"]).map_err(Problem::invalid)?;
     let level = fields.required("level").map_err(invalid)?;
     let level = level.as_u64().and_then(|level| u32::try_from(level).ok());
-    let level = level.ok_or_else(|| Problem::invalid_at("/level", "expected a number from 0"))?;
+    let level = level.ok_or_else(|| Problem::invalid_at("/level", "expected a non-negative integer"))?;
     shared
         .admin
         .cluster
@@ -132,7 +134,7 @@ pub(crate) async fn raise_feature_level(
     ))
 }
 
-/// `PUT /v1/note`: `{"text"}` that `/v1/cluster` shows.
+/// `PUT /v1/note`: sets the `{"text"}` that `/v1/cluster` shows.
 #[cfg(feature = "next-format")]
 pub(crate) async fn put_note(
     State(shared): State<Arc<Shared>>,
@@ -142,11 +144,12 @@ pub(crate) async fn put_note(
     let body = body(&shared, &call, request).await?;
     let text = body["text"].as_str().unwrap_or_default().to_owned();
     crate::admin::write::propose(&shared, &call, crate::model::CommandBody::SetNote(text)).await?;
-    Ok(shown(&shared, StatusCode::OK, None))
+    Ok(members_response(&shared, StatusCode::OK, None))
 }
 
-/// Makes one change and answers with the members; `about` is the one that it was about and that is there still.
-async fn make(
+/// Applies a change and responds with the members. `about` is the affected member, unless it was
+/// removed.
+async fn apply_change(
     shared: &Shared,
     call: &Call,
     change: MemberChange,
@@ -158,7 +161,7 @@ async fn make(
         .change_member(change, call.deadline)
         .await
         .map_err(not_changed)?;
-    Ok(shown(shared, StatusCode::OK, about))
+    Ok(members_response(shared, StatusCode::OK, about))
 }
 
 async fn body(shared: &Shared, call: &Call, request: Request) -> Result<Value, Problem> {
@@ -171,7 +174,8 @@ async fn body(shared: &Shared, call: &Call, request: Request) -> Result<Value, P
     Ok(value)
 }
 
-/// These calls have no parameters and no conditions, and find by themselves what is done already.
+/// Rejects query parameters, preconditions and idempotency keys. Membership changes are already
+/// idempotent.
 fn check(uri: &Uri, headers: &HeaderMap) -> Result<(), Problem> {
     Parameters::read(uri, &[])?;
     let unused = [header::IF_MATCH, header::IF_NONE_MATCH, IDEMPOTENCY_KEY]
@@ -179,7 +183,7 @@ fn check(uri: &Uri, headers: &HeaderMap) -> Result<(), Problem> {
         .find(|name| headers.contains_key(name));
     unused.map_or(Ok(()), |name| {
         Err(Problem::malformed(format!(
-            "header {name} is not used here"
+            "header {name} is not supported for this request"
         )))
     })
 }
@@ -191,7 +195,7 @@ fn id_of_path(text: &str) -> Result<NodeId, Problem> {
         .filter(|&id: &NodeId| id > 0 && id.to_string() == text);
     id.ok_or_else(|| {
         Problem::not_found(format!(
-            "{text:?} is no member's id: they are numbers from 1"
+            "{text:?} is not a member id: ids are positive integers"
         ))
     })
 }
@@ -205,13 +209,13 @@ fn node_id(value: &Value, path: &str) -> Result<NodeId, FieldError> {
         };
         at(
             path.to_owned(),
-            format!("expected a member's id, a number from 1; found {found}"),
+            format!("expected a member id (a positive integer), found {found}"),
         )
     })
 }
 
-/// The members as this node sees them, and the one that it was about.
-fn shown(shared: &Shared, status: StatusCode, id: Option<NodeId>) -> Response {
+/// Builds a response with this node's view of the members and the id of the affected member.
+fn members_response(shared: &Shared, status: StatusCode, id: Option<NodeId>) -> Response {
     let cluster = shared.admin.cluster.status();
     let body = json!({
         "id": id,

@@ -1,4 +1,4 @@
-//! Calls of the peer protocol that were sent to the admin address.
+//! Handles peer protocol calls that were sent to the admin address by mistake.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use axum::response::Response;
 use crate::admin::Shared;
 use crate::raft::NOT_A_PEER_ADDRESS;
 
-/// Refuses in gRPC's form, which is all that the other node can read.
+/// Rejects the call with a gRPC status, the only error format that the calling node understands.
 pub(crate) async fn peer_call(State(shared): State<Arc<Shared>>) -> Response {
     let status = shared.admin.cluster.status();
     let own = status

@@ -1,4 +1,5 @@
-//! One module for each group of calls. [`crate::admin::router`] maps paths to these functions.
+//! The request handlers, with one module per group of calls. [`crate::admin::router`] maps paths to
+//! them.
 
 pub(super) mod backup;
 pub(super) mod config_document;

@@ -1,6 +1,7 @@
-//! Reads: pages of resources, the live table, the cluster.
+//! Read handlers for resource lists, the live table and the cluster status.
 //!
-//! Reads of resources are linearizable unless the client says `?consistency=local`; table and cluster are this node's own view.
+//! Resource reads are linearizable unless the client passes `?consistency=local`. The table and the
+//! cluster status are always this node's own view.
 
 use std::sync::Arc;
 
@@ -23,18 +24,19 @@ use crate::model::{Digest, Kind, Name, Resource, ResourceKey, Revision, State};
 use crate::raft::MemberStatus;
 use crate::table::PUBLICATIONS_MAX;
 
-/// Items of a page where none are asked for.
+/// The default number of items per page.
 pub(crate) const PAGE_ITEMS_DEFAULT: usize = 100;
-/// Items of a page at most.
+/// The maximum number of items per page.
 pub(crate) const PAGE_ITEMS_MAX: usize = 1000;
-/// Resources that one page looks at: with `hostname` a page may be shorter than asked for, even empty, and still go on.
+/// The maximum number of resources scanned for one page. With a `hostname` filter, a page may
+/// therefore be short or even empty without being the last.
 const PAGE_SCANNED_MAX: usize = 20_000;
-/// Hexadecimal digits of the check in a `continue` token.
+/// The length of the checksum in a `continue` token, in hexadecimal digits.
 const TOKEN_CHECK_CHARS: usize = 8;
-/// Bytes after which a page ends.
+/// The size in bytes at which a page ends.
 pub(crate) const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// The State to answer from: up to date, or this node's own with `?consistency=local`.
+/// Returns the state to read from: an up-to-date one, or this node's own with `?consistency=local`.
 pub(crate) async fn state_for(
     shared: &Shared,
     call: &Call,
@@ -61,33 +63,33 @@ pub(crate) async fn list(
     let mut known = vec!["limit", "continue", "prefix", "consistency"];
     known.extend(matches!(kind, Kind::Route | Kind::GrpcRoute).then_some("hostname"));
     let parameters = Parameters::read(request.uri(), &known)?;
-    let wanted = Wanted::read(kind, &parameters)?;
+    let list_query = ListQuery::read(kind, &parameters)?;
     let state = state_for(&shared, &call, &parameters).await?;
     let revision = state.revision();
-    // Reading hostnames out of documents, or taking secrets out, takes long enough to leave the async workers.
-    let reads_documents = wanted.hostname.is_some() || !kind.secret_fields().is_empty();
+    // Parsing hostnames or redacting secrets is too slow for the async workers.
+    let reads_documents = list_query.hostname.is_some() || !kind.secret_fields().is_empty();
     let cost = if reads_documents { usize::MAX } else { 0 };
-    let body = offload(cost, move || Ok(wanted.page(&state))).await?;
+    let body = offload(cost, move || Ok(list_query.page(&state))).await?;
     Ok(text_at(StatusCode::OK, revision, body))
 }
 
-/// What a page shall hold.
+/// The filters and position of a list request.
 #[derive(Debug)]
-struct Wanted {
+struct ListQuery {
     kind: Kind,
     limit: usize,
     /// Whether this is the first page.
     first: bool,
-    /// Names come after this one.
+    /// The name after which the page starts.
     after: Option<Name>,
     prefix: String,
     hostname: Option<String>,
 }
 
-impl Wanted {
-    fn read(kind: Kind, parameters: &Parameters) -> Result<Wanted, Problem> {
+impl ListQuery {
+    fn read(kind: Kind, parameters: &Parameters) -> Result<ListQuery, Problem> {
         let prefix = parameters.get("prefix").unwrap_or_default().to_owned();
-        let mut wanted = Wanted {
+        let mut list_query = ListQuery {
             kind,
             limit: parameters.number("limit", PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX)?,
             first: true,
@@ -96,14 +98,15 @@ impl Wanted {
             hostname: parameters.get("hostname").map(str::to_ascii_lowercase),
         };
         if let Some(token) = parameters.get("continue") {
-            wanted.first = false;
-            wanted.after = Some(wanted.name_in(token)?);
+            list_query.first = false;
+            list_query.after = Some(list_query.name_in(token)?);
         }
-        Ok(wanted)
+        Ok(list_query)
     }
 
-    /// What the next page is asked for with, where this one ends at `name`: the name, and a check of it and of what is asked. The name
-    /// need not exist any more when the token comes back. The check tells slips from tokens; it is no secret, and guards nothing.
+    /// Builds the `continue` token for a page that ends at `name`. The token consists of the name
+    /// and a checksum of the name and the filters, and stays valid if the resource is deleted. The
+    /// checksum only catches mistakes and is not a security measure.
     fn token(&self, name: &Name) -> String {
         let hostname = self
             .hostname
@@ -115,7 +118,8 @@ impl Wanted {
         format!("{name}~{check:.TOKEN_CHECK_CHARS$}")
     }
 
-    /// The name in a token that a page of the same question ended with.
+    /// Returns the name in a `continue` token, after checking that the token was issued for the
+    /// same filters.
     fn name_in(&self, token: &str) -> Result<Name, Problem> {
         let name = token
             .rsplit_once('~')
@@ -132,7 +136,7 @@ impl Wanted {
         let mut count = 0;
         let mut candidates = self.candidates(state).enumerate().peekable();
         while let Some((scanned, resource)) = candidates.next() {
-            if self.wants(resource) {
+            if self.matches_hostname(resource) {
                 let separator = if count == 0 { "" } else { "," };
                 items.push_str(separator);
                 items.push_str(&resource_text(resource));
@@ -152,9 +156,10 @@ impl Wanted {
         }
     }
 
-    /// Resources with the prefix after the last one of the page before, by name.
+    /// Returns the resources that have the prefix and follow the previous page, in name order.
     fn candidates<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Arc<Resource>> {
-        // On the first page the prefix itself and the bound, which is not part of the range that comes after it.
+        // The range excludes both the prefix itself and its own lower bound, so the first page
+        // looks them up separately.
         let bounds = [Name::new(&self.prefix).ok(), self.after.clone()]
             .into_iter()
             .flatten()
@@ -165,7 +170,7 @@ impl Wanted {
             .chain(rest.take_while(|resource| resource.key.name.as_str().starts_with(&self.prefix)))
     }
 
-    fn wants(&self, resource: &Resource) -> bool {
+    fn matches_hostname(&self, resource: &Resource) -> bool {
         let Some(hostname) = &self.hostname else {
             return true;
         };
@@ -177,24 +182,24 @@ impl Wanted {
     }
 }
 
-/// The one field that `hostname` looks at.
+/// The only spec field that the `hostname` filter needs.
 #[derive(Debug, Default, Deserialize)]
 struct Hosts {
     #[serde(default)]
     hostnames: Vec<String>,
 }
 
-/// The least name that is longer than `prefix` and begins with it: `-` is the least character, but not the last of a name. `None` where
-/// there is no prefix.
+/// Returns the smallest name that starts with `prefix` and is longer, or `None` if the prefix is
+/// empty. `-` is the smallest character, but a name cannot end with it.
 fn first_with(prefix: &str) -> Option<Name> {
     if prefix.is_empty() {
         return None;
     }
-    // A prefix that no name can have finds nothing, wherever the range begins.
+    // An invalid prefix matches no name, so the start of the range does not matter then.
     Name::new(&format!("{prefix:-<width$}0", width = NAME_CHARS_MAX - 1)).ok()
 }
 
-/// `GET /v1/table`: what this node serves.
+/// `GET /v1/table`: describes the routing table that this node serves.
 pub(crate) async fn table(
     Shares(shared): Shares<Arc<Shared>>,
     request: Request,
@@ -245,8 +250,9 @@ pub(crate) async fn table(
     Ok(json_at(StatusCode::OK, snapshot.revision, &body))
 }
 
-/// `GET /v1/table/publications?fromRevision=&limit=`: when this node published the last revisions, by the machine's monotonic clock. It
-/// measures how long a change takes to be live: no polling is as exact.
+/// `GET /v1/table/publications?fromRevision=&limit=`: lists when this node published recent
+/// revisions, by the machine's monotonic clock. This measures propagation delay more precisely than
+/// polling can.
 pub(crate) async fn publications(
     Shares(shared): Shares<Arc<Shared>>,
     request: Request,
@@ -268,13 +274,13 @@ pub(crate) async fn publications(
     ))
 }
 
-/// What is this node's own view has no linearizable form; saying so in the request is fine.
+/// Accepts only `consistency=local`, because a node's own view has no linearizable form.
 pub(super) fn only_local(request: &Request) -> Result<(), Problem> {
     let parameters = Parameters::read(request.uri(), &["consistency"])?;
     match parameters.get("consistency") {
         None | Some("local") => Ok(()),
         Some(other) => Err(Problem::malformed(format!(
-            "query parameter \"consistency\" is local here, not {other:?}"
+            "query parameter \"consistency\" must be local for this request, not {other:?}"
         ))),
     }
 }
@@ -386,23 +392,23 @@ mod tests {
         }
     }
 
-    fn read(kind: Kind, query: &str) -> Result<Wanted, Problem> {
+    fn read(kind: Kind, query: &str) -> Result<ListQuery, Problem> {
         let uri = format!("/v1/routes?{query}").parse().expect("a URI");
         let parameters = Parameters::read(&uri, &["limit", "prefix", "hostname", "continue"])
             .expect("parameters");
-        Wanted::read(kind, &parameters)
+        ListQuery::read(kind, &parameters)
     }
 
     #[test]
-    fn a_token_goes_on_where_its_page_ended_and_others_are_refused() {
+    fn a_token_resumes_after_its_page_and_other_tokens_are_rejected() {
         let page = |state: &State, query: &str| -> Value {
-            let page = read(Kind::Route, query).map(|wanted| wanted.page(state));
+            let page = read(Kind::Route, query).map(|list_query| list_query.page(state));
             serde_json::from_str(&page.unwrap_or_else(|problem| panic!("{query}: {problem:?}")))
                 .expect("JSON")
         };
         let first = page(&state(&["aa", "ab", "ac"]), "limit=2&prefix=a");
         let token = first["continue"].as_str().expect("a token");
-        // The resource that the page ended with may be gone by now.
+        // The last resource of the previous page may have been deleted.
         let next = page(
             &state(&["aa", "ac"]),
             &format!("limit=7&prefix=a&continue={token}"),
@@ -447,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_hold_every_resource_once_in_order() {
+    fn pages_list_every_resource_once_in_order() {
         let names = ["0", "a", "a--0", "a-b", "a.b", "a0", "a_b", "ab", "b", "z9"];
         let state = state(&names);
         for limit in 1..=11 {

@@ -1,4 +1,4 @@
-//! Service registries as the node sees them that follows them.
+//! The status of the service registries, as reported by the node that watches them.
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -16,9 +16,9 @@ use crate::model::{EndpointSource, Kind, Name, ResourceKey, State as Resources};
 use crate::raft::RegistryStatus;
 use crate::table::{Snapshot, has_instances, instances_of, missing_instances};
 
-/// Routes that cannot serve, and services without endpoints, that are named.
-const FAULTY_MAX: usize = 5;
-/// Routes of one registry that are named.
+/// The maximum number of invalid routes, and of services without endpoints, listed as problems.
+const PROBLEMS_MAX: usize = 5;
+/// The maximum number of routes listed per registry.
 const ROUTES_MAX: usize = 1_000;
 
 /// `GET /v1/registries`
@@ -36,14 +36,14 @@ pub(crate) async fn list(
     let with_routes = |status: &RegistryStatus| {
         let mut value = registry(status);
         let name = Name::new(&status.name).ok();
-        let (routes, faulty): (Vec<_>, Vec<_>) = name
+        let (routes, invalid): (Vec<_>, Vec<_>) = name
             .iter()
             .flat_map(|name| table.generated_routes(name))
             .partition(|(_, reason)| reason.is_none());
         let routes: Vec<&Name> = routes.into_iter().map(|(name, _)| name).collect();
-        let faulty = faulty
+        let invalid = invalid
             .iter()
-            .take(FAULTY_MAX)
+            .take(PROBLEMS_MAX)
             .map(|(name, reason)| format!("no route {name}: {}", reason.unwrap_or_default()));
         let unused = name
             .iter()
@@ -53,7 +53,7 @@ pub(crate) async fn list(
                 .problems
                 .iter()
                 .cloned()
-                .chain(faulty)
+                .chain(invalid)
                 .chain(unused)
                 .collect::<Vec<_>>()
         );
@@ -70,7 +70,8 @@ pub(crate) async fn list(
     Ok(json_at(StatusCode::OK, state.revision(), &body))
 }
 
-/// What the registry lists and the configuration cannot use: instances of services without an endpoint, and names of which none gets a route.
+/// Reports registry entries that the configuration cannot use: services whose instances yield no
+/// endpoint, and a list of names that yields no route.
 fn unused_instances(name: &Name, table: &Snapshot, state: &Resources) -> Vec<String> {
     let is_listed =
         |source: Option<EndpointSource>| source.is_some_and(|source| has_instances(&source, state));
@@ -84,7 +85,7 @@ fn unused_instances(name: &Name, table: &Snapshot, state: &Resources) -> Vec<Str
             missing_instances(service, state)?
         ))
     });
-    let mut problems: Vec<String> = problems.take(FAULTY_MAX).collect();
+    let mut problems: Vec<String> = problems.take(PROBLEMS_MAX).collect();
     let discovery = state.get(&ResourceKey::new(Kind::Discovery, name.clone()));
     let names =
         discovery.map(|discovery| EndpointSource::names(name.clone(), discovery.created_revision));
@@ -107,7 +108,7 @@ fn registry(status: &RegistryStatus) -> Value {
     })
 }
 
-/// What is wrong with registries, for readiness.
+/// Returns the registry problems as readiness warnings.
 pub(super) fn warnings(registries: Vec<RegistryStatus>) -> impl Iterator<Item = String> {
     registries.into_iter().flat_map(|status| {
         let name = status.name;

@@ -1,4 +1,4 @@
-//! One resource: `GET`, `PUT` and `DELETE` of `/v1/{kind-plural}/{name}`.
+//! Handlers for a single resource: `GET`, `PUT` and `DELETE` on `/v1/{kind-plural}/{name}`.
 
 use std::sync::Arc;
 
@@ -34,8 +34,8 @@ pub(crate) async fn get(
     let parameters = Parameters::read(request.uri(), &["consistency"])?;
     let state = state_for(&shared, &call, &parameters).await?;
     let Some(resource) = state.get(&key) else {
-        let meant = suggested_resource(&key.name, key.kind, &state);
-        return Err(Problem::not_found(format!("{key} does not exist{meant}")).at(state.revision()));
+        let suggestion = suggested_resource(&key.name, key.kind, &state);
+        return Err(Problem::not_found(format!("{key} does not exist{suggestion}")).at(state.revision()));
     };
     let tag = tag_of(resource.revision);
     let mut response = if already_has(request.headers(), &tag) {
@@ -58,14 +58,14 @@ pub(crate) async fn put(
     let parameters = Parameters::read(&parts.uri, &WRITE_PARAMETERS)?;
     let preconditions = conditions(&parts.headers, &key)?.into_iter().collect();
     let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
-    let wishes = WriteOptions::read(&parts, &parameters, &call.actor, &received.bytes)?;
+    let options = WriteOptions::read(&parts, &parameters, &call.actor, &received.bytes)?;
     let secrets = SecretUse::of_body(key.kind, &received.bytes).await?;
     let sealer = Sealer::of_call(&shared, &call, secrets).await?;
     let Received {
         bytes,
         share: _share,
     } = received;
-    // Hashes of passwords take long, however short these are.
+    // Password hashing is slow regardless of the size of the body.
     let cost = if secrets == SecretUse::Hashes {
         usize::MAX
     } else {
@@ -79,16 +79,16 @@ pub(crate) async fn put(
     })
     .await?;
     check_limits(&content.operations)?;
-    let wishes = wishes.guarded(&shared, content.findings.had_plain_secret);
+    let options = options.guarded(&shared, content.findings.had_plain_secret);
     let (content, warnings) = advise(&shared, content).await?;
-    wishes.check_warnings(&warnings)?;
+    options.check_warnings(&warnings)?;
     let transaction = Transaction {
         preconditions,
         operations: content.operations,
-        idempotency: wishes.idempotency.clone(),
+        idempotency: options.idempotency.clone(),
     };
-    let done = perform(&shared, &call, transaction, &wishes, Shape::Single).await?;
-    Ok(done.answer_of_one(true, &warnings.lines()))
+    let result = perform(&shared, &call, transaction, &options, Shape::Single).await?;
+    Ok(result.answer_of_one(true, &warnings.lines()))
 }
 
 /// `DELETE /v1/{kind-plural}/{name}`
@@ -101,18 +101,18 @@ pub(crate) async fn delete(
     let (parts, _) = request.into_parts();
     let parameters = Parameters::read(&parts.uri, &WRITE_PARAMETERS)?;
     let preconditions = conditions(&parts.headers, &key)?.into_iter().collect();
-    let wishes = WriteOptions::read(&parts, &parameters, &call.actor, &[])?;
+    let options = WriteOptions::read(&parts, &parameters, &call.actor, &[])?;
     let content = Content {
         operations: vec![Operation::Delete { key }],
         ..Content::default()
     };
     let (content, warnings) = advise(&shared, content).await?;
-    wishes.check_warnings(&warnings)?;
+    options.check_warnings(&warnings)?;
     let transaction = Transaction {
         preconditions,
         operations: content.operations,
-        idempotency: wishes.idempotency.clone(),
+        idempotency: options.idempotency.clone(),
     };
-    let done = perform(&shared, &call, transaction, &wishes, Shape::Single).await?;
-    Ok(done.answer_of_one(false, &warnings.lines()))
+    let result = perform(&shared, &call, transaction, &options, Shape::Single).await?;
+    Ok(result.answer_of_one(false, &warnings.lines()))
 }

@@ -1,7 +1,8 @@
-//! `/v1/revisions`: who changed what, when, before and after.
+//! `/v1/revisions`: the author, time and changes of each revision.
 //!
-//! History is a part of State, bounded by count and bytes ([`crate::model::limits`]): what it holds no longer is told with 410. Secrets stand
-//! in it as they are stored, sealed, and are shown as everywhere else: by their digests.
+//! The history is part of the state and is limited by count and size ([`crate::model::limits`]). A
+//! request for a revision that has been dropped gets 410. Secrets stay sealed in the history and
+//! are shown as digests, as everywhere else.
 
 use std::convert::Infallible;
 use std::iter;
@@ -25,10 +26,11 @@ use crate::admin::protocol::query::Parameters;
 use crate::admin::protocol::render::{change_word, created_change, shown, text_at, time};
 use crate::model::{Change, HistoryEntry, Kind, Revision, State, Version};
 
-/// Changes that are written at one time.
+/// The number of changes per response chunk.
 const CHUNK_CHANGES: usize = 64;
 
-/// `GET /v1/revisions?limit=&continue=`: the newest first, with the names of what they changed.
+/// `GET /v1/revisions?limit=&continue=`: lists revisions, newest first, with the names of the
+/// changed resources.
 pub(crate) async fn list(
     Shares(shared): Shares<Arc<Shared>>,
     Extension(call): Extension<Call>,
@@ -77,38 +79,40 @@ fn page(state: &State, end: Option<Revision>, limit: usize) -> String {
     format!(r#"{{"items":[{items}]}}"#)
 }
 
-/// `GET /v1/revisions/{n}`: what revision n changed. `GET /v1/revisions/{a}..{b}`: what differs from a to b, all in all.
+/// `GET /v1/revisions/{n}` returns the changes of revision n. `GET /v1/revisions/{a}..{b}` returns
+/// the net differences between a and b.
 pub(crate) async fn get(
     Shares(shared): Shares<Arc<Shared>>,
     Extension(call): Extension<Call>,
-    asked: Result<Path<String>, PathRejection>,
+    range: Result<Path<String>, PathRejection>,
     request: Request,
 ) -> Result<Response, Problem> {
     let parameters = Parameters::read(request.uri(), &["consistency"])?;
-    let Path(asked) = asked.map_err(|rejection| Problem::malformed(rejection.body_text()))?;
+    let Path(range) = range.map_err(|rejection| Problem::malformed(rejection.body_text()))?;
     let number = |text: &str| number(text).map(Revision);
-    let asked = match asked.split_once("..") {
-        None => number(&asked).map(|revision| (revision, None)),
+    let range = match range.split_once("..") {
+        None => number(&range).map(|revision| (revision, None)),
         Some((from, to)) => number(from)
             .zip(number(to))
             .map(|(from, to)| (from, Some(to))),
     };
     let wrong = || {
         Problem::malformed(
-            "expected /v1/revisions/N, or /v1/revisions/A..B for what differs from A to B",
+            "expected /v1/revisions/N, or /v1/revisions/A..B for the differences between A and \
+             B",
         )
     };
-    let (first, second) = asked.ok_or_else(wrong)?;
+    let (first, second) = range.ok_or_else(wrong)?;
     let state = state_for(&shared, &call, &parameters).await?;
     let found = match second {
         None => one(&state, first),
         Some(second) => between(&state, first, second),
     };
     let (head, changes) = found.map_err(|problem| problem.at(state.revision()))?;
-    Ok(answer(state.revision(), head, changes))
+    Ok(stream_changes(state.revision(), head, changes))
 }
 
-/// A revision: its own fields, and what it changed, where that is kept.
+/// Returns a revision's own fields and, if the history retains them, its changes.
 fn one(state: &State, revision: Revision) -> Result<(String, Option<Vec<Change>>), Problem> {
     check_present(state, revision)?;
     if revision == Revision::ZERO {
@@ -142,11 +146,11 @@ fn between(
     Ok((format!(r#"{{"from":{from},"to":{to}"#), Some(changes)))
 }
 
-/// A revision that is yet to come is none.
+/// Fails with 404 if `revision` does not exist yet.
 pub(crate) fn check_present(state: &State, revision: Revision) -> Result<(), Problem> {
     let present = state.revision();
-    let is_there = revision <= present;
-    is_there.then_some(()).ok_or_else(|| {
+    let exists = revision <= present;
+    exists.then_some(()).ok_or_else(|| {
         Problem::not_found(format!(
             "there is no revision {revision} yet: the last is {present}"
         ))
@@ -159,11 +163,12 @@ pub(crate) fn no_longer_kept(state: &State) -> Problem {
         .next()
         .map_or(state.revision(), |entry| entry.revision);
     Problem::gone(format!(
-        "history holds the revisions from {oldest} on, and of one that changed too many resources for a transaction only how many"
+        "the history starts at revision {oldest}, and keeps only the counts of revisions that \
+         were too large for one transaction"
     ))
 }
 
-/// The fields of a revision, without the end of the object.
+/// Renders the fields of a revision as a JSON object without the closing brace.
 fn head(entry: &HistoryEntry) -> String {
     let counts = entry.counts();
     let counts =
@@ -177,10 +182,10 @@ fn head(entry: &HistoryEntry) -> String {
     )
 }
 
-/// What was changed how, without the end of the object.
+/// Renders the key and type of a change as a JSON object without the closing brace.
 fn change_head(change: &Change) -> String {
     let word = change_word(change.before.is_some(), change.after.is_some());
-    // Neither kinds nor names have a character that JSON escapes.
+    // Kinds and names never contain characters that need JSON escaping.
     format!(
         r#"{{"kind":"{}","name":"{}","change":"{word}""#,
         change.key.kind, change.key.name
@@ -203,7 +208,8 @@ fn change_text(change: &Change) -> String {
     )
 }
 
-/// A revision as [`get`] answers it, in one line; of its changes only those of `kind`, where one is asked for. `None`: it has none of these.
+/// Renders a revision on one line, in the format of [`get`]. If `kind` is given, includes only
+/// changes of that kind and returns `None` if there are none.
 pub(crate) fn line(entry: &HistoryEntry, kind: Option<Kind>) -> Option<String> {
     if entry.omitted.is_some() {
         return Some(format!(r#"{},"changes":null}}"#, head(entry)));
@@ -216,8 +222,9 @@ pub(crate) fn line(entry: &HistoryEntry, kind: Option<Kind>) -> Option<String> {
     (!changes.is_empty()).then(|| format!(r#"{},"changes":[{changes}]}}"#, head(entry)))
 }
 
-/// `head`, and the changes as a stream of chunks: together they may be as large as all of history.
-fn answer(revision: Revision, head: String, changes: Option<Vec<Change>>) -> Response {
+/// Streams `head` and then the changes in chunks, because the changes may be as large as the whole
+/// history.
+fn stream_changes(revision: Revision, head: String, changes: Option<Vec<Change>>) -> Response {
     let Some(changes) = changes else {
         return text_at(
             StatusCode::OK,

@@ -1,12 +1,14 @@
-//! `POST /v1/rollback`: a new revision with the resources of an earlier one.
+//! `POST /v1/rollback`: creates a new revision with the resources of an earlier one.
 //!
-//! What differs is taken out of history, as bytes that were admitted once: nothing is read or checked again, and secrets stay sealed. It is
-//! proposed on the condition that nobody wrote meanwhile, and computed anew where somebody did. What is more than one transaction is staged like
-//! a configuration ([`super::config_upload`]).
+//! The differences are copied from the history. They were validated when first written, so they are
+//! not parsed or checked again, and secrets stay sealed. The proposal requires that there were no
+//! concurrent writes, and is recomputed if there were. A rollback that exceeds one transaction is
+//! staged like a configuration upload ([`super::config_upload`]).
 //!
-//! A resource that was deleted since, or deleted and made again, gets its `createdRevision` back: the oldest of several routes that match a request
-//! equally responds to it, and after a rollback that is the same one as then. A cluster below feature level [`RESTORE_LEVEL`] cannot do that, and the
-//! response warns.
+//! A resource that has since been deleted, or deleted and recreated, gets its `createdRevision`
+//! back. This matters because the oldest of several equally specific routes wins, and a rollback
+//! should restore the same winner. A cluster below feature level [`RESTORE_LEVEL`] cannot do this,
+//! and the response then includes a warning.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +37,7 @@ use crate::model::{
     Change, Kind, Operation, Precondition, ResourceKey, Revision, State, Transaction, Version,
 };
 
-/// Resources that the warning about their `createdRevision` names.
+/// The maximum number of resources named in a warning.
 const NAMES_MAX: usize = 5;
 
 /// `POST /v1/rollback`
@@ -48,7 +50,7 @@ pub(crate) async fn post(
     let parameters = Parameters::read(&parts.uri, &WRITE_PARAMETERS)?;
     let expected = state_condition(&parts.headers)?;
     let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
-    let wishes = WriteOptions::read(&parts, &parameters, &call.actor, &received.bytes)?;
+    let options = WriteOptions::read(&parts, &parameters, &call.actor, &received.bytes)?;
     let (body, _share) = received.json().await?;
     let to = target(&body)?;
     let Ok(_permit) = shared.configurations.try_acquire() else {
@@ -56,8 +58,8 @@ pub(crate) async fn post(
             "too many configurations are being sent to this node; retry later",
         ));
     };
-    let (done, warnings) = roll_back(&shared, &call, to, expected, &wishes).await?;
-    Ok(done.answer(StatusCode::OK, &warnings.lines()))
+    let (result, warnings) = roll_back(&shared, &call, to, expected, &options).await?;
+    Ok(result.response(StatusCode::OK, &warnings.lines()))
 }
 
 /// `{"toRevision": n}`
@@ -68,7 +70,7 @@ fn target(body: &Value) -> Result<Revision, Problem> {
     if let Some(unknown) = fields.keys().find(|name| *name != "toRevision") {
         return Err(Problem::invalid_at(
             format!("/{unknown}"),
-            "unknown field; known is toRevision",
+            "unknown field; the only valid field is toRevision",
         ));
     }
     let revision = fields
@@ -83,7 +85,7 @@ async fn roll_back(
     call: &Call,
     to: Revision,
     expected: Option<Revision>,
-    wishes: &WriteOptions,
+    options: &WriteOptions,
 ) -> Result<(WriteResult, Warnings), Problem> {
     let mut pace = Pace::new(call);
     for attempt in 0_u64.. {
@@ -93,14 +95,14 @@ async fn roll_back(
             .read(pace.step(Duration::ZERO).deadline)
             .await;
         let state = state.map_err(|error| unreadable(&error))?;
-        let Way {
+        let RollbackPlan {
             operations,
             warnings,
-        } = way(&state, to).map_err(|problem| problem.at(state.revision()))?;
-        wishes.check_warnings(&warnings)?;
-        if wishes.dry_run {
+        } = plan_rollback(&state, to).map_err(|problem| problem.at(state.revision()))?;
+        options.check_warnings(&warnings)?;
+        if options.dry_run {
             return Ok((
-                rehearsed(
+                preview_rollback(
                     call,
                     operations,
                     expected.unwrap_or(state.revision()),
@@ -117,18 +119,18 @@ async fn roll_back(
                 upload.stage(full, &mut pace).await?;
             }
         }
-        if let Some(done) = upload
+        if let Some(result) = upload
             .conclude(
                 &mut pending,
                 (expected, state.revision()),
-                wishes,
+                options,
                 attempt,
                 &mut pace,
             )
             .await?
         {
             return Ok((
-                done.with_deleted(|key| is_deleted(pending.operations(), &state, key)),
+                result.with_deleted(|key| is_deleted(pending.operations(), &state, key)),
                 warnings,
             ));
         }
@@ -137,18 +139,18 @@ async fn roll_back(
         }
     }
     Err(Problem::unavailable(
-        "others wrote each time before the rollback could be applied",
+        "concurrent writes changed the configuration before every rollback attempt; retry later",
     ))
 }
 
-/// What makes the resources those of an earlier revision again.
-struct Way {
-    /// By kind and name.
+/// The operations that restore the resources of an earlier revision.
+struct RollbackPlan {
+    /// The operations, sorted by kind and name.
     operations: Vec<Operation>,
     warnings: Warnings,
 }
 
-fn way(state: &State, to: Revision) -> Result<Way, Problem> {
+fn plan_rollback(state: &State, to: Revision) -> Result<RollbackPlan, Problem> {
     check_present(state, to)?;
     let changes = state
         .difference(to, state.revision())
@@ -159,7 +161,7 @@ fn way(state: &State, to: Revision) -> Result<Way, Problem> {
     for Change { key, before, after } in changes {
         operations.push(match before {
             None => Operation::Delete { key },
-            Some(before) if is_as_old(&before, after.as_ref()) => Operation::Put {
+            Some(before) if is_same_resource(&before, after.as_ref()) => Operation::Put {
                 key,
                 spec: before.spec,
             },
@@ -189,19 +191,20 @@ fn way(state: &State, to: Revision) -> Result<Way, Problem> {
         .take(NAMES_MAX);
     let revived = |key: &ResourceKey| {
         format!(
-            "{key}: its credentials are those of revision {to} again, also those that were revoked since"
+            "{key}: this restores its credentials from revision {to}, including any that were \
+             revoked since"
         )
     };
     warnings.add(consumers.map(revived).collect::<Vec<_>>());
     warnings.add((!younger.is_empty()).then(|| not_restored(&younger, state.feature_level(), to)));
-    Ok(Way {
+    Ok(RollbackPlan {
         operations,
         warnings,
     })
 }
 
-/// Whether the resource is still the one that it was, and not one that was made in its place.
-fn is_as_old(before: &Version, present: Option<&Version>) -> bool {
+/// Returns true if the resource has not been deleted or recreated since `before`.
+fn is_same_resource(before: &Version, present: Option<&Version>) -> bool {
     present.is_some_and(|present| present.created_revision == before.created_revision)
 }
 
@@ -214,15 +217,17 @@ fn not_restored(younger: &[ResourceKey], level: u32, to: Revision) -> String {
     names
         .extend((younger.len() > NAMES_MAX).then(|| format!("{} more", younger.len() - NAMES_MAX)));
     format!(
-        "createdRevision is not restored, because the cluster is at feature level {level}: {}; if several routes match a request equally, the \
-         oldest one responds, which may be another one than at revision {to}. Raise the level (raftgate cluster raise-feature-level \
+        "createdRevision is not restored, because the cluster is at feature level {level}: {}; \
+         if several routes match a request equally, the oldest one wins, which may not be the \
+         same route as at revision {to}. Raise the level (raftgate cluster raise-feature-level \
          {RESTORE_LEVEL}) and roll back again",
         names.join(", ")
     )
 }
 
-/// Whether the rollback deleted a resource that its results name. They may be those of an earlier call with the same idempotency key: what
-/// `operations` do not name is by now as it was at the revision that is restored.
+/// Returns true if the rollback deleted a resource listed in its results. The results may come from
+/// an earlier call with the same idempotency key, so a resource that is not in `operations` is
+/// already in its restored state.
 fn is_deleted(operations: &[Operation], state: &State, key: &ResourceKey) -> bool {
     match operations.binary_search_by(|operation| operation.key().cmp(key)) {
         Ok(index) => operations
@@ -232,8 +237,8 @@ fn is_deleted(operations: &[Operation], state: &State, key: &ResourceKey) -> boo
     }
 }
 
-/// Of a large one, what the first of it would change.
-async fn rehearsed(
+/// Previews a rollback. If it exceeds one transaction, previews only the first batch.
+async fn preview_rollback(
     call: &Call,
     operations: Vec<Operation>,
     revision: Revision,

@@ -1,4 +1,4 @@
-//! The kind or the resource that the path of a call names.
+//! Extractors for the kind or resource named in a request path.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::admin::protocol::problem::Problem;
 use crate::admin::write::content::at;
 use crate::model::{Kind, Name, ResourceKey};
 
-/// The kind whose path segment this is.
+/// Returns the kind for a plural path segment.
 fn kind_of(plural: &str) -> Result<Kind, Problem> {
     Kind::from_plural(plural).ok_or_else(|| Problem::not_found(format!("there is no /v1/{plural}")))
 }

@@ -34,7 +34,7 @@ pub(crate) async fn post(
     let parameters = Parameters::read(&parts.uri, &WRITE_PARAMETERS)?;
     no_conditions(&parts.headers)?;
     let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
-    let wishes = WriteOptions::read(&parts, &parameters, &call.actor, &received.bytes)?;
+    let options = WriteOptions::read(&parts, &parameters, &call.actor, &received.bytes)?;
     let Received {
         bytes,
         share: _share,
@@ -43,34 +43,35 @@ pub(crate) async fn post(
         Parsed::Whole(parts) => *parts,
         Parsed::Unsealed { body, secrets } => {
             let sealer = Sealer::of_call(&shared, &call, secrets).await?;
-            // Hashes of passwords take long, however short these are.
+            // Password hashing is slow regardless of the size of the body.
             offload(usize::MAX, move || read(&body, sealer)).await?
         }
     };
     check_limits(&content.operations)?;
-    let wishes = wishes.guarded(&shared, content.findings.had_plain_secret);
+    let options = options.guarded(&shared, content.findings.had_plain_secret);
     let (content, warnings) = advise(&shared, content).await?;
-    wishes.check_warnings(&warnings)?;
+    options.check_warnings(&warnings)?;
     let transaction = Transaction {
         preconditions,
         operations: content.operations,
-        idempotency: wishes.idempotency.clone(),
+        idempotency: options.idempotency.clone(),
     };
-    let done = perform(&shared, &call, transaction, &wishes, Shape::Transaction).await?;
-    Ok(done.answer(StatusCode::OK, &warnings.lines()))
+    let result = perform(&shared, &call, transaction, &options, Shape::Transaction).await?;
+    Ok(result.response(StatusCode::OK, &warnings.lines()))
 }
 
-/// What can be had of a body at once.
+/// The result of the first pass over a body.
 enum Parsed {
     Whole(Box<(Vec<Precondition>, Content)>),
-    /// It has secrets, and to seal them takes more than the body.
+    /// The body contains secrets, which need a sealer before parsing can finish.
     Unsealed {
         body: Value,
         secrets: SecretUse,
     },
 }
 
-/// Values take many times the bytes of their text. Those of a body without secrets are gone when its turn ends.
+/// Parses a body, completely if it has no secrets. JSON values take much more memory than their
+/// text, so this frees them before the offload permit is released.
 fn parse(bytes: &Bytes) -> Result<Parsed, Problem> {
     let body = read_json(bytes)?;
     let secrets = secret_use(&body);
@@ -120,7 +121,7 @@ fn read(body: &Value, sealer: Sealer) -> Result<(Vec<Precondition>, Content), Pr
     Ok((read_preconditions, draft.finish()?))
 }
 
-/// `{"kind", "name", "revision"}`; revision 0 means that it does not exist.
+/// Parses `{"kind", "name", "revision"}`. Revision 0 means that the resource must not exist.
 fn precondition(value: &Value, pointer: &str) -> Result<Precondition, Vec<FieldError>> {
     let fields = Fields::read(value, pointer, &["kind", "name", "revision"])?;
     let key = fields.key()?;
@@ -138,7 +139,7 @@ fn precondition(value: &Value, pointer: &str) -> Result<Precondition, Vec<FieldE
     })
 }
 
-/// `{"op", "kind", "name", "spec"}`
+/// Parses `{"op", "kind", "name", "spec"}` and adds the operation to `draft`.
 fn operation(draft: &mut Draft, value: &Value, pointer: &str) -> Result<(), Vec<FieldError>> {
     let fields = Fields::read(value, pointer, &["op", "kind", "name", "spec"])?;
     let op = fields.string("op").map_err(|error| vec![error])?;
@@ -169,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_are_named_by_their_place() {
+    fn errors_name_their_location() {
         for (body, place) in [
             (json!([]), "expected an object"),
             (json!({"operation": []}), "/operation: unknown field"),
@@ -214,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_good_transaction_keeps_its_order() {
+    fn a_valid_transaction_keeps_its_order() {
         let body = json!({
             "preconditions": [{"kind": "Route", "name": "a", "revision": 0}],
             "operations": [{"op": "delete", "kind": "Route", "name": "b"}, {"op": "delete", "kind": "Route", "name": "a"}],

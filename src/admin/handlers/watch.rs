@@ -1,7 +1,8 @@
-//! `GET /v1/watch`: every revision, once and in order, as this node publishes it.
+//! `GET /v1/watch`: streams every revision exactly once and in order, as this node publishes it.
 //!
-//! It is told out of history, so that a client that comes back goes on where it was: by `fromRevision`, or by `Last-Event-ID`, which browsers send
-//! (HTML, "Server-sent events"). A client that is so slow that history moves on without it is told so, and has to read everything anew.
+//! Revisions are read from the history, so a reconnecting client can resume with `fromRevision`, or
+//! with the `Last-Event-ID` header that browsers send (HTML, "Server-sent events"). A client that
+//! falls behind the history is notified and must read all resources again.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -24,13 +25,14 @@ use crate::admin::protocol::query::Parameters;
 use crate::model::{Kind, Published, Revision, State};
 use crate::observe::KnownBug;
 
-/// Clients that watch one node.
+/// The maximum number of concurrent watches on a node.
 pub(crate) const WATCHES_MAX: usize = 1024;
 
-/// How long it is silent at most: then a line comes that means nothing, so that either side notices that the other is gone.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// The idle time after which a keep-alive line is sent, so that either side can detect a dead
+/// connection.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Bytes after which a piece ends.
+/// The size in bytes at which a piece of the stream ends.
 const PIECE_BYTES: usize = 64 * 1024;
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -56,7 +58,7 @@ pub(crate) async fn get(
     }
     let Ok(permit) = Arc::clone(&shared.watches).try_acquire_owned() else {
         return Err(Problem::unavailable(
-            "as many clients watch this node as it serves at one time",
+            "too many clients are watching this node; retry later",
         ));
     };
     let form = Form::of(request.headers());
@@ -80,22 +82,22 @@ pub(crate) async fn get(
     Ok(response)
 }
 
-/// `Route`, or `routes`.
+/// Parses a kind in singular or plural form, such as `Route` or `routes`.
 fn kind(text: &str) -> Result<Kind, Problem> {
     let known = text.parse().ok().or_else(|| Kind::from_plural(text));
     let names = || Kind::SERVED.map(Kind::as_str).join(", ");
     known.ok_or_else(|| {
         Problem::malformed(format!(
-            "query parameter \"kind\" is one of {}, not {text:?}",
+            "query parameter \"kind\" must be one of {}, not {text:?}",
             names()
         ))
     })
 }
 
-/// The last revision that the client knows, if it says so.
+/// Returns the last revision that the client has seen, if the request specifies it.
 fn seen(parameters: &Parameters, headers: &HeaderMap) -> Result<Option<Revision>, Problem> {
     let (name, text) = match (parameters.get("fromRevision"), headers.get(LAST_EVENT_ID)) {
-        // It is the later word: a browser repeats the address that it began with.
+        // The header takes precedence, because a reconnecting browser repeats its original URL.
         (_, Some(id)) => ("header last-event-id", id.to_str().unwrap_or_default()),
         (Some(text), None) => ("query parameter \"fromRevision\"", text),
         (None, None) => return Ok(None),
@@ -103,20 +105,20 @@ fn seen(parameters: &Parameters, headers: &HeaderMap) -> Result<Option<Revision>
     let revision = number(text).map(Revision);
     revision
         .map(Some)
-        .ok_or_else(|| Problem::malformed(format!("{name} is a revision (a number), not {text:?}")))
+        .ok_or_else(|| Problem::malformed(format!("{name} must be a revision (a number), not {text:?}")))
 }
 
-/// Whether history no longer holds what came after `seen`.
+/// Returns true if the revision after `seen` has been dropped from the history.
 fn is_gone(state: &State, seen: Revision) -> bool {
     seen < state.revision() && state.history_at(seen.next()).is_none()
 }
 
-/// How revisions are told.
+/// The wire format of a watch stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Form {
     /// `text/event-stream`
     Events,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Lines,
 }
 
@@ -147,16 +149,16 @@ impl Form {
         }
     }
 
-    /// The last words to a client that was too slow.
+    /// Returns the final message for a client that has fallen behind the history.
     fn gone(self) -> String {
-        let text = r#"{"gone":true,"detail":"history no longer holds what comes next: read everything anew, and watch from there"}"#;
+        let text = r#"{"gone":true,"detail":"the next revision is no longer in the history: read all resources again and watch from that revision"}"#;
         match self {
             Form::Events => format!("event: gone\ndata: {text}\n\n"),
             Form::Lines => format!("{text}\n"),
         }
     }
 
-    fn silence(self) -> &'static str {
+    fn keep_alive(self) -> &'static str {
         match self {
             Form::Events => ":\n\n",
             Form::Lines => "\n",
@@ -164,12 +166,12 @@ impl Form {
     }
 }
 
-/// One client that watches.
+/// The state of one client's watch.
 struct Watch {
     shared: Arc<Shared>,
     published: watch::Receiver<Published>,
     phase: watch::Receiver<Phase>,
-    /// The last revision that was told, or that holds nothing for this client.
+    /// The last revision that was sent to the client or filtered out.
     seen: Revision,
     kind: Option<Kind>,
     form: Form,
@@ -177,7 +179,7 @@ struct Watch {
 }
 
 impl Watch {
-    /// The next piece; after the last one there is no watch any more.
+    /// Returns the next piece of the stream, and the watch unless this piece is the last.
     async fn next(watch: Option<Watch>) -> Option<(Result<String, Infallible>, Option<Watch>)> {
         let mut watch = watch?;
         loop {
@@ -196,21 +198,21 @@ impl Watch {
                     continue;
                 }
             }
-            // What is published comes before the end.
+            // Send published revisions before ending the stream.
             let has_changed = tokio::select! {
                 biased;
                 changed = watch.published.changed() => changed.is_ok(),
-                // The client goes on at another node.
+                // The client can resume at another node.
                 _ = watch.phase.wait_for(|phase| *phase == Phase::Draining) => return None,
-                () = sleep(SILENCE_MAX) => false,
+                () = sleep(KEEP_ALIVE_INTERVAL) => false,
             };
             if !has_changed {
-                return Some((Ok(watch.form.silence().to_owned()), Some(watch)));
+                return Some((Ok(watch.form.keep_alive().to_owned()), Some(watch)));
             }
         }
     }
 
-    /// Revisions up to `last`, as many as fit.
+    /// Renders as many revisions up to `last` as fit into one piece.
     fn piece(&mut self, state: &State, last: Revision) -> String {
         let mut piece = String::new();
         while self.seen < last

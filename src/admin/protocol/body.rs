@@ -1,4 +1,4 @@
-//! Request bodies: read whole, bounded one by one and all together, and within the call's deadline.
+//! Reads complete request bodies, within per-body and total size limits and the call's deadline.
 
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
@@ -15,41 +15,43 @@ use super::headers::body_format;
 use super::problem::Problem;
 use crate::model::limits::TRANSACTION_BYTES_MAX;
 
-/// Bytes of one body. A transaction's names and documents take [`TRANSACTION_BYTES_MAX`]; as much again is left for white space and what
-/// stands around them.
+/// The maximum size of a body. A transaction's names and documents may use
+/// [`TRANSACTION_BYTES_MAX`], and the same amount is allowed for whitespace and the surrounding
+/// JSON.
 pub(crate) const BODY_BYTES_MAX: usize = 2 * TRANSACTION_BYTES_MAX;
 
-/// What one byte of a body may take until its call ends, all counted: values, operations, the entry in the log, its copies for peers.
-const SHARE_OF_BYTE: usize = 8;
+/// The estimated memory use per body byte during a call, including parsed values, operations, the
+/// log entry and its copies for peers.
+const MEMORY_PER_BODY_BYTE: usize = 8;
 
-/// Bytes that all calls with bodies may take at one time, by [`SHARE_OF_BYTE`].
+/// The total memory budget of all calls with bodies, as estimated with [`MEMORY_PER_BODY_BYTE`].
 pub(crate) const BODIES_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// What is read and thrown away of a body that is too large. A client that still writes when the connection is closed would lose the
-/// answer that tells it why.
+/// The maximum number of bytes drained from a rejected body. A client that is still writing when
+/// the connection closes would miss the error response.
 const DISCARDED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// A body, and what its call may take.
+/// A request body and its memory reservation.
 #[derive(Debug)]
 pub(crate) struct Received {
-    /// What came.
+    /// The complete body.
     pub(crate) bytes: Bytes,
-    /// To be held until the call ends.
+    /// The memory reservation, which must be kept until the call ends.
     pub(crate) share: Share,
 }
 
-/// A call's part of [`BODIES_BYTES_MAX`], until it is dropped.
+/// A call's reservation from [`BODIES_BYTES_MAX`], released on drop.
 #[derive(Debug, Default)]
 pub(crate) struct Share {
     permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Share {
-    /// Room for that many more bytes of a body. Never waits: two half-read bodies that wait for each other's share would both stand until
-    /// their deadlines.
-    fn grow(&mut self, room: &Arc<Semaphore>, bytes: usize) -> Result<(), Problem> {
-        let count = u32::try_from(bytes * SHARE_OF_BYTE).unwrap_or(u32::MAX);
-        let more = Arc::clone(room)
+    /// Reserves memory for `bytes` more bytes of a body. Fails instead of waiting, because two
+    /// half-read bodies could block each other until their deadlines.
+    fn grow(&mut self, budget: &Arc<Semaphore>, bytes: usize) -> Result<(), Problem> {
+        let count = u32::try_from(bytes * MEMORY_PER_BODY_BYTE).unwrap_or(u32::MAX);
+        let more = Arc::clone(budget)
             .try_acquire_many_owned(count)
             .map_err(|_| no_room())?;
         match &mut self.permit {
@@ -61,7 +63,7 @@ impl Share {
 }
 
 fn no_room() -> Problem {
-    Problem::unavailable("too many bytes of request bodies are held at present")
+    Problem::unavailable("this node has no memory left for request bodies; retry later")
 }
 
 impl Received {
@@ -69,26 +71,26 @@ impl Received {
     pub(crate) async fn read(
         parts: &Parts,
         body: Body,
-        room: &Arc<Semaphore>,
+        budget: &Arc<Semaphore>,
         deadline: Instant,
     ) -> Result<Received, Problem> {
         body_format(&parts.headers, &[Format::Json])?;
-        timeout_at(deadline, collect(body, room))
+        timeout_at(deadline, collect(body, budget))
             .await
             .map_err(|_| Problem::slow_request("the body did not arrive within Raftgate-Timeout"))?
     }
 
-    /// The body as one JSON value.
+    /// Parses the body as one JSON value.
     pub(crate) async fn json(self) -> Result<(serde_json::Value, Share), Problem> {
         let value = offload(self.bytes.len(), move || read_json(&self.bytes)).await?;
         Ok((value, self.share))
     }
 }
 
-async fn collect(mut body: Body, room: &Arc<Semaphore>) -> Result<Received, Problem> {
-    // Where there is no room for what is announced, it is not held even in part.
+async fn collect(mut body: Body, budget: &Arc<Semaphore>) -> Result<Received, Problem> {
+    // If the announced length does not fit, reject the body without buffering any of it.
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-    if announced <= BODY_BYTES_MAX && announced * SHARE_OF_BYTE > room.available_permits() {
+    if announced <= BODY_BYTES_MAX && announced * MEMORY_PER_BODY_BYTE > budget.available_permits() {
         discard(body).await;
         return Err(no_room());
     }
@@ -96,7 +98,7 @@ async fn collect(mut body: Body, room: &Arc<Semaphore>) -> Result<Received, Prob
     let mut share = Share::default();
     while let Some(frame) = body.frame().await {
         let frame =
-            frame.map_err(|error| Problem::malformed(format!("the body broke off: {error}")))?;
+            frame.map_err(|error| Problem::malformed(format!("the request body was interrupted: {error}")))?;
         let Ok(data) = frame.into_data() else {
             continue;
         };
@@ -104,7 +106,7 @@ async fn collect(mut body: Body, room: &Arc<Semaphore>) -> Result<Received, Prob
             true => Err(Problem::too_large(format!(
                 "the body is over the limit of {BODY_BYTES_MAX} bytes"
             ))),
-            false => share.grow(room, data.len()),
+            false => share.grow(budget, data.len()),
         };
         if let Err(problem) = fits {
             drop((bytes, share));
@@ -119,7 +121,7 @@ async fn collect(mut body: Body, room: &Arc<Semaphore>) -> Result<Received, Prob
     })
 }
 
-/// Reads and throws away what is left of a body, up to a bound.
+/// Reads and discards the rest of a body, up to a limit.
 pub(crate) async fn discard(mut body: Body) {
     let mut left = DISCARDED_BYTES_MAX;
     while let Some(Ok(frame)) = body.frame().await {
@@ -130,16 +132,18 @@ pub(crate) async fn discard(mut body: Body) {
     }
 }
 
-/// Work above this many bytes leaves the async workers, which all calls share.
+/// The input size from which work moves off the async workers, which all calls share.
 const OFFLOAD_BYTES_MIN: usize = 64 * 1024;
 
-/// Pieces of such work at one time. More would only hold more memory, and take the processors from Raft and the proxy.
+/// The maximum number of concurrent offloaded tasks. More would use more memory and take CPU time
+/// from Raft and the proxy.
 pub(crate) const OFFLOADED_MAX: usize = 2;
 
-/// One permit a piece of such work.
-static TURNS: Semaphore = Semaphore::const_new(OFFLOADED_MAX);
+/// One permit per offloaded task.
+static OFFLOAD_PERMITS: Semaphore = Semaphore::const_new(OFFLOADED_MAX);
 
-/// Runs `work` over about `bytes` bytes of input: here, or in its turn on a blocking thread where it takes long.
+/// Runs `work` inline if its input size `bytes` is small, or otherwise queues it for a blocking
+/// thread.
 pub(crate) async fn offload<T: Send + 'static>(
     bytes: usize,
     work: impl FnOnce() -> Result<T, Problem> + Send + 'static,
@@ -147,18 +151,18 @@ pub(crate) async fn offload<T: Send + 'static>(
     if bytes < OFFLOAD_BYTES_MIN {
         return work();
     }
-    let turn = TURNS
+    let permit = OFFLOAD_PERMITS
         .acquire()
         .await
         .map_err(|error| Problem::internal(error.to_string()))?;
     let worked = tokio::task::spawn_blocking(move || {
-        // Also where nobody waits for it any more, it has its turn until it ends.
-        let _turn = turn;
+        // Keep the permit until the work ends, even if the call is cancelled.
+        let _permit = permit;
         work()
     });
     worked
         .await
-        .map_err(|error| Problem::internal(format!("the request's work failed: {error}")))?
+        .map_err(|error| Problem::internal(format!("the task that processes the request failed: {error}")))?
 }
 
 #[cfg(test)]
@@ -170,10 +174,10 @@ mod tests {
 
     use super::*;
 
-    async fn read(body: Body, room: usize) -> Result<Received, Problem> {
+    async fn read(body: Body, budget: usize) -> Result<Received, Problem> {
         let (parts, ()) = http::Request::new(()).into_parts();
         let deadline = Instant::now() + Duration::from_millis(200);
-        Received::read(&parts, body, &Arc::new(Semaphore::new(room)), deadline).await
+        Received::read(&parts, body, &Arc::new(Semaphore::new(budget)), deadline).await
     }
 
     #[tokio::test]
@@ -208,14 +212,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_call_may_take_is_held_until_the_call_ends() {
+    async fn memory_stays_reserved_until_the_call_ends() {
         let (parts, ()) = http::Request::new(()).into_parts();
-        let room = Arc::new(Semaphore::new(100));
+        let budget = Arc::new(Semaphore::new(100));
         let read = || {
             Received::read(
                 &parts,
                 Body::from("[1,2,3]"),
-                &room,
+                &budget,
                 Instant::now() + Duration::from_secs(10),
             )
         };
@@ -226,7 +230,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn long_work_is_done_two_pieces_at_a_time() {
+    async fn at_most_two_offloaded_tasks_run_at_a_time() {
         let begin = Arc::new(std::sync::Barrier::new(2));
         let present = Arc::new(std::sync::atomic::AtomicUsize::new(0));
         let mut calls = tokio::task::JoinSet::new();
@@ -235,7 +239,7 @@ mod tests {
             let present = Arc::clone(&present);
             calls.spawn(offload(usize::MAX, move || {
                 let others = present.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
-                // Pairs: neither can end before the other has begun.
+                // Tasks run in pairs: neither can finish before the other has started.
                 begin.wait();
                 present.fetch_sub(1, std::sync::atomic::Ordering::SeqCst);
                 Ok(others)

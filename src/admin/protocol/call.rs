@@ -1,8 +1,13 @@
-//! What stands around every call: who calls, how long it may take, which revision it needs, and the headers of its answer.
+//! The middleware around every call: authentication, deadline, minimum revision and response
+//! headers.
 //!
-//! From outside in: [`finish`] gives every answer its `Raftgate-Revision` and `Raftgate-Cluster`, and a write's problem its outcome;
-//! [`admit`] bounds the calls under way and asks who calls; [`begin`] reads the terms and waits for the minimal revision. A handler
-//! finds the rest in a [`Call`].
+//! The layers, from outermost to innermost:
+//!
+//! 1. [`finish`] adds `Raftgate-Revision` and `Raftgate-Cluster` to every response, and the outcome
+//!    to the problem of a failed write.
+//! 2. [`admit`] authenticates the client and limits the number of in-flight calls.
+//! 3. [`begin`] reads the call options, waits for the minimum revision and passes a [`Call`] to the
+//!    handler.
 
 use std::sync::Arc;
 
@@ -19,20 +24,20 @@ use crate::admin::cluster::Phase;
 use crate::model::Revision;
 use crate::tls::CallerName;
 
-/// One call, as its handler sees it.
+/// The context that a handler receives for a call.
 #[derive(Debug, Clone)]
 pub(crate) struct Call {
-    /// Who calls.
+    /// The name of the authenticated client.
     pub(crate) actor: Arc<str>,
-    /// When it must be answered.
+    /// The deadline for the response.
     pub(crate) deadline: Instant,
 }
 
-/// Who calls, from [`admit`] to [`begin`].
+/// The client's name, passed from [`admit`] to [`begin`].
 #[derive(Debug, Clone)]
 struct Caller(Arc<str>);
 
-/// Gives every answer its headers, and a write's problem its outcome.
+/// Adds the common headers to every response, and the outcome to the problem of a failed write.
 pub(crate) async fn finish(
     State(shared): State<Arc<Shared>>,
     request: Request,
@@ -67,7 +72,7 @@ pub(crate) async fn finish(
     response
 }
 
-/// Whether a request is meant to change something. `POST /v1/explain` only asks.
+/// Returns true if a request may change something. `POST /v1/explain` is read-only.
 fn is_write(request: &Request) -> bool {
     let reads = matches!(
         *request.method(),
@@ -76,14 +81,14 @@ fn is_write(request: &Request) -> bool {
     !reads && request.uri().path() != "/v1/explain"
 }
 
-/// Asks who calls, refuses writes of a node that is stopping, and bounds the calls under way.
+/// Authenticates the client, rejects writes while the node is stopping, and limits in-flight calls.
 pub(crate) async fn admit(
     State(shared): State<Arc<Shared>>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    let shown = request.extensions().get::<CallerName>();
-    let caller = match shared.admin.callers.caller(request.headers(), shown) {
+    let certificate_name = request.extensions().get::<CallerName>();
+    let caller = match shared.admin.callers.caller(request.headers(), certificate_name) {
         Ok(caller) => caller,
         Err(problem) => return problem.into_response(),
     };
@@ -100,14 +105,14 @@ pub(crate) async fn admit(
     next.run(request).await
 }
 
-/// Reads the terms of a call and waits until the live table has the revision that it needs.
+/// Reads the call options and waits until the live table reaches the minimum revision.
 pub(crate) async fn begin(
     State(shared): State<Arc<Shared>>,
     mut request: Request,
     next: Next,
 ) -> Response {
     let caller = request.extensions().get::<Caller>().cloned();
-    match terms(&shared, CallOptions::read(request.headers()), caller).await {
+    match prepare_call(&shared, CallOptions::read(request.headers()), caller).await {
         Ok(call) => {
             request.extensions_mut().insert(call);
             next.run(request).await
@@ -116,29 +121,30 @@ pub(crate) async fn begin(
     }
 }
 
-async fn terms(
+async fn prepare_call(
     shared: &Shared,
-    terms: Result<CallOptions, Problem>,
+    options: Result<CallOptions, Problem>,
     caller: Option<Caller>,
 ) -> Result<Call, Problem> {
     let arrived = Instant::now();
-    let terms = terms?;
-    check_cluster(shared, terms.cluster.as_deref())?;
-    let deadline = arrived + terms.timeout;
-    if let Some(revision) = terms.min_revision {
+    let options = options?;
+    check_cluster(shared, options.cluster.as_deref())?;
+    let deadline = arrived + options.timeout;
+    if let Some(revision) = options.min_revision {
         wait_published(shared, revision, deadline).await?;
     }
-    let Caller(actor) = caller.ok_or_else(|| Problem::internal("a call without a caller"))?;
+    let Caller(actor) = caller.ok_or_else(|| Problem::internal("the call has no authenticated client"))?;
     Ok(Call { actor, deadline })
 }
 
-/// A minimal revision of another cluster means nothing here, and neither does a write that was meant for one.
-fn check_cluster(shared: &Shared, meant: Option<&str>) -> Result<(), Problem> {
-    let Some(meant) = meant else { return Ok(()) };
+/// Rejects a call that is addressed to another cluster, because neither its minimum revision nor
+/// its writes would make sense here.
+fn check_cluster(shared: &Shared, expected: Option<&str>) -> Result<(), Problem> {
+    let Some(expected) = expected else { return Ok(()) };
     match shared.admin.cluster.cluster_id() {
-        Some(id) if *id == *meant => Ok(()),
+        Some(id) if *id == *expected => Ok(()),
         Some(id) => Err(Problem::other_cluster(format!(
-            "header raftgate-cluster is {meant:?}; this is cluster {id:?}"
+            "header raftgate-cluster is {expected:?}; this is cluster {id:?}"
         ))),
         None => Err(Problem::unavailable(
             "this node does not belong to a cluster yet",

@@ -1,4 +1,5 @@
-//! Bodies of JSON that are held whole, read strictly (see [`StrictValue`]), with a bounded number of values.
+//! Strict parsing of buffered JSON bodies (see [`StrictValue`]), with a limit on the number of
+//! values.
 
 use std::cell::Cell;
 
@@ -8,10 +9,10 @@ use serde_json::Value;
 use super::problem::Problem;
 use crate::documents::StrictValue;
 
-/// Values (of any type, at any depth) in one body.
+/// The maximum number of values in a body, of any type and at any depth.
 const VALUES_MAX: usize = 1_000_000;
 
-/// How a body is written.
+/// The format of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Format {
     /// `application/json`
@@ -37,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_is_read_as_serde_json_reads_it() {
+    fn parses_json_like_serde_json() {
         let text = r#"{"a":[1,-2,3.5,true,null,"x\n"],"b":{"c":{}}}"#;
         assert_eq!(
             read_json(text.as_bytes()).ok(),
@@ -46,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_json_is_named_by_line_and_column() {
+    fn json_errors_have_a_line_and_column() {
         for (text, part) in [
             ("{\"a\":1,\n\"a\":2}", "\"a\" in an object at line 2 column"),
             ("{\"a\":", "line 1 column 5"),

@@ -1,5 +1,7 @@
-//! Request headers of the admin API: terms of the call, conditions, and the idempotency key. A value that cannot be read is an error
-//! that names the header, never a default: a condition that is ignored would be an unconditional write.
+//! The request headers of the admin API: call options, preconditions and the idempotency key.
+//!
+//! An invalid value is an error that names the header. It never falls back to a default, because
+//! ignoring a precondition would make a write unconditional.
 
 use std::time::Duration;
 
@@ -10,33 +12,34 @@ use super::problem::Problem;
 use crate::model::spec::parse_duration;
 use crate::model::{Precondition, ResourceKey, Revision};
 
-/// The revision that something was answered at.
+/// The revision on which a response is based.
 pub(crate) const REVISION: HeaderName = HeaderName::from_static("raftgate-revision");
 /// The cluster's id.
 pub(crate) const CLUSTER: HeaderName = HeaderName::from_static("raftgate-cluster");
 const MIN_REVISION: HeaderName = HeaderName::from_static("raftgate-min-revision");
 const TIMEOUT: HeaderName = HeaderName::from_static("raftgate-timeout");
-/// Names a write, so that it is not applied twice.
+/// The header that identifies a write, so that a retry is not applied twice.
 pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
-/// Characters of an idempotency key; with the caller's name it stays below the protocol's limit.
+/// The maximum length of an idempotency key. Together with the client's name, it stays below the
+/// peer protocol's limit.
 const IDEMPOTENCY_KEY_CHARS_MAX: usize = 255;
 
-/// What a request asks for before anything is done.
+/// The options that a request sets through headers.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct CallOptions {
-    /// How long it may take. Default 5 s, at most 30 s.
+    /// The timeout of the call: 5 s by default, at most 30 s.
     pub(crate) timeout: Duration,
-    /// The live table must be at this revision or later.
+    /// The revision that the live table must have reached.
     pub(crate) min_revision: Option<Revision>,
-    /// The cluster that it is meant for.
+    /// The id of the cluster that the client expects.
     pub(crate) cluster: Option<String>,
 }
 
 impl CallOptions {
-    /// Reads the terms.
+    /// Parses the options from request headers.
     pub(crate) fn read(headers: &HeaderMap) -> Result<CallOptions, Problem> {
         Ok(CallOptions {
             timeout: timeout(headers)?,
@@ -70,7 +73,7 @@ fn cluster(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     Ok(text(headers, &CLUSTER)?.map(str::to_owned))
 }
 
-/// `Idempotency-Key`, if there is one.
+/// Returns the `Idempotency-Key` header, if present.
 pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
     let Some(key) = text(headers, &IDEMPOTENCY_KEY)? else {
         return Ok(None);
@@ -78,14 +81,15 @@ pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Probl
     let chars = key.chars().count();
     if !(1..=IDEMPOTENCY_KEY_CHARS_MAX).contains(&chars) {
         let detail = format!(
-            "header {IDEMPOTENCY_KEY} has 1 to {IDEMPOTENCY_KEY_CHARS_MAX} characters, this one has {chars}"
+            "header {IDEMPOTENCY_KEY} must have 1 to {IDEMPOTENCY_KEY_CHARS_MAX} characters, \
+             but has {chars}"
         );
         return Err(Problem::malformed(detail));
     }
     Ok(Some(key))
 }
 
-/// What `If-Match` and `If-None-Match` ask of the resource `key`.
+/// Converts `If-Match` and `If-None-Match` into a precondition on the resource `key`.
 pub(crate) fn conditions(
     headers: &HeaderMap,
     key: &ResourceKey,
@@ -98,12 +102,12 @@ pub(crate) fn conditions(
                 key: key.clone(),
                 revision: Revision::ZERO,
             })),
-            Some(other) => Err(bad(&header::IF_NONE_MATCH, other, "* at a write")),
+            Some(other) => Err(bad(&header::IF_NONE_MATCH, other, "* in a write")),
         };
     };
     if none_match.is_some() {
         return Err(Problem::malformed(
-            "headers if-match and if-none-match exclude each other",
+            "headers if-match and if-none-match are mutually exclusive",
         ));
     }
     if tag == "*" {
@@ -117,24 +121,24 @@ pub(crate) fn conditions(
     })
 }
 
-/// What `If-Match` asks of the whole State.
+/// Returns the revision that `If-Match` requires of the whole state.
 pub(crate) fn state_condition(headers: &HeaderMap) -> Result<Option<Revision>, Problem> {
     if let Some(tag) = text(headers, &header::IF_NONE_MATCH)? {
-        return Err(bad(&header::IF_NONE_MATCH, tag, "not used here"));
+        return Err(bad(&header::IF_NONE_MATCH, tag, "no such header in this request"));
     }
     text(headers, &header::IF_MATCH)?
         .map(revision_of_tag)
         .transpose()
 }
 
-/// Refuses conditions on calls whose conditions stand in the body.
+/// Rejects conditional headers on calls that take their preconditions in the body.
 pub(crate) fn no_conditions(headers: &HeaderMap) -> Result<(), Problem> {
     match [header::IF_MATCH, header::IF_NONE_MATCH]
         .into_iter()
         .find(|name| headers.contains_key(name))
     {
         Some(name) => Err(Problem::malformed(format!(
-            "header {name}: a transaction has its conditions in `preconditions`"
+            "header {name} is not supported for transactions; use `preconditions` in the body"
         ))),
         None => Ok(()),
     }
@@ -145,7 +149,7 @@ fn entity_tag(tag: &str) -> Result<Revision, Problem> {
         Revision::ZERO => Err(bad(
             &header::IF_MATCH,
             tag,
-            "a revision from 1 (If-None-Match: * creates only)",
+            "a revision of at least 1 (use If-None-Match: * to create only)",
         )),
         revision => Ok(revision),
     }
@@ -153,8 +157,8 @@ fn entity_tag(tag: &str) -> Result<Revision, Problem> {
 
 fn revision_of_tag(tag: &str) -> Result<Revision, Problem> {
     if tag.contains(',') {
-        // A precondition of the log holds one revision. To choose one of several here would refuse what the list allows, where the
-        // resource moves from one of them to another before the write's turn.
+        // A precondition in the log has a single revision. Picking one from the list would wrongly
+        // reject the write if the resource moves to another listed revision first.
         return Err(bad(&header::IF_MATCH, tag, "one ETag, not a list of them"));
     }
     let inner = tag
@@ -170,7 +174,8 @@ fn revision_of_tag(tag: &str) -> Result<Revision, Problem> {
     })
 }
 
-/// Whether a read's `If-None-Match` names this entity tag: then the client has it already (RFC 9110 13.1.2).
+/// Returns true if `If-None-Match` lists this entity tag, which means that the client's copy is
+/// current (RFC 9110 13.1.2).
 pub(crate) fn already_has(headers: &HeaderMap, tag: &HeaderValue) -> bool {
     let Ok(tag) = tag.to_str() else { return false };
     let given = headers
@@ -183,13 +188,13 @@ pub(crate) fn already_has(headers: &HeaderMap, tag: &HeaderValue) -> bool {
         .any(|one| one == "*" || one.trim_start_matches("W/") == tag)
 }
 
-/// The entity tag of a revision.
+/// Returns the entity tag of a revision.
 pub(crate) fn tag_of(revision: Revision) -> HeaderValue {
-    // Digits between quotes are always a valid field value.
+    // Quoted digits are always a valid header value.
     HeaderValue::try_from(format!("\"{revision}\"")).unwrap_or(HeaderValue::from_static("\"0\""))
 }
 
-/// The format of the body, by `Content-Type`. Without one the body counts as JSON.
+/// Returns the body format according to `Content-Type`, which defaults to JSON.
 pub(crate) fn body_format(headers: &HeaderMap, accepted: &[Format]) -> Result<Format, Problem> {
     let given = text(headers, &header::CONTENT_TYPE)?.unwrap_or("application/json");
     let essence = given
@@ -206,12 +211,13 @@ pub(crate) fn body_format(headers: &HeaderMap, accepted: &[Format]) -> Result<Fo
             "application/json"
         };
         Problem::media_type(format!(
-            "header content-type is {given:?}; this call reads {names}"
+            "header content-type is {given:?}; expected {names}"
         ))
     })
 }
 
-/// The format of the answer, by `Accept`: YAML where it is named and JSON is not named before it.
+/// Returns the response format according to `Accept`: YAML if it is listed before JSON, otherwise
+/// JSON.
 pub(crate) fn answer_format(headers: &HeaderMap) -> Format {
     let given = headers
         .get_all(header::ACCEPT)
@@ -236,7 +242,7 @@ fn format_of(essence: &str) -> Option<Format> {
     }
 }
 
-/// The value of a header that may stand once.
+/// Returns the value of a header that may appear only once.
 fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>, Problem> {
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else {
@@ -251,8 +257,7 @@ fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>
         .map_err(|_| Problem::malformed(format!("header {name} is not plain text")))
 }
 
-/// Digits only: `u64::from_str` also takes a plus sign.
-/// Digits and nothing else.
+/// Parses a number that consists only of digits, unlike `u64::from_str`, which accepts a plus sign.
 pub(crate) fn number(text: &str) -> Option<u64> {
     text.parse()
         .ok()
@@ -285,10 +290,10 @@ mod tests {
     }
 
     #[test]
-    fn terms_have_defaults_and_bounds() {
-        let terms = CallOptions::read(&headers(&[])).expect("terms");
+    fn options_have_defaults_and_bounds() {
+        let options = CallOptions::read(&headers(&[])).expect("terms");
         assert_eq!(
-            terms,
+            options,
             CallOptions {
                 timeout: TIMEOUT_DEFAULT,
                 min_revision: None,
@@ -300,9 +305,9 @@ mod tests {
             ("raftgate-min-revision", "7"),
             ("raftgate-cluster", "abc"),
         ];
-        let terms = CallOptions::read(&headers(&given)).expect("terms");
+        let options = CallOptions::read(&headers(&given)).expect("terms");
         assert_eq!(
-            (terms.timeout, terms.min_revision),
+            (options.timeout, options.min_revision),
             (Duration::from_millis(250), Some(Revision(7)))
         );
         for (name, value) in [
@@ -380,14 +385,14 @@ mod tests {
             )
             .is_err()
         );
-        let answer = |value| answer_format(&headers(&[("accept", value)]));
-        assert_eq!(answer("*/*"), Format::Json);
-        assert_eq!(answer("text/html, application/yaml;q=0.9"), Format::Yaml);
-        assert_eq!(answer("application/json, application/yaml"), Format::Json);
+        let negotiate = |value| answer_format(&headers(&[("accept", value)]));
+        assert_eq!(negotiate("*/*"), Format::Json);
+        assert_eq!(negotiate("text/html, application/yaml;q=0.9"), Format::Yaml);
+        assert_eq!(negotiate("application/json, application/yaml"), Format::Json);
     }
 
     #[test]
-    fn a_read_knows_what_the_client_has() {
+    fn if_none_match_detects_a_current_copy() {
         let tag = tag_of(Revision(42));
         assert!(already_has(
             &headers(&[("if-none-match", "W/\"1\", \"42\"")]),

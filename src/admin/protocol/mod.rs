@@ -1,4 +1,4 @@
-//! HTTP and JSON of the admin API: what all calls have in common, independent of what a call does.
+//! The HTTP and JSON handling that all admin API calls share.
 
 pub(super) mod body;
 pub(super) mod call;

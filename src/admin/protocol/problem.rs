@@ -1,7 +1,8 @@
-//! Problems: the one shape of every error that the admin API answers (RFC 9457).
+//! Problem details (RFC 9457), the format of every admin API error.
 //!
-//! A [`Problem`] is made where the fault is found and knows nothing of the request around it. [`super::call`] adds what only the
-//! request tells: a problem that answers a write always has an `outcome`, and where nobody set one, nothing was applied.
+//! A [`Problem`] is created where the error is detected and knows nothing about the request.
+//! [`super::call`] adds the rest: a problem in response to a write always has an `outcome`, which
+//! defaults to "not applied".
 
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
@@ -12,31 +13,33 @@ use crate::model::secret_text::masked;
 use crate::model::spec::FieldError;
 use crate::raft::ReadError;
 
-/// Errors that one problem lists at most; more of them help nobody and would make a bad request's answer larger than the request.
+/// The maximum number of errors in a problem. More would not be useful, and could make the response
+/// larger than the request.
 pub(crate) const ERRORS_MAX: usize = 100;
 
-/// Whether a write that was answered with a problem may have happened all the same.
+/// Whether a write that returned an error may nevertheless have been applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WriteOutcome {
-    /// It certainly did not happen.
+    /// The write was definitely not applied.
     NotApplied,
-    /// It may have happened, or may happen yet.
+    /// The write may have been applied, or may still be applied later.
     Unknown,
 }
 
-/// An error answer.
+/// An error response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Problem {
     status: StatusCode,
-    /// Last part of the `type` URI, the same for every problem of one sort.
+    /// The last part of the `type` URI, which identifies the kind of problem.
     slug: &'static str,
     title: &'static str,
     detail: String,
     errors: Vec<FieldError>,
     outcome: Option<WriteOutcome>,
-    /// Of a failed precondition: where the resource stands; `Some(None)` where it does not exist.
+    /// The resource's current revision after a failed precondition, or `Some(None)` if it does not
+    /// exist.
     present: Option<Option<Revision>>,
-    /// The revision that this was answered at, where it is known.
+    /// The revision on which the response is based, if known.
     pub(crate) revision: Option<Revision>,
 }
 
@@ -60,7 +63,7 @@ impl Problem {
         }
     }
 
-    /// 400: the request cannot be read at all.
+    /// 400: the request cannot be parsed.
     pub(crate) fn malformed(detail: impl Into<String>) -> Problem {
         Problem::new(
             StatusCode::BAD_REQUEST,
@@ -70,7 +73,7 @@ impl Problem {
         )
     }
 
-    /// 401: neither a token nor a certificate, or a token that is not known.
+    /// 401: the credentials are missing or the token is unknown.
     pub(crate) fn unauthorized(detail: impl Into<String>) -> Problem {
         Problem::new(
             StatusCode::UNAUTHORIZED,
@@ -80,17 +83,17 @@ impl Problem {
         )
     }
 
-    /// 403: the caller is known, and may not do this.
+    /// 403: the client is authenticated but not allowed to make this call.
     pub(crate) fn forbidden(detail: impl Into<String>) -> Problem {
         Problem::new(StatusCode::FORBIDDEN, "forbidden", "Not allowed", detail)
     }
 
-    /// 404: there is nothing under this name or path.
+    /// 404: the resource or path does not exist.
     pub(crate) fn not_found(detail: impl Into<String>) -> Problem {
         Problem::new(StatusCode::NOT_FOUND, "not-found", "Not found", detail)
     }
 
-    /// 405: the path exists, the method does not.
+    /// 405: the path does not support the method.
     pub(crate) fn method_not_allowed(detail: impl Into<String>) -> Problem {
         Problem::new(
             StatusCode::METHOD_NOT_ALLOWED,
@@ -110,7 +113,7 @@ impl Problem {
         )
     }
 
-    /// 409: not as the cluster stands now.
+    /// 409: the request conflicts with the current state of the cluster.
     pub(crate) fn conflict(detail: impl Into<String>) -> Problem {
         Problem::new(
             StatusCode::CONFLICT,
@@ -120,7 +123,7 @@ impl Problem {
         )
     }
 
-    /// 409: meant for another cluster.
+    /// 409: the request is addressed to another cluster.
     pub(crate) fn other_cluster(detail: impl Into<String>) -> Problem {
         Problem::new(
             StatusCode::CONFLICT,
@@ -130,12 +133,12 @@ impl Problem {
         )
     }
 
-    /// 410: what was asked for is kept no longer.
+    /// 410: the requested data is no longer retained.
     pub(crate) fn gone(detail: impl Into<String>) -> Problem {
         Problem::new(StatusCode::GONE, "gone", "No longer kept", detail)
     }
 
-    /// 412: a precondition does not hold.
+    /// 412: a precondition failed.
     pub(crate) fn precondition(detail: impl Into<String>, present: Option<Revision>) -> Problem {
         let mut problem = Problem::new(
             StatusCode::PRECONDITION_FAILED,
@@ -147,7 +150,7 @@ impl Problem {
         problem
     }
 
-    /// 413: over a limit of size.
+    /// 413: the request exceeds a size limit.
     pub(crate) fn too_large(detail: impl Into<String>) -> Problem {
         Problem::new(
             StatusCode::PAYLOAD_TOO_LARGE,
@@ -157,7 +160,7 @@ impl Problem {
         )
     }
 
-    /// 415: a body of a type that is not read here.
+    /// 415: the content type is not supported.
     pub(crate) fn media_type(detail: impl Into<String>) -> Problem {
         Problem::new(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
@@ -167,7 +170,7 @@ impl Problem {
         )
     }
 
-    /// 422: readable, but its content is wrong. `errors` says where.
+    /// 422: the body is well-formed but invalid. `errors` lists the invalid fields.
     pub(crate) fn invalid(errors: Vec<FieldError>) -> Problem {
         let detail = match errors.as_slice() {
             [] => "the content is invalid".to_owned(),
@@ -192,7 +195,7 @@ impl Problem {
         }])
     }
 
-    /// 422: an idempotency key that belongs to another request.
+    /// 422: the idempotency key was already used for a different request.
     pub(crate) fn idempotency_key_reused() -> Problem {
         let detail = "this Idempotency-Key was used before with another request; use a new key for a new request";
         Problem::new(
@@ -214,7 +217,7 @@ impl Problem {
         )
     }
 
-    /// 503: nothing happened; try again.
+    /// 503: nothing was changed, and the client may retry.
     pub(crate) fn unavailable(detail: impl Into<String>) -> Problem {
         Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -224,7 +227,7 @@ impl Problem {
         )
     }
 
-    /// 503: this node holds something else than the majority, and says nothing as if it were the cluster's word.
+    /// 503: this node's state differs from the majority's, so it cannot respond for the cluster.
     pub(crate) fn diverged(detail: impl Into<String>) -> Problem {
         Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -247,7 +250,7 @@ impl Problem {
         problem
     }
 
-    /// 500: a fault of this program.
+    /// 500: a bug in this program.
     pub(crate) fn internal(detail: impl Into<String>) -> Problem {
         Problem::new(
             StatusCode::INTERNAL_SERVER_ERROR,
@@ -257,36 +260,37 @@ impl Problem {
         )
     }
 
-    /// Says at which revision it was answered.
+    /// Sets the revision on which the response is based.
     pub(crate) fn at(mut self, revision: Revision) -> Problem {
         self.revision = Some(revision);
         self
     }
 
-    /// Says where in the request it is.
+    /// Adds the location of the error in the request, if known.
     pub(crate) fn with_error(mut self, error: Option<FieldError>) -> Problem {
         self.errors.extend(error);
         self
     }
 
-    /// Says that the problem answers a write: nothing was applied, unless something else is known.
+    /// Marks the problem as the response to a write. The outcome defaults to "not applied".
     pub(crate) fn of_write(mut self) -> Problem {
         self.outcome.get_or_insert(WriteOutcome::NotApplied);
         self
     }
 
-    /// Of a part that changes nothing by itself: whatever became of it, nothing was applied.
+    /// Turns an unknown outcome into 503, because a staged chunk changes nothing until it is
+    /// activated.
     pub(crate) fn of_staging(self) -> Problem {
         match self.outcome {
             Some(WriteOutcome::Unknown) => Problem::unavailable(format!(
-                "nothing was applied, a part was not staged: {}",
+                "nothing was applied, because a part of the upload could not be staged: {}",
                 self.detail
             )),
             _ => self,
         }
     }
 
-    /// The words for people.
+    /// Returns the human-readable explanation.
     #[cfg(test)]
     pub(crate) fn detail(&self) -> &str {
         &self.detail
@@ -352,7 +356,7 @@ impl IntoResponse for Problem {
     }
 }
 
-/// The problem of a read that could not be made linearizable.
+/// Returns the problem for a failed linearizable read.
 pub(crate) fn unreadable(error: &ReadError) -> Problem {
     if matches!(error, ReadError::Diverged(_)) {
         return Problem::diverged(format!(
@@ -369,7 +373,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_problem_says_what_and_where() {
+    fn a_problem_lists_errors_and_their_paths() {
         let errors = (0..150)
             .map(|n| FieldError {
                 path: format!("/rules/{n}"),

@@ -1,4 +1,5 @@
-//! Query parameters: each known, each at most once. A misspelt parameter that is ignored (`?dryrun=true`) would be a write.
+//! Query parameters. Unknown and duplicate parameters are errors, because ignoring a misspelled
+//! `?dryrun=true` would perform a real write.
 
 use axum::extract::Query;
 use http::Uri;
@@ -10,7 +11,7 @@ use super::problem::Problem;
 pub(crate) struct Parameters(Vec<(String, String)>);
 
 impl Parameters {
-    /// Reads the query of `uri`, which may have the parameters in `known` only.
+    /// Parses the query of `uri`, which may only contain the parameters in `known`.
     pub(crate) fn read(uri: &Uri, known: &[&str]) -> Result<Parameters, Problem> {
         let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri)
             .map_err(|rejection| Problem::malformed(format!("query: {}", rejection.body_text())))?;
@@ -22,7 +23,7 @@ impl Parameters {
                     known.join(", ")
                 };
                 return Err(Problem::malformed(format!(
-                    "query parameter {name:?} is not known here (known: {known})"
+                    "unknown query parameter {name:?} (valid parameters: {known})"
                 )));
             }
             if pairs.iter().take(index).any(|(earlier, _)| earlier == name) {
@@ -34,7 +35,7 @@ impl Parameters {
         Ok(Parameters(pairs))
     }
 
-    /// The value of `name`, if it is there.
+    /// Returns the value of `name`, if present.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0
             .iter()
@@ -42,30 +43,30 @@ impl Parameters {
             .map(|(_, value)| value.as_str())
     }
 
-    /// A switch: `true`, `false`, or the bare name for `true`.
+    /// Parses a boolean parameter. A name without a value means `true`.
     pub(crate) fn flag(&self, name: &str) -> Result<bool, Problem> {
         match self.get(name) {
             None | Some("false") => Ok(false),
             Some("" | "true") => Ok(true),
             Some(other) => Err(Problem::malformed(format!(
-                "query parameter {name:?} is true or false, not {other:?}"
+                "query parameter {name:?} must be true or false, not {other:?}"
             ))),
         }
     }
 
-    /// Whether `name` is there; its value must be `value`, or `otherwise`, which counts as not there.
+    /// Returns true if the parameter is `value`, and false if it is `otherwise` or absent.
     pub(crate) fn choice(&self, name: &str, value: &str, otherwise: &str) -> Result<bool, Problem> {
         match self.get(name) {
             None => Ok(false),
             Some(given) if given == otherwise => Ok(false),
             Some(given) if given == value => Ok(true),
             Some(given) => Err(Problem::malformed(format!(
-                "query parameter {name:?} is {value} or {otherwise}, not {given:?}"
+                "query parameter {name:?} must be {value} or {otherwise}, not {given:?}"
             ))),
         }
     }
 
-    /// A number from 1 to `max`.
+    /// Parses a number from 1 to `max`, or returns `default` if the parameter is absent.
     pub(crate) fn number(&self, name: &str, default: usize, max: usize) -> Result<usize, Problem> {
         let Some(text) = self.get(name) else {
             return Ok(default);
@@ -76,7 +77,7 @@ impl Parameters {
             .filter(|number| (1..=max).contains(number));
         number.ok_or_else(|| {
             Problem::malformed(format!(
-                "query parameter {name:?} is a number from 1 to {max}, not {text:?}"
+                "query parameter {name:?} must be a number from 1 to {max}, not {text:?}"
             ))
         })
     }
@@ -92,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_or_repeated_is_refused() {
+    fn unknown_and_duplicate_parameters_are_rejected() {
         for (query, part) in [
             ("dryrun=true", "dryrun"),
             ("limit=1&limit=2", "duplicate"),

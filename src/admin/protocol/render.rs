@@ -1,4 +1,4 @@
-//! Answers: resources as JSON, times, and the revision that something was answered at.
+//! Renders JSON responses, resources and timestamps.
 
 use std::borrow::Cow;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -11,12 +11,12 @@ use super::headers::REVISION;
 use crate::model::spec::redact;
 use crate::model::{Kind, Resource, ResourceKey, Revision, Timestamp};
 
-/// An answer of JSON, at `revision`.
+/// Builds a JSON response with `revision` in its `Raftgate-Revision` header.
 pub(crate) fn json_at(status: StatusCode, revision: Revision, body: &Value) -> Response {
     text_at(status, revision, body.to_string())
 }
 
-/// An answer of JSON text, at `revision`.
+/// Like [`json_at`], but for a body that is already serialized.
 pub(crate) fn text_at(status: StatusCode, revision: Revision, body: String) -> Response {
     let mut response = (status, body + "\n").into_response();
     let headers = response.headers_mut();
@@ -28,8 +28,8 @@ pub(crate) fn text_at(status: StatusCode, revision: Revision, body: String) -> R
     response
 }
 
-/// The spec of a resource of `kind` as it may be shown: as it is stored, for nobody serialises a document again, but with digests in place of
-/// secrets.
+/// Returns a spec for display, with secrets replaced by their digests. Kinds without secrets are
+/// returned exactly as stored, without being serialized again.
 pub(crate) fn shown(kind: Kind, spec: &[u8]) -> Cow<'_, str> {
     match kind.secret_fields() {
         [] => String::from_utf8_lossy(spec),
@@ -37,33 +37,34 @@ pub(crate) fn shown(kind: Kind, spec: &[u8]) -> Cow<'_, str> {
     }
 }
 
-/// The same as a value.
+/// Like [`shown`], but returns a JSON value.
 pub(crate) fn shown_value(kind: Kind, spec: &[u8]) -> Value {
     let mut document = serde_json::from_slice(spec).unwrap_or_default();
     redact(kind, &mut document);
     document
 }
 
-/// What became of a resource that was there or not, and is there or not.
-pub(crate) fn change_word(was_there: bool, is_there: bool) -> &'static str {
-    match (was_there, is_there) {
+/// Returns "created", "updated" or "deleted", depending on whether the resource existed before and
+/// after a change.
+pub(crate) fn change_word(existed: bool, exists: bool) -> &'static str {
+    match (existed, exists) {
         (false, _) => "created",
         (true, false) => "deleted",
         (true, true) => "updated",
     }
 }
 
-/// `createdRevision` before and after a change, if the resource is there on both sides and is older or younger after it: with an identical spec
-/// nothing else tells what changed.
+/// Returns `createdRevision` before and after a change, if both exist and differ. If the spec is
+/// identical, this is the only visible difference.
 pub(crate) fn created_change(before: Option<Revision>, after: Option<Revision>) -> Option<Value> {
     let before = before?;
     let after = after?;
     (before != after).then(|| json!({"before": before, "after": after}))
 }
 
-/// A resource.
+/// Renders a resource as JSON.
 pub(crate) fn resource_text(resource: &Resource) -> String {
-    // Kinds, names and times have no character that JSON escapes, and a stored spec is canonical JSON.
+    // Kinds, names and times never need JSON escaping, and a stored spec is canonical JSON.
     format!(
         r#"{{"kind":"{}","name":"{}","createdRevision":{},"revision":{},"updatedAt":"{}","spec":{}}}"#,
         resource.key.kind,
@@ -75,24 +76,24 @@ pub(crate) fn resource_text(resource: &Resource) -> String {
     )
 }
 
-/// `{"kind", "name"}` of a resource.
+/// Renders a resource key as `{"kind", "name"}`.
 pub(crate) fn key_value(key: &ResourceKey) -> Value {
     json!({"kind": key.kind.as_str(), "name": key.name.as_str()})
 }
 
-/// RFC 3339 with milliseconds.
+/// Formats a timestamp as RFC 3339 with milliseconds.
 pub(crate) fn time(at: Timestamp) -> String {
-    // A wall clock beyond the year 9999 has no such form.
+    // RFC 3339 cannot represent years after 9999.
     let latest = Duration::from_secs(253_402_300_799);
     system_time(UNIX_EPOCH + Duration::from_millis(at.0).min(latest))
 }
 
-/// RFC 3339 with milliseconds.
+/// Formats a system time as RFC 3339 with milliseconds.
 pub(crate) fn system_time(at: SystemTime) -> String {
     humantime::format_rfc3339_millis(at).to_string()
 }
 
-/// This node's wall clock.
+/// Returns this node's wall-clock time.
 pub(crate) fn now() -> Timestamp {
     let since = SystemTime::now()
         .duration_since(UNIX_EPOCH)

@@ -1,9 +1,12 @@
-//! Who calls: by a bearer token (RFC 6750), or by the certificate of the connection.
+//! Authenticates clients by bearer token (RFC 6750) or by client certificate.
 //!
-//! A token that is sent counts, and a wrong one is refused even beside a certificate: whoever sends one means to be its holder. Where this
-//! node neither has tokens nor asks for certificates, the API is open and everybody is `anonymous`; the configuration allows that on a
-//! loopback address only, or where the operator said `insecure = true`. On loopback an open API answers no page in a browser of that machine
-//! whose own name leads there by then (DNS rebinding).
+//! A token takes precedence. A wrong token is rejected even with a valid certificate, because the
+//! client evidently intends to act as the token's owner.
+//!
+//! If the node has no tokens and does not request certificates, the API is open and every client is
+//! `anonymous`. The configuration allows this only on a loopback address or with `insecure = true`.
+//! To prevent DNS rebinding, an open API on loopback rejects browser requests whose host is neither
+//! `localhost` nor an IP address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,22 +20,23 @@ use crate::model::secret_text::{PLACEHOLDER_ERROR, is_placeholder};
 use crate::model::{Digest, Name};
 use crate::tls::CallerName;
 
-/// Callers that this node knows.
+/// The clients that may call this node's admin API.
 #[derive(Debug, Clone, Default)]
 pub struct Callers {
     tokens: Vec<(Arc<str>, Digest)>,
     by_certificate: bool,
-    are_local: bool,
-    /// Holders of tokens who may register endpoints of these services, and do nothing else.
+    is_loopback_only: bool,
+    /// The tokens that may only register endpoints, by name, with the services that each may use.
     restricted: BTreeMap<String, Vec<Name>>,
 }
 
-/// The name of callers whom nobody asks.
+/// The client name used if authentication is disabled.
 const ANONYMOUS: &str = "anonymous";
 
 impl Callers {
-    /// Pairs of a name, which history records, and a token, of which only a digest is kept; and whether a certificate will do too, which
-    /// connections have verified by then.
+    /// Creates the set of clients from pairs of a name and a token. Names appear in the history,
+    /// and only digests of the tokens are kept. If `by_certificate` is set, a client certificate
+    /// that was verified in the handshake is accepted too.
     pub fn new(
         tokens: impl IntoIterator<Item = (String, String)>,
         by_certificate: bool,
@@ -48,23 +52,23 @@ impl Callers {
         }
     }
 
-    /// The same, of an API that this machine alone can reach.
+    /// Marks the API as reachable only from this machine.
     #[must_use]
     pub fn on_loopback(self) -> Callers {
         Callers {
-            are_local: true,
+            is_loopback_only: true,
             ..self
         }
     }
 
-    /// The same, where the holder of the token `name` may register endpoints of `services`, and do nothing else.
+    /// Restricts the token called `name` to registering endpoints of `services`.
     #[must_use]
     pub fn restrict(mut self, name: &str, services: Vec<Name>) -> Callers {
         self.restricted.insert(name.to_owned(), services);
         self
     }
 
-    /// Refuses a call for which the caller's role is not enough.
+    /// Rejects a call that the client's role does not permit.
     pub(crate) fn check(&self, caller: &str, path: &str) -> Result<(), Problem> {
         let Some(services) = self.restricted.get(caller) else {
             return Ok(());
@@ -92,23 +96,24 @@ impl Callers {
     }
 
     /// Returns true if the client may read resources.
-    pub(crate) fn may_read(&self, headers: &HeaderMap, shown: Option<&CallerName>) -> bool {
-        self.caller(headers, shown)
+    pub(crate) fn may_read(&self, headers: &HeaderMap, certificate_name: Option<&CallerName>) -> bool {
+        self.caller(headers, certificate_name)
             .is_ok_and(|caller| !self.restricted.contains_key(&*caller))
     }
 
-    /// The name of the caller that sent `headers` on a connection with a certificate for `shown`.
+    /// Authenticates a request and returns the client's name. `certificate_name` is the name in the
+    /// connection's client certificate, if any.
     pub(crate) fn caller(
         &self,
         headers: &HeaderMap,
-        shown: Option<&CallerName>,
+        certificate_name: Option<&CallerName>,
     ) -> Result<Arc<str>, Problem> {
         let is_open = self.tokens.is_empty() && !self.by_certificate;
         match (
             headers.get(header::AUTHORIZATION),
-            shown.filter(|_| self.by_certificate),
+            certificate_name.filter(|_| self.by_certificate),
         ) {
-            _ if is_open && self.are_local && is_of_foreign_page(headers) => {
+            _ if is_open && self.is_loopback_only && is_from_foreign_page(headers) => {
                 Err(Problem::unauthorized(
                     "requests from a browser must use localhost or an IP address as the host: without `admin.tokens` an admin API on loopback accepts no other name",
                 ))
@@ -144,7 +149,8 @@ impl Callers {
         }
     }
 
-    /// Looks at every token and at every byte, and at digests only: the time it takes tells nothing of a token.
+    /// Returns the name of a token. Compares every byte of every digest, so that timing reveals
+    /// nothing about the tokens.
     fn holder(&self, token: &str) -> Option<Arc<str>> {
         let given = digest(token);
         let equal = |known: &Digest| {
@@ -165,23 +171,24 @@ impl Callers {
     }
 }
 
-/// Whether a page in a browser calls by a name that may be its own. A page can keep back where it comes from, and not that its reader has a
-/// language, which few other programs say (`fetch` of Node.js does).
-fn is_of_foreign_page(headers: &HeaderMap) -> bool {
-    const OF_PAGES: [HeaderName; 3] = [header::ORIGIN, header::REFERER, header::ACCEPT_LANGUAGE];
+/// Returns true if a request comes from a web page and uses a host name that the page could
+/// control. A page can hide its origin but not `Accept-Language`, which few other clients send
+/// (Node.js `fetch` does).
+fn is_from_foreign_page(headers: &HeaderMap) -> bool {
+    const BROWSER_HEADERS: [HeaderName; 3] = [header::ORIGIN, header::REFERER, header::ACCEPT_LANGUAGE];
     let is_browser = || {
         headers
             .get(header::USER_AGENT)
             .is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
     };
-    let is_of_page = OF_PAGES.iter().any(|name| headers.contains_key(name)) || is_browser();
-    is_of_page
+    let is_from_page = BROWSER_HEADERS.iter().any(|name| headers.contains_key(name)) || is_browser();
+    is_from_page
         && headers
             .get(header::HOST)
             .is_some_and(|host| !is_local(host))
 }
 
-/// Whether a `Host` is one that no other machine's name can lead to.
+/// Returns true if `Host` is `localhost` or an IP address, which DNS rebinding cannot produce.
 fn is_local(host: &HeaderValue) -> bool {
     let Some(authority) = host
         .to_str()
@@ -197,7 +204,7 @@ fn is_local(host: &HeaderValue) -> bool {
     host.parse::<IpAddr>().is_ok() || host.eq_ignore_ascii_case("localhost")
 }
 
-/// The token of a `Bearer` credential; the scheme's case does not matter (RFC 9110 11.1).
+/// Returns the token of a `Bearer` credential. The scheme is case-insensitive (RFC 9110 11.1).
 fn bearer(credentials: &str) -> Option<&str> {
     let (scheme, token) = credentials.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
@@ -212,23 +219,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_whose_name_leads_to_loopback_is_not_answered_by_an_open_api() {
-        let is_taken_of = |callers: &Callers, page: Option<HeaderName>, host: &'static str| {
+    fn an_open_api_on_loopback_rejects_dns_rebinding() {
+        let is_accepted_with = |callers: &Callers, page: Option<HeaderName>, host: &'static str| {
             let page = page.map(|name| (name, HeaderValue::from_static("Mozilla/5.0")));
             let host = (header::HOST, HeaderValue::from_static(host));
             callers
                 .caller(&HeaderMap::from_iter(page.into_iter().chain([host])), None)
                 .is_ok()
         };
-        let is_taken = |callers: &Callers, host| {
-            assert!(is_taken_of(callers, None, host), "{host}, not of a page");
-            let told = [
+        let is_accepted = |callers: &Callers, host| {
+            assert!(is_accepted_with(callers, None, host), "{host}, not of a page");
+            let browser_headers = [
                 header::ORIGIN,
                 header::REFERER,
                 header::ACCEPT_LANGUAGE,
                 header::USER_AGENT,
             ];
-            let by_page = told.map(|name| is_taken_of(callers, Some(name), host));
+            let by_page = browser_headers.map(|name| is_accepted_with(callers, Some(name), host));
             assert!(
                 by_page.windows(2).all(|pair| pair[0] == pair[1]),
                 "{host}: {by_page:?}"
@@ -243,7 +250,7 @@ mod tests {
             "LocalHost",
             "[::1]:9081",
         ] {
-            assert!(is_taken(&open.clone().on_loopback(), host), "{host}");
+            assert!(is_accepted(&open.clone().on_loopback(), host), "{host}");
         }
         for host in [
             "evil.example",
@@ -253,7 +260,7 @@ mod tests {
             "",
         ] {
             assert!(
-                !is_taken(&open.clone().on_loopback(), host) && is_taken(&open, host),
+                !is_accepted(&open.clone().on_loopback(), host) && is_accepted(&open, host),
                 "{host}"
             );
         }
@@ -261,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_or_a_certificate_names_its_holder() {
+    fn a_token_or_certificate_identifies_the_client() {
         let tokens = || {
             [
                 ("ci".to_owned(), "s3cret".to_owned()),
@@ -270,10 +277,10 @@ mod tests {
         };
         let named = CallerName(Arc::from("alice"));
         let caller =
-            |callers: &Callers, value: Option<&'static str>, shown: Option<&CallerName>| {
+            |callers: &Callers, value: Option<&'static str>, certificate_name: Option<&CallerName>| {
                 let headers =
                     value.map(|value| (header::AUTHORIZATION, HeaderValue::from_static(value)));
-                callers.caller(&HeaderMap::from_iter(headers), shown).ok()
+                callers.caller(&HeaderMap::from_iter(headers), certificate_name).ok()
             };
         let by_token = Callers::new(tokens(), false);
         assert_eq!(
@@ -291,7 +298,7 @@ mod tests {
         assert_eq!(
             caller(&by_token, None, Some(&named)),
             None,
-            "nobody asked for certificates"
+            "certificate authentication is disabled"
         );
         let by_either = Callers::new(tokens(), true);
         assert_eq!(

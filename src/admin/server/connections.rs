@@ -1,4 +1,5 @@
-//! Tracks what each connection to the admin API is doing: it is closed if it is idle for too long, or to make room for a new one.
+//! Tracks the activity of admin API connections, so that idle ones can be closed after a timeout or
+//! to make room for new ones.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -10,14 +11,15 @@ use http_body::{Frame, SizeHint};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// From the start of a connection to its first call.
+/// The time allowed between opening a connection and its first call.
 const FIRST_CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// From the end of an answer to the end of the next request's head. Also the idle time of a connection.
+/// The time allowed between the end of a response and the end of the next request's headers. This
+/// is also the idle timeout.
 pub(crate) const NEXT_CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// One in so many gives way at once: to look for them takes a look at all.
-const SHARE_DISMISSED: usize = 16;
+/// Up to one in this many connections is evicted per scan, because a scan visits all connections.
+const EVICTION_DIVISOR: usize = 16;
 
-/// What one connection does.
+/// The activity of one connection.
 #[derive(Debug)]
 pub(crate) struct Activity {
     calls: Mutex<Calls>,
@@ -26,23 +28,23 @@ pub(crate) struct Activity {
 
 #[derive(Debug)]
 struct Calls {
-    under_way: usize,
-    /// Those of them whose client is to take what it was given.
+    in_flight: usize,
+    /// The number of in-flight calls that are waiting for the client to read.
     waiting: usize,
-    /// When any of this changed last.
+    /// The time of the last change to these counts.
     since: Instant,
-    has_any_come: bool,
+    has_had_call: bool,
     is_dismissed: bool,
 }
 
-/// A call under way, until it is dropped.
+/// A guard that counts a call as in flight until it is dropped.
 #[derive(Debug)]
 pub(crate) struct ActiveCall {
     activity: Arc<Activity>,
     is_waiting: bool,
 }
 
-/// What answers a call, which is under way as long.
+/// A response body that keeps its call in flight until the body is dropped.
 #[derive(Debug)]
 pub(crate) struct TrackedBody {
     body: Body,
@@ -54,14 +56,14 @@ pub(crate) struct TrackedBody {
 pub(crate) struct Connections(Vec<Weak<Activity>>);
 
 impl Connections {
-    /// One more.
+    /// Registers a new connection.
     pub(crate) fn join(&mut self) -> Arc<Activity> {
         self.0.retain(|activity| activity.strong_count() > 0);
         let calls = Calls {
-            under_way: 0,
+            in_flight: 0,
             waiting: 0,
             since: Instant::now(),
-            has_any_come: false,
+            has_had_call: false,
             is_dismissed: false,
         };
         let activity = Arc::new(Activity {
@@ -72,7 +74,7 @@ impl Connections {
         activity
     }
 
-    /// Dismisses some of those that are idle, the longest first. Gives their number.
+    /// Evicts some idle connections, longest idle first, and returns their number.
     pub(crate) fn close_idle(&mut self) -> usize {
         let present: Vec<_> = self.0.iter().filter_map(Weak::upgrade).collect();
         let mut idle: Vec<_> = present
@@ -80,7 +82,7 @@ impl Connections {
             .filter_map(|activity| Some((activity.calls().idle_since()?, activity)))
             .collect();
         idle.sort_unstable_by_key(|(since, _)| *since);
-        idle.truncate(present.len().div_ceil(SHARE_DISMISSED));
+        idle.truncate(present.len().div_ceil(EVICTION_DIVISOR));
         for (_, activity) in &idle {
             activity.calls().is_dismissed = true;
             activity.dismissed.notify_one();
@@ -90,18 +92,19 @@ impl Connections {
 }
 
 impl Calls {
-    /// Since when the connection has been idle, unless it is dismissed already: without a call, or with none but those whose clients have taken nothing for as
-    /// long as a connection may be without.
+    /// Returns when the connection became idle, or `None` if it is busy or already evicted. A
+    /// connection is idle if it has no calls, or if all its calls have waited for the client to
+    /// read for the whole idle timeout.
     fn idle_since(&self) -> Option<Instant> {
         let is_stuck =
-            || self.waiting == self.under_way && self.since.elapsed() >= NEXT_CALL_TIMEOUT;
-        (!self.is_dismissed && (self.under_way == 0 || is_stuck())).then_some(self.since)
+            || self.waiting == self.in_flight && self.since.elapsed() >= NEXT_CALL_TIMEOUT;
+        (!self.is_dismissed && (self.in_flight == 0 || is_stuck())).then_some(self.since)
     }
 
-    /// When the next call is to be there.
+    /// Returns the deadline for the next call.
     fn due(&self) -> Instant {
         self.since
-            + if self.has_any_come {
+            + if self.has_had_call {
                 NEXT_CALL_TIMEOUT
             } else {
                 FIRST_CALL_TIMEOUT
@@ -114,46 +117,46 @@ impl Activity {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A call begins.
+    /// Records the start of a call.
     pub(crate) fn begin(self: &Arc<Self>) -> ActiveCall {
         let mut calls = self.calls();
-        calls.under_way = calls.under_way + 1;
+        calls.in_flight = calls.in_flight + 1;
         calls.since = Instant::now();
-        calls.has_any_come = true;
+        calls.has_had_call = true;
         ActiveCall {
             activity: Arc::clone(self),
             is_waiting: false,
         }
     }
 
-    /// The connection is ready for its first call: its handshake, if it has one, is over.
+    /// Restarts the timeout for the first call, after the TLS handshake has completed.
     pub(crate) fn is_ready(&self) {
         self.calls().since = Instant::now();
     }
 
-    /// Done once no call came for too long; whether any ever came.
+    /// Waits until the connection has been idle for too long. Returns true if it ever had a call.
     pub(crate) async fn idle(&self) -> bool {
         loop {
-            let (under_way, due, has_any_come) = {
+            let (in_flight, due, has_had_call) = {
                 let calls = self.calls();
-                (calls.under_way, calls.due(), calls.has_any_come)
+                (calls.in_flight, calls.due(), calls.has_had_call)
             };
-            match under_way {
-                0 if due <= Instant::now() => return has_any_come,
+            match in_flight {
+                0 if due <= Instant::now() => return has_had_call,
                 0 => sleep_until(due).await,
                 _ => sleep(NEXT_CALL_TIMEOUT).await,
             }
         }
     }
 
-    /// Done once the connection is to give way.
+    /// Waits until the connection is evicted.
     pub(crate) async fn dismissed(&self) {
         self.dismissed.notified().await;
     }
 }
 
 impl ActiveCall {
-    /// Notes whether the client is to take what it was given.
+    /// Records whether the call is waiting for the client to read.
     fn set_waiting(&mut self, is_waiting: bool) {
         if std::mem::replace(&mut self.is_waiting, is_waiting) != is_waiting {
             let mut calls = self.activity.calls();
@@ -171,13 +174,13 @@ impl Drop for ActiveCall {
     fn drop(&mut self) {
         self.set_waiting(false);
         let mut calls = self.activity.calls();
-        calls.under_way = calls.under_way - 1;
+        calls.in_flight = calls.in_flight - 1;
         calls.since = Instant::now();
     }
 }
 
 impl TrackedBody {
-    /// Answers `call`.
+    /// Wraps the response body of `call`.
     pub(crate) fn new(body: Body, call: ActiveCall) -> TrackedBody {
         TrackedBody { body, call }
     }
@@ -191,7 +194,7 @@ impl http_body::Body for TrackedBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        // Nobody asks for more before the client took what there was.
+        // The body is only polled after the client has accepted the previous frame.
         self.call.set_waiting(false);
         let polled = Pin::new(&mut self.body).poll_frame(cx);
         self.call
@@ -220,23 +223,23 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_is_idle_the_longest_gives_way_first_and_who_calls_stays() {
-        let mut crowd = Connections::default();
+    async fn the_longest_idle_connection_is_evicted_first_and_busy_ones_stay() {
+        let mut connections = Connections::default();
         let mut all = Vec::new();
         for _ in 0..33 {
-            all.push(crowd.join());
+            all.push(connections.join());
             tokio::time::advance(Duration::from_millis(1)).await;
         }
-        // The first calls still, the second did so a moment ago.
+        // The first connection has a call in flight, and the second has just finished one.
         let calling = all[0].begin();
         drop(all[1].begin());
-        assert_eq!(crowd.close_idle(), 3);
+        assert_eq!(connections.close_idle(), 3);
         let gone: Vec<_> = (0..33).filter(|number| is_gone(&all[*number])).collect();
         assert_eq!(gone, [2, 3, 4]);
         let four: Vec<_> = all.into_iter().take(4).collect();
-        // The others were told already.
+        // The other connections have already been evicted.
         for expected in [1, 0] {
-            assert_eq!(crowd.close_idle(), expected);
+            assert_eq!(connections.close_idle(), expected);
             assert_eq!(
                 four.iter().map(is_gone).collect::<Vec<_>>(),
                 [false, expected == 1, false, false]
@@ -246,20 +249,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_takes_no_answer_gives_way_after_a_while_and_who_watches_stays() {
-        let mut crowd = Connections::default();
-        let taking_nothing = crowd.join();
-        let watching = crowd.join();
-        let mut answer = TrackedBody::new(Body::from("ok"), taking_nothing.begin());
-        assert!(answer.frame().await.is_some());
+    async fn a_client_that_stops_reading_is_evicted_but_a_watch_is_not() {
+        let mut connections = Connections::default();
+        let stalled = connections.join();
+        let watching = connections.join();
+        let mut response = TrackedBody::new(Body::from("ok"), stalled.begin());
+        assert!(response.frame().await.is_some());
         let nothing_yet = futures_util::stream::pending::<Result<Bytes, std::io::Error>>();
         let mut watch = TrackedBody::new(Body::from_stream(nothing_yet), watching.begin());
         assert!(watch.frame().now_or_never().is_none());
         for expected in [0, 1, 0] {
             assert_eq!(
                 (
-                    crowd.close_idle(),
-                    is_gone(&taking_nothing),
+                    connections.close_idle(),
+                    is_gone(&stalled),
                     is_gone(&watching)
                 ),
                 (expected, expected == 1, false)

@@ -1,7 +1,8 @@
-//! Connections to the admin API: bounded in number, and none may stand still for ever.
+//! Accepts and serves admin API connections, with limits on their number and idle time.
 //!
-//! Over TLS the handshake is part of a connection's own task, and holds up no other; where many are under way the oldest gives way
-//! ([`HandshakeLimit`]). Who the caller's certificate names travels with each request to [`super::protocol::call`].
+//! Each TLS handshake runs in its connection's task, so it does not delay other connections. If too
+//! many are in progress, the oldest is aborted ([`HandshakeLimit`]). The name in the client
+//! certificate is attached to each request for [`super::protocol::call`].
 
 pub(super) mod auth;
 pub(super) mod connections;
@@ -34,37 +35,41 @@ use crate::descriptors;
 use crate::observe::{Counter, CounterVec};
 use crate::tls::{AdminTls, CallerName, HandshakeLimit, HandshakePermit};
 
-/// Open connections; half of the files that no proxied connection takes, where that is less.
+/// The maximum number of open connections. The effective limit is at most half of the file
+/// descriptors that are not available to the proxy.
 const CONNECTIONS_MAX: usize = 2048;
-/// How long a client may leave what was sent to it without acknowledgement, or its window closed: one that reads slowly, by buffers of megabytes, opens it
-/// once half of them are read.
+/// The maximum time that sent data may stay unacknowledged or the client's window may stay closed.
+/// It is long because a slow reader with megabytes of buffer reopens its window only after reading
+/// half of the buffer.
 const SEND_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long calls under way may take once the node stops.
+/// The time that in-flight calls get to finish when the node stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same for a client that may still be reading the last answer, once its connection takes no more.
-const LAST_ANSWER_TIMEOUT: Duration = Duration::from_secs(900);
-/// The same for what came while the connection was told to give way.
-const GIVING_WAY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Between two tries to accept where there is no room, or the system has no more descriptors.
+/// The time that a client gets to finish reading its last response after the idle timeout.
+const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(900);
+/// The time allowed for calls that arrive while their connection is being evicted.
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause between accept attempts if the connection limit is reached or file descriptors run
+/// out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Streams of one HTTP/2 connection.
+/// The maximum number of concurrent streams per HTTP/2 connection.
 const STREAMS_MAX: u32 = 256;
-/// Bytes of a request's head.
-const HEAD_BYTES_MAX: u32 = 64 * 1024;
-/// How long a caller may take for its handshake.
+/// The maximum size of a request's headers in bytes.
+const HEADER_BYTES_MAX: u32 = 64 * 1024;
+/// The time limit for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// HTTPS for the admin API.
+/// The TLS settings of the admin API.
 #[derive(Debug, Clone)]
 pub struct Secured {
-    /// Its certificate.
+    /// The server certificate and client verification settings.
     pub tls: Arc<AdminTls>,
-    /// Counts handshakes that come to nothing.
+    /// The counter of failed handshakes.
     pub failures: CounterVec,
 }
 
-/// Serves `router` on `listener`, in clear text unless it is `secured`, until `shutdown` ends, then finishes the calls under way. Connections that had
-/// to give way to others are counted by `dismissed`.
+/// Serves `router` on `listener` until `shutdown` completes, then finishes the in-flight calls.
+/// Uses TLS if `secured` is set. `dismissed` counts the idle connections that were evicted to make
+/// room for new ones.
 pub async fn serve(
     listener: TcpListener,
     secured: Option<Secured>,
@@ -73,10 +78,10 @@ pub async fn serve(
     shutdown: impl Future<Output = ()>,
 ) {
     let stopping = CancellationToken::new();
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX.min(descriptors::kept() / 2)));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX.min(descriptors::kept() / 2)));
     let mut connections = JoinSet::new();
     let mut handshakes = HandshakeLimit::default();
-    let mut crowd = Connections::default();
+    let mut tracker = Connections::default();
     let mut shutdown = pin!(shutdown);
     loop {
         let accepted = tokio::select! {
@@ -88,14 +93,14 @@ pub async fn serve(
             Ok(stream) => {
                 let permit = tokio::select! {
                     () = &mut shutdown => break,
-                    permit = make_room(&room, &mut crowd, &dismissed) => permit,
+                    permit = make_room(&permits, &mut tracker, &dismissed) => permit,
                 };
                 let secured = secured.clone().map(|secured| (secured, handshakes.begin()));
                 let serving = connection(
                     stream,
                     secured,
                     router.clone(),
-                    crowd.join(),
+                    tracker.join(),
                     stopping.clone(),
                 );
                 connections.spawn(async move {
@@ -104,7 +109,7 @@ pub async fn serve(
                 });
             }
             Err(error) => {
-                warn!(%error, "admin connection not accepted");
+                warn!(%error, "cannot accept an admin connection");
                 sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -126,18 +131,18 @@ async fn accept(listener: &TcpListener) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Room for one more connection. Where there is none, those that are idle give way.
+/// Acquires a permit for a new connection, evicting idle connections if necessary.
 async fn make_room(
-    room: &Arc<Semaphore>,
-    crowd: &mut Connections,
+    permits: &Arc<Semaphore>,
+    tracker: &mut Connections,
     dismissed: &Counter,
 ) -> Option<OwnedSemaphorePermit> {
     loop {
-        if let Ok(permit) = Arc::clone(room).try_acquire_owned() {
+        if let Ok(permit) = Arc::clone(permits).try_acquire_owned() {
             return Some(permit);
         }
-        dismissed.inc_by(crowd.close_idle() as u64);
-        if let Ok(permit) = timeout(ACCEPT_PAUSE, Arc::clone(room).acquire_owned()).await {
+        dismissed.inc_by(tracker.close_idle() as u64);
+        if let Ok(permit) = timeout(ACCEPT_PAUSE, Arc::clone(permits).acquire_owned()).await {
             return permit.ok();
         }
     }
@@ -150,11 +155,11 @@ async fn connection(
     activity: Arc<Activity>,
     stopping: CancellationToken,
 ) {
-    let Some((Secured { tls, failures }, place)) = secured else {
+    let Some((Secured { tls, failures }, handshake_permit)) = secured else {
         return calls(stream, false, None, router, activity, stopping).await;
     };
     let handshake = tokio::select! {
-        handshake = place.hold(tls.accept(stream, HANDSHAKE_TIMEOUT)) => handshake,
+        handshake = handshake_permit.hold(tls.accept(stream, HANDSHAKE_TIMEOUT)) => handshake,
         () = stopping.cancelled() => return,
         () = activity.dismissed() => return,
     };
@@ -166,12 +171,12 @@ async fn connection(
         }
         Err(error) => {
             failures.with_label_values(&["admin", error.reason()]).inc();
-            debug!(%error, "admin connection without a handshake");
+            debug!(%error, "TLS handshake of an admin connection failed");
         }
     }
 }
 
-/// The calls of one connection, all of them of `caller` where its certificate names one.
+/// Serves the calls of one connection. `caller` is the name in its client certificate, if any.
 async fn calls(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     is_http2: bool,
@@ -182,32 +187,33 @@ async fn calls(
 ) {
     let mut builder = Builder::new(TokioExecutor::new());
     if is_http2 {
-        // Sends its settings without waiting for the client: a node that takes this for a peer address waits for them.
+        // Send SETTINGS without waiting for the client. A node that mistakes this for a peer
+        // address waits for them.
         builder = builder.http2_only();
     }
     builder
         .http1()
         .timer(TokioTimer::new())
         .header_read_timeout(NEXT_CALL_TIMEOUT)
-        .max_buf_size(HEAD_BYTES_MAX as usize);
+        .max_buf_size(HEADER_BYTES_MAX as usize);
     builder
         .http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(NEXT_CALL_TIMEOUT)
         .keep_alive_timeout(SEND_TIMEOUT)
         .max_concurrent_streams(STREAMS_MAX)
-        .max_header_list_size(HEAD_BYTES_MAX);
+        .max_header_list_size(HEADER_BYTES_MAX);
     let calls = Arc::clone(&activity);
     let service = service_fn(move |mut request: Request<Incoming>| {
         if let Some(caller) = &caller {
             request.extensions_mut().insert(caller.clone());
         }
         let call = calls.begin();
-        let answer = router.clone().call(request);
+        let response = router.clone().call(request);
         async move {
-            answer
+            response
                 .await
-                .map(|answer| answer.map(|body| Body::new(TrackedBody::new(body, call))))
+                .map(|response| response.map(|body| Body::new(TrackedBody::new(body, call))))
         }
     });
     let mut connection =
@@ -218,10 +224,11 @@ async fn calls(
             connection.as_mut().graceful_shutdown();
             connection.await
         }
-        // The library has no timeout before it knows the protocol, and none for HTTP/2 without streams.
+        // hyper has no timeout before it detects the protocol, or for HTTP/2 connections without
+        // streams.
         has_called = activity.idle() => {
             connection.as_mut().graceful_shutdown();
-            let ending = timeout(if has_called { LAST_ANSWER_TIMEOUT } else { DRAIN_TIMEOUT }, connection);
+            let ending = timeout(if has_called { LAST_RESPONSE_TIMEOUT } else { DRAIN_TIMEOUT }, connection);
             tokio::select! {
                 ended = ending => ended.unwrap_or(Ok(())),
                 () = activity.dismissed() => Ok(()),
@@ -229,7 +236,7 @@ async fn calls(
         }
         () = activity.dismissed() => {
             connection.as_mut().graceful_shutdown();
-            timeout(GIVING_WAY_TIMEOUT, connection).await.unwrap_or(Ok(()))
+            timeout(EVICTION_TIMEOUT, connection).await.unwrap_or(Ok(()))
         }
     };
     if let Err(error) = result {

@@ -1,4 +1,5 @@
-//! A cluster in memory that can lose its leader, lose answers, or have other writers, and the API on it.
+//! The admin API on an in-memory cluster that can simulate a lost leader, lost responses and
+//! concurrent writers.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -29,14 +30,14 @@ use crate::raft::{
 use crate::secrets::Keyring;
 use crate::table::Live;
 
-/// How the cluster fails.
+/// The simulated failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
     None,
     NoLeader,
-    /// Applied, and the answer lost.
+    /// The command is applied, but the response is lost.
     AnswerLost,
-    /// The others apply a command, and this node does not.
+    /// The other nodes apply a command, but this node does not.
     Behind,
     OneNotLive,
 }
@@ -45,9 +46,9 @@ pub(super) struct FakeCluster {
     pub(super) state: Mutex<State>,
     live: Arc<Live>,
     fault: Mutex<Fault>,
-    /// Writes of others that come between a read and a proposal.
+    /// The number of concurrent writes to inject between a read and a proposal.
     pub(super) intruders: AtomicU32,
-    /// While it is set, nothing is published.
+    /// Whether publishing of the routing table is paused.
     pub(super) is_late: AtomicBool,
 }
 
@@ -63,7 +64,7 @@ impl FakeCluster {
         outcome
     }
 
-    /// Publishes what was late.
+    /// Resumes publishing and publishes the current state.
     pub(super) fn publish(&self) {
         self.is_late.store(false, Ordering::SeqCst);
         self.live
@@ -264,7 +265,7 @@ impl Api {
         Api::on(callers, Live::new())
     }
 
-    /// On a node with sealing keys that are made of one byte each.
+    /// Creates the API on a node with one sealing key per byte of `bytes`.
     pub(super) fn with_keys(bytes: &[u8]) -> Api {
         Api::on(
             Callers::default(),
@@ -338,7 +339,7 @@ impl Api {
         }
     }
 
-    /// The answer as it comes.
+    /// Sends a request and returns the raw response.
     pub(super) async fn fetch(
         &self,
         call: &str,

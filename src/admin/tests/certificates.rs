@@ -1,4 +1,4 @@
-//! Certificates as clients see them: sealed where they go in, a digest wherever they come out.
+//! Tests that private keys are sealed when written and shown only as digests when read.
 
 use rcgen::{CertificateParams, KeyPair};
 
@@ -6,7 +6,7 @@ use super::api::Answer;
 use super::*;
 use crate::model::{Command, CommandBody, StateRecord, Timestamp};
 
-/// Chain and key in PEM.
+/// A certificate chain and its key in PEM format.
 pub(super) struct Made {
     chain: String,
     key: String,
@@ -32,7 +32,7 @@ impl Made {
         json!({"certificate": self.chain, "privateKey": self.key})
     }
 
-    /// The first line of the key's base64, which stands nowhere else.
+    /// Returns the first base64 line of the key, a unique string to search for.
     pub(super) fn body(&self) -> &str {
         self.key.lines().nth(1).expect("a line")
     }
@@ -62,7 +62,7 @@ async fn transact(api: &Api, query: &str, name: &str, spec: &Value) -> Answer {
     .await
 }
 
-/// Everything that a snapshot or the history of this State holds.
+/// Returns all data in the state, including its history, as text.
 fn everything(api: &Api) -> String {
     let state = api.cluster.state();
     let records = state.records().map(|record| match record {
@@ -73,11 +73,11 @@ fn everything(api: &Api) -> String {
 }
 
 #[tokio::test]
-async fn a_key_goes_in_and_its_digest_comes_out() {
+async fn a_private_key_is_read_back_as_a_digest() {
     let api = Api::with_keys(&[1]);
     raise(&api, 2);
-    let made = Made::new(&["a.com"]);
-    let put = api.put("/v1/certificates/a", &made.spec()).await;
+    let certificate = Made::new(&["a.com"]);
+    let put = api.put("/v1/certificates/a", &certificate.spec()).await;
     assert_eq!(
         (put.status, &put.body["warnings"]),
         (201, &json!([])),
@@ -85,7 +85,7 @@ async fn a_key_goes_in_and_its_digest_comes_out() {
     );
     let stored = everything(&api);
     assert!(
-        stored.contains("\"sealed\"") && !stored.contains(made.body()),
+        stored.contains("\"sealed\"") && !stored.contains(certificate.body()),
         "{stored}"
     );
     let live = api.live.load();
@@ -97,7 +97,7 @@ async fn a_key_goes_in_and_its_digest_comes_out() {
 
     let one = api.get("/v1/certificates/a").await;
     let shown = one.body["spec"].clone();
-    assert_eq!(shown["certificate"], json!(made.chain));
+    assert_eq!(shown["certificate"], json!(certificate.chain));
     let secret = shown["privateKey"].as_object().expect("an object");
     assert!(
         secret.len() == 1
@@ -112,21 +112,21 @@ async fn a_key_goes_in_and_its_digest_comes_out() {
     let yaml = api
         .send("GET /v1/config", &[("accept", "application/yaml")], "")
         .await;
-    let changed = json!({"certificate": made.chain, "privateKey": made.key, "default": true});
-    let rehearsed = transact(&api, "?dryRun=true", "a", &changed).await;
+    let changed = json!({"certificate": certificate.chain, "privateKey": certificate.key, "default": true});
+    let preview = transact(&api, "?dryRun=true", "a", &changed).await;
     assert_eq!(
-        rehearsed.body["changes"][0]["before"], shown,
-        "{rehearsed:?}"
+        preview.body["changes"][0]["before"], shown,
+        "{preview:?}"
     );
     assert_eq!(
-        rehearsed.body["changes"][0]["after"]["privateKey"],
+        preview.body["changes"][0]["after"]["privateKey"],
         shown["privateKey"]
     );
     let new = api
         .send(
             "PUT /v1/certificates/new?dryRun=true",
             &[],
-            made.spec().to_string(),
+            certificate.spec().to_string(),
         )
         .await;
     assert!(
@@ -139,34 +139,34 @@ async fn a_key_goes_in_and_its_digest_comes_out() {
         (&json!(1), &json!([]))
     );
     let both =
-        json!({"certificate": format!("{}{}", made.chain, made.key), "privateKey": made.key});
+        json!({"certificate": format!("{}{}", certificate.chain, certificate.key), "privateKey": certificate.key});
     let both = api.put("/v1/certificates/both", &both).await;
     let errors = both.body["errors"].to_string();
     assert!(
         both.status == 422 && errors.contains("/certificate") && errors.contains("`PRIVATE KEY`"),
         "{both:?}"
     );
-    assert!(!everything(&api).contains(made.body()));
-    for answer in [both, put, one, list, config, rehearsed, new, table, yaml] {
+    assert!(!everything(&api).contains(certificate.body()));
+    for response in [both, put, one, list, config, preview, new, table, yaml] {
         assert!(
-            !answer.text.contains(made.body()) && !answer.text.contains("sealed"),
+            !response.text.contains(certificate.body()) && !response.text.contains("sealed"),
             "{}",
-            answer.text
+            response.text
         );
     }
 }
 
 #[tokio::test]
-async fn what_says_nothing_new_makes_no_revision() {
+async fn an_unchanged_certificate_creates_no_revision() {
     let api = Api::with_keys(&[1]);
-    let made = Made::new(&["a.com"]);
+    let certificate = Made::new(&["a.com"]);
     assert_eq!(
-        api.put("/v1/certificates/a", &made.spec()).await.status,
+        api.put("/v1/certificates/a", &certificate.spec()).await.status,
         201
     );
     let shown = api.get("/v1/certificates/a").await.body["spec"].clone();
-    let windows = json!({"certificate": made.chain, "privateKey": format!("\r\n{}\n", made.key.replace('\n', "\r\n"))});
-    for spec in [made.spec(), windows, shown.clone()] {
+    let windows = json!({"certificate": certificate.chain, "privateKey": format!("\r\n{}\n", certificate.key.replace('\n', "\r\n"))});
+    for spec in [certificate.spec(), windows, shown.clone()] {
         let single = api.put("/v1/certificates/a", &spec).await;
         let several = transact(&api, "", "a", &spec).await;
         let all = api
@@ -175,11 +175,11 @@ async fn what_says_nothing_new_makes_no_revision() {
                 &json!({"items": [item("a", &spec)]}),
             )
             .await;
-        for answer in [single, several, all] {
+        for response in [single, several, all] {
             assert_eq!(
-                (answer.status, &answer.body["changed"]),
+                (response.status, &response.body["changed"]),
                 (200, &json!(false)),
-                "{answer:?}"
+                "{response:?}"
             );
         }
     }
@@ -197,7 +197,7 @@ async fn what_says_nothing_new_makes_no_revision() {
         "{again:?}"
     );
 
-    // With the digest, everything else may change: the key stays.
+    // Sending the digest keeps the key while other fields change.
     let sealed = |api: &Api| {
         everything(api)
             .split("\"sealed\":\"")
@@ -213,7 +213,7 @@ async fn what_says_nothing_new_makes_no_revision() {
     );
     assert_eq!(sealed(&api), before);
     assert!(api.live.load().certificate_for(None).is_some());
-    // A renewed chain is checked against the key that is kept.
+    // A renewed chain is checked against the stored key.
     let foreign =
         json!({"certificate": Made::new(&["a.com"]).chain, "privateKey": shown["privateKey"]});
     let refused = api.put("/v1/certificates/a", &foreign).await;
@@ -239,7 +239,7 @@ async fn what_says_nothing_new_makes_no_revision() {
 }
 
 #[tokio::test]
-async fn what_cannot_serve_is_refused_by_field() {
+async fn an_unusable_certificate_is_rejected_with_the_field_path() {
     let api = Api::with_keys(&[1]);
     let a = Made::new(&["a.com"]);
     let b = Made::new(&["b.com"]);
@@ -347,13 +347,13 @@ async fn what_cannot_serve_is_refused_by_field() {
             "{part}: {}",
             all.text
         );
-        for answer in [single, several, all] {
+        for response in [single, several, all] {
             assert!(
                 ![&a, &b]
                     .iter()
-                    .any(|made| answer.text.contains(made.body())),
+                    .any(|made| response.text.contains(made.body())),
                 "{}",
-                answer.text
+                response.text
             );
         }
     }
@@ -364,17 +364,17 @@ async fn what_cannot_serve_is_refused_by_field() {
 async fn a_node_without_the_key_seals_nothing_and_says_what_to_configure() {
     let with = Api::with_keys(&[1]);
     let without = Api::open();
-    let made = Made::new(&["a.com"]);
-    let refused = without.put("/v1/certificates/a", &made.spec()).await;
+    let certificate = Made::new(&["a.com"]);
+    let refused = without.put("/v1/certificates/a", &certificate.spec()).await;
     assert!(
         refused.status == 422 && refused.text.contains("secrets.key_file"),
         "{refused:?}"
     );
     assert_eq!(
-        with.put("/v1/certificates/a", &made.spec()).await.status,
+        with.put("/v1/certificates/a", &certificate.spec()).await.status,
         201
     );
-    // The same State, on nodes that have no key or another one.
+    // Load the same state on a node without a key and on a node with a different key.
     let other = Api::with_keys(&[2]);
     for (api, words) in [
         (&without, "which this node does not have"),
@@ -394,7 +394,7 @@ async fn a_node_without_the_key_seals_nothing_and_says_what_to_configure() {
             "{table:?}"
         );
         assert_eq!(table.body["notCompiledCount"], json!(1));
-        // What stays as it is needs no key.
+        // An unchanged certificate needs no sealing key.
         let whole = api.get("/v1/config").await;
         assert_eq!(
             api.put("/v1/config?prune=true", &whole.body).await.body["changed"],
@@ -419,7 +419,8 @@ async fn a_node_without_the_key_seals_nothing_and_says_what_to_configure() {
                 .contains("is not served by this node"),
         "{ready:?}"
     );
-    // Sent in plain text to a node that seals with another key, it is sealed anew, and whoever sent it hears of it; of a new one too.
+    // A node with a different sealing key seals a plaintext key with its own and warns the client,
+    // for both new and existing certificates.
     let new = other
         .put("/v1/certificates/b", &Made::new(&["b.com"]).spec())
         .await;
@@ -438,7 +439,7 @@ async fn a_node_without_the_key_seals_nothing_and_says_what_to_configure() {
         (201, &json!([])),
         "{same:?}"
     );
-    let sealed = other.put("/v1/certificates/a", &made.spec()).await;
+    let sealed = other.put("/v1/certificates/a", &certificate.spec()).await;
     assert_eq!(sealed.body["changed"], json!(true));
     assert!(
         sealed.body["warnings"]
@@ -450,10 +451,10 @@ async fn a_node_without_the_key_seals_nothing_and_says_what_to_configure() {
 }
 
 #[tokio::test]
-async fn what_is_hardly_meant_is_a_warning() {
+async fn likely_mistakes_produce_warnings() {
     let api = Api::with_keys(&[1]);
-    let warnings = |answer: &Answer| {
-        answer.body["warnings"]
+    let warnings = |response: &Answer| {
+        response.body["warnings"]
             .as_array()
             .expect("warnings")
             .clone()
@@ -461,9 +462,9 @@ async fn what_is_hardly_meant_is_a_warning() {
     let old = Made::with(&["a.com", "*.a.com"], |parameters| {
         parameters.not_after = rcgen::date_time_ymd(2001, 2, 3)
     });
-    let told = warnings(&api.put("/v1/certificates/old", &old.spec()).await);
+    let reported = warnings(&api.put("/v1/certificates/old", &old.spec()).await);
     assert_eq!(
-        told,
+        reported,
         [json!(
             "Certificate \"old\": /certificate: it expired at 2001-02-03T00:00:00.000Z: clients refuse it"
         )]
@@ -471,35 +472,36 @@ async fn what_is_hardly_meant_is_a_warning() {
     let early = Made::with(&["e.com"], |parameters| {
         parameters.not_before = rcgen::date_time_ymd(3001, 2, 3)
     });
-    let told = warnings(&api.put("/v1/certificates/early", &early.spec()).await);
+    let reported = warnings(&api.put("/v1/certificates/early", &early.spec()).await);
     assert!(
-        told.len() == 1 && told[0].to_string().contains("not valid before 3001-02-03"),
-        "{told:?}"
+        reported.len() == 1 && reported[0].to_string().contains("not valid before 3001-02-03"),
+        "{reported:?}"
     );
     let twin = Made::new(&["b.com", "*.a.com"]);
-    let told = warnings(&api.put("/v1/certificates/twin", &twin.spec()).await);
+    let reported = warnings(&api.put("/v1/certificates/twin", &twin.spec()).await);
     let shared = "Certificate \"twin\": host \"*.a.com\" is also covered by certificate \"old\": the oldest is used";
-    assert_eq!(told, [json!(shared)]);
-    // Those that it replaces, or that go with it, are not in its way.
-    let told = warnings(
+    assert_eq!(reported, [json!(shared)]);
+    // A certificate does not conflict with one that the same write replaces or deletes.
+    let reported = warnings(
         &api.put("/v1/certificates/old", &Made::new(&["a.com"]).spec())
             .await,
     );
     assert_eq!(
-        told,
+        reported,
         [json!(
             "Certificate \"old\": it no longer covers the host \"*.a.com\""
         )]
     );
-    // One that no client asks for may still be shown to backends, if it is for that alone.
+    // A certificate without hosts gets no warning if it is only for client authentication to
+    // backends.
     let mut nameless = Made::new(&["*"]);
-    let told = warnings(&api.put("/v1/certificates/nameless", &nameless.spec()).await);
+    let reported = warnings(&api.put("/v1/certificates/nameless", &nameless.spec()).await);
     assert!(
-        told.len() == 1
-            && told[0]
+        reported.len() == 1
+            && reported[0]
                 .to_string()
                 .contains("no client of a listener gets it"),
-        "{told:?}"
+        "{reported:?}"
     );
     nameless = Made::with(&[], |parameters| {
         parameters.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth]
@@ -523,34 +525,34 @@ async fn what_is_hardly_meant_is_a_warning() {
         warnings(&api.put("/v1/certificates/first", &first).await),
         [] as [Value; 0]
     );
-    let told = warnings(&api.put("/v1/certificates/second", &first).await);
+    let reported = warnings(&api.put("/v1/certificates/second", &first).await);
     assert!(
-        told[0].to_string().contains("is also covered by")
-            && told[1].to_string().contains("is marked as default too"),
-        "{told:?}"
+        reported[0].to_string().contains("is also covered by")
+            && reported[1].to_string().contains("is marked as default too"),
+        "{reported:?}"
     );
     let items = json!({"items": [item("x", &first), item("y", &first)]});
-    let told = warnings(&api.put("/v1/config?prune=true", &items).await);
-    assert_eq!(told.len(), 4, "{told:?}");
+    let reported = warnings(&api.put("/v1/config?prune=true", &items).await);
+    assert_eq!(reported.len(), 4, "{reported:?}");
 }
 
 #[tokio::test]
-async fn a_retry_with_a_key_is_known_again_and_gives_nothing_away() {
+async fn an_idempotent_retry_is_recognized_without_leaking_the_key() {
     let api = Api::with_keys(&[1]);
-    let made = Made::new(&["a.com"]);
+    let certificate = Made::new(&["a.com"]);
     let key = [
         ("idempotency-key", "k"),
         ("content-type", "application/json"),
     ];
     for (call, spec) in [
-        ("PUT /v1/certificates/a", made.spec()),
+        ("PUT /v1/certificates/a", certificate.spec()),
         (
             "POST /v1/transactions",
-            json!({"operations": [put_operation("Certificate", "b", &made.spec())]}),
+            json!({"operations": [put_operation("Certificate", "b", &certificate.spec())]}),
         ),
         (
             "PUT /v1/config",
-            json!({"items": [item("c", &made.spec())]}),
+            json!({"items": [item("c", &certificate.spec())]}),
         ),
     ] {
         let key = [(key[0].0, call), key[1]];
@@ -582,7 +584,7 @@ async fn a_retry_with_a_key_is_known_again_and_gives_nothing_away() {
         .send(
             "PUT /v1/certificates/a",
             &[("idempotency-key", "PUT /v1/certificates/a")],
-            made.spec().to_string(),
+            certificate.spec().to_string(),
         )
         .await;
     let sum_of = |text: &str| {
@@ -600,7 +602,7 @@ async fn a_retry_with_a_key_is_known_again_and_gives_nothing_away() {
 }
 
 #[tokio::test]
-async fn a_cluster_of_an_earlier_level_takes_none() {
+async fn a_low_feature_level_rejects_certificates() {
     let api = Api::with_keys(&[1]);
     raise(&api, 1);
     let refused = transact(&api, "?dryRun=true", "a", &Made::new(&["a.com"]).spec()).await;
@@ -609,6 +611,6 @@ async fn a_cluster_of_an_earlier_level_takes_none() {
         "{refused:?}"
     );
     raise(&api, 2);
-    let rehearsed = transact(&api, "?dryRun=true", "a", &Made::new(&["a.com"]).spec()).await;
-    assert_eq!(rehearsed.status, 200, "{rehearsed:?}");
+    let preview = transact(&api, "?dryRun=true", "a", &Made::new(&["a.com"]).spec()).await;
+    assert_eq!(preview.status, 200, "{preview:?}");
 }

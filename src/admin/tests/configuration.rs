@@ -28,7 +28,7 @@ fn ended(indices: std::ops::Range<usize>, end: &str) -> String {
     format!("{{\"items\": [{}{end}", items.join(","))
 }
 
-/// Operations that wait in State.
+/// Returns the number of staged operations.
 fn staged(api: &Api) -> usize {
     let count = |record| match record {
         StateRecord::StagedChunk { chunk, .. } => chunk.operations.len(),
@@ -45,7 +45,7 @@ async fn until_nothing_is_staged(api: &Api) {
     };
     tokio::time::timeout(Duration::from_secs(20), discarded)
         .await
-        .expect("what was staged is discarded");
+        .expect("the staged chunks are discarded");
 }
 
 async fn put(api: &Api, query: &str, body: impl Into<Body>) -> Answer {
@@ -53,9 +53,9 @@ async fn put(api: &Api, query: &str, body: impl Into<Body>) -> Answer {
         .await
 }
 
-/// What a template that failed leaves of a configuration is no wish to remove everything.
+/// The output of a failed template must not be mistaken for a request to delete everything.
 #[tokio::test]
-async fn items_that_are_no_list_are_refused_and_remove_nothing() {
+async fn non_list_items_are_rejected_and_delete_nothing() {
     let api = Api::open();
     api.put("/v1/services/a", &service(1)).await;
     let json = ["null", "{}", "\"x\"", "0", "false", "{\"a\": 1}"]
@@ -64,7 +64,7 @@ async fn items_that_are_no_list_are_refused_and_remove_nothing() {
         .map(|text| ("application/yaml", text.to_owned()));
     for (content_type, body) in json.into_iter().chain(yaml) {
         for query in ["?prune=true", "", "?prune=true&dryRun=true"] {
-            let answer = api
+            let response = api
                 .send(
                     &format!("PUT /v1/config{query}"),
                     &[("content-type", content_type)],
@@ -72,9 +72,9 @@ async fn items_that_are_no_list_are_refused_and_remove_nothing() {
                 )
                 .await;
             assert_eq!(
-                (answer.status, &answer.body["errors"][0]["path"]),
+                (response.status, &response.body["errors"][0]["path"]),
                 (422, &json!("/items")),
-                "{query} {body}: {answer:?}"
+                "{query} {body}: {response:?}"
             );
         }
     }
@@ -89,20 +89,20 @@ async fn items_that_are_no_list_are_refused_and_remove_nothing() {
 }
 
 #[tokio::test]
-async fn it_becomes_live_in_one_revision() {
+async fn a_large_upload_becomes_live_in_one_revision() {
     let api = Api::open();
     api.put("/v1/services/old", &service(9)).await;
-    let made = put(&api, "?prune=true", items(0..MANY, "")).await;
+    let uploaded = put(&api, "?prune=true", items(0..MANY, "")).await;
     assert_eq!(
-        (made.status, made.body["revision"].as_u64()),
+        (uploaded.status, uploaded.body["revision"].as_u64()),
         (200, Some(2)),
-        "{made:?}"
+        "{uploaded:?}"
     );
     assert_eq!(
-        (&made.body["changed"], &made.body["results"]),
+        (&uploaded.body["changed"], &uploaded.body["results"]),
         (&json!(true), &json!([]))
     );
-    assert_eq!(made.body["operations"], json!({"put": MANY, "delete": 1}));
+    assert_eq!(uploaded.body["operations"], json!({"put": MANY, "delete": 1}));
     assert_eq!((api.cluster.state().len(), staged(&api)), (MANY, 0));
     let again = put(&api, "?prune=true", items(0..MANY, "")).await;
     assert_eq!(
@@ -111,7 +111,7 @@ async fn it_becomes_live_in_one_revision() {
         "{again:?}"
     );
     assert_eq!(
-        (&made.body["unchanged"], &again.body["unchanged"]),
+        (&uploaded.body["unchanged"], &again.body["unchanged"]),
         (&json!(0), &json!(MANY)),
         "{again:?}"
     );
@@ -141,26 +141,26 @@ async fn it_becomes_live_in_one_revision() {
 }
 
 #[tokio::test]
-async fn it_comes_as_documents_of_yaml() {
+async fn a_large_upload_can_be_a_yaml_stream() {
     let api = Api::open();
     let documents: Vec<String> = (0..MANY)
         .map(|index| format!("# {index}\n{}\n", item(index)))
         .collect();
     let yaml = [("content-type", "application/yaml")];
-    let made = api
+    let uploaded = api
         .send("PUT /v1/config", &yaml, documents.join("---\n"))
         .await;
     assert_eq!(
-        (made.status, &made.body["operations"]["put"], api.revision()),
+        (uploaded.status, &uploaded.body["operations"]["put"], api.revision()),
         (200, &json!(MANY), 1),
-        "{made:?}"
+        "{uploaded:?}"
     );
 }
 
-/// A node reads no YAML document above 8 MiB.
+/// A single YAML document is limited to 8 MiB, so the export must use several.
 #[tokio::test]
 #[ignore = "large input: .ci/run runs it"]
-async fn what_is_shown_in_yaml_is_taken_however_large_it_is() {
+async fn a_yaml_export_of_any_size_can_be_uploaded() {
     let api = Api::open();
     let item = |route: usize| {
         let path = |index: usize| json!({"path": {"type": "Exact", "value": format!("/{route}/{index}/{}", "x".repeat(1000))}});
@@ -198,11 +198,11 @@ async fn what_is_shown_in_yaml_is_taken_however_large_it_is() {
 }
 
 #[tokio::test]
-async fn what_others_write_meanwhile_is_caught_up_with() {
+async fn an_upload_catches_up_with_concurrent_writes() {
     let api = Api::open();
     api.cluster.intruders.store(5, Ordering::SeqCst);
-    let made = put(&api, "?prune=true", items(0..MANY, "")).await;
-    assert_eq!(made.status, 200, "{made:?}");
+    let uploaded = put(&api, "?prune=true", items(0..MANY, "")).await;
+    assert_eq!(uploaded.status, 200, "{uploaded:?}");
     assert_eq!(
         (api.cluster.state().len(), staged(&api)),
         (MANY, 0),
@@ -210,7 +210,7 @@ async fn what_others_write_meanwhile_is_caught_up_with() {
     );
     let kept = put(&api, "", items(0..MANY, &format!(",{}", item(MANY)))).await;
     assert_eq!(kept.status, 200, "{kept:?}");
-    // One of the resources that were as wanted is changed by another while the rest is on its way.
+    // Another client changes a resource that needed no change, while the rest is being uploaded.
     let wanted = format!(
         "{{\"kind\": \"Service\", \"name\": \"intruder-1\", \"spec\": {}}}",
         service(7)
@@ -220,11 +220,11 @@ async fn what_others_write_meanwhile_is_caught_up_with() {
     assert_eq!(put(&api, "?prune=true", items(0..1, "")).await.status, 200);
     api.put("/v1/services/intruder-1", &service(7)).await;
     api.cluster.intruders.store(1, Ordering::SeqCst);
-    let made = put(&api, "", all).await;
+    let uploaded = put(&api, "", all).await;
     assert_eq!(
-        (made.status, &made.body["operations"]),
+        (uploaded.status, &uploaded.body["operations"]),
         (200, &json!({"put": MANY + 1, "delete": 0})),
-        "{made:?}"
+        "{uploaded:?}"
     );
     assert_eq!(
         api.get("/v1/services/intruder-1").await.body["spec"],
@@ -233,7 +233,7 @@ async fn what_others_write_meanwhile_is_caught_up_with() {
 }
 
 #[tokio::test]
-async fn a_fault_changes_nothing_and_leaves_nothing() {
+async fn a_failed_upload_changes_nothing_and_leaves_nothing_staged() {
     let api = Api::open();
     api.put("/v1/services/old", &service(9)).await;
     let bad = r#",{"kind": "Service", "name": "bad", "spec": {"endpoint": []}}"#;
@@ -297,7 +297,7 @@ async fn a_fault_changes_nothing_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn an_answer_that_is_lost_on_the_way_is_told_as_what_it_is() {
+async fn a_lost_staging_response_is_reported_as_not_applied() {
     let api = Api::open();
     api.fail(Fault::AnswerLost);
     let lost = put(&api, "", items(0..MANY, "")).await;
@@ -362,7 +362,7 @@ async fn a_repeated_upload_with_its_key_is_applied_once() {
 }
 
 #[tokio::test]
-async fn a_reference_to_what_comes_later_is_no_warning() {
+async fn a_forward_reference_produces_no_warning() {
     let api = Api::open();
     let named = |index: usize| {
         json!({"kind": "Route", "name": format!("r{index}"), "spec": route(&format!("/{index}"), &format!("s{index}"))})
@@ -370,7 +370,7 @@ async fn a_reference_to_what_comes_later_is_no_warning() {
     };
     let routes: Vec<String> = (0..3_000).map(named).collect();
     let services: Vec<String> = (1..3_000).map(item).collect();
-    let made = put(
+    let uploaded = put(
         &api,
         "",
         format!(
@@ -380,11 +380,11 @@ async fn a_reference_to_what_comes_later_is_no_warning() {
         ),
     )
     .await;
-    let warnings = made.body["warnings"]
+    let warnings = uploaded.body["warnings"]
         .as_array()
         .cloned()
         .unwrap_or_default();
-    assert_eq!((made.status, warnings.len()), (200, 1), "{warnings:?}");
+    assert_eq!((uploaded.status, warnings.len()), (200, 1), "{warnings:?}");
     assert!(
         warnings[0]
             .to_string()

@@ -1,4 +1,4 @@
-//! Warnings about what refers to a resource that goes.
+//! Tests the warnings about references to a deleted resource.
 
 use serde_json::{Value, json};
 
@@ -9,10 +9,10 @@ fn delete(kind: &str, name: &str) -> Value {
     json!({"op": "delete", "kind": kind, "name": name})
 }
 
-async fn told(api: &Api, call: &str, body: impl ToString) -> Vec<String> {
-    let answer = api.send(call, &[], body.to_string()).await;
-    assert_eq!(answer.status, 200, "{answer:?}");
-    let warnings = answer.body["warnings"]
+async fn warnings_of(api: &Api, call: &str, body: impl ToString) -> Vec<String> {
+    let response = api.send(call, &[], body.to_string()).await;
+    assert_eq!(response.status, 200, "{response:?}");
+    let warnings = response.body["warnings"]
         .as_array()
         .cloned()
         .unwrap_or_default();
@@ -23,14 +23,14 @@ async fn told(api: &Api, call: &str, body: impl ToString) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn who_refers_to_a_service_that_goes_is_a_warning() {
+async fn deleting_a_referenced_service_warns() {
     let api = Api::open();
     raise(&api, 1);
     for name in ["a", "b", "idle"] {
         api.put(&format!("/v1/services/{name}"), &service(1)).await;
     }
     assert_eq!(
-        told(&api, "DELETE /v1/services/idle?dryRun=true", "").await,
+        warnings_of(&api, "DELETE /v1/services/idle?dryRun=true", "").await,
         Vec::<String>::new()
     );
     let mut mirroring = route("/m", "b");
@@ -40,7 +40,7 @@ async fn who_refers_to_a_service_that_goes_is_a_warning() {
     let end = "of requests gets a 500 response, or UNAVAILABLE over gRPC, and nothing is mirrored to it, until it exists again";
     let one = format!("Service \"a\": Route \"mirroring\" refers to it; their share {end}");
     assert_eq!(
-        told(&api, "DELETE /v1/services/a?dryRun=true", "").await,
+        warnings_of(&api, "DELETE /v1/services/a?dryRun=true", "").await,
         [one]
     );
     let calls =
@@ -57,10 +57,10 @@ async fn who_refers_to_a_service_that_goes_is_a_warning() {
         "Service \"a\": Route \"mirroring\", Route \"x\", Route \"y\" and 2 more refer to it; their share {end}"
     );
     assert_eq!(
-        told(&api, "DELETE /v1/services/a?dryRun=true", "").await,
+        warnings_of(&api, "DELETE /v1/services/a?dryRun=true", "").await,
         [many.as_str()]
     );
-    // What is changed in the same write is told of as it becomes.
+    // Resources changed in the same write are checked in their new form.
     let operations = [
         delete("Service", "a"),
         delete("Service", "idle"),
@@ -68,7 +68,7 @@ async fn who_refers_to_a_service_that_goes_is_a_warning() {
         put_operation("Route", "y", &route("/y", "b")),
         put_operation("Route", "z", &route("/z", "a")),
     ];
-    let warnings = told(
+    let warnings = warnings_of(
         &api,
         "POST /v1/transactions?dryRun=true",
         json!({"operations": operations}),
@@ -82,16 +82,16 @@ async fn who_refers_to_a_service_that_goes_is_a_warning() {
         "Route \"z\": /operations/4/spec/rules/0/backendRefs/0: service \"a\" does not exist"
     ));
     let kept = json!({"items": [{"kind": "Route", "name": "x", "spec": route("/x", "a")}]});
-    let pruned = told(&api, "PUT /v1/config?prune=true&dryRun=true", kept).await;
+    let pruned = warnings_of(&api, "PUT /v1/config?prune=true&dryRun=true", kept).await;
     assert!(
         pruned.len() == 1 && pruned[0].contains("service \"a\" does not exist"),
         "{pruned:?}"
     );
-    assert_eq!(told(&api, "DELETE /v1/services/a", "").await, [many]);
+    assert_eq!(warnings_of(&api, "DELETE /v1/services/a", "").await, [many]);
 }
 
 #[tokio::test]
-async fn who_shows_a_certificate_that_goes_is_a_warning() {
+async fn deleting_a_referenced_client_certificate_warns() {
     let api = Api::with_keys(&[1]);
     raise(&api, 2);
     api.put("/v1/certificates/c", &Made::new(&["a.com"]).spec())
@@ -100,15 +100,15 @@ async fn who_shows_a_certificate_that_goes_is_a_warning() {
     api.put("/v1/services/s", &spec).await;
     let expected = "Certificate \"c\": Service \"s\" refers to it; their requests get a 500 response until it exists again";
     assert_eq!(
-        told(&api, "DELETE /v1/certificates/c?dryRun=true", "").await,
+        warnings_of(&api, "DELETE /v1/certificates/c?dryRun=true", "").await,
         [expected]
     );
     assert_eq!(
-        told(&api, "DELETE /v1/services/s", "").await,
+        warnings_of(&api, "DELETE /v1/services/s", "").await,
         Vec::<String>::new()
     );
     assert_eq!(
-        told(&api, "DELETE /v1/certificates/c", "").await,
+        warnings_of(&api, "DELETE /v1/certificates/c", "").await,
         Vec::<String>::new()
     );
 }

@@ -1,4 +1,4 @@
-//! Writes of registries, and of services that follow one.
+//! Tests writes of registries and of services that use them.
 
 use super::certificates::raise;
 use super::*;
@@ -12,7 +12,8 @@ async fn a_service_that_follows_dns_addresses_without_a_port_gets_a_warning() {
     let consul = json!({"type": "Consul", "addresses": ["http://127.0.0.1:8500"]});
     assert_eq!(api.put("/v1/discoveries/dns", &dns).await.status, 201);
     assert_eq!(api.put("/v1/discoveries/consul", &consul).await.status, 201);
-    // The service's `discovery`, what its registry becomes in the same write, and whether there is a warning.
+    // Columns: the service's `discovery`, a registry spec in the same write, and whether a warning
+    // is expected.
     let table = [
         (json!({"source": "dns"}), None, true),
         (json!({"source": "dns", "port": 80}), None, false),
@@ -56,7 +57,7 @@ async fn a_service_that_follows_dns_addresses_without_a_port_gets_a_warning() {
     }
 }
 
-/// The clock is paused: it moves only if the call waits.
+/// The clock is paused, so it only advances if the call waits.
 #[tokio::test(start_paused = true)]
 async fn only_a_registry_with_credentials_waits_for_the_key_of_the_cluster() {
     let api = Api::open();

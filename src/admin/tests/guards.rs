@@ -7,7 +7,7 @@ use crate::admin::check_resources;
 use crate::model::Name;
 use crate::model::limits::FEATURE_LEVEL_MAX;
 
-/// Writes the resource `x` by each call that accepts a spec.
+/// Writes the resource `x` through each call that accepts a spec.
 async fn write_each_way(
     api: &Api,
     kind: &str,

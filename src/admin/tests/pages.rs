@@ -1,4 +1,4 @@
-//! Lists by page, over thousands of resources and while they change.
+//! Tests pagination with thousands of resources and concurrent changes.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ fn put(kind: Kind, name: &str, hostname: &str) -> Operation {
     }
 }
 
-/// Changes State alone: no table of all of it is made for each change.
+/// Applies operations to the state only, to avoid rebuilding the table after each change.
 fn apply(api: &Api, operations: Vec<Operation>) {
     let mut state = api.cluster.state.lock().expect("the state");
     let before = state.revision();
@@ -46,7 +46,8 @@ fn apply(api: &Api, operations: Vec<Operation>) {
     assert!(state.revision() > before, "the operations changed nothing");
 }
 
-/// Walks all pages, with `between` after each of them, which is told the last name. The names, and the length of each page.
+/// Reads all pages and calls `between` with the last name after each one. Returns the names and the
+/// page lengths.
 async fn walk(
     api: &Api,
     kind: Kind,
@@ -87,7 +88,7 @@ fn is_in_order(names: &[String]) -> bool {
 }
 
 #[tokio::test]
-async fn each_parameter_selects_of_thousands_of_each_kind() {
+async fn filters_work_on_thousands_of_resources_of_each_kind() {
     let api = Api::open();
     let hostname = |index: usize| {
         if index.is_multiple_of(3) {
@@ -116,7 +117,7 @@ async fn each_parameter_selects_of_thousands_of_each_kind() {
         assert_eq!(
             (all.0, all.1),
             (names(|_| true), vec![100; 25]),
-            "{kind:?}: 100 a page where no limit is given"
+            "{kind:?}: the default limit is 100"
         );
         let limited = walk(&api, kind, "limit=1000", |_| ()).await;
         assert_eq!(
@@ -147,7 +148,7 @@ async fn each_parameter_selects_of_thousands_of_each_kind() {
         assert_eq!(
             lengths[..2],
             [400, 400],
-            "{kind:?}: a page is full though others are passed over"
+            "{kind:?}: a page is full even if resources are skipped"
         );
         let (found, _) = walk(&api, kind, "limit=50&prefix=b&hostname=x.example", |_| ()).await;
         assert_eq!(
@@ -160,13 +161,13 @@ async fn each_parameter_selects_of_thousands_of_each_kind() {
                 .await
                 .0
                 .is_empty(),
-            "{kind:?}: part of a name is another name"
+            "{kind:?}: a partial hostname does not match"
         );
     }
 }
 
 #[tokio::test]
-async fn pages_stand_firm_while_resources_come_and_go() {
+async fn pagination_is_stable_under_concurrent_changes() {
     for kind in KINDS {
         let api = Api::open();
         let old: Vec<String> = (0..3000).map(|index| format!("n{index:04}")).collect();
@@ -185,7 +186,8 @@ async fn pages_stand_firm_while_resources_come_and_go() {
                 .next()
                 .and_then(|digits| digits.parse().ok())
                 .expect("a number");
-            // The one that the page ended with goes, one before it, and one that is yet to come; others come and change on both sides.
+            // Delete the page's last resource and one on each side of it. Also create and update
+            // resources on both sides.
             let leaving = [index, index - 7, index + 5].map(|index| format!("n{index:04}"));
             let coming = [
                 format!("n{:04}-x", index - 9),
@@ -223,7 +225,8 @@ async fn pages_stand_firm_while_resources_come_and_go() {
                 .all(|length| *length == 311),
             "{kind:?}: {lengths:?}"
         );
-        // What stood before and is reached is there; what went before it was reached is not; what came behind is not, ahead it is.
+        // Expect the original resources, except those deleted before their page was read, and the
+        // new ones created ahead of the cursor.
         let mut expected: BTreeSet<String> = old
             .iter()
             .filter(|name| !gone.contains(*name))
@@ -243,7 +246,7 @@ async fn pages_stand_firm_while_resources_come_and_go() {
 }
 
 #[tokio::test]
-async fn a_hostname_among_many_is_found_by_pages_that_end_in_time() {
+async fn a_hostname_filter_scans_a_bounded_number_of_resources_per_page() {
     let api = Api::open();
     for part in 0..3 {
         let operations =

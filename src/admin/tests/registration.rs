@@ -1,4 +1,4 @@
-//! What the response to a registration says of the version of the endpoints.
+//! Tests the endpoints version in registration responses.
 
 use serde_json::{Value, json};
 

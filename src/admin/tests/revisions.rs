@@ -1,4 +1,4 @@
-//! History, watches, rollbacks and backups, as clients meet them.
+//! Tests of the history, watches, rollbacks and backups.
 
 use std::sync::atomic::Ordering;
 
@@ -13,7 +13,7 @@ use crate::model::{
 use crate::store::Backup;
 
 #[tokio::test]
-async fn history_tells_who_changed_what_before_and_after() {
+async fn history_records_the_author_and_changes() {
     let api = Api::new(Callers::new(
         [
             ("ci".to_owned(), "one".to_owned()),
@@ -36,14 +36,14 @@ async fn history_tells_who_changed_what_before_and_after() {
 
     let list = get("/v1/revisions").await;
     let items = list.body["items"].as_array().expect("items");
-    let told: Vec<_> = items
+    let reported: Vec<_> = items
         .iter()
         .map(|item| (item["revision"].as_u64(), item["actor"].as_str()))
         .collect();
     let ci = Some("ci");
     let ops = Some("ops");
     assert_eq!(
-        told,
+        reported,
         [(Some(4), ops), (Some(3), ci), (Some(2), ci), (Some(1), ops)],
         "{list:?}"
     );
@@ -88,7 +88,7 @@ async fn history_tells_who_changed_what_before_and_after() {
         (&one.body["actor"], one.header("raftgate-revision")),
         (&json!("ci"), Some("4"))
     );
-    for (asked, expected) in [
+    for (range, expected) in [
         ("1..2", json!([made, updated(1, 2)])),
         (
             "2..1",
@@ -104,15 +104,15 @@ async fn history_tells_who_changed_what_before_and_after() {
         ),
         ("3..3", json!([])),
     ] {
-        let between = get(&format!("/v1/revisions/{asked}")).await;
+        let between = get(&format!("/v1/revisions/{range}")).await;
         assert_eq!(
             (between.status, &between.body["changes"]),
             (200, &expected),
-            "{asked}: {between:?}"
+            "{range}: {between:?}"
         );
         assert_eq!(
             format!("{}..{}", between.body["from"], between.body["to"]),
-            asked
+            range
         );
     }
 }
@@ -140,9 +140,9 @@ async fn a_revision_that_is_too_large_to_be_kept_is_counted() {
         api.get("/v1/revisions").await.body["items"][1]["changes"],
         Value::Null
     );
-    for (asked, status) in [("1..2", 200), ("0..2", 410), ("2..0", 410)] {
-        let between = api.get(&format!("/v1/revisions/{asked}")).await;
-        assert_eq!(between.status, status, "{asked}: {}", between.text);
+    for (range, status) in [("1..2", 200), ("0..2", 410), ("2..0", 410)] {
+        let between = api.get(&format!("/v1/revisions/{range}")).await;
+        assert_eq!(between.status, status, "{range}: {}", between.text);
     }
 }
 
@@ -162,34 +162,34 @@ async fn a_private_key_is_in_neither_history_nor_backup() {
         "/v1/revisions/0..2",
         "/v1/revisions/2..1",
     ] {
-        let answer = api.get(path).await;
+        let response = api.get(path).await;
         let has_key = [&first, &second]
             .into_iter()
-            .any(|made| answer.text.contains(made.body()));
+            .any(|made| response.text.contains(made.body()));
         assert!(
-            answer.status == 200 && !has_key && !answer.text.contains("\"sealed\""),
+            response.status == 200 && !has_key && !response.text.contains("\"sealed\""),
             "{path}: {}",
-            answer.text
+            response.text
         );
         assert_eq!(
-            answer.text.contains("secretDigest"),
+            response.text.contains("secretDigest"),
             path != "/v1/revisions",
             "{path}: {}",
-            answer.text
+            response.text
         );
     }
 
-    let (head, bytes) = api.fetch("GET /v1/backup", &[], "").await;
+    let (parts, bytes) = api.fetch("GET /v1/backup", &[], "").await;
     assert_eq!(
-        head.headers["content-disposition"],
+        parts.headers["content-disposition"],
         "attachment; filename=\"raftgate-2.backup\""
     );
-    let holds = |text: &str| {
+    let contains = |text: &str| {
         bytes
             .windows(text.len())
             .any(|window| window == text.as_bytes())
     };
-    assert!(holds("\"sealed\"") && ![&first, &second].into_iter().any(|made| holds(made.body())));
+    assert!(contains("\"sealed\"") && ![&first, &second].into_iter().any(|made| contains(made.body())));
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("b");
     std::fs::write(&path, &bytes).expect("a file");
@@ -228,19 +228,20 @@ async fn a_rollback_is_a_new_revision_with_the_old_resources() {
     );
     assert_ne!(api.get("/v1/config").await.body, then);
 
-    // Others write between its read and its proposal: it is computed anew, and takes back theirs too.
+    // Concurrent writes between the read and the proposal make the rollback start over and revert
+    // them too.
     api.cluster.intruders.store(2, Ordering::SeqCst);
     let key = [("idempotency-key", "k")];
-    let done = api.send(&back(""), &key, body.clone()).await;
+    let rolled_back = api.send(&back(""), &key, body.clone()).await;
     assert_eq!(
-        (done.status, &done.body["revision"]),
+        (rolled_back.status, &rolled_back.body["revision"]),
         (200, &json!(8)),
-        "{done:?}"
+        "{rolled_back:?}"
     );
     assert_eq!(api.get("/v1/config").await.body, then);
     assert!(
         api.live.load().certificate_for(Some("a.com")).is_some(),
-        "its key is what it was"
+        "the private key is restored"
     );
     assert_eq!(api.put("/v1/services/a", &service(3)).await.status, 200);
     let again = api.send(&back(""), &key, body.clone()).await;
@@ -256,7 +257,7 @@ async fn a_rollback_is_a_new_revision_with_the_old_resources() {
     assert_eq!(api.send(&back(""), &[], body).await.body["changed"], false);
 }
 
-/// The route that responds to every request, in the table that is served.
+/// Returns the name of the route that wins in the live table.
 async fn responding(api: &Api) -> Value {
     let explained = api
         .send(
@@ -269,10 +270,10 @@ async fn responding(api: &Api) -> Value {
 }
 
 #[tokio::test]
-async fn after_a_rollback_the_same_route_responds_as_then() {
+async fn a_rollback_restores_the_winning_route() {
     let api = Api::open();
     raise(&api, 2);
-    // Both match every request. The first by name is the younger.
+    // Both routes match every request. The newer one sorts first by name.
     for name in ["z-older", "a-younger"] {
         assert_eq!(
             api.put(&format!("/v1/routes/{name}"), &route("/", "s"))
@@ -290,14 +291,15 @@ async fn after_a_rollback_the_same_route_responds_as_then() {
         let route = api.get("/v1/routes/z-older").await.body;
         (route["createdRevision"].clone(), route["revision"].clone())
     };
-    // Below its feature level it is made again, as the youngest, and the response says what that means.
+    // Below the required feature level, the route is recreated as the newest, and the response
+    // warns about that.
     for call in ["POST /v1/rollback?dryRun=true", "POST /v1/rollback"] {
-        let done = api.send(call, &[], back.clone()).await;
-        let warning = done.body["warnings"][0].as_str().unwrap_or_default();
+        let rolled_back = api.send(call, &[], back.clone()).await;
+        let warning = rolled_back.body["warnings"][0].as_str().unwrap_or_default();
         assert!(
-            done.status == 200
+            rolled_back.status == 200
                 && warning.contains("feature level 2: Route \"z-older\"; if several"),
-            "{call}: {done:?}"
+            "{call}: {rolled_back:?}"
         );
         assert!(
             warning.contains("raftgate cluster raise-feature-level 3"),
@@ -309,7 +311,7 @@ async fn after_a_rollback_the_same_route_responds_as_then() {
         ((json!(4), json!(4)), json!("a-younger"))
     );
 
-    // From then on the same call restores it, although its spec is what it was.
+    // At the required level, the same call restores its age even though the spec is unchanged.
     raise(&api, 3);
     let dry = api
         .send("POST /v1/rollback?dryRun=true", &[], back.clone())
@@ -319,34 +321,34 @@ async fn after_a_rollback_the_same_route_responds_as_then() {
         json!({"before": 4, "after": 1}),
         "{dry:?}"
     );
-    let done = api.send("POST /v1/rollback", &[], back.clone()).await;
+    let rolled_back = api.send("POST /v1/rollback", &[], back.clone()).await;
     assert_eq!(
-        (&done.body["warnings"], &done.body["results"][0]["change"]),
+        (&rolled_back.body["warnings"], &rolled_back.body["results"][0]["change"]),
         (&json!([]), &json!("updated")),
-        "{done:?}"
+        "{rolled_back:?}"
     );
     assert_eq!(
         (ages().await, responding(&api).await),
         ((json!(1), json!(5)), json!("z-older"))
     );
-    let told = api.get("/v1/revisions/5").await.body["changes"].clone();
+    let reported = api.get("/v1/revisions/5").await.body["changes"].clone();
     assert_eq!(
-        (&told[0]["change"], &told[0]["createdRevision"]),
+        (&reported[0]["change"], &reported[0]["createdRevision"]),
         (&json!("updated"), &json!({"before": 4, "after": 1})),
-        "{told}"
+        "{reported}"
     );
     assert_eq!(
         api.send("POST /v1/rollback", &[], back.clone()).await.body["changed"],
         false
     );
 
-    // Deleted and not there, it comes back as old as it was.
+    // A deleted route is restored with its original age.
     api.send("DELETE /v1/routes/z-older", &[], "").await;
-    let done = api.send("POST /v1/rollback", &[], back).await;
+    let rolled_back = api.send("POST /v1/rollback", &[], back).await;
     assert_eq!(
-        (&done.body["warnings"], &done.body["results"][0]["created"]),
+        (&rolled_back.body["warnings"], &rolled_back.body["results"][0]["created"]),
         (&json!([]), &json!(true)),
-        "{done:?}"
+        "{rolled_back:?}"
     );
     assert_eq!(
         (ages().await, responding(&api).await),
@@ -373,7 +375,7 @@ async fn a_large_rollback_restores_the_order_of_routes_as_well() {
             200
         );
     }
-    let done = api
+    let rolled_back = api
         .send(
             "POST /v1/rollback",
             &[],
@@ -381,9 +383,9 @@ async fn a_large_rollback_restores_the_order_of_routes_as_well() {
         )
         .await;
     assert_eq!(
-        (done.status, &done.body["operations"]),
+        (rolled_back.status, &rolled_back.body["operations"]),
         (200, &json!({"put": 1, "delete": 12_000})),
-        "{done:?}"
+        "{rolled_back:?}"
     );
     let route = api.get("/v1/routes/z-older").await.body;
     assert_eq!(
@@ -412,7 +414,7 @@ async fn a_large_rollback_takes_one_revision_as_well() {
             200
         );
     }
-    let done = api
+    let rolled_back = api
         .send(
             "POST /v1/rollback",
             &[],
@@ -420,15 +422,15 @@ async fn a_large_rollback_takes_one_revision_as_well() {
         )
         .await;
     assert_eq!(
-        (done.status, &done.body["operations"]),
+        (rolled_back.status, &rolled_back.body["operations"]),
         (200, &json!({"put": 0, "delete": 18_000})),
-        "{done:?}"
+        "{rolled_back:?}"
     );
     assert_eq!(
         (api.revision(), api.get("/v1/services").await.body),
         (4, json!({"items": []}))
     );
-    // What it changed is too much to be kept, and so there is no way back over it.
+    // The rollback is too large to keep in the history, so it cannot be undone.
     assert_eq!(
         api.send(
             "POST /v1/rollback",
@@ -441,7 +443,7 @@ async fn a_large_rollback_takes_one_revision_as_well() {
     );
 }
 
-/// What a client that watches gets while `work` goes on, until the node stops.
+/// Returns the output of a watch that runs during `work` and ends when the node drains.
 async fn watched(
     api: &Api,
     call: &str,
@@ -452,14 +454,14 @@ async fn watched(
         work.await;
         api.phase.send_replace(Phase::Draining);
     };
-    let ((head, bytes), ()) = tokio::join!(api.fetch(call, headers, ""), working);
+    let ((parts, bytes), ()) = tokio::join!(api.fetch(call, headers, ""), working);
     api.phase.send_replace(Phase::Serving);
-    assert_eq!(head.status, StatusCode::OK);
+    assert_eq!(parts.status, StatusCode::OK);
     String::from_utf8(bytes.to_vec()).expect("text")
 }
 
 #[tokio::test]
-async fn a_watch_tells_each_revision_once_and_in_order() {
+async fn a_watch_sends_each_revision_once_and_in_order() {
     let api = Api::open();
     let write = async |range: std::ops::Range<u16>| {
         for port in range {
@@ -470,19 +472,19 @@ async fn a_watch_tells_each_revision_once_and_in_order() {
     write(1..11).await;
     let lines = [("accept", "application/x-ndjson")];
     let text = watched(&api, "GET /v1/watch?fromRevision=3", &lines, write(11..41)).await;
-    let told: Vec<Value> = text
+    let reported: Vec<Value> = text
         .lines()
         .map(|line| serde_json::from_str(line).expect("JSON"))
         .collect();
     assert!(
-        told.iter()
-            .map(|told| told["revision"].as_u64())
+        reported.iter()
+            .map(|reported| reported["revision"].as_u64())
             .eq((4..=40).map(Some)),
         "{text}"
     );
-    assert_eq!(told[0], api.get("/v1/revisions/4").await.body);
+    assert_eq!(reported[0], api.get("/v1/revisions/4").await.body);
 
-    // From now on, where nothing is said; as events; and of one kind alone.
+    // By default, a watch starts at the current revision and sends events. It can filter by kind.
     let text = watched(&api, "GET /v1/watch", &[], write(41..43)).await;
     assert!(
         text.starts_with("id: 41\nevent: revision\ndata: {\"revision\":41,")
@@ -504,7 +506,7 @@ async fn a_watch_tells_each_revision_once_and_in_order() {
 }
 
 #[tokio::test]
-async fn a_watch_that_history_has_left_behind_is_told_so() {
+async fn a_watch_that_falls_behind_the_history_is_notified() {
     let api = Api::open();
     let change = |n: usize| {
         let mut state = api.cluster.state.lock().expect("the state");
@@ -521,14 +523,14 @@ async fn a_watch_that_history_has_left_behind_is_told_so() {
     };
     (0..HISTORY_REVISIONS_MAX + 5).for_each(change);
     for (from, status) in [(0, 410), (4, 410)] {
-        let answer = api.get(&format!("/v1/watch?fromRevision={from}")).await;
+        let response = api.get(&format!("/v1/watch?fromRevision={from}")).await;
         assert_eq!(
-            (answer.status, answer.text.contains("from 6 on")),
+            (response.status, response.text.contains("from 6 on")),
             (status, true),
-            "{answer:?}"
+            "{response:?}"
         );
     }
-    // One that stood still meanwhile.
+    // This watch falls behind while it is open.
     let text = watched(&api, "GET /v1/watch?fromRevision=5", &[], async {
         (0..10).for_each(change);
         assert!(api.put("/v1/services/last", &service(1)).await.status < 300);

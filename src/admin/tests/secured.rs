@@ -21,7 +21,7 @@ use crate::observe::Metrics;
 use crate::tls::tests::Pki;
 use crate::tls::{AdminTls, client_config};
 
-/// The API of a node, on loopback over TLS.
+/// An admin API served over TLS on loopback.
 struct Served {
     api: Api,
     pki: Pki,
@@ -81,7 +81,7 @@ impl Served {
 }
 
 #[tokio::test(start_paused = true)]
-async fn connections_that_ask_nothing_are_closed_whatever_began_on_them() {
+async fn connections_without_a_request_are_closed_in_any_protocol() {
     let api = Api::new(Callers::new([], true));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -92,31 +92,31 @@ async fn connections_that_ask_nothing_are_closed_whatever_began_on_them() {
         dismissed(),
         std::future::pending(),
     ));
-    // HTTP/2 without a stream, after its preface and empty SETTINGS.
+    // An HTTP/2 preface and empty SETTINGS, but no stream.
     let http2 = [
         &b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..],
         &[0, 0, 0, 4, 0, 0, 0, 0, 0],
     ]
     .concat();
-    for said in [&b""[..], b"P", b"PRI * HT", b"G", &http2] {
+    for sent in [&b""[..], b"P", b"PRI * HT", b"G", &http2] {
         let mut stream = TcpStream::connect(address).await.unwrap();
-        stream.write_all(said).await.unwrap();
-        let begun = Instant::now();
-        // The time passes by itself, for nobody does anything.
+        stream.write_all(sent).await.unwrap();
+        let start = Instant::now();
+        // The paused clock advances automatically because all tasks are idle.
         let _ = stream.read_to_end(&mut Vec::new()).await;
         assert!(
-            begun.elapsed() <= Duration::from_secs(20),
-            "{said:?}: {:?}",
-            begun.elapsed()
+            start.elapsed() <= Duration::from_secs(20),
+            "{sent:?}: {:?}",
+            start.elapsed()
         );
     }
 }
 
 #[tokio::test]
-async fn a_certificate_or_a_token_says_who_calls() {
+async fn a_certificate_or_token_identifies_the_client() {
     let served = Served::start(Callers::new([("ci".to_owned(), "s3cret".to_owned())], true)).await;
     let alice = served.client(Some("alice"));
-    let nobody = served.client(None);
+    let anonymous = served.client(None);
     let put = |client: &reqwest::Client, token: Option<&str>| {
         let request = client.put(served.url("/v1/services/a"));
         let number = 9000 + u16::try_from(served.api.revision()).unwrap();
@@ -129,9 +129,9 @@ async fn a_certificate_or_a_token_says_who_calls() {
         async move { request.send().await.unwrap().status().as_u16() }
     };
     assert_eq!(put(&alice, None).await, 201);
-    assert_eq!(put(&nobody, Some("s3cret")).await, 200);
+    assert_eq!(put(&anonymous, Some("s3cret")).await, 200);
     assert_eq!(put(&alice, Some("s3cret")).await, 200);
-    assert_eq!(put(&nobody, None).await, 401);
+    assert_eq!(put(&anonymous, None).await, 401);
     assert_eq!(put(&alice, Some("wrong")).await, 401);
     let from_page = alice
         .delete(served.url("/v1/services/a"))
@@ -151,17 +151,17 @@ async fn a_certificate_or_a_token_says_who_calls() {
         .collect();
     assert_eq!(actors, ["alice", "ci", "ci"]);
     assert_eq!(
-        nobody
+        anonymous
             .get(served.url("/livez"))
             .send()
             .await
             .unwrap()
             .status(),
         200,
-        "probes have neither"
+        "probes need no credentials"
     );
 
-    // A certificate of another CA ends in the handshake.
+    // A certificate from another CA fails the handshake.
     let other = Pki::new();
     let mut files = other.client(Some("alice"));
     files.ca = Some(served.pki.path("ca.pem"));
@@ -175,18 +175,18 @@ async fn a_certificate_or_a_token_says_who_calls() {
 }
 
 #[tokio::test]
-async fn connections_that_say_nothing_keep_no_caller_out() {
+async fn silent_connections_do_not_block_other_clients() {
     let served = Served::start(Callers::new([], true)).await;
     let mut silent = Vec::new();
     for _ in 0..600 {
         silent.push(TcpStream::connect(served.address).await.unwrap());
     }
     let probe = served.client(None).get(served.url("/livez")).send();
-    let answer = tokio::time::timeout(std::time::Duration::from_secs(5), probe)
+    let response = tokio::time::timeout(std::time::Duration::from_secs(5), probe)
         .await
         .expect("in time")
         .unwrap();
-    assert_eq!(answer.status(), 200);
+    assert_eq!(response.status(), 200);
     assert!(
         served.failures("crowded") >= 600 - 256,
         "{}",
@@ -195,7 +195,7 @@ async fn connections_that_say_nothing_keep_no_caller_out() {
 }
 
 #[tokio::test]
-async fn http_1_and_2_are_agreed_on_and_clear_text_is_closed() {
+async fn http_1_and_2_are_negotiated_and_cleartext_is_closed() {
     let served = Served::start(Callers::new([], true)).await;
     for (offered, agreed) in [(&["h2", "http/1.1"][..], "h2"), (&["http/1.1"], "http/1.1")] {
         let mut config = client_config(&served.pki.client(Some("alice"))).unwrap();
@@ -212,7 +212,7 @@ async fn http_1_and_2_are_agreed_on_and_clear_text_is_closed() {
         let request = Request::get("https://localhost/v1/table")
             .header(header::HOST, "localhost")
             .body(Empty::<bytes::Bytes>::new());
-        let answer = if agreed == "h2" {
+        let response = if agreed == "h2" {
             let (mut sender, connection) =
                 hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
                     .await
@@ -227,9 +227,9 @@ async fn http_1_and_2_are_agreed_on_and_clear_text_is_closed() {
             tokio::spawn(connection);
             sender.send_request(request.unwrap()).await.unwrap()
         };
-        assert_eq!(answer.status(), 200, "{agreed}");
+        assert_eq!(response.status(), 200, "{agreed}");
         assert!(
-            !answer
+            !response
                 .into_body()
                 .collect()
                 .await
@@ -238,17 +238,17 @@ async fn http_1_and_2_are_agreed_on_and_clear_text_is_closed() {
                 .is_empty()
         );
     }
-    // One that says nothing holds up nobody.
+    // A silent connection does not delay other connections.
     let silent = TcpStream::connect(served.address).await.unwrap();
     let mut clear = TcpStream::connect(served.address).await.unwrap();
     clear
         .write_all(b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n")
         .await
         .unwrap();
-    let mut answer = Vec::new();
-    // The end may come as a reset, for bytes of the request were not read.
-    let _ = clear.read_to_end(&mut answer).await;
-    assert!(!answer.starts_with(b"HTTP"), "{answer:?}");
+    let mut response = Vec::new();
+    // The connection may end with a reset, because part of the request was not read.
+    let _ = clear.read_to_end(&mut response).await;
+    assert!(!response.starts_with(b"HTTP"), "{response:?}");
     assert_eq!(served.failures("clear_text"), 1);
     drop(silent);
 }

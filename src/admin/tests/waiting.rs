@@ -1,4 +1,4 @@
-//! Warnings about routes that will wait for others, or that no listener sends requests to.
+//! Tests the warnings about routes that conflict with others or that no listener can reach.
 
 use serde_json::{Value, json};
 
@@ -14,11 +14,11 @@ fn web(hostname: &str) -> Value {
     web
 }
 
-/// The warnings that tell of waiting.
-fn told(answer: &Value) -> Vec<&str> {
-    let warnings = answer["warnings"]
+/// Returns the warnings about route conflicts.
+fn conflicts(body: &Value) -> Vec<&str> {
+    let warnings = body["warnings"]
         .as_array()
-        .unwrap_or_else(|| panic!("no warnings: {answer}"));
+        .unwrap_or_else(|| panic!("no warnings: {body}"));
     warnings
         .iter()
         .filter_map(Value::as_str)
@@ -30,13 +30,13 @@ const GRPC_WAITS: &str = "GRPCRoute \"calls\": is kept and does not serve: Route
                           \"x.a.com\" on a listener that both share: a Route and a GRPCRoute cannot both serve there";
 
 #[tokio::test]
-async fn a_route_that_will_wait_is_a_warning() {
+async fn a_route_that_loses_a_conflict_gets_a_warning() {
     let api = Api::open();
     assert_eq!(
-        told(&api.put("/v1/routes/web", &web("x.a.com")).await.body),
+        conflicts(&api.put("/v1/routes/web", &web("x.a.com")).await.body),
         Vec::<&str>::new()
     );
-    // Whichever call writes it, also one that only asks; and again as long as it waits.
+    // Every kind of write warns, including a dry run, for as long as the conflict exists.
     let operations =
         json!({"operations": [put_operation("GRPCRoute", "calls", &calls("*.a.com"))]}).to_string();
     let items =
@@ -49,7 +49,7 @@ async fn a_route_that_will_wait_is_a_warning() {
         ("PUT /v1/config", items.clone()),
     ] {
         let written = api.send(call, &[], body).await;
-        assert_eq!(told(&written.body), [GRPC_WAITS], "{call}: {written:?}");
+        assert_eq!(conflicts(&written.body), [GRPC_WAITS], "{call}: {written:?}");
     }
     let table = api.get("/v1/table").await.body;
     assert!(
@@ -58,18 +58,18 @@ async fn a_route_that_will_wait_is_a_warning() {
             .contains("is older, or first by name"),
         "{table}"
     );
-    // With the other gone, in the same write even, nothing stands in its way.
+    // Deleting the other route resolves the conflict, even in the same write.
     let pruned = api
         .send("PUT /v1/config?prune=true&dryRun=true", &[], items)
         .await;
     assert_eq!(
-        (pruned.status, told(&pruned.body)),
+        (pruned.status, conflicts(&pruned.body)),
         (200, Vec::new()),
         "{pruned:?}"
     );
     let moved = api.put("/v1/grpcroutes/calls", &calls("b.com")).await;
     assert_eq!(
-        (moved.status, told(&moved.body)),
+        (moved.status, conflicts(&moved.body)),
         (200, Vec::new()),
         "{moved:?}"
     );
@@ -86,7 +86,7 @@ async fn a_route_that_waits_on_one_listener_serves_on_the_others() {
     let written = api.put("/v1/grpcroutes/calls", &second).await;
     let end = "has hostname \"a.com\" on listener \"default\": a Route and a GRPCRoute cannot both serve there; it serves on its other listeners";
     assert!(
-        matches!(told(&written.body)[..], [told] if told.ends_with(end)),
+        matches!(conflicts(&written.body)[..], [conflicts] if conflicts.ends_with(end)),
         "{written:?}"
     );
     let table = api.get("/v1/table").await.body;
@@ -104,10 +104,10 @@ async fn a_route_that_is_displaced_is_a_warning() {
     let api = Api::open();
     api.put("/v1/routes/web", &web("y.com")).await;
     api.put("/v1/grpcroutes/calls", &calls("*.a.com")).await;
-    // The Route is the older: with the hostname of the other it takes its place.
+    // The Route is older, so it displaces the GRPCRoute once their hostnames overlap.
     let written = api.put("/v1/routes/web", &web("x.a.com")).await;
     assert_eq!(
-        (written.status, told(&written.body)),
+        (written.status, conflicts(&written.body)),
         (200, vec![GRPC_WAITS]),
         "{written:?}"
     );
@@ -123,7 +123,7 @@ async fn a_route_that_no_listener_reaches_is_a_warning() {
         (json!(["inner"]), "a.inner.example", false),
         (json!(["inner"]), "*.example", false),
         (json!(["inner", "public"]), "a.example", false),
-        // On this node; where its listener is, another may say so.
+        // The listener is unknown here, so only a node that has it can warn.
         (json!(["elsewhere"]), "a.example", false),
         (json!([]), "a.example", false),
     ] {
@@ -143,10 +143,10 @@ async fn a_route_that_no_listener_reaches_is_a_warning() {
     assert!(!written.text.contains("gets no request"), "{written:?}");
 }
 
-/// More routes than one transaction has.
+/// Uses more routes than fit into one transaction.
 #[tokio::test]
 #[ignore = "large input: .ci/run runs it"]
-async fn a_large_configuration_is_told_of_as_a_small_one() {
+async fn a_large_configuration_gets_the_same_warnings() {
     const MANY: usize = 12_000;
     let api = Api::open();
     let mut every = calls("a.com");
@@ -163,11 +163,11 @@ async fn a_large_configuration_is_told_of_as_a_small_one() {
         json!({"items": (0..MANY).map(item).chain([json!({"kind": "Service", "name": "s", "spec": {}})]).collect::<Vec<_>>()})
             .to_string()
     };
-    let lines = |answer: &Value| {
-        let warnings = answer["warnings"]
+    let lines = |body: &Value| {
+        let warnings = body["warnings"]
             .as_array()
             .cloned()
-            .unwrap_or_else(|| panic!("no warnings: {answer}"));
+            .unwrap_or_else(|| panic!("no warnings: {body}"));
         warnings
             .iter()
             .map(|warning| warning.as_str().unwrap_or_default().to_owned())
@@ -181,7 +181,7 @@ async fn a_large_configuration_is_told_of_as_a_small_one() {
         lines(&dry.body),
         ["with so many routes, conflicts are reported only when the change is live"]
     );
-    // The second time nothing is changed; it is told as long as it is so.
+    // The second write changes nothing, but the warnings are repeated while the conflict exists.
     for _ in 0..2 {
         let written = api.send("PUT /v1/config", &[], waiting.clone()).await;
         assert_eq!(written.status, 200, "{written:?}");

@@ -1,4 +1,4 @@
-//! What the response to a write says of its resources, and when it is sent.
+//! Tests the results in a write response, and when the response is sent.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -11,10 +11,10 @@ use super::api::{Answer, Api, put_operation, route, service};
 use super::certificates::raise;
 use crate::admin::Cluster as _;
 
-/// Name and change of each result.
-fn changes(answer: &Answer) -> Vec<(&str, &str)> {
-    assert_eq!(answer.status, 200, "{answer:?}");
-    let results = answer.body["results"]
+/// Returns the name and change of each result.
+fn changes(response: &Answer) -> Vec<(&str, &str)> {
+    assert_eq!(response.status, 200, "{response:?}");
+    let results = response.body["results"]
         .as_array()
         .map(Vec::as_slice)
         .unwrap_or_default();
@@ -37,7 +37,7 @@ fn items(ports: &[(&str, u16)]) -> String {
 }
 
 #[tokio::test]
-async fn a_result_tells_what_became_of_its_resource() {
+async fn each_result_reports_how_its_resource_changed() {
     let api = Api::open();
     api.send(
         "PUT /v1/config",
@@ -73,7 +73,7 @@ async fn a_result_tells_what_became_of_its_resource() {
         ),
         expected
     );
-    // Sent again it is the same response, whatever happened since.
+    // A retry gets the same response, regardless of later writes.
     api.put("/v1/services/a", &service(3)).await;
     assert_eq!(
         changes(&api.send("POST /v1/transactions", &key, operations).await),
@@ -90,7 +90,7 @@ async fn a_result_tells_what_became_of_its_resource() {
 }
 
 #[tokio::test]
-async fn what_a_configuration_or_a_rollback_deletes_is_told_as_deleted() {
+async fn uploads_and_rollbacks_report_deletions() {
     let api = Api::open();
     raise(&api, 3);
     api.send(
@@ -112,13 +112,13 @@ async fn what_a_configuration_or_a_rollback_deletes_is_told_as_deleted() {
         ("?prune=true", &key),
         ("?prune=true", &key),
     ] {
-        let answer = api
+        let response = api
             .send(&format!("PUT /v1/config{query}"), headers, wanted.clone())
             .await;
-        assert_eq!(changes(&answer), expected, "{query}");
+        assert_eq!(changes(&response), expected, "{query}");
     }
 
-    // The second call finds nothing to do, and the response of the first.
+    // The retry has nothing to do and returns the response of the first call.
     let expected = [
         ("a", "created"),
         ("b", "created"),
@@ -128,12 +128,13 @@ async fn what_a_configuration_or_a_rollback_deletes_is_told_as_deleted() {
     let key = [("idempotency-key", "rollback")];
     let back = json!({"toRevision": 1}).to_string();
     for (query, headers) in [("?dryRun=true", &[][..]), ("", &key), ("", &key)] {
-        let answer = api
+        let response = api
             .send(&format!("POST /v1/rollback{query}"), headers, back.clone())
             .await;
-        assert_eq!(changes(&answer), expected, "{query}");
+        assert_eq!(changes(&response), expected, "{query}");
     }
-    // A third one would restore a resource that the first one updated and somebody deleted since.
+    // A third call gets the same response, although a resource that the first one updated has since
+    // been deleted.
     api.send("DELETE /v1/services/c", &[], "").await;
     assert_eq!(
         changes(&api.send("POST /v1/rollback", &key, back).await),
@@ -142,7 +143,7 @@ async fn what_a_configuration_or_a_rollback_deletes_is_told_as_deleted() {
 }
 
 #[tokio::test]
-async fn a_write_is_answered_once_its_node_serves_it() {
+async fn a_write_returns_once_its_node_serves_it() {
     let api = Api::open();
     api.put("/v1/services/a", &service(1)).await;
     let transaction =
@@ -164,17 +165,17 @@ async fn a_write_is_answered_once_its_node_serves_it() {
         };
         tokio::select! {
             biased;
-            answer = &mut write => panic!("{call}: answered before it is served: {answer:?}"),
+            response = &mut write => panic!("{call}: answered before it is served: {response:?}"),
             () = is_applied => {}
         }
         api.cluster.publish();
-        let answer = write.await;
+        let response = write.await;
         assert!(
-            answer.status < 300 && answer.body["live"] == Value::Null,
-            "{call}: {answer:?}"
+            response.status < 300 && response.body["live"] == Value::Null,
+            "{call}: {response:?}"
         );
         assert_eq!(
-            answer.body["revision"],
+            response.body["revision"],
             api.cluster.state().revision().0,
             "{call}"
         );
@@ -182,9 +183,9 @@ async fn a_write_is_answered_once_its_node_serves_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_not_served_in_time_says_so_and_stays_done() {
+async fn a_write_that_is_not_served_in_time_reports_that_and_stays_committed() {
     let api = Api::open();
-    let begun = Instant::now();
+    let start = Instant::now();
     api.cluster.is_late.store(true, Ordering::SeqCst);
     let first = api.put("/v1/services/a", &service(1)).await;
     assert_eq!(
@@ -193,13 +194,13 @@ async fn what_is_not_served_in_time_says_so_and_stays_done() {
         "{first:?}"
     );
     assert!(
-        begun.elapsed() < Duration::from_secs(1),
-        "a node that serves no table yet waits for none"
+        start.elapsed() < Duration::from_secs(1),
+        "a node without a table does not wait"
     );
 
     api.cluster.publish();
     api.cluster.is_late.store(true, Ordering::SeqCst);
-    let begun = Instant::now();
+    let start = Instant::now();
     let late = api
         .send(
             "PUT /v1/services/b",
@@ -213,9 +214,9 @@ async fn what_is_not_served_in_time_says_so_and_stays_done() {
         "{late:?}"
     );
     assert!(
-        begun.elapsed() >= Duration::from_secs(3),
+        start.elapsed() >= Duration::from_secs(3),
         "it was waited for: {:?}",
-        begun.elapsed()
+        start.elapsed()
     );
     assert_eq!(late.header("etag"), Some("\"2\""));
 }

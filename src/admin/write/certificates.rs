@@ -1,5 +1,5 @@
-//! What the author of a certificate is told beside the outcome: that it is not valid now, that no client gets it, that other nodes may not open it,
-//! and that others have its hosts.
+//! Warnings about a written certificate: it is not currently valid, no client would receive it,
+//! other nodes may be unable to unseal it, or other certificates cover the same hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -9,14 +9,14 @@ use crate::admin::protocol::render::system_time;
 use crate::model::{Kind, Name, ResourceKey};
 use crate::table::{Chain, Snapshot};
 
-/// Certificates of one write that are looked at together, at most. Where there are more, nothing is told of their hosts: part of it would
-/// tell what is not so.
+/// The maximum number of certificates in one write that are checked for overlaps. Larger writes get
+/// no overlap warnings, because a partial check could be wrong.
 const OUTLINES_MAX: usize = 1_000;
 
-/// Other certificates that a warning names at most.
+/// The maximum number of hosts or other certificates named in the warnings about one certificate.
 const NAMED_MAX: usize = 3;
 
-/// A certificate as far as it can be in the way of others.
+/// The properties of a certificate that can conflict with other certificates.
 #[derive(Debug, Clone)]
 pub(crate) struct Outline {
     hosts: Vec<String>,
@@ -35,7 +35,7 @@ impl Outline {
 /// The certificates of one write.
 #[derive(Debug, Default)]
 pub(crate) struct Written {
-    /// None, once there were more than [`OUTLINES_MAX`].
+    /// The certificates by name. Empty if there are more than [`OUTLINES_MAX`].
     outlines: BTreeMap<Name, Outline>,
     count: usize,
 }
@@ -54,7 +54,9 @@ impl Written {
         self.outlines.is_empty()
     }
 
-    /// Hosts, and being the default, that certificates share with each other or with those of `table`. Of these, `removed` go; `None`: all.
+    /// Returns warnings about hosts or default flags that the written certificates share with each
+    /// other or with those in `table`. `removed` lists the resources that the write deletes, and
+    /// `None` means all others.
     pub(crate) fn warnings(
         &self,
         table: &Snapshot,
@@ -71,12 +73,12 @@ impl Written {
             !self.outlines.contains_key(name)
                 && gone.as_ref().is_some_and(|gone| !gone.contains(name))
         };
-        let mut of_host: BTreeMap<&str, Vec<&Name>> = BTreeMap::new();
+        let mut by_host: BTreeMap<&str, Vec<&Name>> = BTreeMap::new();
         for (name, outline) in &self.outlines {
             outline
                 .hosts
                 .iter()
-                .for_each(|host| of_host.entry(host).or_default().push(name));
+                .for_each(|host| by_host.entry(host).or_default().push(name));
         }
         let mut warnings = Vec::new();
         for (name, outline) in &self.outlines {
@@ -89,7 +91,7 @@ impl Written {
                     .iter()
                     .filter(|host| !outline.hosts.contains(host))
                     .take(NAMED_MAX)
-                    .map(|host| format!("{key}: it no longer covers the host {host:?}")),
+                    .map(|host| format!("{key}: no longer covers the host {host:?}")),
             );
             let mut shared: BTreeMap<&Name, &str> = BTreeMap::new();
             for host in &outline.hosts {
@@ -97,7 +99,7 @@ impl Written {
                     .certificates_of(host)
                     .map(|certificate| &certificate.name)
                     .filter(|name| stays(name));
-                let written = of_host
+                let written = by_host
                     .get(host.as_str())
                     .into_iter()
                     .flatten()
@@ -124,7 +126,7 @@ impl Written {
                     .filter(|(other, outline)| outline.is_default && *other != name);
                 let mut others = present.chain(written.map(|(name, _)| name));
                 warnings.extend(others.next().map(|other| {
-                    format!("{key}: certificate {:?} is marked as default too: the oldest of them is it", other.as_str())
+                    format!("{key}: certificate {:?} is also marked as default: the oldest is used", other.as_str())
                 }));
             }
         }
@@ -132,35 +134,38 @@ impl Written {
     }
 }
 
-/// What is odd about a certificate alone, at `now`.
+/// Returns the warnings that concern only this certificate, at time `now`.
 pub(crate) fn warnings(admitted: &Admitted, now: SystemTime) -> Vec<String> {
     let is_unreached =
         admitted.chain.hosts.is_empty() && !admitted.is_default && admitted.chain.is_for_servers;
     let unreached = is_unreached.then(|| {
-        "/certificate: no client of a listener gets it: its subjectAltName has no host, exact or with `*.` in front, and it is not the default"
+        "/certificate: no listener will present this certificate: it is not the default, and \
+         its subjectAltName has no exact or wildcard (`*.`) host"
             .to_owned()
     });
     let foreign = admitted.foreign_key.as_ref().map(|id| {
         format!(
-            "/privateKey: it was sealed with the key {id}, which this node does not have, and is sealed with this node's now: \
-             nodes without that one stop serving it"
+            "/privateKey: was sealed with key {id}, which this node does not have, and is now \
+             sealed with this node's key: nodes without this node's key stop serving the \
+             certificate"
         )
     });
-    let alone = admitted.key_of_others.as_ref().map(|id| {
+    let key_mismatch = admitted.key_of_others.as_ref().map(|id| {
         format!(
-            "/privateKey: it is sealed with this node's key, and other certificates with {id}, which this node does not have: nodes that have \
-             that one alone do not serve this certificate"
+            "/privateKey: is sealed with this node's key, but other certificates use key {id}, \
+             which this node does not have: nodes that have only that key do not serve this \
+             certificate"
         )
     });
     validity(&admitted.chain, now)
         .into_iter()
         .chain(unreached)
         .chain(foreign)
-        .chain(alone)
+        .chain(key_mismatch)
         .collect()
 }
 
-/// Says so where a chain's leaf is not valid at `now`.
+/// Returns a warning if the leaf certificate is not valid at `now`.
 fn validity(chain: &Chain, now: SystemTime) -> Option<String> {
     let now = now.duration_since(UNIX_EPOCH).map_or(0, |since| {
         i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
@@ -180,7 +185,7 @@ fn validity(chain: &Chain, now: SystemTime) -> Option<String> {
     })
 }
 
-/// Seconds of the epoch for people; X.509 ends with the year 9999.
+/// Formats a Unix time, capped at the year 9999 like X.509.
 fn date(seconds: i64) -> String {
     let last = 253_402_300_799;
     system_time(UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or(0).min(last)))

@@ -1,4 +1,4 @@
-//! `Consumer` resources of a write, with their secrets hashed.
+//! Validates the `Consumer` resources of a write and hashes their secrets.
 
 use std::collections::BTreeSet;
 
@@ -10,18 +10,18 @@ use super::sealing::{AdmittedResource, Sealer};
 use crate::model::ResourceKey;
 use crate::model::spec::{FieldError, HashedSecret, parse_consumer};
 
-/// How slow the hash of a password is: 2 to the power of this many rounds, some 70 ms.
+/// The bcrypt cost, as the base-2 logarithm of the number of rounds. A hash takes about 70 ms.
 const PASSWORD_COST: u32 = 10;
 
-/// Lists of secrets.
+/// The fields of a consumer that contain secrets.
 const CREDENTIAL_LISTS: [&str; 2] = ["apiKeys", "passwords"];
 
-/// Characters of a digest that is shown.
+/// The length of a displayed secret digest in characters.
 const DIGEST_CHARS: usize = 16;
 
 impl Sealer {
-    /// Checks a `Consumer` and hashes its keys and passwords. A secret that is already stored stays as it is: a write that changes nothing makes no
-    /// revision.
+    /// Validates a `Consumer` and hashes its keys and passwords. An unchanged secret keeps its
+    /// stored hash, so that an identical write creates no revision.
     pub(super) fn consumer(
         &self,
         key: &ResourceKey,
@@ -34,7 +34,8 @@ impl Sealer {
             .map(|parsed| parsed.spec);
         let present = self.stored_document(key);
         let mut hashed = document.clone();
-        // Credentials that are made in the cluster need not stand in the file that has the rest.
+        // Keep a credential list that the document omits, so that credentials created in the
+        // cluster need not appear in the configuration file.
         for list in CREDENTIAL_LISTS {
             if let Some(kept) = present
                 .as_ref()
@@ -47,28 +48,28 @@ impl Sealer {
         let mut errors = Vec::new();
         let mut had_plain_secret = false;
         for (index, entry) in parsed.spec.api_keys.iter().enumerate() {
-            let of_name = stored
+            let same_name = stored
                 .iter()
                 .flat_map(|stored| &stored.api_keys)
                 .find(|stored| stored.name == entry.name);
             had_plain_secret |= matches!(entry.key, HashedSecret::Plain(_));
-            let made = admitted(&entry.key, of_name.map(|stored| &stored.key), |plain, _| {
+            let new_hash = admitted(&entry.key, same_name.map(|stored| &stored.key), |plain, _| {
                 Ok(sha256(plain.as_bytes()))
             });
-            match made {
+            match new_hash {
                 Ok(secret) => hashed["apiKeys"][index]["key"] = secret,
                 Err(message) => errors.push(at(format!("/apiKeys/{index}/key"), message)),
             }
         }
         for (index, entry) in parsed.spec.passwords.iter().enumerate() {
-            let of_name = stored
+            let same_name = stored
                 .iter()
                 .flat_map(|stored| &stored.passwords)
                 .find(|stored| stored.username == entry.username);
             had_plain_secret |= matches!(entry.password, HashedSecret::Plain(_));
             match admitted(
                 &entry.password,
-                of_name.map(|stored| &stored.password),
+                same_name.map(|stored| &stored.password),
                 hash_password,
             ) {
                 Ok(secret) => {
@@ -105,7 +106,7 @@ impl Sealer {
     }
 }
 
-/// The names in a list that `next` lacks.
+/// Returns the names in `list` that are in `present` but not in `next`.
 fn missing(present: &Value, next: &Value, list: &str, name: &str) -> Vec<String> {
     let names = |document: &Value| {
         let entries = document
@@ -120,13 +121,14 @@ fn missing(present: &Value, next: &Value, list: &str, name: &str) -> Vec<String>
     names(present).difference(&names(next)).cloned().collect()
 }
 
-/// A secret as it is stored from now on; `hash` makes it of the plain one and the hash that is stored.
+/// Returns the form in which a secret is stored. `hash` computes the hash from the plaintext and
+/// the currently stored hash.
 fn admitted(
     secret: &HashedSecret,
     stored: Option<&HashedSecret>,
     hash: impl Fn(&str, Option<&str>) -> Result<String, String>,
 ) -> Result<Value, String> {
-    let made = match secret {
+    let new_hash = match secret {
         HashedSecret::Plain(plain) => hash(plain, stored.and_then(HashedSecret::hash))?,
         HashedSecret::Given(hash) => hash.clone(),
         HashedSecret::Kept { digest } => match stored {
@@ -135,20 +137,22 @@ fn admitted(
                 digest: present,
             }) if present == digest => hash.clone(),
             _ => {
-                let message = "it is not the digest of what is stored under this name: send the secret as text; `raftgate rollback` brings a deleted consumer back";
+                let message = "does not match the digest stored under this name: send the secret as text, \
+                     or restore a deleted consumer with `raftgate rollback`";
                 return Err(message.to_owned());
             }
         },
         HashedSecret::Hashed { .. } => {
             return Err(
-                "the stored form of a secret is not taken: send it as text, or {\"secretDigest\"} alone, as a read shows it"
+                "the stored form of a secret is not accepted: send it as text, or send only \
+                 {\"secretDigest\"} as returned by a read"
                     .to_owned(),
             );
         }
     };
-    let mut digest = sha256(made.as_bytes());
+    let mut digest = sha256(new_hash.as_bytes());
     digest.truncate(DIGEST_CHARS);
-    Ok(json!({"hash": made, "secretDigest": digest}))
+    Ok(json!({"hash": new_hash, "secretDigest": digest}))
 }
 
 fn sha256(bytes: &[u8]) -> String {

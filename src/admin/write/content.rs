@@ -1,4 +1,4 @@
-//! From documents to operations: everything that a write's content is checked for before it is proposed.
+//! Validates the documents of a write and turns them into operations.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::model::spec::FieldError;
 use crate::model::{Kind, Name, Operation, ResourceKey};
 use crate::table::Snapshot;
 
-/// An error at `path`.
+/// Creates an error at `path`.
 pub(crate) fn at(path: impl Into<String>, message: impl Into<String>) -> FieldError {
     FieldError {
         path: path.into(),
@@ -20,28 +20,29 @@ pub(crate) fn at(path: impl Into<String>, message: impl Into<String>) -> FieldEr
     }
 }
 
-/// Operations in the making: they are checked one by one, all faults are collected.
+/// A builder that validates operations one at a time and collects all errors.
 #[derive(Debug, Default)]
 pub(crate) struct Draft {
     content: Content,
     errors: Vec<FieldError>,
     too_large: Option<String>,
-    /// Whether messages begin with the resource, because its place in the request says little.
+    /// Whether errors start with the resource's name, for requests in which the path alone is
+    /// unhelpful.
     naming: bool,
     sealer: Sealer,
 }
 
-/// What a draft became.
+/// The validated result of a [`Draft`].
 #[derive(Debug, Default)]
 pub(crate) struct Content {
-    /// In the order of the request.
+    /// The operations in request order.
     pub(crate) operations: Vec<Operation>,
-    /// What was met in their documents.
+    /// The facts collected from the documents, used for warnings and limit checks.
     pub(crate) findings: Findings,
 }
 
 impl Draft {
-    /// A draft whose secrets are sealed by `sealer`.
+    /// Creates a draft whose secrets are sealed by `sealer`.
     pub(crate) fn new(sealer: Sealer) -> Draft {
         Draft {
             sealer,
@@ -49,7 +50,7 @@ impl Draft {
         }
     }
 
-    /// A draft whose messages name the resource.
+    /// Creates a draft whose error messages name the resource.
     pub(crate) fn naming(sealer: Sealer) -> Draft {
         Draft {
             naming: true,
@@ -58,7 +59,7 @@ impl Draft {
         }
     }
 
-    /// Adds "make or replace".
+    /// Validates `spec` and adds an operation that creates or replaces the resource.
     pub(crate) fn put(&mut self, key: ResourceKey, spec: &Value, pointer: &str) {
         match document(&self.sealer, &key, spec, pointer) {
             Err(errors) if self.naming => {
@@ -82,27 +83,27 @@ impl Draft {
         }
     }
 
-    /// Adds "remove".
+    /// Adds an operation that deletes the resource.
     pub(crate) fn delete(&mut self, key: ResourceKey) {
         self.content.operations.push(Operation::Delete { key });
     }
 
-    /// Adds faults.
+    /// Records validation errors.
     pub(crate) fn errors(&mut self, errors: impl IntoIterator<Item = FieldError>) {
         self.errors.extend(errors);
     }
 
-    /// How many faults there are.
+    /// Returns the number of errors so far.
     pub(crate) fn error_count(&self) -> usize {
         self.errors.len() + usize::from(self.too_large.is_some())
     }
 
-    /// What is there so far, to be taken out bit by bit.
+    /// Returns the content so far, so that the caller can drain it incrementally.
     pub(crate) fn content(&mut self) -> &mut Content {
         &mut self.content
     }
 
-    /// All operations, if there was no fault.
+    /// Returns the content, or a problem that lists all errors.
     pub(crate) fn finish(self) -> Result<Content, Problem> {
         if !self.errors.is_empty() {
             return Err(Problem::invalid(self.errors));
@@ -115,7 +116,7 @@ impl Draft {
 }
 
 impl Content {
-    /// Refuses regular expressions beyond those that `table` can take.
+    /// Rejects the write if `table` would end up with too many regular expressions.
     pub(crate) fn check_patterns(&self, table: &Snapshot) -> Result<(), Problem> {
         let replaced = self
             .operations
@@ -126,7 +127,7 @@ impl Content {
     }
 }
 
-/// What `operations` remove that others may refer to.
+/// Returns the resources that `operations` delete and that other resources can refer to.
 pub(crate) fn gone(operations: &[Operation]) -> BTreeSet<ResourceKey> {
     let removed = |operation: &Operation| match operation {
         Operation::Delete { key } if is_referred_to(key.kind) => Some(key.clone()),
@@ -135,7 +136,7 @@ pub(crate) fn gone(operations: &[Operation]) -> BTreeSet<ResourceKey> {
     operations.iter().filter_map(removed).collect()
 }
 
-/// Whether other resources name those of `kind`.
+/// Returns true if other resources can refer to resources of `kind`.
 pub(crate) fn is_referred_to(kind: Kind) -> bool {
     matches!(
         kind,
@@ -143,7 +144,7 @@ pub(crate) fn is_referred_to(kind: Kind) -> bool {
     )
 }
 
-/// Refuses what every node would refuse, before it is sent to the leader.
+/// Checks the transaction size limits early, before the transaction is sent to the leader.
 pub(crate) fn check_limits(operations: &[Operation]) -> Result<(), Problem> {
     let count = operations.len();
     if count > TRANSACTION_OPERATIONS_MAX {
@@ -160,30 +161,30 @@ pub(crate) fn check_limits(operations: &[Operation]) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Reads `kind`, which stands at `path`.
+/// Parses a kind, reporting errors at `path`.
 pub(crate) fn kind_at(text: &str, path: &str) -> Result<Kind, FieldError> {
     text.parse().map_err(|()| {
         let known = Kind::SERVED.map(Kind::as_str).join(", ");
         at(
             path,
-            format!("kind {text:?} is not known; known are {known}"),
+            format!("unknown kind {text:?}; valid kinds are {known}"),
         )
     })
 }
 
-/// Reads `name`, which stands at `path`.
+/// Parses a name, reporting errors at `path`.
 pub(crate) fn name_at(text: &str, path: &str) -> Result<Name, FieldError> {
     Name::new(text).map_err(|error| at(path, error.to_string()))
 }
 
-/// The members of an object of the request, for the envelopes around specs.
+/// Typed access to the fields of a JSON object, used for the envelopes around specs.
 pub(crate) struct Fields<'a> {
     object: &'a serde_json::Map<String, Value>,
     pointer: String,
 }
 
 impl<'a> Fields<'a> {
-    /// The object at `pointer`; every field must be in `known`.
+    /// Wraps the object at `pointer`. Every field must be in `known`.
     pub(crate) fn read(
         value: &'a Value,
         pointer: &str,
@@ -201,7 +202,7 @@ impl<'a> Fields<'a> {
             .map(|key| {
                 at(
                     format!("{pointer}/{}", escape(key)),
-                    format!("unknown field; known are {}", known.join(", ")),
+                    format!("unknown field; valid fields are {}", known.join(", ")),
                 )
             })
             .collect();
@@ -215,23 +216,23 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Where a field stands.
+    /// Returns the JSON pointer of a field.
     pub(crate) fn path(&self, field: &str) -> String {
         format!("{}/{field}", self.pointer)
     }
 
-    /// A field, if it is there.
+    /// Returns a field, if present.
     pub(crate) fn get(&self, field: &str) -> Option<&'a Value> {
         self.object.get(field)
     }
 
-    /// A field that must be there.
+    /// Returns a required field.
     pub(crate) fn required(&self, field: &str) -> Result<&'a Value, FieldError> {
         self.get(field)
             .ok_or_else(|| at(self.path(field), "this field is required"))
     }
 
-    /// A string that must be there.
+    /// Returns a required string field.
     pub(crate) fn string(&self, field: &str) -> Result<&'a str, FieldError> {
         let value = self.required(field)?;
         value.as_str().ok_or_else(|| {
@@ -242,7 +243,7 @@ impl<'a> Fields<'a> {
         })
     }
 
-    /// A list; empty where it is not there.
+    /// Returns a list field, or an empty list if the field is absent.
     pub(crate) fn list(&self, field: &str) -> Result<&'a [Value], FieldError> {
         match self.get(field) {
             None => Ok(&[]),
@@ -254,7 +255,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// `kind` and `name`.
+    /// Parses the `kind` and `name` fields.
     pub(crate) fn key(&self) -> Result<ResourceKey, Vec<FieldError>> {
         let kind = self
             .string("kind")
@@ -269,7 +270,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// The JSON type of a value, for messages.
+/// Describes the JSON type of a value for error messages.
 pub(crate) fn type_of(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
@@ -281,7 +282,7 @@ pub(crate) fn type_of(value: &Value) -> &'static str {
     }
 }
 
-/// A key as a JSON pointer token (RFC 6901 3).
+/// Escapes a key as a JSON pointer token (RFC 6901 3).
 fn escape(key: &str) -> String {
     key.replace('~', "~0").replace('/', "~1")
 }
@@ -296,7 +297,7 @@ mod tests {
     use crate::model::{Command, CommandBody, State, Timestamp, Transaction};
 
     #[test]
-    fn envelopes_name_every_fault() {
+    fn envelopes_report_every_error() {
         let value = json!({"kind": "Pod", "name": "-x"});
         let fields = Fields::read(&value, "/operations/3", &["kind", "name"])
             .map_err(|errors| format!("{errors:?}"))

@@ -1,4 +1,4 @@
-//! `Discovery` resources of a write, with their secrets encrypted.
+//! Encrypts the secrets of the `Discovery` resources in a write.
 
 use serde_json::Value;
 
@@ -10,7 +10,7 @@ use crate::model::spec::{
 };
 
 impl Sealer {
-    /// Encrypts the secrets of a `Discovery`, whose `document` was read as `parsed`.
+    /// Encrypts the secrets of a `Discovery`. `parsed` is the parsed form of `document`.
     pub(super) fn discovery(
         &self,
         key: &ResourceKey,
@@ -84,7 +84,7 @@ fn sealed_secret<'a>(spec: &'a DiscoverySpec, wanted: &str) -> Option<&'a Sealed
         })
 }
 
-/// What the author should know.
+/// Adds a warning if a secret would be sent to another machine without TLS.
 fn warnings(spec: &DiscoverySpec, mut warnings: Vec<String>) -> Vec<String> {
     let plain = spec
         .registry

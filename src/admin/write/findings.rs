@@ -1,4 +1,4 @@
-//! What the documents of a write bring with them: what they refer to, and what their author should know.
+//! Collects the references and warnings from the documents of a write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
@@ -27,52 +27,54 @@ use crate::model::spelling::suggestion;
 use crate::model::{Kind, Name, ResourceKey, State};
 use crate::table::{Credential, RouteOutline, Snapshot, credentials};
 
-/// Where a service has the CAs of its backends.
+/// The JSON pointer of the CA certificates in a service spec.
 const CA_CERTIFICATES: &str = "/tls/caCertificates";
 
-/// A place that names a service.
+/// A reference to a service.
 #[derive(Debug, Clone)]
 struct Reference {
     place: String,
     service: Name,
-    /// Whether gRPC calls go there.
+    /// Whether the service receives gRPC calls.
     is_grpc: bool,
-    /// Whether it gets copies alone.
+    /// Whether the service only receives mirrored requests.
     is_mirror: bool,
-    /// Whether it is asked about requests.
-    is_asked: bool,
+    /// Whether the service is used for external authorization.
+    is_external_auth: bool,
 }
 
-/// A spec that may be proposed.
+/// A validated spec.
 #[derive(Debug)]
 pub(crate) struct Document {
-    /// Its canonical form.
+    /// The spec as canonical JSON.
     pub(crate) bytes: Bytes,
-    /// What its author should know all the same.
+    /// The warnings about the spec itself.
     warnings: Vec<String>,
-    /// The services that it refers to, and from where.
+    /// The references to services.
     references: Vec<Reference>,
-    /// Its spec, if it is a route.
+    /// The parsed spec, if the resource is a route.
     route: Option<RouteSpec>,
-    /// The listeners that it is bound to.
+    /// The listeners that the resource is bound to.
     listeners: Vec<String>,
-    /// Regular expressions in it.
+    /// The number of regular expressions.
     pattern_count: usize,
-    /// What it speaks, where it is a service.
+    /// The protocol, if the resource is a service.
     protocol: Option<Protocol>,
-    /// What else a service names, and where: its client certificate, its registry.
+    /// The references to other kinds, such as certificates and registries, with their JSON
+    /// pointers.
     named: Vec<(String, ResourceKey)>,
-    /// What others may share with it, where it is a certificate.
+    /// A certificate's hosts and default flag, to detect overlaps.
     certificate: Option<Outline>,
-    /// What others may show too, where it is a consumer.
+    /// A consumer's credentials, to detect duplicates.
     credentials: Vec<Credential>,
     limit_captures: LimitCaptures,
     missing_ports: MissingPorts,
-    /// Whether it came with a secret in plain text.
+    /// Whether the spec contained a plaintext secret.
     had_plain_secret: bool,
 }
 
-/// Checks the spec of a resource, and seals its secrets. `pointer` is where it stands in the request: `/operations/3/spec`.
+/// Validates a spec and seals its secrets. `pointer` is the spec's location in the request, such as
+/// `/operations/3/spec`.
 pub(crate) fn document(
     sealer: &Sealer,
     key: &ResourceKey,
@@ -107,7 +109,7 @@ pub(crate) fn document(
                 service: named.service.clone(),
                 is_grpc,
                 is_mirror: named.is_mirror,
-                is_asked: false,
+                is_external_auth: false,
             });
             let references = references.collect();
             pattern_count = parsed.spec.pattern_count();
@@ -216,14 +218,14 @@ pub(crate) fn document(
                 .filter(|name| *name != ALL_LISTENERS)
                 .cloned()
                 .collect();
-            let asked = parsed.spec.external_auth.iter().map(|settings| Reference {
+            let auth_references = parsed.spec.external_auth.iter().map(|settings| Reference {
                 place: format!("{pointer}/externalAuth/backendRef"),
                 service: settings.service.clone(),
                 is_grpc: false,
                 is_mirror: false,
-                is_asked: true,
+                is_external_auth: true,
             });
-            (parsed.warnings, asked.collect())
+            (parsed.warnings, auth_references.collect())
         }
         Kind::Consumer => {
             let admitted = sealer
@@ -276,53 +278,57 @@ fn under(pointer: &str, errors: Vec<FieldError>) -> Vec<FieldError> {
         .collect()
 }
 
-/// What was met in the documents of a write.
+/// The facts collected from all documents of a write.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
-    /// Of the documents themselves.
+    /// The warnings about individual documents.
     warnings: Warnings,
-    /// Of what a long upload does not keep: routes that this node's listeners leave out.
+    /// The warnings about routes that this node's listeners do not serve. They are computed early
+    /// because a large upload does not keep the routes.
     left_out: Warnings,
     references: Vec<Reference>,
-    /// Whether there were more references, of services or to them, than are kept.
+    /// Whether references were dropped because there were too many.
     is_cut: bool,
-    /// Where routes are bound to listeners, and to which.
+    /// The location and listener name of each listener binding.
     bindings: Vec<(String, String)>,
-    /// The routes. Once there are more than [`OUTLINES_MAX`], those that came since the last [`Findings::settle`].
+    /// The route outlines. Above [`OUTLINES_MAX`] routes, only those added since the last
+    /// [`Findings::settle`] are kept.
     outlines: Vec<RouteOutline>,
     route_count: usize,
-    /// The routes in whole; none if they are more than a transaction holds.
+    /// The complete route specs. Empty if they exceed one transaction.
     pub(super) routes: Vec<(ResourceKey, RouteSpec)>,
     pub(super) route_bytes: usize,
     has_grpc: bool,
-    /// Services, and what they speak.
+    /// The written services and their protocols.
     services: BTreeMap<Name, Option<Protocol>>,
-    /// What services name besides.
+    /// The references to kinds other than services.
     named: NamedResources,
-    /// Regular expressions.
+    /// The number of regular expressions.
     pattern_count: usize,
-    /// Certificates, by what others may share with them.
+    /// The written certificates, to detect overlaps.
     pub(crate) certificates: Written,
-    /// What consumers show.
+    /// The credentials of the written consumers.
     credentials: Vec<(Name, Credential)>,
     pub(super) limit_captures: LimitCaptures,
     missing_ports: MissingPorts,
-    /// Whether a secret came in plain text.
+    /// Whether any document contained a plaintext secret.
     pub(crate) had_plain_secret: bool,
 }
 
-/// References to services that are yet to come, kept for a warning at most. Beyond them nobody is warned.
+/// The maximum number of unresolved service references that are kept. Further ones get no warning.
 const REFERENCES_MAX: usize = 10_000;
-/// Routes that are kept for what is told of them together, at most. Where there are more, it is told of the table that they made.
+/// The maximum number of routes that are checked for conflicts before a write. Larger writes are
+/// checked against the resulting table.
 const OUTLINES_MAX: usize = 10_000;
-/// Credentials of one write that are compared with those of others, at most.
+/// The maximum number of credentials per write that are checked for duplicates.
 const CREDENTIALS_MAX: usize = 10_000;
-/// Regular expressions in the whole table at most: each takes kilobytes on every node. Judged by the live table of the node that takes the
-/// write, so that writes at several nodes at once may pass it by what they bring.
+/// The maximum number of regular expressions in the table, each of which uses kilobytes on every
+/// node. The check uses the receiving node's live table, so concurrent writes at several nodes can
+/// exceed the limit.
 pub(crate) const PATTERNS_MAX: usize = 10_000;
 
 impl Findings {
-    /// Takes note of a document that stands at `pointer`, and gives its canonical form.
+    /// Records the document at `pointer` and returns its canonical form.
     pub(crate) fn add(&mut self, key: &ResourceKey, document: Document, pointer: &str) -> Bytes {
         self.warnings.add(
             document
@@ -388,23 +394,26 @@ impl Findings {
         self.outlines.push(outline);
     }
 
-    /// The routes of the documents, where they are not too many.
+    /// Returns the route outlines, or none if there are too many.
     pub(crate) fn outlines(&self) -> &[RouteOutline] {
         if self.is_large() { &[] } else { &self.outlines }
     }
 
-    /// Whether there are more routes than are kept.
+    /// Returns true if there are more routes than [`OUTLINES_MAX`].
     pub(crate) fn is_large(&self) -> bool {
         self.route_count > OUTLINES_MAX
     }
 
-    /// Whether there is a gRPC route.
+    /// Returns true if the write contains a gRPC route.
     pub(crate) fn has_grpc(&self) -> bool {
         self.has_grpc
     }
 
-    /// Warnings for the answer: the documents' own, those of `waiting`, references to services and certificates that stand neither in `state` nor among these, or that are
-    /// `gone`, and routes that this node's `listeners` leave out.
+    /// Returns all warnings for the response:
+    ///
+    /// - the documents' own warnings and those in `waiting`;
+    /// - references to resources that are `gone`, or neither in `state` nor in this write;
+    /// - routes that this node's `listeners` do not serve.
     pub(crate) fn warnings(
         &self,
         state: &State,
@@ -412,7 +421,7 @@ impl Findings {
         waiting: Vec<String>,
         listeners: &[Listener],
     ) -> Warnings {
-        let of_references = self.references.iter().filter_map(|reference| {
+        let reference_warnings = self.references.iter().filter_map(|reference| {
             let present =
                 if gone.contains(&ResourceKey::new(Kind::Service, reference.service.clone())) {
                     None
@@ -429,7 +438,7 @@ impl Findings {
         warnings.add(waiting);
         warnings.add(self.missing_ports.warnings(state, gone));
         let mut missing = Warnings::default();
-        missing.add_told(of_references, |(warning, absent)| {
+        missing.add_told(reference_warnings, |(warning, absent)| {
             let stored = state
                 .resources_after(Kind::Service, None)
                 .map(|service| &service.key)
@@ -448,7 +457,7 @@ impl Findings {
         });
         missing.add(self.named.warnings(state, gone));
         if self.is_cut && missing != Warnings::default() {
-            // As of these, some of those that were not kept may name what did not come later.
+            // Some kept references are unresolved, so some of the dropped ones may be too.
             missing.cut();
         }
         warnings.append(missing);
@@ -458,7 +467,7 @@ impl Findings {
         warnings
     }
 
-    /// Those warnings that hold in every cluster and on every node.
+    /// Returns the warnings that do not depend on the cluster or the node.
     pub(super) fn own_warnings(&self) -> Warnings {
         let mut warnings = self.warnings.clone();
         warnings.add(
@@ -468,7 +477,7 @@ impl Findings {
         warnings
     }
 
-    /// Credentials that another consumer of `table` has too.
+    /// Returns warnings about credentials that another consumer in `table` also has.
     pub(super) fn shared_credentials(&self, table: &Snapshot) -> Vec<String> {
         let shared = self.credentials.iter().filter_map(|(name, credential)| {
             let owner = table
@@ -476,13 +485,13 @@ impl Findings {
                 .find(credential)
                 .filter(|owner| owner.name != *name)?;
             let what = match credential {
-                Credential::ApiKey(_) => "an API key",
-                Credential::Username(_) => "a user name",
-                Credential::Certificate(_) => "a certificate",
-                Credential::Token(_) => "a token's subject",
+                Credential::ApiKey(_) => "API key",
+                Credential::Username(_) => "user name",
+                Credential::Certificate(_) => "certificate",
+                Credential::Token(_) => "token subject",
             };
             Some(format!(
-                "Consumer {:?}: consumer {:?} has {what} of it too: the older consumer is meant",
+                "Consumer {:?}: consumer {:?} has the same {what}; the older consumer is used",
                 name.as_str(),
                 owner.name.as_str()
             ))
@@ -491,13 +500,13 @@ impl Findings {
     }
 
     fn unbound(&self, listeners: &[Listener]) -> impl Iterator<Item = String> {
-        self.bindings.iter().filter(|(_, name)| !is_here(name, listeners)).map(|(place, name)| {
+        self.bindings.iter().filter(|(_, name)| !has_listener(name, listeners)).map(|(place, name)| {
             format!("{place}: listener {name:?} does not exist on this node; only nodes that have it serve the route there")
         })
     }
 
-    /// Forgets what gives no warning, and what is too much for one answer, so that a long upload does not grow. `present` is the State whose
-    /// services stay, if they do.
+    /// Drops findings that cannot produce a warning or exceed the limits, to bound the memory of a
+    /// large upload. `present` is the existing state, or `None` if it is being pruned.
     pub(crate) fn settle(&mut self, present: Option<&State>, listeners: &[Listener]) {
         let mut references = std::mem::take(&mut self.references);
         references.retain(|reference| {
@@ -518,7 +527,8 @@ impl Findings {
         self.left_out = left_out;
     }
 
-    /// Refuses regular expressions beyond [`PATTERNS_MAX`], counted with those of `table` of which these replace `replaced`.
+    /// Rejects the write if the table would exceed [`PATTERNS_MAX`]. `replaced` is the number of
+    /// regular expressions in `table` that the write replaces.
     pub(crate) fn check_patterns(&self, table: &Snapshot, replaced: usize) -> Result<(), Problem> {
         let count = table.pattern_count().saturating_sub(replaced) + self.pattern_count;
         if self.pattern_count == 0 || count <= PATTERNS_MAX {
@@ -534,10 +544,12 @@ impl Findings {
         self.pattern_count = count;
     }
 
-    /// What the service of that name speaks; `None`: there is none. Where a State's document cannot be read here, it is taken to carry all.
+    /// Returns the protocol of a service, or `None` if the service does not exist. Returns
+    /// `Some(None)` if its stored spec cannot be parsed, in which case any protocol is assumed to
+    /// work.
     fn service(&self, name: &Name, present: Option<&State>) -> Option<Option<Protocol>> {
-        let made = self.services.get(name).copied();
-        made.or_else(|| {
+        let written = self.services.get(name).copied();
+        written.or_else(|| {
             Some(protocol_of(
                 &present?
                     .get(&ResourceKey::new(Kind::Service, name.clone()))?
@@ -547,45 +559,46 @@ impl Findings {
     }
 }
 
-fn is_here(name: &str, listeners: &[Listener]) -> bool {
+fn has_listener(name: &str, listeners: &[Listener]) -> bool {
     listeners.iter().any(|listener| listener.name == name)
 }
 
 impl Reference {
-    /// What its author should know, where there is such a service that speaks this, or none.
+    /// Returns the warning for this reference, if any. `service` is the result of
+    /// [`Findings::service`].
     fn warning(&self, service: Option<Option<Protocol>>) -> Option<String> {
         let Reference {
             place,
             service: name,
             is_grpc,
             is_mirror,
-            is_asked,
+            is_external_auth,
         } = self;
         let name = name.as_str();
-        let answer = if *is_grpc { "UNAVAILABLE" } else { "500" };
+        let status = if *is_grpc { "UNAVAILABLE" } else { "500" };
         let Some(protocol) = service else {
-            let meanwhile = match is_mirror {
-                _ if *is_asked => "requests get a 503 response".to_owned(),
+            let effect = match is_mirror {
+                _ if *is_external_auth => "requests get a 503 response".to_owned(),
                 true => "nothing is mirrored to it".to_owned(),
-                false => format!("its share of requests gets {answer}"),
+                false => format!("its share of requests gets {status}"),
             };
             return Some(format!(
-                "{place}: service {name:?} does not exist; {meanwhile} until it does"
+                "{place}: service {name:?} does not exist; {effect} until it does"
             ));
         };
         let refused = *is_grpc && !protocol.is_none_or(Protocol::carries_grpc);
-        let then = if *is_mirror {
+        let effect = if *is_mirror {
             "no call is mirrored to it"
         } else {
             "its share of requests gets UNAVAILABLE"
         };
         refused.then(|| {
-            format!("{place}: service {name:?} uses HTTP/1.1, which does not support gRPC: {then}")
+            format!("{place}: service {name:?} uses HTTP/1.1, which does not support gRPC: {effect}")
         })
     }
 }
 
-/// What a service speaks, as far as this version can read it.
+/// Returns the protocol of a service, if this version can parse its spec.
 fn protocol_of(spec: &Bytes) -> Option<Protocol> {
     let document = serde_json::from_slice(spec).ok()?;
     parse_service(&document)

@@ -8,14 +8,15 @@ use crate::admin::Shared;
 use crate::model::{Kind, Name, ResourceKey, Revision};
 use crate::raft::MemberLive;
 
-/// The longest wait for registries.
+/// The maximum time to wait for registries.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 /// The maximum number of warnings.
 const WARNINGS_MAX: usize = 20;
 
 /// Waits until all members serve `revision` and the first instances of its services.
 ///
-/// Returns the state of each member, and a warning for each service whose registry is silent.
+/// Returns the state of each member, and a warning for each service whose registry has not
+/// responded.
 pub(super) async fn await_with_instances(
     shared: &Shared,
     revision: Revision,
@@ -37,7 +38,7 @@ pub(super) async fn await_with_instances(
         })
     };
     let mut published = live.published();
-    // Half of the remaining time is left for the members.
+    // Leave half of the remaining time for waiting on the members.
     let now = Instant::now();
     let limit = now + WAIT_MAX.min(deadline.saturating_duration_since(now) / 2);
     let _ = timeout_at(limit, published.wait_for(|_| unreported().next().is_none())).await;
@@ -62,7 +63,7 @@ pub(super) async fn await_with_instances(
     (members, warnings)
 }
 
-/// Returns the services that follow a registry, with its name, if `revision` changed either.
+/// Returns each pair of a service and its registry of which `revision` changed at least one.
 fn changed_services(shared: &Shared, revision: Revision) -> Vec<(Name, Name)> {
     let state = shared.admin.cluster.state();
     let table = shared.admin.live.load();

@@ -1,4 +1,5 @@
-//! Host names in other scripts are stored as clients send them, which members of every version can read.
+//! Converts internationalized host names to ASCII before they are stored. Clients send that form,
+//! and members of every version can read it.
 
 use std::borrow::Cow;
 
@@ -7,7 +8,7 @@ use serde_json::Value;
 use crate::model::Kind;
 use crate::model::hostname::to_ascii;
 
-/// `spec` with the hosts of a route, its redirects and its rewrites in ASCII.
+/// Returns `spec` with the hosts of a route, its redirects and its rewrites converted to ASCII.
 pub(super) fn with_ascii_hosts(kind: Kind, spec: &Value) -> Cow<'_, Value> {
     let mut spec = Cow::Borrowed(spec);
     if matches!(kind, Kind::Route | Kind::GrpcRoute) && !is_ascii(&spec) {

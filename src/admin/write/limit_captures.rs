@@ -1,4 +1,4 @@
-//! Warns of rules whose rate limit counts by a path parameter that the rule does not capture.
+//! Warns if a rule's rate limit counts by a path parameter that the rule does not capture.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +7,13 @@ use crate::model::template::Template;
 use crate::model::{Name, ResourceKey};
 use crate::table::Snapshot;
 
-/// Paths of one write that are checked, at most.
+/// The maximum number of paths checked per write.
 const PATHS_MAX: usize = 10_000;
 
-/// What the documents of a write capture, and what they count by.
+/// The paths in a write and the path parameters that its rate limits count by.
 #[derive(Debug, Default)]
 pub(super) struct LimitCaptures {
-    /// Route, path, and a policy that holds there.
+    /// Each path with its route and a policy that applies to it.
     paths: Vec<(ResourceKey, PathMatch, Name)>,
     /// The parameters that each written policy counts by.
     counted: BTreeMap<Name, Vec<Box<str>>>,
@@ -55,14 +55,14 @@ impl LimitCaptures {
         self.counted.extend(other.counted);
     }
 
-    /// Policies that the write does not have are those of `table`.
+    /// Returns the warnings. Policies that are not part of the write are looked up in `table`.
     pub(super) fn warnings(&self, table: &Snapshot) -> impl Iterator<Item = String> {
         self.paths.iter().filter_map(move |(route, path, policy)| {
             let counted = self.counted.get(policy).cloned().or_else(|| Some(counted_by(&table.policy(policy)?.spec)))?;
             let missing = counted.into_iter().find(|name| !captures(path, name))?;
             Some(format!(
-                "{route}: policy \"{policy}\" counts by capture:{missing}, and the path {:?} is no PathTemplate with {{{missing}}}: its \
-                 requests are counted by address",
+                "{route}: policy \"{policy}\" counts by capture:{missing}, but the path {:?} is \
+                 not a PathTemplate with {{{missing}}}: its requests are counted by address",
                 path.value
             ))
         })

@@ -1,21 +1,21 @@
-//! Warns of services that take addresses from DNS and name no port for them.
+//! Warns about services that get their addresses from DNS but specify no port.
 //!
-//! It is no error, because a service and its registry may be written in any order.
+//! This is not an error, because a service and its registry may be written in any order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::spec::{Dns, Registry, ServiceDiscovery, parse_discovery};
 use crate::model::{Kind, Name, ResourceKey, State};
 
-/// Services of one write that are checked, at most.
+/// The maximum number of services checked per write.
 const SERVICES_MAX: usize = 10_000;
 
-/// The services of a write that need a port if their registry is DNS, and the registries of that write.
+/// The services in a write that need a port if their registry is DNS, and the written registries.
 #[derive(Debug, Default)]
 pub(super) struct MissingPorts {
-    /// The warning for each, by its registry.
+    /// Each service's registry, and the warning to report if that registry uses DNS addresses.
     services: Vec<(Name, String)>,
-    /// Whether a registry looks up addresses in DNS.
+    /// Whether each written registry looks up addresses in DNS.
     registries: BTreeMap<Name, bool>,
 }
 
@@ -47,7 +47,8 @@ impl MissingPorts {
         self.registries.extend(other.registries);
     }
 
-    /// Registries that the write does not have are those of `state`, unless they are `gone`.
+    /// Returns the warnings. Registries that are not part of the write are looked up in `state`,
+    /// unless they are `gone`.
     pub(super) fn warnings(
         &self,
         state: &State,

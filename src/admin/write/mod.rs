@@ -1,7 +1,10 @@
-//! The way of every write: a transaction is proposed (or tried, for `dryRun`), its outcome told, and waited for to be live.
+//! The write path: proposes a transaction (or previews it, for `dryRun`), waits until it is live,
+//! and reports the outcome.
 //!
-//! What a client learns of a failed write is decided here alone: a refusal is deterministic and final; `notApplied` means that nothing
-//! was proposed; `unknown` means that nobody can tell. Nothing is tried again here: [`crate::raft::Node::propose`] does what is safe.
+//! Only this module decides how a failed write is reported. A rejection is deterministic and final,
+//! `notApplied` means that nothing was proposed, and `unknown` means that the outcome cannot be
+//! determined. Nothing is retried here, because [`crate::raft::Node::propose`] already retries when
+//! that is safe.
 
 pub(super) mod certificates;
 mod consumers;
@@ -41,24 +44,24 @@ use crate::model::{
 };
 use crate::raft::{NotAppliedKind, ProposeError};
 
-/// Query parameters of every write.
+/// The query parameters that every write accepts.
 pub(crate) const WRITE_PARAMETERS: [&str; 3] = ["dryRun", "wait", "strict"];
 
-/// What the client wants beside the change itself.
+/// The options of a write request.
 #[derive(Debug)]
 pub(crate) struct WriteOptions {
-    /// Only say what it would do.
+    /// Whether to only preview the changes.
     pub(crate) dry_run: bool,
-    /// Answer once it is live everywhere.
+    /// Whether to delay the response until the write is live on all members.
     wait_live: bool,
-    /// Whether a warning refuses the write.
+    /// Whether a warning rejects the write.
     pub(crate) strict: bool,
-    /// Apply it once, however often it is sent.
+    /// The key that ensures that retries are applied only once.
     pub(crate) idempotency: Option<IdempotencyKey>,
 }
 
 impl WriteOptions {
-    /// Reads the wishes of a request with this body.
+    /// Parses the options of a request with this body.
     pub(crate) fn read(
         parts: &Parts,
         parameters: &Parameters,
@@ -68,13 +71,13 @@ impl WriteOptions {
         WriteOptions::without_key(parameters)?.keyed(parts, actor, Sha256::digest(body).into())
     }
 
-    /// Reads what can be read before the body came.
+    /// Parses the options that do not depend on the body.
     pub(crate) fn without_key(parameters: &Parameters) -> Result<WriteOptions, Problem> {
         let dry_run = parameters.flag("dryRun")?;
         let wait_live = parameters.choice("wait", "live", "commit")?;
         if dry_run && wait_live {
             return Err(Problem::malformed(
-                "query parameters \"dryRun\" and \"wait\" exclude each other",
+                "query parameters \"dryRun\" and \"wait\" are mutually exclusive",
             ));
         }
         Ok(WriteOptions {
@@ -85,7 +88,7 @@ impl WriteOptions {
         })
     }
 
-    /// Refuses a strict write that has warnings. Each becomes an error without a path.
+    /// Rejects a strict write that has warnings. Each warning becomes an error without a path.
     pub(crate) fn check_warnings(&self, warnings: &Warnings) -> Result<(), Problem> {
         let lines = if self.strict {
             warnings.clone().lines()
@@ -103,7 +106,7 @@ impl WriteOptions {
         ))
     }
 
-    /// Reads the idempotency key of a request whose body has this SHA-256.
+    /// Adds the idempotency key of a request whose body has this SHA-256.
     pub(crate) fn keyed(
         self,
         parts: &Parts,
@@ -122,8 +125,9 @@ impl WriteOptions {
         })
     }
 
-    /// What is remembered of a request that brought a secret in plain text: nobody who reads State can try guesses on it without the node's
-    /// key. Nodes that seal with unlike keys take a retry at one of them for another request.
+    /// If the request contained a plaintext secret, replaces its hash with a keyed one, so that
+    /// reading the state does not allow guessing the secret offline. A node with a different
+    /// sealing key will treat a retry as a different request.
     pub(crate) fn guarded(self, shared: &Shared, had_plain_secret: bool) -> WriteOptions {
         if !had_plain_secret {
             return self;
@@ -143,7 +147,7 @@ impl WriteOptions {
     }
 }
 
-/// What a request asks for: method, target, preconditions and body.
+/// Hashes the method, target, preconditions and body of a request.
 fn fingerprint(parts: &Parts, body_sha256: &[u8; 32]) -> [u8; 32] {
     let header = |name| {
         parts
@@ -166,24 +170,24 @@ fn fingerprint(parts: &Parts, body_sha256: &[u8; 32]) -> [u8; 32] {
     .0
 }
 
-/// How a request names the parts of its transaction, for problems.
+/// The style in which errors refer to the parts of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shape {
-    /// One resource, named by the path.
+    /// A single resource, named by the URL path.
     Single,
-    /// `/operations/3`, `/preconditions/0`.
+    /// JSON pointers such as `/operations/3` and `/preconditions/0`.
     Transaction,
 }
 
-/// Does what the client wishes with `transaction`.
+/// Commits or previews `transaction`, depending on the options.
 pub(crate) async fn perform(
     shared: &Shared,
     call: &Call,
     transaction: Transaction,
-    wishes: &WriteOptions,
+    options: &WriteOptions,
     shape: Shape,
 ) -> Result<WriteResult, Problem> {
-    if wishes.dry_run {
+    if options.dry_run {
         let state = shared
             .admin
             .cluster
@@ -193,20 +197,20 @@ pub(crate) async fn perform(
         return dry_run(call, transaction, state, shape).await;
     }
     let deleted = deleted(&transaction.operations);
-    let done = done_of(
+    let result = done_of(
         propose(shared, call, CommandBody::Transaction(transaction)).await?,
         shape,
     )?;
     Ok(await_live(
         shared,
         call,
-        wishes,
-        done.with_deleted(|key| deleted.contains(key)),
+        options,
+        result.with_deleted(|key| deleted.contains(key)),
     )
     .await)
 }
 
-/// What was done, or the problem that tells why not.
+/// Converts an outcome into a result, or into the problem that explains the rejection.
 pub(crate) fn done_of(outcome: Outcome, shape: Shape) -> Result<WriteResult, Problem> {
     match outcome {
         Outcome::Refused { revision, refusal } => Err(refused(revision, &refusal, shape)),
@@ -218,21 +222,21 @@ pub(crate) fn done_of(outcome: Outcome, shape: Shape) -> Result<WriteResult, Pro
     }
 }
 
-/// Waits until this node serves `done`, so that its author can send a request right after the response; with `wait=live` until every member does.
-/// A node that serves no table yet has nothing to wait for.
+/// Waits until this node serves the write, so that the client can rely on it as soon as it has the
+/// response. With `wait=live`, waits for every member. A node that has no table yet does not wait.
 pub(crate) async fn await_live(
     shared: &Shared,
     call: &Call,
-    wishes: &WriteOptions,
-    done: WriteResult,
+    options: &WriteOptions,
+    result: WriteResult,
 ) -> WriteResult {
-    let revision = done.revision;
+    let revision = result.revision;
     let deadline = call.deadline;
     let has_table = || shared.admin.live.load().published_at().is_some();
-    if wishes.wait_live {
+    if options.wait_live {
         let (members, warnings) =
             first_reports::await_with_instances(shared, revision, deadline).await;
-        return done
+        return result
             .with_served(Served::By(members))
             .with_warnings(warnings);
     }
@@ -241,10 +245,10 @@ pub(crate) async fn await_live(
     } else {
         Served::NotHere
     };
-    done.with_served(served)
+    result.with_served(served)
 }
 
-/// Proposes `body` in the caller's name.
+/// Proposes `body` on behalf of the client.
 pub(crate) async fn propose(
     shared: &Shared,
     call: &Call,
@@ -266,14 +270,14 @@ fn command(call: &Call, body: CommandBody) -> Command {
     }
 }
 
-/// Says what `transaction` would do at `state`.
+/// Previews the effect of `transaction` on `state`.
 pub(crate) async fn dry_run(
     call: &Call,
     mut transaction: Transaction,
     state: State,
     shape: Shape,
 ) -> Result<WriteResult, Problem> {
-    // A remembered outcome would tell what happened long ago, not what would happen now.
+    // With the key, the preview would return a recorded outcome instead of the current one.
     transaction.idempotency = None;
     let bytes = transaction
         .operations
@@ -294,15 +298,15 @@ pub(crate) async fn dry_run(
             },
             after,
         ) => {
-            let done = WriteResult::applied(revision, changed, results)
+            let result = WriteResult::applied(revision, changed, results)
                 .with_deleted(|key| after.get(key).is_none());
-            Ok(done.rehearsed(state.revision(), difference(&state, &after)))
+            Ok(result.rehearsed(state.revision(), difference(&state, &after)))
         }
     })
     .await
 }
 
-/// What differs from `before` to `after`, resource by resource.
+/// Lists the resources that differ between `before` and `after`.
 fn difference(before: &State, after: &State) -> Value {
     let spec = |resource: Option<&std::sync::Arc<crate::model::Resource>>| {
         resource.map(|resource| shown_value(resource.key.kind, &resource.spec))
@@ -347,7 +351,7 @@ fn not_proposed(error: &ProposeError) -> Problem {
     }
 }
 
-/// The problem that tells of a refusal at `revision`.
+/// Converts a rejection at `revision` into a problem.
 pub(crate) fn refused(revision: Revision, refusal: &Refusal, shape: Shape) -> Problem {
     let place = |list: &str, index: u32| match shape {
         Shape::Single => String::new(),
@@ -386,7 +390,7 @@ pub(crate) fn refused(revision: Revision, refusal: &Refusal, shape: Shape) -> Pr
         }
         Refusal::IdempotencyKeyReused => Problem::idempotency_key_reused(),
         Refusal::IdempotencyMemoryFull => {
-            Problem::unavailable("too many idempotency keys are remembered at present")
+            Problem::unavailable("too many idempotency keys are stored; retry later")
         }
         Refusal::StagingFull => {
             Problem::unavailable("too many large uploads are in progress; retry later")

@@ -1,32 +1,33 @@
-//! Certificates, registries, policies and consumers that others name: whether they are there.
+//! Warns about references to certificates, registries, policies and consumers that do not exist.
 
 use std::collections::BTreeSet;
 
 use crate::model::{Kind, ResourceKey, State};
 
-/// References that are kept for a warning at most. Beyond them nobody is warned.
+/// The maximum number of unresolved references that are kept. Further ones get no warning.
 const REFERENCES_MAX: usize = 10_000;
 
-/// The resources that those of a write name, and those of these kinds that it makes.
+/// The references in a write, and the resources in it that may resolve them.
 #[derive(Debug, Default)]
 pub(crate) struct NamedResources {
-    /// Where each is named.
+    /// The location and target of each reference.
     named: Vec<(String, ResourceKey)>,
     written: BTreeSet<ResourceKey>,
 }
 
 impl NamedResources {
-    /// A resource names `key` at `place`.
+    /// Records a reference to `key` at `place`.
     pub(crate) fn name(&mut self, place: String, key: ResourceKey) {
         self.named.push((place, key));
     }
 
-    /// A resource is written.
+    /// Records that the write contains `key`.
     pub(crate) fn write(&mut self, key: &ResourceKey) {
         self.written.insert(key.clone());
     }
 
-    /// What their authors should know: a resource stands neither in `state` nor among those that are written, or is `gone`.
+    /// Returns a warning for each reference whose target is not in this write, and is either `gone`
+    /// or not in `state`.
     pub(crate) fn warnings(
         &self,
         state: &State,
@@ -42,7 +43,8 @@ impl NamedResources {
                     format!("{place}: discovery {name:?} does not exist; the service gets no endpoints from it until it does")
                 }
                 Kind::Policy => format!("{place}: policy {name:?} does not exist; the requests get a 500 response until it does"),
-                Kind::Consumer => format!("{place}: consumer {name:?} does not exist; nobody passes by that name until it does"),
+                Kind::Consumer => format!("{place}: consumer {name:?} does not exist; no client is allowed under that \
+                     name until it does"),
                 _ => format!(
                     "{place}: certificate {name:?} does not exist; requests to the service get a 500 response until it does"
                 ),
@@ -50,13 +52,13 @@ impl NamedResources {
         })
     }
 
-    /// Forgets what gives no warning, and what is too much for one answer; true: there was such. `present` is the State whose resources
-    /// stay, if they do.
+    /// Drops resolved references and those over the limit. Returns true if the limit was exceeded.
+    /// `present` is the existing state, or `None` if it is being pruned.
     pub(crate) fn settle(&mut self, present: Option<&State>) -> bool {
-        let is_there = |key: &ResourceKey| {
+        let exists = |key: &ResourceKey| {
             self.written.contains(key) || present.is_some_and(|state| state.get(key).is_some())
         };
-        self.named.retain(|(_, key)| !is_there(key));
+        self.named.retain(|(_, key)| !exists(key));
         let is_cut = self.named.len() > REFERENCES_MAX;
         self.named.truncate(REFERENCES_MAX);
         is_cut
@@ -71,7 +73,7 @@ mod tests {
     use crate::model::{Command, CommandBody, Name, Operation, Timestamp, Transaction};
 
     #[test]
-    fn what_is_missing_is_told() {
+    fn warns_about_missing_resources() {
         let key =
             |text: &str| ResourceKey::new(Kind::Certificate, Name::new(text).expect("a name"));
         let mut state = State::default();
@@ -89,7 +91,8 @@ mod tests {
             body,
         });
         let gone = BTreeSet::from([key("present")]);
-        // What is named, what is written with it, whether what is present goes, and whether it is told.
+        // Columns: the reference, a resource in the same write, whether the stored resource is
+        // deleted, and whether a warning is expected.
         let table = [
             ("missing", None, false, true),
             ("missing", Some("missing"), false, false),
@@ -97,31 +100,31 @@ mod tests {
             ("present", None, true, true),
             ("present", Some("present"), true, false),
         ];
-        for (named, written, goes, is_told) in table {
-            let mut shown = NamedResources::default();
-            shown.name(
+        for (named, written, is_deleted, has_warning) in table {
+            let mut references = NamedResources::default();
+            references.name(
                 "Service \"s\": /tls/clientCertificate".to_owned(),
                 key(named),
             );
             written
                 .into_iter()
-                .for_each(|written| shown.write(&key(written)));
-            let gone = if goes { gone.clone() } else { BTreeSet::new() };
-            let warnings: Vec<String> = shown.warnings(&state, &gone).collect();
+                .for_each(|written| references.write(&key(written)));
+            let gone = if is_deleted { gone.clone() } else { BTreeSet::new() };
+            let warnings: Vec<String> = references.warnings(&state, &gone).collect();
             let expected = format!(
                 "Service \"s\": /tls/clientCertificate: certificate {named:?} does not exist; requests to the service get a 500 \
                  response until it does"
             );
             assert_eq!(
                 warnings,
-                if is_told { vec![expected] } else { vec![] },
-                "{named}, {written:?}, {goes}"
+                if has_warning { vec![expected] } else { vec![] },
+                "{named}, {written:?}, {is_deleted}"
             );
-            assert!(!shown.settle((!goes).then_some(&state)));
+            assert!(!references.settle((!is_deleted).then_some(&state)));
             assert_eq!(
-                shown.warnings(&state, &gone).count(),
-                usize::from(is_told),
-                "{named}, {written:?}, {goes}"
+                references.warnings(&state, &gone).count(),
+                usize::from(has_warning),
+                "{named}, {written:?}, {is_deleted}"
             );
         }
     }

@@ -1,4 +1,4 @@
-//! The checks of a write without a cluster, for `raftgate check`.
+//! Validates resources without a cluster, for `raftgate check`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,14 +15,15 @@ use crate::model::{Kind, ResourceKey, State};
 use crate::secrets::Keyring;
 use crate::table::Snapshot;
 
-/// Checking ends after so many errors.
+/// The number of errors at which validation stops.
 const ERRORS_MAX: usize = 100;
 
-/// Judges resources of the form `{kind, name, spec}`, and gives their warnings. What they refer to may be in the cluster, and is not asked for.
+/// Validates resources of the form `{kind, name, spec}` and returns their warnings. References are
+/// not checked, because their targets may exist in the cluster.
 ///
 /// # Errors
 ///
-/// What a node would refuse, at `/items/N/...`.
+/// Returns the errors that a node would report, with paths of the form `/items/N/...`.
 pub fn check_resources(
     resources: &mut dyn Iterator<Item = Value>,
 ) -> Result<Vec<String>, Vec<FieldError>> {
@@ -85,7 +86,8 @@ impl Check {
     }
 }
 
-/// Whether `spec` is well-formed and names secrets by their digests, as `get` shows them. Only a node can judge those.
+/// Returns true if `spec` is well-formed and refers to stored secrets by digest, as in the output
+/// of `get`. Only a node can validate such a spec.
 fn keeps_stored_secrets(kind: Kind, spec: &Value) -> bool {
     let is_well_formed = match kind {
         Kind::Certificate => parse_certificate(spec).is_ok(),

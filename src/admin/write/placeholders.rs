@@ -1,5 +1,5 @@
-//! Refuses placeholders in secret fields. This is a check of writes, because stored resources must
-//! always load.
+//! Rejects placeholders in secret fields. The check runs on writes rather than in the parser,
+//! because stored resources must always load.
 
 use serde_json::Value;
 

@@ -1,7 +1,9 @@
-//! Secrets of a write: sealed before anything is proposed, or kept where the client sent back what a read showed.
+//! Seals the secrets of a write before it is proposed, or keeps a stored secret if the client sent
+//! back its digest.
 //!
-//! What is kept is looked up by its digest in the State that the write is judged by; where others change the secret meanwhile, the later write
-//! wins, as it does with every other field. A chain is checked against its key here, while the key is at hand.
+//! A kept secret is looked up in the state against which the write is validated. If another client
+//! changes it concurrently, the later write wins, as with any other field. A certificate chain is
+//! checked against its private key here, while the plaintext key is available.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,46 +26,47 @@ use crate::model::{Kind, ResourceKey, State};
 use crate::secrets::{Keyring, SecretLocation};
 use crate::table::{CertificateError, Chain};
 
-/// How long a call waits for the first key of a new cluster.
-const KEY_PATIENCE: Duration = Duration::from_secs(3);
+/// The maximum time that a call waits for the first sealing key of a new cluster.
+const KEY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The field of a certificate that is sealed.
+/// The certificate field that is sealed.
 const PRIVATE_KEY: &str = "privateKey";
 
-/// Certificates that are looked at to know whether other nodes seal with another key.
+/// The number of stored certificates sampled to detect that other nodes use a different sealing
+/// key.
 const OTHERS_MAX: usize = 16;
 
 /// Seals the secrets of one write.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sealer {
     keyring: Arc<Keyring>,
-    /// Holds what may be kept.
+    /// The state in which kept secrets are looked up.
     state: State,
 }
 
-/// A resource with secrets that may be proposed.
+/// A validated resource whose secrets are ready to be stored.
 #[derive(Debug)]
 pub(super) struct AdmittedResource {
-    /// Its document, with secrets encrypted or hashed.
+    /// The document, with its secrets encrypted or hashed.
     pub(super) document: Value,
     pub(super) warnings: Vec<String>,
-    /// Whether a secret came in plain text.
+    /// Whether the request contained a plaintext secret.
     pub(super) had_plain_secret: bool,
 }
 
-/// What a call does with secrets.
+/// The processing that the secrets in a call need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SecretUse {
-    /// It brings none.
+    /// The call contains no secrets.
     Nothing,
-    /// They are hashed.
+    /// The secrets are hashed.
     Hashes,
-    /// They are encrypted, which needs a key.
+    /// The secrets are encrypted, which requires a sealing key.
     Seals,
 }
 
 impl SecretUse {
-    /// Of a write of one resource, whose spec is `body`.
+    /// Classifies a write of a single resource whose spec is `body`.
     pub(crate) async fn of_body(kind: Kind, body: &Bytes) -> Result<SecretUse, Problem> {
         if kind != Kind::Discovery {
             return Ok(SecretUse::of(kind, &Value::Null));
@@ -75,7 +78,8 @@ impl SecretUse {
         .await
     }
 
-    /// `spec` matters for a `Discovery` alone: one without credentials must not wait for a key that the cluster may never have.
+    /// Classifies a resource. `spec` only matters for a `Discovery`: without credentials, it must
+    /// not wait for a sealing key that the cluster may never have.
     fn of(kind: Kind, spec: &Value) -> SecretUse {
         let has_secret = || {
             parse_discovery(spec)
@@ -95,30 +99,33 @@ impl SecretUse {
     }
 }
 
-/// A certificate that may be proposed.
+/// A validated certificate.
 #[derive(Debug)]
 pub(crate) struct Admitted {
-    /// Its document, sealed.
+    /// The document, with its private key sealed.
     pub(crate) document: Value,
-    /// What its chain says.
+    /// The parsed certificate chain.
     pub(crate) chain: Chain,
-    /// Whether it is marked as default.
+    /// Whether the certificate is marked as default.
     pub(crate) is_default: bool,
-    /// Whether the key came in plain text.
+    /// Whether the private key was sent as plaintext.
     pub(crate) was_plain: bool,
-    /// The key that sealed what is stored, where this node does not have it and seals with its own.
+    /// The id of the key that sealed the stored version, if this node lacks that key and uses its
+    /// own.
     pub(crate) foreign_key: Option<String>,
-    /// The key that sealed others, where there was none under this name, and this node does not have that key.
+    /// For a new certificate, the id of a key that sealed other certificates and that this node
+    /// lacks.
     pub(crate) key_of_others: Option<String>,
 }
 
 impl Sealer {
-    /// A sealer with this node's keys that keeps what stands in `state`.
+    /// Creates a sealer that uses this node's keys and looks up kept secrets in `state`.
     pub(crate) fn new(keyring: Arc<Keyring>, state: State) -> Sealer {
         Sealer { keyring, state }
     }
 
-    /// The sealer for a call. Where the call writes resources with secrets, what is kept is judged by a linearizable read.
+    /// Creates the sealer for a call. If the call has secrets, this performs a linearizable read to
+    /// look up kept ones.
     pub(crate) async fn of_call(
         shared: &Shared,
         call: &Call,
@@ -134,23 +141,23 @@ impl Sealer {
             .await
             .map_err(|error| unreadable(&error))?;
         let keyring = shared.admin.live.keyring();
-        // The members of a new cluster agree on a key a moment after it can be written to.
+        // A new cluster accepts writes shortly before its members have agreed on a key.
         if secrets == SecretUse::Seals {
-            let deadline = call.deadline.min(Instant::now() + KEY_PATIENCE);
+            let deadline = call.deadline.min(Instant::now() + KEY_TIMEOUT);
             let mut added = keyring.added();
             let _ = timeout_at(deadline, added.wait_for(|()| keyring.can_seal())).await;
         }
         Ok(Sealer::new(keyring, state))
     }
 
-    /// Checks and seals a certificate.
+    /// Validates a certificate and seals its private key.
     pub(crate) fn certificate(
         &self,
         key: &ResourceKey,
         document: &Value,
     ) -> Result<Admitted, Vec<FieldError>> {
         let spec = parse_certificate(document)?.spec;
-        let chain = Chain::admit(&spec.certificate).map_err(at_fault)?;
+        let chain = Chain::admit(&spec.certificate).map_err(field_errors)?;
         let stored = self.stored(key);
         let sealed = self
             .sealed(key, &spec, &chain, stored.as_ref())
@@ -184,7 +191,7 @@ impl Sealer {
         })
     }
 
-    /// What sealed some of the certificates that are stored.
+    /// Returns the sealing key ids of a sample of the stored certificates.
     fn keys_of_others(&self) -> impl Iterator<Item = String> {
         let some = self
             .state
@@ -194,7 +201,7 @@ impl Sealer {
             .map(|(stored, _)| stored.key_id)
     }
 
-    /// A secret that is checked against nothing else, as it is stored from now on.
+    /// Returns the stored form of a secret that needs no further validation.
     pub(super) fn secret(
         &self,
         key: &ResourceKey,
@@ -202,28 +209,30 @@ impl Sealer {
         secret: &Secret,
         stored: Option<&SealedSecret>,
     ) -> Result<SealedSecret, FieldError> {
-        let place = SecretLocation {
+        let location = SecretLocation {
             kind: key.kind,
             name: &key.name,
             field,
         };
         match secret {
             Secret::Plain(plain) => {
-                self.keyring.seal(place, plain, stored).map_err(|error| at(format!("/{field}"), error.to_string()))
+                self.keyring.seal(location, plain, stored).map_err(|error| at(format!("/{field}"), error.to_string()))
             }
             Secret::Kept { digest } => stored.filter(|stored| stored.digest == *digest).cloned().ok_or_else(|| {
-                let message = "it is not the digest of what is stored: read the resource again, or send the secret as text";
+                let message = "does not match the stored digest: read the resource again, or send the \
+                     secret as text";
                 at(format!("/{field}/secretDigest"), message)
             }),
             Secret::Sealed(_) => {
                 let message =
-                    "an encrypted secret is not taken: send it as text, or {\"secretDigest\"} alone, as a read shows it";
+                    "an encrypted secret is not accepted: send it as text, or send only \
+                     {\"secretDigest\"} as returned by a read";
                 Err(at(format!("/{field}"), message))
             }
         }
     }
 
-    /// The spec that is stored under this key.
+    /// Returns the stored spec of a resource.
     pub(super) fn stored_document(&self, key: &ResourceKey) -> Option<Value> {
         serde_json::from_slice(&self.state.get(key)?.spec).ok()
     }
@@ -235,51 +244,55 @@ impl Sealer {
         chain: &Chain,
         stored: Option<&(SealedSecret, String)>,
     ) -> Result<SealedSecret, FieldError> {
-        let place = SecretLocation {
+        let location = SecretLocation {
             kind: Kind::Certificate,
             name: &key.name,
             field: PRIVATE_KEY,
         };
         match &spec.private_key {
             Secret::Plain(pem) => {
-                let pem = one_spelling(pem);
-                chain.with_key(pem.as_bytes()).map_err(fault)?;
+                let pem = normalize_pem(pem);
+                chain.with_key(pem.as_bytes()).map_err(field_error)?;
                 let sealed = self
                     .keyring
-                    .seal(place, &pem, stored.map(|(sealed, _)| sealed));
+                    .seal(location, &pem, stored.map(|(sealed, _)| sealed));
                 sealed.map_err(|error| at(format!("/{PRIVATE_KEY}"), error.to_string()))
             }
             Secret::Kept { digest } => {
                 let path = format!("/{PRIVATE_KEY}/secretDigest");
                 let (sealed, certificate) = stored.ok_or_else(|| {
-                    let message = format!("{key} does not exist, and a digest only keeps what is stored: send the key in PEM");
+                    let message = format!("{key} does not exist, so there is no stored key to keep: send the key \
+                         in PEM format");
                     at(path.clone(), message)
                 })?;
                 if sealed.digest != *digest {
-                    let message = "it is not the digest of what is stored: read the resource again, or send the key in PEM";
+                    let message = "does not match the stored digest: read the resource again, or send the \
+                         key in PEM format";
                     return Err(at(path, message));
                 }
-                // A chain that stays has been checked, and a node without keys can keep it.
+                // An unchanged chain was already checked, so even a node without the sealing key
+                // can keep it.
                 if *certificate != spec.certificate {
-                    let plain = self.keyring.open(place, sealed);
+                    let plain = self.keyring.open(location, sealed);
                     let plain = plain.map_err(|error| {
                         at(
                             path,
                             format!("the new certificate cannot be checked: {error}"),
                         )
                     })?;
-                    chain.with_key(&plain).map_err(fault)?;
+                    chain.with_key(&plain).map_err(field_error)?;
                 }
                 Ok(sealed.clone())
             }
             Secret::Sealed(_) => {
-                let message = "a sealed key is not taken: send it in PEM, or {\"secretDigest\"} alone, as a read shows it";
+                let message = "a sealed key is not accepted: send it in PEM format, or send only \
+                     {\"secretDigest\"} as returned by a read";
                 Err(at(format!("/{PRIVATE_KEY}"), message))
             }
         }
     }
 
-    /// The key that is stored, and its chain.
+    /// Returns the sealed private key and the chain of a stored certificate.
     fn stored(&self, key: &ResourceKey) -> Option<(SealedSecret, String)> {
         let document = self.stored_document(key)?;
         let spec = parse_certificate(&document).ok()?.spec;
@@ -290,7 +303,7 @@ impl Sealer {
     }
 }
 
-/// What a request body of `{"operations": [{"kind", "spec"}]}` does with secrets.
+/// Classifies a request body of the form `{"operations": [{"kind", "spec"}]}`.
 pub(crate) fn secret_use(body: &Value) -> SecretUse {
     let operations = body
         .get("operations")
@@ -306,8 +319,8 @@ pub(crate) fn secret_use(body: &Value) -> SecretUse {
     uses.max().unwrap_or(SecretUse::Nothing)
 }
 
-/// The same key has one digest however a file of it is indented, and however its lines end.
-fn one_spelling(pem: &str) -> Zeroizing<String> {
+/// Normalizes indentation and line endings, so that the same key always has the same digest.
+fn normalize_pem(pem: &str) -> Zeroizing<String> {
     let mut text = Zeroizing::new(String::with_capacity(pem.len() + 1));
     for line in pem.lines().map(str::trim).filter(|line| !line.is_empty()) {
         text.push_str(line);
@@ -316,10 +329,10 @@ fn one_spelling(pem: &str) -> Zeroizing<String> {
     text
 }
 
-fn fault(error: CertificateError) -> FieldError {
+fn field_error(error: CertificateError) -> FieldError {
     at(format!("/{}", error.field()), error.to_string())
 }
 
-fn at_fault(error: CertificateError) -> Vec<FieldError> {
-    vec![fault(error)]
+fn field_errors(error: CertificateError) -> Vec<FieldError> {
+    vec![field_error(error)]
 }

@@ -1,17 +1,17 @@
-//! The warnings in one response: a bounded list, and the number of those that did not fit.
+//! The warnings in a response: a bounded list and a count of the rest.
 
 use crate::model::secret_text::masked;
 
-/// Warnings that one answer lists at most.
+/// The maximum number of warnings listed in a response.
 const LISTED_MAX: usize = 100;
 
-/// Warnings in the making. It does not grow with their number.
+/// A collector of warnings that uses bounded memory.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct Warnings {
     listed: Vec<String>,
-    /// Those beyond [`LISTED_MAX`].
+    /// The number of warnings beyond [`LISTED_MAX`].
     omitted: usize,
-    /// Whether there may be others that nobody counted.
+    /// Whether there may be further warnings that were not counted.
     is_cut: bool,
 }
 
@@ -21,15 +21,16 @@ impl Warnings {
         self.add_told(warnings.into_iter(), Some);
     }
 
-    /// Adds what `tell` says of each of `items`; it is asked as long as there is room, and the rest is counted.
+    /// Adds the warning that `describe` returns for each item. Once the list is full, the remaining
+    /// items are only counted.
     pub(crate) fn add_told<T>(
         &mut self,
         mut items: impl Iterator<Item = T>,
-        tell: impl Fn(T) -> Option<String>,
+        describe: impl Fn(T) -> Option<String>,
     ) {
         while self.listed.len() < LISTED_MAX {
             let Some(item) = items.next() else { return };
-            self.listed.extend(tell(item));
+            self.listed.extend(describe(item));
         }
         self.omitted += items.count();
     }
@@ -41,12 +42,12 @@ impl Warnings {
         self.is_cut |= others.is_cut;
     }
 
-    /// Notes that there may be others.
+    /// Records that there may be further, uncounted warnings.
     pub(crate) fn cut(&mut self) {
         self.is_cut = true;
     }
 
-    /// What the answer lists.
+    /// Returns the lines for the response, ending with a summary of any omitted warnings.
     pub(crate) fn lines(mut self) -> Vec<String> {
         let more = match (self.omitted, self.is_cut) {
             (0, false) => None,
@@ -68,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_listed_is_counted() {
+    fn omitted_warnings_are_counted() {
         let lines = |count: usize, is_cut: bool| {
             let mut warnings = Warnings::default();
             warnings.add((0..count / 2).map(|number| number.to_string()));

@@ -1,4 +1,4 @@
-//! What a write did, and the response that says so.
+//! The result of a write and its HTTP response.
 
 use std::collections::HashSet;
 
@@ -11,29 +11,30 @@ use crate::admin::protocol::render::{change_word, json_at, key_value};
 use crate::model::{Operation, ResourceKey, ResultItem, Revision};
 use crate::raft::MemberLive;
 
-/// A write that was done, or would be.
+/// The result of a committed or previewed write.
 #[derive(Debug)]
 pub(crate) struct WriteResult {
-    /// The revision that it made, or the present one.
+    /// The new revision, or the current one if nothing changed.
     pub(crate) revision: Revision,
-    /// Whether it made a revision.
+    /// Whether the write created a revision.
     changed: bool,
-    /// One an operation.
+    /// One result per operation.
     results: Vec<Written>,
-    /// Of a dry run: what it would change.
+    /// The changes that a dry run would make.
     difference: Option<Value>,
-    /// Changes of a dry run that `difference` leaves out.
+    /// The number of changes that `difference` omits.
     omitted: usize,
-    /// Puts and deletes of an upload that was staged: it has no results one by one.
+    /// The numbers of puts and deletes of a staged upload, which has no individual results.
     uploaded: Option<[u64; 2]>,
-    /// Resources of a configuration that were as it wants them, and have no results.
+    /// The number of resources in an uploaded configuration that needed no change and have no
+    /// result.
     unchanged: Option<usize>,
     served: Served,
     /// Warnings that arose after the commit.
     warnings: Vec<String>,
 }
 
-/// What became of one resource.
+/// The result for one resource.
 #[derive(Debug)]
 struct Written {
     item: ResultItem,
@@ -41,15 +42,15 @@ struct Written {
     is_deleted: bool,
 }
 
-/// Which nodes serve a write when its response is sent.
+/// The nodes that serve a write at the time of its response.
 #[derive(Debug, Default)]
 pub(crate) enum Served {
-    /// This one, or nothing was written.
+    /// This node serves the write, or nothing was written.
     #[default]
     Here,
-    /// Not even this one.
+    /// This node does not serve the write yet.
     NotHere,
-    /// What each member said, if the request waited for all of them.
+    /// The status of each member, if the request waited for all of them.
     By(Vec<MemberLive>),
 }
 
@@ -68,7 +69,7 @@ impl Served {
 }
 
 impl WriteResult {
-    /// A write that had nothing to do.
+    /// Returns the result of a write that changed nothing.
     pub(crate) fn nothing(revision: Revision) -> WriteResult {
         WriteResult {
             revision,
@@ -83,7 +84,7 @@ impl WriteResult {
         }
     }
 
-    /// What a command did that was applied at `revision`.
+    /// Returns the result of a command that was applied at `revision`.
     pub(crate) fn applied(
         revision: Revision,
         changed: bool,
@@ -101,7 +102,8 @@ impl WriteResult {
         }
     }
 
-    /// Marks the resources that were deleted: a result itself does not tell a delete from an update.
+    /// Marks the deleted resources, because a raw result does not distinguish a delete from an
+    /// update.
     pub(crate) fn with_deleted(mut self, is_deleted: impl Fn(&ResourceKey) -> bool) -> WriteResult {
         for written in self
             .results
@@ -113,7 +115,7 @@ impl WriteResult {
         self
     }
 
-    /// Makes it a dry run at `present`, which would change `difference`.
+    /// Marks the result as a dry run at revision `present` that would change `difference`.
     pub(crate) fn rehearsed(self, present: Revision, difference: Value) -> WriteResult {
         WriteResult {
             revision: present,
@@ -122,17 +124,17 @@ impl WriteResult {
         }
     }
 
-    /// A dry run that shows all but `omitted` changes.
+    /// Sets the number of changes that a dry run omits.
     pub(crate) fn with_omitted(self, omitted: usize) -> WriteResult {
         WriteResult { omitted, ..self }
     }
 
-    /// What was staged and became live with it.
+    /// Sets the numbers of staged puts and deletes.
     pub(crate) fn with_uploaded(self, uploaded: Option<[u64; 2]>) -> WriteResult {
         WriteResult { uploaded, ..self }
     }
 
-    /// Of a configuration, so many of whose resources were as it wants them.
+    /// Sets the number of resources in a configuration that needed no change.
     pub(crate) fn with_unchanged(self, unchanged: usize) -> WriteResult {
         WriteResult {
             unchanged: Some(unchanged),
@@ -140,7 +142,7 @@ impl WriteResult {
         }
     }
 
-    /// Which nodes serve it.
+    /// Sets the nodes that serve the write.
     pub(crate) fn with_served(self, served: Served) -> WriteResult {
         WriteResult { served, ..self }
     }
@@ -150,7 +152,7 @@ impl WriteResult {
         WriteResult { warnings, ..self }
     }
 
-    /// The status of a write of one resource.
+    /// Returns the HTTP status for a write of a single resource.
     fn status(&self) -> StatusCode {
         let created = self.difference.is_none()
             && matches!(self.results.as_slice(), [only] if only.item.created);
@@ -161,8 +163,8 @@ impl WriteResult {
         }
     }
 
-    /// The response.
-    pub(crate) fn answer(&self, status: StatusCode, warnings: &[String]) -> Response {
+    /// Builds the response.
+    pub(crate) fn response(&self, status: StatusCode, warnings: &[String]) -> Response {
         let mut body = json!({
             "revision": self.revision,
             "changed": self.changed,
@@ -184,9 +186,9 @@ impl WriteResult {
         json_at(status, self.revision, &body)
     }
 
-    /// The response to a write of one resource, with its entity tag if the write left one.
+    /// Builds the response to a write of a single resource, with an `ETag` after a committed put.
     pub(crate) fn answer_of_one(&self, is_put: bool, warnings: &[String]) -> Response {
-        let mut response = self.answer(self.status(), warnings);
+        let mut response = self.response(self.status(), warnings);
         if let [only] = self.results.as_slice()
             && is_put
             && self.difference.is_none()
@@ -216,7 +218,7 @@ fn member_value(member: &MemberLive) -> Value {
     json!({"id": member.id, "revision": member.revision, "live": member.live, "reason": member.reason})
 }
 
-/// The resources that `operations` delete.
+/// Returns the resources that `operations` delete.
 pub(crate) fn deleted(operations: &[Operation]) -> HashSet<ResourceKey> {
     operations
         .iter()

@@ -1,4 +1,4 @@
-//! Works out the warnings of a write, from the table that this node serves when the request arrives.
+//! Computes the warnings of a write from the table that this node serves when the request arrives.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,23 +17,23 @@ use crate::admin::protocol::problem::Problem;
 use crate::model::{Kind, Operation, ResourceKey, Revision, State, hostname};
 use crate::table::{Certificate, Others, References, RouteOutline, Snapshot};
 
-/// What a look at one route costs, in bytes of a document.
+/// The estimated cost of checking one route, expressed in document bytes for [`offload`].
 const OUTLINE_BYTES: usize = 1024;
-/// Routes that the warning about a shadowed one names.
+/// The maximum number of routes named in the warning about a shadowed route.
 const WINNERS_MAX: usize = 3;
 
-/// What happens to resources that the documents of a write do not name.
+/// The effect of a write on the resources that its documents do not list.
 #[derive(Debug)]
 pub(crate) struct OtherResources {
-    /// The State that they stand in.
+    /// The state that contains those resources.
     pub(crate) state: State,
-    /// Services and certificates that go.
+    /// The services and certificates to be deleted.
     pub(crate) gone: BTreeSet<ResourceKey>,
-    /// Routes and certificates that go; `None`: all.
+    /// The routes and certificates to be deleted, or `None` for all of them.
     pub(crate) removed: Option<Vec<ResourceKey>>,
 }
 
-/// Checks what only the whole table can tell of `content`; gives it back with its warnings.
+/// Runs the checks that need the whole table, and returns `content` with its warnings.
 pub(crate) async fn advise(
     shared: &Arc<Shared>,
     mut content: Content,
@@ -53,27 +53,28 @@ pub(crate) async fn advise(
         gone,
         removed: Some(removed.collect()),
     };
-    let mut told = dangling_references(shared, &content, &rest.gone).await?;
-    told.append(warnings(shared, std::mem::take(&mut content.findings), rest).await?);
-    Ok((content, told))
+    let mut collected = dangling_references(shared, &content, &rest.gone).await?;
+    collected.append(warnings(shared, std::mem::take(&mut content.findings), rest).await?);
+    Ok((content, collected))
 }
 
-/// Warnings about what refers to a service or a certificate that goes, and is not changed itself: what is, is told in its own right.
+/// Returns warnings about unchanged resources that refer to a deleted one. Changed resources get
+/// their own warnings.
 async fn dangling_references(
     shared: &Arc<Shared>,
     content: &Content,
     gone: &BTreeSet<ResourceKey>,
 ) -> Result<Warnings, Problem> {
-    let mut told = Warnings::default();
+    let mut collected = Warnings::default();
     if gone.is_empty() {
-        return Ok(told);
+        return Ok(collected);
     }
     let table = shared.admin.live.load();
     let gone = gone.clone();
-    // Certificates of the same write may take over.
+    // Skip this check if the write has certificates, because they may cover the same hosts.
     if content.findings.certificates.is_empty() {
         let listeners = shared.admin.listeners();
-        told.add(
+        collected.add(
             gone.iter()
                 .filter_map(|key| served_certificate(key, &table, &listeners, &gone)),
         );
@@ -84,18 +85,18 @@ async fn dangling_references(
         .map(|operation| operation.key().clone())
         .collect();
     offload(usize::MAX, move || {
-        told.add(
+        collected.add(
             table
                 .users_of(&gone, |key| changed.contains(key))
                 .into_iter()
-                .map(|(key, users)| missed(key, &users)),
+                .map(|(key, users)| dangling_warning(key, &users)),
         );
-        Ok(told)
+        Ok(collected)
     })
     .await
 }
 
-/// A warning if `key` is the last certificate that TLS listeners have for some hosts.
+/// Returns a warning if `key` is the last certificate that TLS listeners have for some hosts.
 fn served_certificate(
     key: &ResourceKey,
     table: &Snapshot,
@@ -126,29 +127,29 @@ fn served_certificate(
         .then(|| format!("{key}: listener {listeners} uses it for {hosts}"))
 }
 
-fn missed(gone: &ResourceKey, users: &References) -> String {
+fn dangling_warning(gone: &ResourceKey, users: &References) -> String {
     let mut names: Vec<String> = users.named.iter().map(ToString::to_string).collect();
     match users.count - names.len() {
         0 => {}
         more => names.push(format!("{more} more")),
     }
     let last = names.pop().unwrap_or_default();
-    let (who, verb) = match (names.is_empty(), users.count) {
+    let (subject, verb) = match (names.is_empty(), users.count) {
         (true, _) => (last, "refers"),
         (false, _) => (format!("{} and {last}", names.join(", ")), "refer"),
     };
-    let meanwhile = match gone.kind {
+    let effect = match gone.kind {
         Kind::Discovery => "they have no endpoints from it",
-        Kind::Consumer => "nobody passes by its name",
+        Kind::Consumer => "no client is allowed under its name",
         Kind::Certificate | Kind::Policy => "their requests get a 500 response",
         _ => {
             "their share of requests gets a 500 response, or UNAVAILABLE over gRPC, and nothing is mirrored to it,"
         }
     };
-    format!("{gone}: {who} {verb} to it; {meanwhile} until it exists again")
+    format!("{gone}: {subject} {verb} to it; {effect} until it exists again")
 }
 
-/// The warnings of a write.
+/// Returns the warnings for the documents of a write.
 pub(crate) async fn warnings(
     shared: &Arc<Shared>,
     mut findings: Findings,
@@ -161,23 +162,24 @@ pub(crate) async fn warnings(
         false => findings.outlines().len() * OUTLINE_BYTES + findings.route_bytes,
     };
     offload(cost, move || {
-        let mut told = findings.of_routes(&table, rest.removed.as_deref());
+        let mut collected = findings.of_routes(&table, rest.removed.as_deref());
         if !findings.certificates.is_empty() {
-            told.extend(
+            collected.extend(
                 findings
                     .certificates
                     .warnings(&table, rest.removed.as_deref()),
             );
         }
-        told.extend(findings.shared_credentials(&table));
-        Ok(findings.warnings(&rest.state, &rest.gone, told, &shared.admin.listeners()))
+        collected.extend(findings.shared_credentials(&table));
+        Ok(findings.warnings(&rest.state, &rest.gone, collected, &shared.admin.listeners()))
     })
     .await
 }
 
 impl Findings {
-    /// Routes that will not do what their author expects: one of the other kind is in their way (`Accepted=False` in Gateway API), another has
-    /// their matches, or their rate limit lacks its parameter.
+    /// Returns warnings about routes that conflict with a route of the other kind (`Accepted=False`
+    /// in Gateway API), are shadowed by a route with the same matches, or lack a parameter that
+    /// their rate limit needs.
     pub(super) fn of_routes(
         &mut self,
         table: &Snapshot,
@@ -195,39 +197,40 @@ impl Findings {
         });
         waiting
             .iter()
-            .map(|(key, reason)| waits(key, reason))
+            .map(|(key, reason)| conflict_warning(key, reason))
             .chain(shadowed)
             .chain(self.limit_captures.warnings(table))
             .collect()
     }
 }
 
-fn waits(key: &ResourceKey, reason: &str) -> String {
+fn conflict_warning(key: &ResourceKey, reason: &str) -> String {
     let advice = match key.kind {
-        // Behind a catch-all, whose author meant no conflict.
+        // The conflict is with a catch-all route, so it is probably unintended.
         Kind::GrpcRoute if reason.contains("hostname \"*\"") => {
             "; give the two different `hostnames` or `listeners`, or write this one as a Route with the path prefix /PACKAGE.SERVICE"
         }
         _ => "",
     };
-    format!("{key}: is kept and does not serve: {reason}{advice}")
+    format!("{key}: is stored but does not serve requests: {reason}{advice}")
 }
 
-/// What is to be told of routes that wait for others, where they are too many to be told before the write.
+/// A deferred check for route conflicts, for writes with too many routes to check beforehand.
 #[derive(Debug)]
 pub(crate) struct WriteWarnings {
     before: Arc<Snapshot>,
 }
 
 impl WriteWarnings {
-    /// Before the write. `None`: there is nothing to be told afterwards.
+    /// Captures the table before the write. Returns `None` if no deferred check is needed.
     pub(crate) fn of(shared: &Shared, findings: &Findings) -> Option<WriteWarnings> {
         let before = shared.admin.live.load();
         (findings.is_large() && (findings.has_grpc() || before.has_contest()))
             .then_some(WriteWarnings { before })
     }
 
-    /// After the write, which made `revision`, or would make one. It is waited for until `deadline`. Whatever comes of it, the write is done.
+    /// Waits until `revision` is live or `deadline` passes, then reports the conflicts. `revision`
+    /// is `None` for a dry run. The write is committed regardless of the result.
     pub(crate) async fn warnings(
         self,
         shared: &Shared,
@@ -245,14 +248,14 @@ impl WriteWarnings {
             return only(late);
         }
         let after = shared.admin.live.load();
-        let told = offload(usize::MAX, move || {
+        let collected = offload(usize::MAX, move || {
             let mut warnings = Warnings::default();
-            let tell =
-                |key: &ResourceKey| after.reason_waiting(key).map(|reason| waits(key, &reason));
-            warnings.add_told(after.waiting_since(&self.before, is_written), tell);
+            let describe =
+                |key: &ResourceKey| after.reason_waiting(key).map(|reason| conflict_warning(key, &reason));
+            warnings.add_told(after.waiting_since(&self.before, is_written), describe);
             Ok(warnings)
         });
-        told.await.unwrap_or_else(|_| only(late))
+        collected.await.unwrap_or_else(|_| only(late))
     }
 }
 
@@ -262,8 +265,8 @@ fn only(warning: &str) -> Warnings {
     warnings
 }
 
-/// Routes that get no request, because no hostname of theirs intersects with that of a listener which they are bound to:
-/// `NoMatchingListenerHostname` in Gateway API.
+/// Returns warnings about routes whose hostnames do not intersect with those of any listener they
+/// are bound to (`NoMatchingListenerHostname` in Gateway API).
 pub(crate) fn unreached(outlines: &[RouteOutline], listeners: &[Listener]) -> Warnings {
     let unreached = outlines.iter().filter(|outline| {
         let is_bound = |listener: &&Listener| {
@@ -272,7 +275,7 @@ pub(crate) fn unreached(outlines: &[RouteOutline], listeners: &[Listener]) -> Wa
         let mut bound = listeners.iter().filter(is_bound).peekable();
         bound.peek().is_some() && !bound.any(|listener| reaches(listener, &outline.hostnames))
     });
-    let reason = "no hostname of it intersects with that of a listener which it is bound to";
+    let reason = "none of its hostnames intersects with the hostname of a listener that it is bound to";
     let mut warnings = Warnings::default();
     warnings.add_told(unreached, |outline| {
         Some(format!(
@@ -283,13 +286,14 @@ pub(crate) fn unreached(outlines: &[RouteOutline], listeners: &[Listener]) -> Wa
     warnings
 }
 
-/// Whether a listener takes a host that these hostnames match; none match every host.
+/// Returns true if a listener accepts a host that matches `hostnames`. An empty list matches every
+/// host.
 fn reaches(listener: &Listener, hostnames: &[String]) -> bool {
-    let Some(taken) = &listener.hostname else {
+    let Some(accepted) = &listener.hostname else {
         return true;
     };
     hostnames.is_empty()
         || hostnames
             .iter()
-            .any(|hostname| hostname::intersect(hostname, taken))
+            .any(|hostname| hostname::intersect(hostname, accepted))
 }

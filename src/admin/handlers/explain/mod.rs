@@ -1,7 +1,9 @@
-//! `POST /v1/explain`: which rule of the live table, or of an earlier one, answers a request, and why the others do not.
+//! `POST /v1/explain`: reports which rule of the live table, or of an earlier one, matches a
+//! request, and why the others do not.
 //!
-//! What the proxy refuses before it asks a rule is told as it is there: a target that it would not take is a fault of the question, a
-//! method that it does not pass on is answered with `refused`, the status and the reason, and no rule.
+//! Checks that the proxy makes before matching apply here too. An invalid request target is a
+//! validation error. A method that the proxy does not forward is reported in `refused`, with the
+//! status and the reason, and matches no rule.
 
 use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr};
@@ -29,7 +31,7 @@ use crate::model::{MethodRefusal, Name, Revision, hostname};
 use crate::policy::{self, Section, client_address};
 use crate::table::{Attachment, Matched, RequestView, Snapshot, is_grpc};
 
-/// Who asks, where the question does not say: somebody at the node itself.
+/// The client address to assume if `sourceAddress` is absent.
 const SOURCE_DEFAULT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// `POST /v1/explain`
@@ -49,44 +51,44 @@ pub(crate) async fn post(
     let refusal = question.refusal();
     let mut explanation = snapshot.explain(&view);
     if refusal.is_some() {
-        // The proxy asks no rule.
+        // The proxy rejects this request before it matches any rule.
         explanation.outcome = None;
         explanation.candidates = Vec::new();
         explanation.truncated = false;
         explanation.unmatched = None;
     }
-    let mut answer = serde_json::to_value(&explanation).map_err(|error| {
-        Problem::internal(format!("the explanation cannot be written: {error}"))
+    let mut report = serde_json::to_value(&explanation).map_err(|error| {
+        Problem::internal(format!("cannot serialize the explanation: {error}"))
     })?;
-    answer["request"] = json!({"listener": view.listener, "host": view.host, "path": view.path, "method": view.method.as_str()});
-    // Whether a fault would be told by a status of gRPC.
-    answer["grpc"] = json!(refusal.is_none() && is_grpc(view.method, view.headers));
+    report["request"] = json!({"listener": view.listener, "host": view.host, "path": view.path, "method": view.method.as_str()});
+    // Whether errors would be reported as a gRPC status.
+    report["grpc"] = json!(refusal.is_none() && is_grpc(view.method, view.headers));
     let matched = explanation.outcome.and_then(|_| snapshot.find(&view));
     let bypass = matched.as_ref().and_then(|matched| matched.bypass(&view));
     let is_preflight = matched
         .as_ref()
         .is_some_and(|matched| matched.responds_to_preflight(&view));
-    answer["preflight"] = json!(is_preflight);
+    report["preflight"] = json!(is_preflight);
     let matched = matched.filter(|_| bypass.is_none() && !is_preflight);
-    answer["backends"] = matched.as_ref().map_or_else(
+    report["backends"] = matched.as_ref().map_or_else(
         || json!([]),
         |matched| backends(&shared, &snapshot, matched),
     );
-    answer["mirrors"] = matched
+    report["mirrors"] = matched
         .as_ref()
         .map_or_else(|| json!([]), |matched| mirrors(&shared, &snapshot, matched));
-    answer["policies"] = match matched.as_ref().filter(|_| refusal.is_none()) {
+    report["policies"] = match matched.as_ref().filter(|_| refusal.is_none()) {
         Some(matched) => policies(&shared, &snapshot, matched, &question).await,
         None => json!([]),
     };
     let refusal = refusal.map(|(status, detail)| (status, detail.to_owned()));
     let refusal = refusal.or(bypass.map(|bypass| (StatusCode::BAD_REQUEST, bypass.to_string())));
-    answer["refused"] =
+    report["refused"] =
         json!(refusal.map(|(status, detail)| json!({"status": status.as_u16(), "detail": detail})));
-    Ok(json_at(StatusCode::OK, snapshot.revision, &answer))
+    Ok(json_at(StatusCode::OK, snapshot.revision, &report))
 }
 
-/// The live table, or that of an earlier revision, made of it by undoing what came after.
+/// Returns the live table, or rebuilds the table of an earlier revision by undoing later changes.
 async fn snapshot_at(
     shared: &Shared,
     revision: Option<Revision>,
@@ -106,7 +108,7 @@ async fn snapshot_at(
     let newest = state.revision();
     let gone = move || {
         Problem::gone(format!(
-            "history no longer holds what came after revision {revision}"
+            "the history no longer contains the changes after revision {revision}"
         ))
         .at(newest)
     };
@@ -118,12 +120,12 @@ async fn snapshot_at(
     .await
 }
 
-/// Where the answering rule sends the request.
+/// Lists the backends of the matching rule.
 fn backends(shared: &Shared, snapshot: &Snapshot, matched: &Matched) -> Value {
     let references = matched.rule.rule.backend_refs.iter().map(|reference| {
         let mut backend = service(shared, snapshot, &reference.name);
         backend["weight"] = json!(reference.weight);
-        // Then the gateway responds itself, and the service gets nothing.
+        // With a redirect filter, the gateway responds itself and the service receives no request.
         backend["redirects"] = json!(
             reference
                 .filters
@@ -135,7 +137,7 @@ fn backends(shared: &Shared, snapshot: &Snapshot, matched: &Matched) -> Value {
     references.collect()
 }
 
-/// Where the answering rule sends copies of the request, and of which part of its requests.
+/// Lists the mirrors of the matching rule and the fraction of requests that each receives.
 fn mirrors(shared: &Shared, snapshot: &Snapshot, matched: &Matched) -> Value {
     let mirrors = matched
         .rule
@@ -160,7 +162,8 @@ fn mirrors(shared: &Shared, snapshot: &Snapshot, matched: &Matched) -> Value {
     mirrors.collect()
 }
 
-/// What the policies that hold say of the request, step by step. Of several backends those of the first are told.
+/// Evaluates the applicable policies step by step. If the rule has several backends, only the first
+/// one's policies are included.
 async fn policies(
     shared: &Shared,
     snapshot: &Snapshot,
@@ -175,7 +178,7 @@ async fn policies(
         .find(|backend| backend.weight > 0);
     let service = service.and_then(|backend| snapshot.service(&backend.name));
     let chain = matched.policies(&question.listener, service.map(|service| &**service));
-    let asked = policy::Question {
+    let policy_request = policy::Question {
         method: &question.method,
         headers: &question.headers,
         query: question.query.as_deref(),
@@ -185,7 +188,7 @@ async fn policies(
         certificate: None,
         consumers: snapshot.consumers(),
     };
-    let steps = policy::explain(&chain, &asked, &shared.checks).await;
+    let steps = policy::explain(&chain, &policy_request, &shared.checks).await;
     let steps = steps.into_iter().filter_map(|step| {
         let attached = chain.get(step.policy)?;
         let from = match attached.from {
@@ -200,7 +203,8 @@ async fn policies(
     steps.collect()
 }
 
-/// A service that a rule names, with its endpoints as this node sees them if it exists.
+/// Describes a service that a rule refers to, including this node's view of its endpoints if it
+/// exists.
 fn service(shared: &Shared, snapshot: &Snapshot, name: &Name) -> Value {
     let service = snapshot.service(name);
     let endpoints = service.map(|service| {
@@ -226,20 +230,20 @@ fn service(shared: &Shared, snapshot: &Snapshot, name: &Name) -> Value {
     })
 }
 
-/// The request that is asked about.
+/// The request to explain.
 #[derive(Debug)]
 struct Question {
     listener: String,
-    /// Whether a listener of the address takes the host.
-    is_taken: bool,
+    /// Whether any listener on the address accepts the host.
+    is_accepted: bool,
     host: String,
     path: String,
     query: Option<String>,
     method: Method,
     headers: HeaderMap,
-    /// Of the listener.
+    /// The listener's trusted proxies.
     trusted_proxies: Vec<(IpAddr, u8)>,
-    /// The revision that it is about; `None`: the live one.
+    /// The revision to evaluate, or `None` for the live one.
     revision: Option<Revision>,
 }
 
@@ -272,7 +276,7 @@ impl Question {
         if url.contains('#') {
             return Err(at(
                 "/url",
-                "a fragment (`#...`) is not sent to a server: leave it out",
+                "a fragment (`#...`) is never sent to a server; remove it",
             ));
         }
         let uri: Uri = escaped_for_clients(url)
@@ -284,14 +288,14 @@ impl Question {
         {
             return Err(at(
                 "/url",
-                format!("a URL has the scheme http or https, not {scheme}"),
+                format!("the URL scheme must be http or https, not {scheme}"),
             ));
         }
         let named = listener(fields, &uri, listeners)?;
         let host = host(&uri, &mut headers)?;
         let taking = taking(named, listeners, &host);
         let listener = taking.unwrap_or(named);
-        set_true_fields(&mut headers, listener, source(fields)?)?;
+        set_forwarding_headers(&mut headers, listener, source(fields)?)?;
         let path = match is_whole_server(&method, uri.path()) {
             true => Cow::Borrowed("*"),
             false => normalize(uri.path(), listener.escaped_slashes)
@@ -299,7 +303,7 @@ impl Question {
         };
         Ok(Question {
             listener: listener.name.clone(),
-            is_taken: taking.is_some(),
+            is_accepted: taking.is_some(),
             host,
             path: path.into_owned(),
             query: uri.query().map(str::to_owned),
@@ -310,11 +314,11 @@ impl Question {
         })
     }
 
-    /// What the proxy answers before it asks a rule.
+    /// Returns the error response, if any, that the proxy sends before matching rules.
     fn refusal(&self) -> Option<(StatusCode, &'static str)> {
         let refusal =
             MethodRefusal::of(&self.method).map(|refusal| (refusal.status(), refusal.detail()));
-        refusal.or((!self.is_taken).then_some((
+        refusal.or((!self.is_accepted).then_some((
             StatusCode::NOT_FOUND,
             "no listener of this address accepts the host",
         )))
@@ -345,7 +349,7 @@ fn revision(fields: &Fields<'_>) -> Result<Option<Revision>, FieldError> {
     Ok(Some(Revision(number)))
 }
 
-/// The address that the request comes from.
+/// Returns the client address of the request.
 fn source(fields: &Fields<'_>) -> Result<IpAddr, FieldError> {
     if fields.get("sourceAddress").is_none() {
         return Ok(SOURCE_DEFAULT);
@@ -355,18 +359,19 @@ fn source(fields: &Fields<'_>) -> Result<IpAddr, FieldError> {
         .map_err(|_| at("/sourceAddress", format!("{text:?} is not an IP address")))
 }
 
-/// Sets what rules see of the sender, as the proxy does before it asks them. The request comes without a certificate of the client's.
-fn set_true_fields(
+/// Sets the forwarding headers as the proxy does before matching. Assumes that there is no client
+/// certificate.
+fn set_forwarding_headers(
     headers: &mut HeaderMap,
     listener: &Listener,
     source: IpAddr,
 ) -> Result<(), FieldError> {
-    // Without a host the proxy asks no rule.
+    // The proxy does not match rules for a request without a host.
     let Some(authority) = headers.get(header::HOST).cloned() else {
         return Ok(());
     };
     let address = HeaderValue::try_from(source.to_string())
-        .map_err(|_| at("/sourceAddress", "no value of a header"))?;
+        .map_err(|_| at("/sourceAddress", "not a valid header value"))?;
     let is_trusted = client_info::belongs_to(&listener.trusted_proxies, source);
     let makes_claims = headers
         .keys()
@@ -383,7 +388,7 @@ fn set_true_fields(
     Ok(())
 }
 
-/// The listener that is named, or the one at the URL's port, or the first.
+/// Returns the named listener, or else the listener on the URL's port, or else the first one.
 fn listener<'a>(
     fields: &Fields<'_>,
     uri: &Uri,
@@ -418,7 +423,8 @@ fn listener<'a>(
     })
 }
 
-/// The listener that takes `host` among those that share the address of `named`: the one with the most specific hostname.
+/// Returns the listener with the most specific hostname that accepts `host`, among the listeners on
+/// the same address as `named`.
 fn taking<'a>(named: &'a Listener, listeners: &'a [Listener], host: &str) -> Option<&'a Listener> {
     let shares = |other: &Listener| {
         other.name == named.name || (other.address == named.address && named.address.port() != 0)
@@ -430,11 +436,12 @@ fn taking<'a>(named: &'a Listener, listeners: &'a [Listener], host: &str) -> Opt
     )
 }
 
-/// The URL's host, else that of the `Host` header, as the proxy reads it: in lower case, without port and last dot. Leaves what it is of in `Host`.
+/// Returns the host of the URL or else of the `Host` header, normalized as in the proxy: lowercase,
+/// without port or trailing dot. Stores the original authority in `Host`.
 fn host(uri: &Uri, headers: &mut HeaderMap) -> Result<String, FieldError> {
     if let Some(authority) = uri.authority() {
         let field = HeaderValue::from_str(authority.as_str())
-            .map_err(|_| at("/url", "its host is no value of a header"))?;
+            .map_err(|_| at("/url", "the host is not a valid header value"))?;
         headers.insert(header::HOST, field);
     }
     let path = if uri.authority().is_some() {
@@ -462,7 +469,7 @@ fn host(uri: &Uri, headers: &mut HeaderMap) -> Result<String, FieldError> {
     Ok(hostname::without_dot(host).to_ascii_lowercase())
 }
 
-/// An object of names, each with a value or a list of values.
+/// Parses an object that maps header names to a value or a list of values.
 fn headers(value: Option<&Value>) -> Result<HeaderMap, FieldError> {
     let mut headers = HeaderMap::new();
     let Some(value) = value else {
@@ -497,180 +504,4 @@ fn headers(value: Option<&Value>) -> Result<HeaderMap, FieldError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::model::path::EscapedSlashes;
-
-    fn read(body: Value) -> Result<Question, Vec<FieldError>> {
-        let listener = |name: &str, port: u16, hostname: Option<&str>| Listener {
-            name: name.to_owned(),
-            address: ([127, 0, 0, 1], port).into(),
-            hostname: hostname.map(str::to_owned),
-            tls: name == "inner",
-            trusted_proxies: vec![([10, 0, 0, 0].into(), 8)],
-            escaped_slashes: EscapedSlashes::Refuse,
-        };
-        let shared = [
-            listener("wild", 3, Some("*.example.com")),
-            listener("exact", 3, Some("a.example.com")),
-        ];
-        Question::read(
-            &body,
-            &[
-                &[listener("public", 1, None), listener("inner", 2, None)],
-                &shared[..],
-            ]
-            .concat(),
-        )
-    }
-
-    #[test]
-    fn a_question_is_read_as_the_proxy_reads_a_request() {
-        let question = read(
-            json!({"url": "http://Shop.Example:8080/a/../b?x=1", "headers": {"x-a": ["1", "2"]}}),
-        )
-        .expect("a question");
-        assert_eq!(
-            (
-                question.host.as_str(),
-                question.path.as_str(),
-                question.query.as_deref()
-            ),
-            ("shop.example", "/b", Some("x=1"))
-        );
-        assert_eq!(
-            (question.listener.as_str(), question.method),
-            ("public", Method::GET)
-        );
-        assert_eq!(question.headers.get_all("x-a").iter().count(), 2);
-        let question = read(json!({"url": "/b", "headers": {"Host": "A:1"}, "listener": "inner"}))
-            .expect("a question");
-        assert_eq!(
-            (question.host.as_str(), question.listener.as_str()),
-            ("a", "inner")
-        );
-        for (host, sent) in [("h.example.", "H.example.:80"), ("[::1]", "[::1]:8080")] {
-            let question =
-                read(json!({"url": format!("http://{sent}/"), "headers": {"host": "other"}}))
-                    .expect("a question");
-            assert_eq!(
-                (question.host.as_str(), question.headers["host"].as_bytes()),
-                (host.trim_end_matches('.'), sent.as_bytes())
-            );
-        }
-        let question = read(json!({"url": "http://a:2/"})).expect("a question");
-        assert_eq!(question.listener, "inner", "the one at the port");
-        let question = read(json!({"url": "/<a>?query=up{job=\"a\"}"})).expect("a question");
-        assert_eq!(
-            (question.path.as_str(), question.query.as_deref()),
-            ("/%3Ca%3E", Some("query=up{job=%22a%22}"))
-        );
-        let question = read(json!({"url": "*", "method": "OPTIONS", "headers": {"host": "a"}}))
-            .expect("a question");
-        assert_eq!((question.path.as_str(), question.host.as_str()), ("*", "a"));
-    }
-
-    #[test]
-    fn rules_see_of_the_sender_what_the_proxy_sets() {
-        let seen = |question: Value| {
-            let question = read(question).expect("a question");
-            let of = |name: &str| {
-                question
-                    .headers
-                    .get(name)
-                    .map(|value| value.to_str().unwrap().to_owned())
-                    .unwrap_or_default()
-            };
-            [
-                "x-forwarded-for",
-                "x-forwarded-proto",
-                "x-forwarded-host",
-                "via",
-                "x-real-ip",
-                "x-forwarded-client-cert",
-            ]
-            .map(of)
-        };
-        let url = "http://A.example:81/";
-        let claims = json!({
-            "X-Forwarded-For": "9.9.9.9", "X-Forwarded-Proto": "ftp", "Via": "1.0 a", "X-Real-IP": "9.9.9.9", "X-Forwarded-Client-Cert": "Hash=1",
-        });
-        let set = ["127.0.0.1", "http", "A.example:81", "1.1 raftgate", "", ""];
-        assert_eq!(seen(json!({"url": url})), set);
-        assert_eq!(seen(json!({"url": url, "headers": claims})), set);
-        assert_eq!(seen(json!({"url": url, "listener": "inner"}))[1], "https");
-        assert_eq!(
-            seen(json!({"url": url, "sourceAddress": "2001:db8::1"}))[0],
-            "2001:db8::1"
-        );
-        let believed = [
-            "9.9.9.9, 10.1.2.3",
-            "ftp",
-            "A.example:81",
-            "1.0 a, 1.1 raftgate",
-            "9.9.9.9",
-            "Hash=1",
-        ];
-        assert_eq!(
-            seen(json!({"url": url, "headers": claims, "sourceAddress": "10.1.2.3"})),
-            believed
-        );
-    }
-
-    #[test]
-    fn the_most_specific_listener_of_the_address_takes_the_request() {
-        for (host, listener, is_taken) in [
-            ("a.example.com", "exact", true),
-            ("b.example.com", "wild", true),
-            ("example.org", "wild", false),
-        ] {
-            let question = read(json!({"url": format!("http://{host}/"), "listener": "wild"}))
-                .expect("a question");
-            assert_eq!(
-                (question.listener.as_str(), question.is_taken),
-                (listener, is_taken),
-                "{host}"
-            );
-            assert_eq!(
-                question.refusal().map(|(status, _)| status.as_u16()),
-                (!is_taken).then_some(404),
-                "{host}"
-            );
-        }
-    }
-
-    #[test]
-    fn faults_are_named_by_their_field() {
-        for (body, path) in [
-            (json!({}), "/url"),
-            (json!({"url": "http://"}), "/url"),
-            (json!({"url": "/a%2fb"}), "/url"),
-            (json!({"url": "*"}), "/url"),
-            (json!({"url": "ftp://a/b"}), "/url"),
-            (json!({"url": "http://a/b#c"}), "/url"),
-            (json!({"url": "/", "method": "GET IT"}), "/method"),
-            (json!({"url": "/", "listener": "outer"}), "/listener"),
-            (json!({"url": "http://x@h.example/"}), "/url"),
-            (json!({"url": "http://h.example:99999/"}), "/url"),
-            (
-                json!({"url": "/", "headers": {"host": "*.h.example"}}),
-                "/headers/host",
-            ),
-            (
-                json!({"url": "/", "headers": {"host": ["a", "b"]}}),
-                "/headers/host",
-            ),
-            (json!({"url": "/", "headers": {"x": 1}}), "/headers/x"),
-            (json!({"url": "/", "headers": {"x y": "1"}}), "/headers/x y"),
-            (json!({"url": "/", "revision": "3"}), "/revision"),
-            (json!({"url": "/", "revision": -1}), "/revision"),
-            (
-                json!({"url": "/", "sourceAddress": "10.0.0.300"}),
-                "/sourceAddress",
-            ),
-            (json!({"url": "/", "uri": "/"}), "/uri"),
-        ] {
-            assert_eq!(read(body).expect_err(path)[0].path, path);
-        }
-    }
-}
+mod tests;
