@@ -1,4 +1,5 @@
-//! The section `authentication`: one of its methods has to succeed, and a credential that is wrong is refused whatever the others say.
+//! The `authentication` section. At least one method must succeed, and an invalid credential is
+//! rejected even if another one is valid.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -39,15 +40,15 @@ impl Caller {
     }
 }
 
-/// What one method found.
+/// The result of one authentication method.
 enum Found {
-    /// The client shows nothing of the kind.
+    /// The request has no credential for this method.
     Nothing,
     Caller(Caller),
 }
 
-/// Why a credential is refused.
-enum Fault {
+/// The reason that a credential is rejected.
+enum CredentialError {
     Wrong(&'static str),
     InvalidToken(&'static str),
     Unchecked(PasswordError),
@@ -58,29 +59,30 @@ enum Fault {
 struct Verified<'m> {
     method: &'m JwtMethod,
     caller: Caller,
-    /// The places that the backend must not see.
+    /// The headers, cookies and query parameters to hide from the backend.
     hidden: Vec<Hidden>,
 }
 
-/// Returns the query parameters that may contain credentials. A preflight has them too, unverified.
+/// Returns the query parameters that may contain credentials. A preflight carries them too, but
+/// they are not verified.
 pub(super) fn query_credentials(methods: &Authentication) -> impl Iterator<Item = Hidden> {
-    let of_key = methods.api_key.iter().map(|method| &method.query_param);
-    let of_tokens = methods.jwt.iter().map(|method| &method.query_param);
-    of_key
-        .chain(of_tokens)
+    let key_parameter = methods.api_key.iter().map(|method| &method.query_param);
+    let token_parameters = methods.jwt.iter().map(|method| &method.query_param);
+    key_parameter
+        .chain(token_parameters)
         .flatten()
         .cloned()
         .map(Hidden::QueryParam)
 }
 
-/// Asks all methods of one policy.
+/// Tries all authentication methods of one policy.
 pub(super) async fn authenticate(
     methods: &Authentication,
     question: &Question<'_>,
     checks: &Checks,
     passed: &mut Passed,
 ) -> Verdict {
-    let refuses = |fault: Fault| Verdict::Refuses(reason(methods, fault));
+    let refuses = |error: CredentialError| Verdict::Refuses(reason(methods, error));
     let mut is_known = false;
     let mut note = |found: Found| {
         if let Found::Caller(caller) = found {
@@ -93,7 +95,7 @@ pub(super) async fn authenticate(
     if let Some(method) = &methods.api_key {
         match api_key(method, question) {
             Ok(found) => note(found),
-            Err(fault) => return refuses(fault),
+            Err(error) => return refuses(error),
         }
         if !method.forward {
             passed.hidden.push(Hidden::Header(method.header.clone()));
@@ -112,13 +114,13 @@ pub(super) async fn authenticate(
     if let Some(method) = &methods.basic {
         match basic(question, &checks.passwords).await {
             Ok(found) => {
-                let shows_password = matches!(found, Found::Caller(_));
+                let has_password = matches!(found, Found::Caller(_));
                 note(found);
-                if !method.forward && shows_password {
+                if !method.forward && has_password {
                     passed.hidden.push(Hidden::Header(AUTHORIZATION));
                 }
             }
-            Err(fault) => return refuses(fault),
+            Err(error) => return refuses(error),
         }
     }
     if !methods.jwt.is_empty() {
@@ -130,21 +132,21 @@ pub(super) async fn authenticate(
                 hidden,
             })) => {
                 if let Some(claims) = &caller.claims {
-                    let told = method.claim_headers.iter().filter_map(|(name, claim)| {
-                        Some((name.clone(), told(claim.of(&claims.0)?)?))
+                    let headers = method.claim_headers.iter().filter_map(|(name, claim)| {
+                        Some((name.clone(), claim_header_value(claim.of(&claims.0)?)?))
                     });
-                    replace_headers(&mut passed.claim_headers, told.collect());
+                    replace_headers(&mut passed.claim_headers, headers.collect());
                 }
                 passed.hidden.extend(hidden);
                 note(Found::Caller(caller));
             }
-            Err(fault) => return refuses(fault),
+            Err(error) => return refuses(error),
         }
     }
     if methods.certificate {
         match certificate(question) {
             Ok(found) => note(found),
-            Err(fault) => return refuses(fault),
+            Err(error) => return refuses(error),
         }
     }
     if is_known {
@@ -157,35 +159,36 @@ pub(super) async fn authenticate(
         return Verdict::Exempt("the address is exempt");
     }
     if methods.anonymous {
-        return Verdict::Exempt("nobody has to show anything");
+        return Verdict::Exempt("anonymous access is allowed");
     }
-    refuses(Fault::Wrong("no credential was shown"))
+    refuses(CredentialError::Wrong("no credential was provided"))
 }
 
-fn reason(methods: &Authentication, fault: Fault) -> Reason {
-    match fault {
-        Fault::Wrong(detail) => Reason::Unauthenticated {
+fn reason(methods: &Authentication, error: CredentialError) -> Reason {
+    match error {
+        CredentialError::Wrong(detail) => Reason::Unauthenticated {
             challenges: challenges(methods, "Bearer"),
             detail,
         },
         // This tells the client to get a new token (RFC 6750 3.1).
-        Fault::InvalidToken(detail) => Reason::Unauthenticated {
+        CredentialError::InvalidToken(detail) => Reason::Unauthenticated {
             challenges: challenges(methods, "Bearer error=\"invalid_token\""),
             detail,
         },
-        Fault::NoKeys => Reason::NoKeys,
-        Fault::Unchecked(PasswordError::Busy) => Reason::Busy,
-        Fault::Unchecked(PasswordError::TooManyWrong(wait)) => Reason::WrongPasswords(wait),
+        CredentialError::NoKeys => Reason::NoKeys,
+        CredentialError::Unchecked(PasswordError::Busy) => Reason::Busy,
+        CredentialError::Unchecked(PasswordError::TooManyWrong(wait)) => Reason::WrongPasswords(wait),
     }
 }
 
-/// How a client can show who it is. A certificate belongs to the connection: no request brings one.
+/// Returns the `WWW-Authenticate` challenges. Certificates have none, because they belong to the
+/// connection and a new request cannot add one.
 fn challenges(methods: &Authentication, bearer: &str) -> Vec<HeaderValue> {
     let key = methods
         .api_key
         .as_ref()
         .map(|method| format!("Key header=\"{}\"", method.header));
-    // UTF-8 (RFC 7617 2.1).
+    // Announce UTF-8 credentials (RFC 7617 2.1).
     let basic =
         |method: &BasicMethod| format!("Basic realm=\"{}\", charset=\"UTF-8\"", method.realm);
     let texts = methods.basic.as_ref().map(basic).into_iter().chain(key);
@@ -197,12 +200,12 @@ fn challenges(methods: &Authentication, bearer: &str) -> Vec<HeaderValue> {
         .collect()
 }
 
-fn api_key(method: &ApiKeyMethod, question: &Question<'_>) -> Result<Found, Fault> {
+fn api_key(method: &ApiKeyMethod, question: &Question<'_>) -> Result<Found, CredentialError> {
     let given = match (
-        in_header(question.headers, &method.header, "Bearer").map_err(Fault::Wrong)?,
+        in_header(question.headers, &method.header, "Bearer").map_err(CredentialError::Wrong)?,
         &method.query_param,
     ) {
-        (None, Some(name)) => in_query(question.query, name).map_err(Fault::Wrong)?,
+        (None, Some(name)) => in_query(question.query, name).map_err(CredentialError::Wrong)?,
         (key, _) => key,
     };
     let Some(key) = given else {
@@ -213,12 +216,12 @@ fn api_key(method: &ApiKeyMethod, question: &Question<'_>) -> Result<Found, Faul
         .consumers
         .find(&credential)
         .cloned()
-        .ok_or(Fault::Wrong("unknown API key"))?;
+        .ok_or(CredentialError::Wrong("unknown API key"))?;
     if !consumer.spec.enabled {
-        return Err(Fault::Wrong("the key's consumer is disabled"));
+        return Err(CredentialError::Wrong("the key's consumer is disabled"));
     }
     let Credential::ApiKey(hash) = &credential else {
-        return Err(Fault::Wrong("unknown API key"));
+        return Err(CredentialError::Wrong("unknown API key"));
     };
     let name = consumer
         .spec
@@ -230,7 +233,7 @@ fn api_key(method: &ApiKeyMethod, question: &Question<'_>) -> Result<Found, Faul
     Ok(Found::Caller(Caller::of(Some(consumer), credential)))
 }
 
-/// Who shows `credential`, unless it is switched off.
+/// Returns the consumer that owns `credential`, unless that consumer is disabled.
 fn owner(consumers: &Consumers, credential: &Credential) -> Option<Arc<Consumer>> {
     consumers
         .find(credential)
@@ -238,10 +241,10 @@ fn owner(consumers: &Consumers, credential: &Credential) -> Option<Arc<Consumer>
         .cloned()
 }
 
-async fn basic(question: &Question<'_>, passwords: &Passwords) -> Result<Found, Fault> {
-    const MALFORMED: Fault = Fault::Wrong("malformed user name and password");
+async fn basic(question: &Question<'_>, passwords: &Passwords) -> Result<Found, CredentialError> {
+    const MALFORMED: CredentialError = CredentialError::Wrong("malformed user name and password");
     let Some(encoded) =
-        in_header(question.headers, &AUTHORIZATION, "Basic").map_err(Fault::Wrong)?
+        in_header(question.headers, &AUTHORIZATION, "Basic").map_err(CredentialError::Wrong)?
     else {
         return Ok(Found::Nothing);
     };
@@ -271,31 +274,31 @@ async fn basic(question: &Question<'_>, passwords: &Passwords) -> Result<Found, 
             hash,
         })
         .await
-        .map_err(Fault::Unchecked)?;
+        .map_err(CredentialError::Unchecked)?;
     match consumer.filter(|_| is_right) {
         Some(consumer) => Ok(Found::Caller(Caller::of(
             Some(consumer),
             format!("user {username}"),
         ))),
-        None => Err(Fault::Wrong("unknown user or wrong password")),
+        None => Err(CredentialError::Wrong("unknown user or wrong password")),
     }
 }
 
-/// Verifies the request's token with the method that suits it. Returns `None` if there is no token.
+/// Verifies the request's token with the matching method. Returns `None` if there is no token.
 async fn token<'m>(
     methods: &'m [Arc<JwtMethod>],
     question: &Question<'_>,
     checks: &Checks,
-) -> Result<Option<Verified<'m>>, Fault> {
+) -> Result<Option<Verified<'m>>, CredentialError> {
     // Entries may share an issuer, for different audiences.
-    let mut fault = None;
+    let mut error = None;
     for method in methods {
-        let Some(token) = shown_token(method, question).map_err(Fault::InvalidToken)? else {
+        let Some(token) = find_token(method, question).map_err(CredentialError::InvalidToken)? else {
             continue;
         };
-        fault.get_or_insert(Fault::InvalidToken("the token is of another issuer"));
+        error.get_or_insert(CredentialError::InvalidToken("the token is from another issuer"));
         if token.len() > TOKEN_BYTES_MAX {
-            return Err(Fault::InvalidToken("the token is over 32 KiB"));
+            return Err(CredentialError::InvalidToken("the token is over 32 KiB"));
         }
         // The unverified issuer only selects the method. It is verified with the rest of the token.
         if methods.len() > 1
@@ -303,7 +306,7 @@ async fn token<'m>(
         {
             continue;
         }
-        fault = Some(
+        error = Some(
             match checks.tokens.verify(&token, method, &checks.issuers).await {
                 Ok(claims) => {
                     let caller = token_caller(method, claims, question.consumers)?;
@@ -313,16 +316,16 @@ async fn token<'m>(
                         hidden: hidden_places(method, question, &token),
                     }));
                 }
-                Err(TokenError::Refused(reason)) => Fault::InvalidToken(reason),
-                Err(TokenError::NoKeys) => Fault::NoKeys,
+                Err(TokenError::Refused(reason)) => CredentialError::InvalidToken(reason),
+                Err(TokenError::NoKeys) => CredentialError::NoKeys,
             },
         );
     }
-    fault.map_or(Ok(None), Err)
+    error.map_or(Ok(None), Err)
 }
 
 /// Returns the token in the header, or else in the query parameter, or else in the cookie.
-fn shown_token<'q>(method: &JwtMethod, question: &Question<'q>) -> Lookup<'q> {
+fn find_token<'q>(method: &JwtMethod, question: &Question<'q>) -> Lookup<'q> {
     let mut token = in_header(question.headers, &method.header, "Bearer")?;
     if let (None, Some(name)) = (&token, &method.query_param) {
         token = in_query(question.query, name)?;
@@ -362,7 +365,7 @@ fn token_caller(
     method: &JwtMethod,
     claims: Claims,
     consumers: &Consumers,
-) -> Result<Caller, Fault> {
+) -> Result<Caller, CredentialError> {
     let subject = claims
         .0
         .get("sub")
@@ -375,10 +378,11 @@ fn token_caller(
     };
     let consumer = consumers.find(&Credential::Token(known));
     if consumer.is_some_and(|consumer| !consumer.spec.enabled) {
-        return Err(Fault::InvalidToken("the token's consumer is disabled"));
+        return Err(CredentialError::InvalidToken("the token's consumer is disabled"));
     }
     let mut caller = Caller::of(consumer.cloned(), credential);
-    // As those of a consumer are: they stand in one header with commas between.
+    // Apply the same rules as for consumer groups, because all groups share one comma-separated
+    // header.
     let claimed = method
         .groups_claim
         .entries(&claims.0)
@@ -390,8 +394,8 @@ fn token_caller(
     Ok(caller)
 }
 
-/// A claim as the value of a header; `None` if it cannot stand there.
-fn told(claim: &Value) -> Option<HeaderValue> {
+/// Converts a claim into a header value, or returns `None` if it cannot be represented.
+fn claim_header_value(claim: &Value) -> Option<HeaderValue> {
     let scalar = |value: &Value| match value {
         Value::String(text) => Some(text.clone()),
         Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
@@ -408,42 +412,43 @@ fn told(claim: &Value) -> Option<HeaderValue> {
     HeaderValue::from_bytes(text.as_bytes()).ok()
 }
 
-/// Whoever has a certificate is known by it, with a consumer or without: the listener's CA says so. One that is switched off is refused.
-fn certificate(question: &Question<'_>) -> Result<Found, Fault> {
-    let Some(shown) = question.certificate else {
+/// Authenticates by client certificate. The listener's CA vouches for it, so no consumer is
+/// required, but a disabled consumer is rejected.
+fn certificate(question: &Question<'_>) -> Result<Found, CredentialError> {
+    let Some(client_certificate) = question.certificate else {
         return Ok(Found::Nothing);
     };
     let consumer =
-        names_of(shown).find_map(|name| question.consumers.find(&Credential::Certificate(name)));
+        names_of(client_certificate).find_map(|name| question.consumers.find(&Credential::Certificate(name)));
     if consumer.is_some_and(|consumer| !consumer.spec.enabled) {
-        return Err(Fault::Wrong("the certificate's consumer is disabled"));
+        return Err(CredentialError::Wrong("the certificate's consumer is disabled"));
     }
     Ok(Found::Caller(Caller::of(
         consumer.cloned(),
-        format!("certificate {}", shown.subject),
+        format!("certificate {}", client_certificate.subject),
     )))
 }
 
-fn names_of(shown: &ClientCertificate) -> impl Iterator<Item = CertificateName> {
-    let hash = std::iter::once(CertificateName::Sha256(shown.sha256.as_str().into()));
-    let uris = shown
+fn names_of(client_certificate: &ClientCertificate) -> impl Iterator<Item = CertificateName> {
+    let hash = std::iter::once(CertificateName::Sha256(client_certificate.sha256.as_str().into()));
+    let uris = client_certificate
         .uris
         .iter()
         .map(|uri| CertificateName::Uri(uri.as_str().into()));
-    let hosts = shown
+    let hosts = client_certificate
         .hosts
         .iter()
         .map(|host| CertificateName::Dns(host.as_str().into()));
     hash.chain(uris)
         .chain(hosts)
-        .chain([CertificateName::Subject(shown.subject.as_str().into())])
+        .chain([CertificateName::Subject(client_certificate.subject.as_str().into())])
 }
 
-/// Bytes as digits.
+/// Encodes bytes as lowercase hexadecimal digits.
 pub(super) fn hexadecimal(bytes: &[u8]) -> String {
     let mut digits = String::with_capacity(2 * bytes.len());
     for byte in bytes {
-        // Writing into a string does not fail.
+        // Writing to a string cannot fail.
         let _ = write!(digits, "{byte:02x}");
     }
     digits

@@ -1,4 +1,4 @@
-//! Where a request comes from, and what its client showed of itself.
+//! The address and certificate of a client.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -6,21 +6,22 @@ use http::HeaderMap;
 
 use crate::model::client_info::{X_FORWARDED_FOR, belongs_to};
 
-/// What the certificate of a client says, which was verified in the handshake.
+/// The contents of a client certificate that was verified in the handshake.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClientCertificate {
     /// The SHA-256 of the whole certificate in hexadecimal.
     pub sha256: String,
-    /// Its subject, as RFC 4514 writes it.
+    /// The subject, in RFC 4514 format.
     pub subject: String,
-    /// URIs of its `subjectAltName`.
+    /// The URIs in `subjectAltName`.
     pub uris: Vec<String>,
-    /// Hosts of its `subjectAltName`, in lower case.
+    /// The DNS names in `subjectAltName`, in lowercase.
     pub hosts: Vec<String>,
 }
 
-/// The client's address: of those in `X-Forwarded-For` the last that is no trusted proxy's. To be asked for a trusted proxy's request, or once the
-/// gateway has set that header. `None`: a trusted proxy wrote something else there.
+/// Returns the client's address: the last one in `X-Forwarded-For` that is not a trusted proxy.
+/// Call this only for requests from a trusted proxy, or after the gateway has set the header.
+/// Returns `None` if that entry is not a valid address.
 pub fn client_address(headers: &HeaderMap, trusted_proxies: &[(IpAddr, u8)]) -> Option<IpAddr> {
     let lines = headers.get_all(X_FORWARDED_FOR).iter().rev();
     let mut last = None;
@@ -34,7 +35,7 @@ pub fn client_address(headers: &HeaderMap, trusted_proxies: &[(IpAddr, u8)]) -> 
     last
 }
 
-/// An address, with a port or without.
+/// Parses an IP address with an optional port.
 fn address(text: &str) -> Option<IpAddr> {
     let alone = text.parse::<IpAddr>().ok();
     let with_port = || text.parse::<SocketAddr>().ok().map(|address| address.ip());
@@ -50,12 +51,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_client_is_the_last_that_no_trusted_proxy_is() {
+    fn the_client_is_the_last_untrusted_address() {
         let trusted = [
             ("10.0.0.0".parse().unwrap(), 8),
             ("fd00::".parse().unwrap(), 8),
         ];
-        for (told, expected) in [
+        for (forwarded_for, expected) in [
             ("192.0.2.1", Some("192.0.2.1")),
             ("9.9.9.9, 192.0.2.1, 10.0.0.1", Some("192.0.2.1")),
             (
@@ -66,15 +67,15 @@ mod tests {
             ("[2001:db8::1], fd00::1", Some("2001:db8::1")),
             ("::ffff:192.0.2.1, 10.0.0.1", Some("192.0.2.1")),
             ("10.0.0.3, 10.0.0.1", Some("10.0.0.3")),
-            // What a proxy cannot name is nobody whom a list of networks could know.
+            // A client that the proxy cannot identify must not match any list of networks.
             ("192.0.2.1, unknown, 10.0.0.1", None),
             ("", None),
         ] {
-            let headers = HeaderMap::from_iter([(X_FORWARDED_FOR, told.parse().unwrap())]);
+            let headers = HeaderMap::from_iter([(X_FORWARDED_FOR, forwarded_for.parse().unwrap())]);
             assert_eq!(
                 client_address(&headers, &trusted),
                 expected.map(|text| text.parse().unwrap()),
-                "{told}"
+                "{forwarded_for}"
             );
         }
         assert_eq!(client_address(&HeaderMap::new(), &trusted), None);

@@ -1,7 +1,7 @@
 //! Finds credentials in headers, cookies and query parameters.
 //!
-//! A place with several different values is ambiguous: the gateway could verify one of them while
-//! the backend reads another.
+//! Several different values under one name are rejected as ambiguous, because the gateway could
+//! verify one while the backend reads another.
 
 use std::borrow::Cow;
 

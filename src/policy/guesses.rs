@@ -1,7 +1,8 @@
 //! Limits how many different wrong passwords a client address may try.
 //!
-//! Only finished checks count as failures, and a repeated password counts once. Checks in flight
-//! reserve a place: if they could reach a limit, further ones wait for their results.
+//! Only finished checks count as failures, and a repeated password counts once. Each check in
+//! flight reserves a slot. If those checks could reach a limit, further checks wait for their
+//! results.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
@@ -12,9 +13,9 @@ use tokio::sync::watch;
 
 use crate::model::spec::client_network;
 
-/// The wrong passwords that an address may try for one user within [`WINDOW`].
+/// The number of wrong passwords that an address may try for one user within [`WINDOW`].
 pub(super) const USER_FAILURES_MAX: usize = 10;
-/// The wrong passwords that an address may try for all users within [`WINDOW`].
+/// The number of wrong passwords that an address may try across all users within [`WINDOW`].
 const ADDRESS_FAILURES_MAX: usize = 100;
 const WINDOW: Duration = Duration::from_secs(60);
 /// The maximum number of addresses that are counted separately.
@@ -26,7 +27,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A keyed digest.
 pub(super) type Digest = [u8; 16];
-/// Receives whether a password is correct.
+/// A channel that receives whether a password is correct.
 pub(super) type Outcome = watch::Receiver<Option<bool>>;
 
 /// A password that is tried for a user.
@@ -54,7 +55,7 @@ pub(super) enum Admission {
     InFlight(Outcome),
     /// The decision depends on this other check.
     Behind(Outcome),
-    /// A limit is reached for this long.
+    /// A limit has been reached and applies for this duration.
     Locked(Duration),
 }
 
@@ -133,7 +134,7 @@ impl Guesses {
         })
     }
 
-    /// Reserves a place for a guess that is being checked.
+    /// Reserves a slot for a guess that is being checked.
     pub(super) fn begin(&mut self, source: Source, guess: Guess, outcome: Outcome) {
         self.records
             .entry(source)
@@ -142,7 +143,7 @@ impl Guesses {
             .push((guess, outcome));
     }
 
-    /// Records the result of a guess and releases its place.
+    /// Records the result of a guess and releases its slot.
     pub(super) fn finish(&mut self, source: Source, guess: Guess, is_correct: bool, now: Instant) {
         let record = self.records.entry(source).or_default();
         record.in_flight.retain(|(other, _)| *other != guess);

@@ -1,4 +1,4 @@
-//! The keys of issuers, as all workers of a node share them. Whoever fetches them is not here.
+//! A cache of token issuers' keys, shared by all workers of a node. Fetching is done elsewhere.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -11,23 +11,23 @@ use tokio::sync::watch;
 use super::tokens::library_algorithm;
 use crate::model::spec::{Jwk, KeyMaterial, KeySource};
 
-/// Keys of one issuer that are kept at most.
+/// The maximum number of keys kept per issuer.
 const KEYS_MAX: usize = 100;
-/// How long keys are good without news from their issuer.
+/// The time for which fetched keys stay valid without a refresh.
 pub const KEPT: Duration = Duration::from_secs(24 * 3600);
-/// Between two fetches for the sake of unknown keys.
-const ASKED_EVERY: Duration = Duration::from_secs(10);
-/// How long a request waits for keys that are fetched for it.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// The minimum interval between fetches triggered by unknown keys.
+const REFETCH_INTERVAL: Duration = Duration::from_secs(10);
+/// The maximum time that a request waits for keys to be fetched.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The keys of all issuers.
 #[derive(Debug, Default)]
 pub struct IssuerKeys {
     sets: RwLock<HashMap<KeySource, Arc<KeySet>>>,
-    /// Sources whose keys requests wait for.
-    asked: Mutex<BTreeSet<KeySource>>,
-    /// When each was asked for last, because there were no keys, or because others were needed.
-    asked_at: Mutex<HashMap<(KeySource, bool), Instant>>,
+    /// The sources that requests are waiting for.
+    requested: Mutex<BTreeSet<KeySource>>,
+    /// The time of the last refresh request, by source and by whether the source already had keys.
+    requested_at: Mutex<HashMap<(KeySource, bool), Instant>>,
     asking: watch::Sender<()>,
     changes: watch::Sender<()>,
 }
@@ -36,11 +36,11 @@ pub struct IssuerKeys {
 #[derive(Debug)]
 pub struct KeySet {
     keys: Vec<IssuerKey>,
-    /// When they were fetched.
+    /// The time at which the keys were fetched.
     pub fetched_at: SystemTime,
 }
 
-/// A key, and the signatures that it can verify.
+/// A public key and the algorithms that it can verify.
 #[derive(Debug)]
 pub(super) struct IssuerKey {
     id: Option<String>,
@@ -49,18 +49,18 @@ pub(super) struct IssuerKey {
 }
 
 impl KeySet {
-    /// Reads a JWKS (RFC 7517 5). Keys that this version has no use for are passed over, as the standard asks.
+    /// Parses a JWKS (RFC 7517 5). Unsupported keys are skipped, as the standard recommends.
     ///
     /// # Errors
     ///
-    /// It is none, or has no key that can verify a token.
+    /// Fails if the text is not a JWKS or has no key that can verify a token.
     pub fn parse(text: &[u8], fetched_at: SystemTime) -> Result<KeySet, String> {
         let document: Value = serde_json::from_slice(text)
             .map_err(|error| format!("the JWKS is not JSON: {error}"))?;
         let listed = document
             .get("keys")
             .and_then(Value::as_array)
-            .ok_or("the JWKS has no list `keys`")?;
+            .ok_or("the JWKS has no `keys` list")?;
         let keys: Vec<IssuerKey> = listed
             .iter()
             .filter_map(issuer_key)
@@ -68,23 +68,23 @@ impl KeySet {
             .collect();
         match keys.is_empty() {
             true => Err(format!(
-                "of {} keys in the JWKS none can verify a token",
+                "none of the {} keys in the JWKS can verify a token",
                 listed.len()
             )),
             false => Ok(KeySet { keys, fetched_at }),
         }
     }
 
-    /// The keys that a token with this `kid` may be signed with; without one all that suit.
+    /// Returns the keys that support `algorithm` and, if the token has a `kid`, have that id.
     pub(super) fn find(
         &self,
         id: Option<&str>,
         algorithm: Algorithm,
     ) -> impl Iterator<Item = &IssuerKey> {
-        let is_meant = move |key: &&IssuerKey| id.is_none_or(|id| key.id.as_deref() == Some(id));
+        let has_id = move |key: &&IssuerKey| id.is_none_or(|id| key.id.as_deref() == Some(id));
         self.keys
             .iter()
-            .filter(is_meant)
+            .filter(has_id)
             .filter(move |key| key.algorithms.contains(&algorithm))
     }
 }
@@ -106,7 +106,7 @@ fn issuer_key(document: &Value) -> Option<IssuerKey> {
 }
 
 impl IssuerKeys {
-    /// The keys of a source, unless they are too old.
+    /// Returns the keys of a source, unless they have expired.
     pub fn get(&self, source: &KeySource) -> Option<Arc<KeySet>> {
         let present = self
             .sets
@@ -115,19 +115,19 @@ impl IssuerKeys {
             .get(source)
             .cloned();
         if let (None, KeySource::Inline(text)) = (&present, source) {
-            // Checked when it was written.
+            // Inline keys were validated when the policy was written.
             let set = KeySet::parse(text.as_bytes(), SystemTime::now()).ok()?;
             self.set(source.clone(), set);
             return self.get(source);
         }
-        let is_good = |set: &Arc<KeySet>| {
+        let is_fresh = |set: &Arc<KeySet>| {
             matches!(source, KeySource::Inline(_))
                 || set.fetched_at.elapsed().is_ok_and(|age| age < KEPT)
         };
-        present.filter(is_good)
+        present.filter(is_fresh)
     }
 
-    /// Keys were fetched.
+    /// Stores fetched keys and wakes the requests that are waiting for them.
     pub fn set(&self, source: KeySource, set: KeySet) {
         self.sets
             .write()
@@ -136,41 +136,42 @@ impl IssuerKeys {
         self.changes.send_replace(());
     }
 
-    /// Forgets the keys that nobody needs any more.
+    /// Removes the keys of sources that are no longer in use.
     pub fn retain(&self, is_wanted: impl Fn(&KeySource) -> bool) {
         self.sets
             .write()
             .unwrap_or_else(PoisonError::into_inner)
             .retain(|source, _| is_wanted(source));
-        self.asked_at
+        self.requested_at
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .retain(|(source, _), _| is_wanted(source));
     }
 
-    /// Tells when keys are asked for.
+    /// Returns a receiver that is notified when a request needs keys to be fetched.
     pub fn asking(&self) -> watch::Receiver<()> {
         self.asking.subscribe()
     }
 
-    /// The sources that were asked for since the last call.
+    /// Returns the sources that requests have needed since the last call.
     pub fn take_asked(&self) -> BTreeSet<KeySource> {
-        std::mem::take(&mut *self.asked.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.requested.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn ask(&self, reason: (KeySource, bool)) {
-        self.asked
+    fn request_fetch(&self, reason: (KeySource, bool)) {
+        self.requested
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .insert(reason.0.clone());
-        self.asked_at
+        self.requested_at
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .insert(reason, Instant::now());
         self.asking.send_replace(());
     }
 
-    /// Has the keys of a source fetched again, and waits for them for a moment. `known` are those that do not suffice.
+    /// Requests a refresh of a source's keys and briefly waits for it. `known` is the key set that
+    /// proved insufficient.
     pub(super) async fn newer(
         &self,
         source: &KeySource,
@@ -180,17 +181,17 @@ impl IssuerKeys {
         let mut changes = self.changes.subscribe();
         let reason = (source.clone(), known.is_some());
         let last = self
-            .asked_at
+            .requested_at
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .get(&reason)
             .map(Instant::elapsed);
         match last {
-            // Somebody else has just asked.
-            Some(since) if since < PATIENCE => {}
-            // Whoever makes up keys causes no more than this.
-            Some(since) if known.is_some() && since < ASKED_EVERY => return None,
-            _ => self.ask(reason),
+            // Another request has just triggered a fetch.
+            Some(since) if since < FETCH_TIMEOUT => {}
+            // Limit the fetches that a client can cause with invented key ids.
+            Some(since) if known.is_some() && since < REFETCH_INTERVAL => return None,
+            _ => self.request_fetch(reason),
         }
         let is_new = |found: &Arc<KeySet>| known.is_none_or(|known| !Arc::ptr_eq(known, found));
         let wait = async {
@@ -201,6 +202,6 @@ impl IssuerKeys {
                 changes.changed().await.ok()?;
             }
         };
-        tokio::time::timeout(PATIENCE, wait).await.ok().flatten()
+        tokio::time::timeout(FETCH_TIMEOUT, wait).await.ok().flatten()
     }
 }

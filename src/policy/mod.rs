@@ -1,21 +1,26 @@
-//! Decides whether a request passes the policies that hold for it, and says why.
+//! Decides whether a request passes the policies that apply to it, and explains why.
 //!
-//! [`decide`] asks the sections of all policies in one fixed order, whatever the policies are called and wherever they are attached:
+//! [`decide`] evaluates the sections of all policies in a fixed order, regardless of the policies'
+//! names and where they are attached:
 //!
-//! | section | refuses with | |
+//! | section | rejects with | notes |
 //! |---|---|---|
 //! | `addresses` | 403 | |
-//! | `respond` | what it says | of several policies the nearest to the rule counts |
-//! | `rateLimit` | 429 | each policy counts; here those that need not know who asks |
-//! | `authentication` | 401; 403 if only a certificate would help; 429 after many wrong passwords; 503 if too many are being checked | each policy asks |
-//! | `externalAuth` | what the service says; 503 without an answer | each policy asks |
-//! | `access` | 403 | each policy asks |
-//! | `rateLimit` | 429 | each policy counts; by consumer, group or claim |
+//! | `respond` | the configured response | the policy closest to the rule wins |
+//! | `rateLimit` | 429 | limits that do not depend on the caller |
+//! | `authentication` | 401, 403, 429 or 503 | see below |
+//! | `externalAuth` | the service's response | 503 if the service does not respond |
+//! | `access` | 403 | |
+//! | `rateLimit` | 429 | limits by consumer, group or claim |
 //!
-//! All that hold are applied. A policy that is missing refuses with 500 before anything else. `cors` and `securityHeaders` change responses, which
-//! is the proxy's business.
+//! Authentication normally rejects with 401. It uses 403 if only a certificate would help, 429
+//! after many wrong passwords, and 503 if too many passwords are being checked.
 //!
-//! The proxy asks [`decide`], and `/v1/explain` asks [`explain`], which goes through the same steps. Nothing here writes a response or reads a configuration.
+//! Every applicable policy is enforced. A missing policy fails closed with 500 before any other
+//! check. `cors` and `securityHeaders` only modify responses, so the proxy handles them.
+//!
+//! The proxy calls [`decide`]. `/v1/explain` calls [`explain`], which runs the same steps. This
+//! module neither writes responses nor reads the configuration.
 
 mod authentication;
 mod client;
@@ -50,22 +55,22 @@ use crate::model::spec::{
 };
 use crate::table::{AttachedPolicy, Consumer, Consumers, Matched};
 
-/// A part of a policy that may refuse a request, in the order in which they are asked.
+/// A policy section that can reject a request. The variants are in evaluation order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Section {
-    /// By the client's address.
+    /// Allow and deny lists for the client's address.
     Addresses,
-    /// The response is made here.
+    /// A fixed response from the gateway.
     Respond,
-    /// How often, counted before it is known who asks.
+    /// Rate limits that apply before authentication.
     RateLimit,
-    /// Who is asking.
+    /// Authentication of the caller.
     Authentication,
-    /// A service decides.
+    /// Authorization by an external service.
     ExternalAuth,
-    /// Which of those may ask.
+    /// Access rules for callers and methods.
     Access,
-    /// How often those may ask.
+    /// Rate limits that depend on the authenticated caller.
     CallerRateLimit,
 }
 
@@ -80,7 +85,7 @@ impl Section {
         Section::CallerRateLimit,
     ];
 
-    /// As the policy's document names it.
+    /// Returns the section's field name in a policy document.
     pub fn as_str(self) -> &'static str {
         match self {
             Section::Addresses => "addresses",
@@ -111,67 +116,68 @@ impl Section {
     }
 }
 
-/// The request that is judged.
+/// The request to evaluate.
 #[derive(Debug)]
 pub struct Question<'a> {
-    /// Its method.
+    /// The request method.
     pub method: &'a Method,
-    /// Its header.
+    /// The request headers.
     pub headers: &'a HeaderMap,
-    /// Its query.
+    /// The query string.
     pub query: Option<&'a str>,
-    /// The host that it asks.
+    /// The requested host.
     pub host: &'a str,
-    /// The rule that it matches.
+    /// The rule that matched the request.
     pub matched: &'a Matched,
-    /// Where it comes from ([`client_address`]).
+    /// The client's address ([`client_address`]).
     pub client: Option<IpAddr>,
-    /// What the client showed in the handshake.
+    /// The client certificate from the TLS handshake.
     pub certificate: Option<&'a ClientCertificate>,
-    /// Who is known.
+    /// The known consumers.
     pub consumers: &'a Consumers,
 }
 
-/// Who is asking.
+/// An authenticated caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
-    /// `None`: somebody with a valid certificate that no consumer has.
+    /// The consumer, or `None` if a valid certificate or token belongs to no consumer.
     pub consumer: Option<Arc<Consumer>>,
-    /// Which of the consumer's credentials it showed: the name of a key, a user name. Never a secret.
+    /// A description of the credential used, such as a key name or user name. Never a secret.
     pub credential: Box<str>,
-    /// What its token says, if it showed one.
+    /// The claims of the caller's token, if any.
     pub claims: Option<Claims>,
-    /// Its groups: the consumer's and the token's.
+    /// The groups of the consumer and of the token.
     pub groups: Box<[Box<str>]>,
 }
 
-/// A credential that the backend is not to see.
+/// A credential to remove before the request reaches the backend.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Hidden {
     /// A whole header.
     Header(HeaderName),
-    /// The cookie of this name.
+    /// The cookie with this name.
     Cookie(Box<str>),
-    /// Every query parameter of this name.
+    /// Every query parameter with this name.
     QueryParam(Box<str>),
 }
 
-/// What is known of a request once its policies were asked.
+/// The result of evaluating the policies for a request that passed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Passed {
-    /// Those who were asked for by the policies, each once.
+    /// The authenticated callers, without duplicates.
     pub callers: Vec<Caller>,
-    /// What is taken out.
+    /// The credentials to remove from the request.
     pub hidden: Vec<Hidden>,
-    /// Headers that tell the backend of claims.
+    /// The headers that pass claims to the backend.
     pub claim_headers: Vec<(HeaderName, HeaderValue)>,
-    /// `Set-Cookie` of authorization services, for the client.
+    /// The `Set-Cookie` values from authorization services, for the client.
     pub cookies: Vec<HeaderValue>,
-    /// What each limit said.
+    /// The state of each evaluated rate limit.
     pub limits: Vec<LimitState>,
 }
 
-/// Of two policies that set a header, the later one counts, with all its values.
+/// Adds `new` headers, replacing all values of the same names. If two policies set a header, the
+/// later one wins.
 fn replace_headers(
     present: &mut Vec<(HeaderName, HeaderValue)>,
     new: Vec<(HeaderName, HeaderValue)>,
@@ -180,41 +186,41 @@ fn replace_headers(
     present.extend(new);
 }
 
-/// What an authorization service says of a request.
+/// The decision of an authorization service.
 #[derive(Debug)]
 pub enum AuthAnswer {
-    /// It may pass.
+    /// The request is allowed.
     Passes {
-        /// Headers for the backend.
+        /// The headers to send to the backend.
         headers: Vec<(HeaderName, HeaderValue)>,
-        /// `Set-Cookie` for the client.
+        /// The `Set-Cookie` values for the client.
         cookies: Vec<HeaderValue>,
     },
-    /// The client gets this response.
+    /// The request is denied, and the client gets this response.
     Responds(Box<Response<Bytes>>),
-    /// There is no answer.
+    /// The service did not respond, for this reason.
     Unavailable(&'static str),
-    /// Nobody was asked, because this is no request.
+    /// The service was not called, because the request is only being explained.
     NotAsked,
 }
 
-/// Asks authorization services.
+/// A client for authorization services.
 pub trait AuthService {
-    /// Asks the one with these settings, without the credentials that are `hidden`.
+    /// Queries the service described by `settings`, omitting the `hidden` credentials.
     fn ask(&self, settings: &ExternalAuth, hidden: &[Hidden]) -> impl Future<Output = AuthAnswer>;
 }
 
-/// For explanations: nobody is asked.
+/// An [`AuthService`] for explanations, which never calls a service.
 #[derive(Debug)]
-struct NobodyAsked;
+struct NoAuthService;
 
-impl AuthService for NobodyAsked {
+impl AuthService for NoAuthService {
     async fn ask(&self, _: &ExternalAuth, _: &[Hidden]) -> AuthAnswer {
         AuthAnswer::NotAsked
     }
 }
 
-/// What checks credentials and counts requests, for all workers of a node.
+/// The credential verifiers and rate limit counters that all workers of a node share.
 #[derive(Debug, Default)]
 pub struct Checks {
     passwords: Passwords,
@@ -224,7 +230,7 @@ pub struct Checks {
 }
 
 impl Checks {
-    /// With the keys of these issuers, and these counts.
+    /// Creates checks that use these issuer keys and rate limit counters.
     pub fn new(issuers: Arc<IssuerKeys>, limits: Arc<Limits>) -> Checks {
         Checks {
             issuers,
@@ -234,22 +240,23 @@ impl Checks {
     }
 }
 
-/// What one step came to.
+/// The result of one step.
 #[derive(Debug)]
 enum Verdict {
-    /// It does not hold here, or anywhere.
+    /// The policy is disabled, for this rule or globally.
     SwitchedOff,
-    /// Nobody is asked for.
+    /// The request is exempt for this reason.
     Exempt(&'static str),
     Passes,
-    /// Only a request is decided.
+    /// The step is skipped, because it only runs for real requests.
     NotAsked,
     Refuses(Reason),
 }
 
 const EXEMPT_PREFLIGHT: Verdict = Verdict::Exempt("CORS preflights are exempt");
 
-/// The sections that may refuse, with the place of their policy in the chain, in the order in which they are asked.
+/// Returns the sections that can reject a request, in evaluation order, each with its policy and
+/// that policy's index in the chain.
 fn steps(chain: &[AttachedPolicy]) -> impl Iterator<Item = (usize, &AttachedPolicy, Section)> {
     let has = |attached: &AttachedPolicy, section: Section| {
         attached
@@ -266,11 +273,11 @@ fn steps(chain: &[AttachedPolicy]) -> impl Iterator<Item = (usize, &AttachedPoli
     })
 }
 
-/// Asks the policies of `chain` whether a request passes.
+/// Evaluates the policies of `chain` for a request.
 ///
 /// # Errors
 ///
-/// The first refusal.
+/// Returns the first rejection.
 pub async fn decide(
     chain: &[AttachedPolicy],
     question: &Question<'_>,
@@ -286,7 +293,7 @@ pub async fn decide(
             limits: Vec::new(),
         });
     }
-    let mut judge = Judge {
+    let mut evaluation = Evaluation {
         chain,
         question,
         checks,
@@ -297,9 +304,9 @@ pub async fn decide(
         passed: Passed::default(),
     };
     for (_, attached, section) in steps(chain) {
-        if let Verdict::Refuses(reason) = judge.ask(attached, section).await {
-            let caller = judge.passed.callers.pop();
-            let limits = judge.passed.limits;
+        if let Verdict::Refuses(reason) = evaluation.ask(attached, section).await {
+            let caller = evaluation.passed.callers.pop();
+            let limits = evaluation.passed.limits;
             return Err(Refusal {
                 policy: attached.name.clone(),
                 section: Some(section),
@@ -309,21 +316,21 @@ pub async fn decide(
             });
         }
     }
-    Ok(judge.passed)
+    Ok(evaluation.passed)
 }
 
 /// One step of an explanation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
-    /// The place of its policy in the chain.
+    /// The index of the step's policy in the chain.
     pub policy: usize,
-    /// Its section; `None`: the policy is missing.
+    /// The section, or `None` if the policy is missing.
     pub section: Option<Section>,
-    /// For people.
+    /// A human-readable description of the result.
     pub verdict: String,
 }
 
-/// Does what [`decide`] does, and tells of each step, those behind a refusal too.
+/// Runs the same steps as [`decide`] and describes each one, including those after a rejection.
 pub async fn explain(
     chain: &[AttachedPolicy],
     question: &Question<'_>,
@@ -334,19 +341,19 @@ pub async fn explain(
         .iter()
         .enumerate()
         .filter(|(_, attached)| attached.is_missing());
-    let mut told: Vec<Step> = missing
+    let mut explanation: Vec<Step> = missing
         .map(|(policy, _)| Step {
             policy,
             section: None,
             verdict: refuses(&Reason::Missing),
         })
         .collect();
-    let mut is_refused = !told.is_empty();
-    let mut judge = Judge {
+    let mut is_refused = !explanation.is_empty();
+    let mut evaluation = Evaluation {
         chain,
         question,
         checks,
-        services: &NobodyAsked,
+        services: &NoAuthService,
         counts: false,
         counted_at: [None; 2],
         preflight: None,
@@ -355,7 +362,7 @@ pub async fn explain(
     for (policy, attached, section) in steps(chain) {
         let verdict = match is_refused {
             true => "not reached".to_owned(),
-            false => match judge.ask(attached, section).await {
+            false => match evaluation.ask(attached, section).await {
                 Verdict::SwitchedOff => match attached.switched_off_by {
                     Some(filter) => format!("switched off by filter {filter} of the rule"),
                     None => "switched off by `enabled: false` of the policy".to_owned(),
@@ -364,38 +371,40 @@ pub async fn explain(
                 Verdict::NotAsked => {
                     "not asked: an authorization service decides on each request".to_owned()
                 }
-                Verdict::Passes => judge.passes(section, attached),
+                Verdict::Passes => evaluation.passes(section, attached),
                 Verdict::Refuses(reason) => {
                     is_refused = true;
                     refuses(&reason)
                 }
             },
         };
-        told.push(Step {
+        explanation.push(Step {
             policy,
             section: Some(section),
             verdict,
         });
     }
-    told
+    explanation
 }
 
-/// A request on its way through the chain.
-struct Judge<'a, S> {
+/// The state of a request's evaluation against a policy chain.
+struct Evaluation<'a, S> {
     chain: &'a [AttachedPolicy],
     question: &'a Question<'a>,
     checks: &'a Checks,
     services: &'a S,
-    /// Whether it is a request, and not a question about one.
+    /// Whether this is a real request, which counts against rate limits, rather than an
+    /// explanation.
     counts: bool,
-    /// One time for all limits before, and one for all after authentication, so that a look ahead stays true.
+    /// One timestamp for all limits before authentication and one for all after it, so that peeking
+    /// at a later limit gives the same result as applying it.
     counted_at: [Option<Instant>; 2],
     /// The announced method, once a policy has exempted the request as a preflight.
     preflight: Option<Method>,
     passed: Passed,
 }
 
-impl<S: AuthService> Judge<'_, S> {
+impl<S: AuthService> Evaluation<'_, S> {
     async fn ask(&mut self, attached: &AttachedPolicy, section: Section) -> Verdict {
         let Some(spec) = attached.spec() else {
             return Verdict::SwitchedOff;
@@ -469,7 +478,8 @@ impl<S: AuthService> Judge<'_, S> {
                 now,
             )
         };
-        // What a later limit of this step refuses must not use up this one: retries would spend an hour's quota on a second's 429s.
+        // A request that a later limit in this step rejects must not count against this one.
+        // Otherwise, retries after 429s from a per-second limit would use up an hourly quota.
         let later = self
             .chain
             .iter()
@@ -541,9 +551,9 @@ impl<S: AuthService> Judge<'_, S> {
         {
             return EXEMPT_PREFLIGHT;
         }
-        let holds = |rule: &AccessRule| {
+        let applies = |rule: &AccessRule| {
             let is_method = rule.methods.is_empty() || rule.methods.contains(self.question.method);
-            let is_meant = |caller: &Caller| {
+            let matches_caller = |caller: &Caller| {
                 let is_consumer =
                     |consumer: &Arc<Consumer>| rule.consumers.contains(&consumer.name);
                 let has_claim = |rule: &ClaimRule| {
@@ -562,25 +572,25 @@ impl<S: AuthService> Judge<'_, S> {
                             .any(|group| rule.groups.contains(group)))
                     && rule.claims.iter().all(has_claim)
             };
-            is_method && (!rule.needs_caller() || self.passed.callers.iter().any(is_meant))
+            is_method && (!rule.needs_caller() || self.passed.callers.iter().any(matches_caller))
         };
         let is_nobody = self.passed.callers.is_empty();
-        if rules.iter().any(holds) {
+        if rules.iter().any(applies) {
             Verdict::Passes
         } else {
             Verdict::Refuses(Reason::Forbidden { is_nobody })
         }
     }
 
-    /// What a step that lets the request pass goes by.
+    /// Describes why a step let the request pass.
     fn passes(&self, section: Section, attached: &AttachedPolicy) -> String {
         let limit = attached.spec().and_then(|spec| spec.rate_limit.as_ref());
         if let (Section::RateLimit | Section::CallerRateLimit, Some(state), Some(limit)) =
             (section, self.passed.limits.last(), limit)
         {
-            let whose = rate_limits::described(limit, self.question, &self.passed.callers);
+            let bucket = rate_limits::described(limit, self.question, &self.passed.callers);
             return format!(
-                "passes: {} of {} left for {whose}",
+                "passes: {} of {} left for {bucket}",
                 state.left, state.quota.burst
             );
         }

@@ -1,7 +1,7 @@
 //! Checks passwords against bcrypt hashes, which takes tens of milliseconds by design.
 //!
-//! Two threads with a short queue do the hashing. A correct password is remembered for five
-//! minutes, as a digest that only this process can compute. [`Guesses`] limits wrong ones.
+//! Two threads with a short queue do the hashing. A correct password is cached for five minutes, as
+//! a digest that only this process can compute. [`Guesses`] limits wrong passwords.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -21,12 +21,12 @@ const THREADS: usize = 2;
 const WAITING_MAX: usize = 64;
 /// The priority of these threads, which is below that of the workers.
 const NICENESS: i32 = 10;
-/// How long a correct password is remembered.
-const REMEMBERED: Duration = Duration::from_secs(300);
-/// The maximum number of users whose passwords are remembered.
+/// The time for which a correct password is cached.
+const CACHE_TTL: Duration = Duration::from_secs(300);
+/// The maximum number of users whose passwords are cached.
 const USERS_MAX: usize = 4096;
-/// The hash that an unknown user's password is compared with. Its password is unknown.
-const NOBODY: &str = "$2b$10$abcdefghijklmnopqrstuuJ5jw0qE1kVqgHqE3uZr2Cq0aY1x3n5K";
+/// A dummy hash against which the passwords of unknown users are checked, to equalize timing.
+const DUMMY_HASH: &str = "$2b$10$abcdefghijklmnopqrstuuJ5jw0qE1kVqgHqE3uZr2Cq0aY1x3n5K";
 
 /// The reason why a password was not checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,15 +68,15 @@ enum Progress {
 pub(super) struct Passwords {
     /// The secret key of all digests.
     key: [u8; 32],
-    /// The queue. Its threads start with the first password.
+    /// The job queue. Its threads start on the first check.
     jobs: OnceLock<SyncSender<Job>>,
-    seen: Arc<Mutex<Seen>>,
+    cache: Arc<Mutex<CheckCache>>,
 }
 
 /// The results of earlier checks.
 #[derive(Default)]
-struct Seen {
-    /// The correct password of each user, and when it is forgotten.
+struct CheckCache {
+    /// The digest of each user's correct password, and its expiry time.
     correct: HashMap<Digest, (Digest, Instant)>,
     guesses: Guesses,
 }
@@ -97,22 +97,24 @@ impl Default for Passwords {
         Passwords {
             key,
             jobs: OnceLock::new(),
-            seen: Arc::default(),
+            cache: Arc::default(),
         }
     }
 }
 
 impl Passwords {
-    /// Returns true if the password matches the hash. An unknown user takes as long to fail.
+    /// Returns true if the password matches the hash. An unknown user takes as long to fail as a
+    /// wrong password.
     ///
     /// # Errors
     ///
-    /// The password was not checked.
+    /// Fails if the queue is full or the client has tried too many wrong passwords.
     pub(super) async fn check(&self, login: Login<'_>) -> Result<bool, PasswordError> {
-        // Neither the hash nor the length can run into the text that follows it.
+        // The hash has a fixed length and the user name is length-prefixed, so the input is
+        // unambiguous.
         let user = Sha256::new()
             .chain_update(self.key)
-            .chain_update(login.hash.unwrap_or(NOBODY));
+            .chain_update(login.hash.unwrap_or(DUMMY_HASH));
         let user = user
             .chain_update(login.username.len().to_le_bytes())
             .chain_update(login.username);
@@ -130,18 +132,18 @@ impl Passwords {
     }
 
     fn begin(&self, login: Login<'_>, guess: Guess) -> Result<Progress, PasswordError> {
-        let mut seen = lock(&self.seen);
+        let mut cache = lock(&self.cache);
         let now = Instant::now();
-        let source = seen.guesses.source(login.client, now);
-        // This comes first, because a remembered password would confirm any number of guesses.
-        match seen.guesses.admit(source, guess, now) {
+        let source = cache.guesses.source(login.client, now);
+        // Check the limits first, or the cache would let a client test any number of guesses.
+        match cache.guesses.admit(source, guess, now) {
             Admission::Locked(wait) => return Err(PasswordError::TooManyWrong(wait)),
             Admission::KnownWrong => return Ok(Progress::Done(false)),
             Admission::InFlight(outcome) => return Ok(Progress::Checking(outcome)),
             Admission::Behind(outcome) => return Ok(Progress::Behind(outcome)),
             Admission::Allowed => {}
         }
-        let remembered = seen
+        let remembered = cache
             .correct
             .get(&guess.user)
             .filter(|(_, until)| *until > now)
@@ -160,22 +162,22 @@ impl Passwords {
         };
         if self
             .jobs
-            .get_or_init(|| start(&self.seen))
+            .get_or_init(|| start(&self.cache))
             .try_send(job)
             .is_err()
         {
-            // The correct password would have passed, so the client has learned that this is wrong.
+            // The cached password would have passed, so the client learns that this guess is wrong.
             if remembered.is_some() {
-                seen.guesses.finish(source, guess, false, now);
+                cache.guesses.finish(source, guess, false, now);
             }
             return Err(PasswordError::Busy);
         }
-        seen.guesses.begin(source, guess, outcome.clone());
+        cache.guesses.begin(source, guess, outcome.clone());
         Ok(Progress::Checking(outcome))
     }
 }
 
-impl Seen {
+impl CheckCache {
     fn finish(&mut self, job: &Job, is_correct: bool) {
         let now = Instant::now();
         self.guesses.finish(job.source, job.guess, is_correct, now);
@@ -187,7 +189,7 @@ impl Seen {
                 self.correct.clear();
             }
             self.correct
-                .insert(job.guess.user, (job.guess.password, now + REMEMBERED));
+                .insert(job.guess.user, (job.guess.password, now + CACHE_TTL));
         }
         job.done.send_replace(Some(is_correct));
     }
@@ -211,33 +213,33 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Starts the threads. They end when the returned sender is dropped.
-fn start(seen: &Arc<Mutex<Seen>>) -> SyncSender<Job> {
+fn start(cache: &Arc<Mutex<CheckCache>>) -> SyncSender<Job> {
     let (sender, jobs) = sync_channel::<Job>(WAITING_MAX);
     let jobs = Arc::new(Mutex::new(jobs));
     for index in 0..THREADS {
         let jobs = Arc::clone(&jobs);
-        let seen = Arc::clone(seen);
+        let cache = Arc::clone(cache);
         let spawned = std::thread::Builder::new()
             .name(format!("passwords-{index}"))
-            .spawn(move || work(&jobs, &seen));
+            .spawn(move || work(&jobs, &cache));
         if let Err(error) = spawned {
-            tracing::error!(%error, "no thread to check passwords");
+            tracing::error!(%error, "cannot start a thread for password checks");
         }
     }
     sender
 }
 
-fn work(jobs: &Mutex<Receiver<Job>>, seen: &Mutex<Seen>) {
+fn work(jobs: &Mutex<Receiver<Job>>, cache: &Mutex<CheckCache>) {
     // On Linux this affects only the calling thread.
     let _ = rustix::process::nice(NICENESS);
     loop {
         let Ok(job) = lock(jobs).recv() else { return };
         let matches = bcrypt::verify(
             job.password.as_bytes(),
-            job.hash.as_deref().unwrap_or(NOBODY),
+            job.hash.as_deref().unwrap_or(DUMMY_HASH),
         )
         .unwrap_or(false);
-        lock(seen).finish(&job, matches && job.hash.is_some());
+        lock(cache).finish(&job, matches && job.hash.is_some());
     }
 }
 
@@ -264,18 +266,18 @@ mod tests {
         let passwords = Passwords::default();
         let hash = bcrypt::hash("secret", 4).unwrap();
         let names: Vec<String> = (0..16).map(|number| format!("user{number}")).collect();
-        // A page sends the same password with each of its requests.
+        // A browser sends the same password with every request of a page.
         let checks = names
             .iter()
             .cycle()
             .take(320)
             .map(|name| passwords.check(login(name, "secret", &hash)));
         assert_eq!(join_all(checks).await, [Ok(true); 320]);
-        assert_eq!(lock(&passwords.seen).correct.len(), 16);
+        assert_eq!(lock(&passwords.cache).correct.len(), 16);
     }
 
     #[tokio::test]
-    async fn an_old_password_locks_out_no_user() {
+    async fn a_repeated_old_password_does_not_lock_out_the_user() {
         let passwords = Passwords::default();
         let hash = bcrypt::hash("secret", 4).unwrap();
         for _ in 0..200 {
@@ -361,7 +363,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_unknown_user_is_checked_like_any_other() {
-        assert!(bcrypt::verify("x", NOBODY).is_ok());
+        assert!(bcrypt::verify("x", DUMMY_HASH).is_ok());
         assert_eq!(
             Passwords::default()
                 .check(Login {

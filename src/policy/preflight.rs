@@ -1,4 +1,4 @@
-//! Recognises the CORS preflights that `exemptPreflights` lets through.
+//! Recognizes the CORS preflights that `exemptPreflights` lets through.
 
 use http::header::{
     ACCESS_CONTROL_REQUEST_METHOD, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, ORIGIN,

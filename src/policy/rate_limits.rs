@@ -1,4 +1,4 @@
-//! The section `rateLimit`: which bucket a request takes from, and how much that gives.
+//! The `rateLimit` section: selects the bucket and quota for a request.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -15,22 +15,23 @@ use crate::model::Name;
 use crate::model::spec::{LimitKey, Quota, RateLimit};
 use crate::table::{Policy, Snapshot};
 
-/// What a limit said of a request.
+/// The state of a rate limit after a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LimitState {
-    /// Its policy.
+    /// The policy that defines the limit.
     pub policy: Name,
-    /// What holds for who asks.
+    /// The quota that applies to the caller.
     pub quota: Quota,
-    /// The time in which `quota.requests` come back.
+    /// The period in which `quota.requests` are replenished.
     pub per: Duration,
-    /// Requests that would pass now.
+    /// The number of requests that would pass now.
     pub left: u64,
-    /// How long until there is one more.
+    /// The time until one more request is allowed.
     pub next_within: Duration,
 }
 
-/// Asks the limit of `policy`; `counts`: the request is one, and not a question about one.
+/// Applies the limit of `policy`, and returns its state and whether the request passes. Consumes
+/// quota only if `counts` is set.
 pub(super) fn ask(
     limits: &Limits,
     policy: &Policy,
@@ -68,8 +69,9 @@ pub(super) fn ask(
     )
 }
 
-/// How the keys of one quota begin, and its rate. Other numbers make other buckets: a client that used up a day's quota would otherwise wait for a
-/// day after the limit became one per second.
+/// Returns the key prefix and the rate of a quota. The prefix includes the quota's numbers, so
+/// changing them starts new buckets. Otherwise, a client that used up a daily quota would still
+/// wait a day after the limit changed to one per second.
 fn identify(limits: &Limits, policy: &Policy, quota: Quota, per: Duration) -> (KeyHasher, Rate) {
     let mut key = limits.hasher();
     key.write(policy.name.as_str().as_bytes());
@@ -85,18 +87,18 @@ fn identify(limits: &Limits, policy: &Policy, quota: Quota, per: Duration) -> (K
     (key, rate)
 }
 
-/// The buckets of one policy that this node had requests for.
+/// Statistics about the buckets of one policy that this node has used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LimitUsage {
-    /// Those that are not full.
+    /// The number of buckets that are not full.
     pub keys: u64,
-    /// Those with no request left.
+    /// The number of empty buckets.
     pub exhausted: u64,
-    /// Requests that are left in the emptiest; the burst if all are full.
+    /// The number of requests left in the emptiest bucket, or the burst if all are full.
     pub remaining_min: u64,
 }
 
-/// How much of each rate limit of `table` is used.
+/// Returns the usage of each rate limit in `table`.
 pub fn limit_usage<'t>(limits: &Limits, table: &'t Snapshot) -> Vec<(&'t Name, LimitUsage)> {
     let mut usages = Vec::new();
     let mut rates = Vec::new();
@@ -136,22 +138,23 @@ pub fn limit_usage<'t>(limits: &Limits, table: &'t Snapshot) -> Vec<(&'t Name, L
     usages
 }
 
-/// The highest of the groups that the callers are in, or that of everybody.
+/// Returns the highest quota among the callers' groups, or else the default quota.
 fn quota(settings: &RateLimit, callers: &[Caller]) -> Quota {
     let is_in = |group: &str| {
         callers
             .iter()
             .any(|caller| caller.groups.iter().any(|own| **own == *group))
     };
-    let of_groups = settings
+    let group_quotas = settings
         .groups
         .iter()
         .filter(|(group, _)| is_in(group))
         .map(|(_, quota)| *quota);
-    of_groups.max().unwrap_or(settings.quota)
+    group_quotas.max().unwrap_or(settings.quota)
 }
 
-/// The value of a part of the key, with a byte before it that says which; or else the client's address.
+/// Adds one part to a bucket key, prefixed with a type byte. Falls back to the client's address if
+/// the request has no value for the part.
 fn write(key: &mut KeyHasher, part: &LimitKey, question: &Question<'_>, callers: &[Caller]) {
     let consumer = || callers.iter().find_map(|caller| caller.consumer.as_ref());
     let (kind, value): (u8, Option<&[u8]>) = match part {
@@ -187,7 +190,8 @@ fn write(key: &mut KeyHasher, part: &LimitKey, question: &Question<'_>, callers:
     }
 }
 
-/// Returns the header's only value. With several, the backend may read another one than the limit.
+/// Returns the header's value if it has exactly one. With several, the backend might read a
+/// different value than the limit does.
 fn header_key<'q>(question: &Question<'q>, name: &HeaderName) -> Option<&'q [u8]> {
     let mut values = question.headers.get_all(name).iter();
     values
@@ -204,13 +208,13 @@ fn write_part(key: &mut KeyHasher, kind: u8, value: &[u8]) {
 fn write_address(key: &mut KeyHasher, address: Option<IpAddr>) {
     match address {
         Some(IpAddr::V4(address)) => write_part(key, b'a', &address.octets()),
-        // Whoever has one address of IPv6 has all of its /64.
+        // An IPv6 client usually controls its whole /64.
         Some(IpAddr::V6(address)) => write_part(key, b'a', &address.octets()[..8]),
         None => write_part(key, b'a', &[]),
     }
 }
 
-/// What a bucket is for, for people.
+/// Returns a human-readable description of a request's bucket.
 pub(super) fn described(
     settings: &RateLimit,
     question: &Question<'_>,

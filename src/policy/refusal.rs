@@ -1,4 +1,4 @@
-//! Why a policy refuses a request.
+//! The reasons for which a policy rejects a request.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -12,68 +12,68 @@ use super::{Caller, LimitState, Section};
 use crate::model::Name;
 use crate::model::spec::FixedResponse;
 
-/// Why a request gets no further.
+/// A policy's rejection of a request.
 #[derive(Debug)]
 pub struct Refusal {
-    /// The policy that refuses.
+    /// The policy that rejected the request.
     pub policy: Name,
-    /// Its section; `None`: the policy is missing.
+    /// The rejecting section, or `None` if the policy is missing.
     pub section: Option<Section>,
-    /// What it says.
+    /// The reason for the rejection.
     pub reason: Reason,
-    /// Who asked, if that was known.
+    /// The caller, if one was authenticated.
     pub caller: Option<Caller>,
-    /// What each limit said that was asked.
+    /// The state of each rate limit that was evaluated.
     pub limits: Vec<LimitState>,
 }
 
-/// What a section refuses for.
+/// The reason that a section rejects a request.
 #[derive(Debug)]
 pub enum Reason {
-    /// There is no such policy, or this node cannot read it.
+    /// The policy does not exist, or this node cannot parse it.
     Missing,
     /// The address is not allowed.
     Address(Option<IpAddr>),
-    /// The policy has a response.
+    /// The policy sends a fixed response.
     Responds(Arc<FixedResponse>),
-    /// Nothing valid was shown.
+    /// The request has no valid credential.
     Unauthenticated {
-        /// How to ask (`WWW-Authenticate`); none where no request can help.
+        /// The `WWW-Authenticate` challenges. Empty if only a client certificate would help.
         challenges: Vec<HeaderValue>,
-        /// What was wrong, for logs.
+        /// The cause, for logs.
         detail: &'static str,
     },
-    /// There were too many requests. Says which limit, and for whom.
+    /// A rate limit was exceeded.
     TooMany {
-        /// How long until one passes.
+        /// The time until the next request is allowed.
         wait: Duration,
-        /// Whose bucket it is, if people ask.
+        /// A description of the bucket. Only set for explanations.
         of: String,
     },
     /// Too many wrong passwords came from the address.
     WrongPasswords(Duration),
     /// Too many passwords are being checked.
     Busy,
-    /// The keys of a token's issuer are not there.
+    /// The keys of the token's issuer are unavailable.
     NoKeys,
-    /// The authorization service does not let it pass.
+    /// The authorization service denied the request with this response.
     Denied(Box<Response<Bytes>>),
-    /// The authorization service gives no answer.
+    /// The authorization service did not respond.
     NoAnswer(&'static str),
-    /// The caller may not do this.
+    /// The access rules do not allow the request.
     Forbidden {
-        /// Nobody was authenticated.
+        /// Whether no caller was authenticated.
         is_nobody: bool,
     },
 }
 
 impl Reason {
-    /// For logs and explanations, not for clients.
+    /// Returns a description for logs and explanations. It is not sent to clients.
     pub fn detail(&self) -> Cow<'static, str> {
         match self {
             Reason::Missing => "the policy does not exist, or this node cannot read it".into(),
             Reason::Address(Some(address)) => format!("address {address} is not allowed").into(),
-            Reason::Address(None) => "a proxy names no valid client address".into(),
+            Reason::Address(None) => "a proxy did not report a valid client address".into(),
             Reason::Responds(response) => {
                 format!("responds with {}", response.status_code.as_u16()).into()
             }
@@ -89,14 +89,14 @@ impl Reason {
             Reason::Busy => "too many passwords are being checked".into(),
             Reason::TooMany { of, .. } if of.is_empty() => "too many requests".into(),
             Reason::TooMany { wait, of } => format!(
-                "none left for {of}; the next in {} s",
+                "no requests left for {of}; the next is allowed in {} s",
                 wait.as_millis().div_ceil(1000)
             )
             .into(),
             Reason::Forbidden { is_nobody: true } => {
-                "`access` asks for a caller, and nobody was authenticated".into()
+                "`access` requires an authenticated caller".into()
             }
-            Reason::Forbidden { is_nobody: false } => "`access` does not allow it".into(),
+            Reason::Forbidden { is_nobody: false } => "`access` does not allow the request".into(),
         }
     }
 }

@@ -1,7 +1,8 @@
-//! Verifies tokens of callers (RFC 7519, 8725).
+//! Verifies callers' JSON Web Tokens (RFC 7519, 8725).
 //!
-//! The library checks header, signature and registered claims; the arithmetic is ring's, as everywhere in this program. A token that was good is
-//! remembered until it expires or anything that it was judged by changes.
+//! `jsonwebtoken` checks the header, signature and registered claims, using ring for cryptography
+//! like the rest of the program. A valid token is cached until it expires or the method or keys
+//! that verified it change.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Once, PoisonError};
@@ -17,32 +18,32 @@ use serde_json::Value;
 use super::issuer_keys::{IssuerKeys, KeySet};
 use crate::model::spec::{JwtMethod, SignatureAlgorithm};
 
-/// Longer tokens are refused unread.
+/// The maximum token size. Longer tokens are rejected without being parsed.
 pub(super) const TOKEN_BYTES_MAX: usize = 32 * 1024;
-/// Tokens that are remembered at most.
-const REMEMBERED_MAX: usize = 8192;
-/// The maximum total size of remembered tokens.
-const REMEMBERED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The maximum number of cached tokens.
+const CACHED_MAX: usize = 8192;
+/// The maximum total size of cached tokens.
+const CACHED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Why a token is not taken.
+/// The reason that a token is not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TokenError {
-    /// It is not good.
+    /// The token is invalid.
     Refused(&'static str),
-    /// Nobody can tell: there are no keys of its issuer.
+    /// The token cannot be verified, because the issuer's keys are unavailable.
     NoKeys,
 }
 
-/// What a good token says.
+/// The claims of a verified token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claims(pub Arc<Value>);
 
-/// A token that was good.
+/// A cache entry for a verified token.
 #[derive(Debug)]
-struct Known {
+struct CachedToken {
     method: Arc<JwtMethod>,
     keys: Arc<KeySet>,
-    /// Seconds since 1970, with the leeway.
+    /// The expiry as Unix time in seconds, including the leeway.
     until: u64,
     claims: Claims,
 }
@@ -50,29 +51,29 @@ struct Known {
 /// Verifies tokens for all workers of a node.
 #[derive(Debug, Default)]
 pub(super) struct Tokens {
-    known: Mutex<KnownTokens>,
+    known: Mutex<TokenCache>,
 }
 
 #[derive(Debug, Default)]
-struct KnownTokens {
-    by_token: HashMap<Box<str>, Known, foldhash::quality::RandomState>,
+struct TokenCache {
+    by_token: HashMap<Box<str>, CachedToken, foldhash::quality::RandomState>,
     /// The total size of the tokens.
     bytes: usize,
 }
 
-impl KnownTokens {
+impl TokenCache {
     fn is_full(&self) -> bool {
-        self.by_token.len() >= REMEMBERED_MAX || self.bytes >= REMEMBERED_BYTES_MAX
+        self.by_token.len() >= CACHED_MAX || self.bytes >= CACHED_BYTES_MAX
     }
 
-    fn insert(&mut self, token: &str, known: Known) {
+    fn insert(&mut self, token: &str, known: CachedToken) {
         if self.is_full() {
             let now = now();
             self.by_token.retain(|_, known| known.until > now);
             self.bytes = self.by_token.keys().map(|token| token.len()).sum();
         }
         if self.is_full() {
-            *self = KnownTokens::default();
+            *self = TokenCache::default();
         }
         if self.by_token.insert(token.into(), known).is_none() {
             self.bytes += token.len();
@@ -81,7 +82,7 @@ impl KnownTokens {
 }
 
 impl Tokens {
-    /// Whether `token` is a good one of this issuer.
+    /// Verifies `token` with `method` and returns its claims.
     pub(super) async fn verify(
         &self,
         token: &str,
@@ -110,7 +111,7 @@ impl Tokens {
         }
         let id = header.kid.as_deref();
         let has_key = |set: &KeySet| set.find(id, algorithm).next().is_some();
-        // A key that is not known may be a new one.
+        // An unknown key id may belong to a newly rotated key.
         let keys = match has_key(&present) {
             true => present,
             false => issuers
@@ -147,7 +148,7 @@ impl Tokens {
             return;
         };
         let until = (expires as u64).saturating_add(method.leeway.as_secs());
-        let known = Known {
+        let known = CachedToken {
             method: Arc::clone(method),
             keys: Arc::clone(keys),
             until,
@@ -167,7 +168,7 @@ fn now() -> u64 {
         .as_secs()
 }
 
-/// What a token says of its issuer, before anything of it is believed: it chooses who verifies it.
+/// Returns the unverified issuer of a token, for selecting the method that verifies it.
 pub(super) fn claimed_issuer(token: &str) -> Option<String> {
     let claims: Value = jsonwebtoken::dangerous::insecure_decode_claims(token).ok()?;
     claims.get("iss")?.as_str().map(str::to_owned)
@@ -181,14 +182,14 @@ fn verify_with(
 ) -> Result<Claims, TokenError> {
     static PROVIDER: Once = Once::new();
     PROVIDER.call_once(|| {
-        // Nobody else has one.
+        // This cannot fail, because no other code installs a provider.
         let _ = RING.install_default();
     });
     let mut validation = Validation::new(algorithm);
     validation.leeway = method.leeway.as_secs();
     validation.validate_nbf = true;
     validation.set_issuer(&[&method.issuer]);
-    // The library checks what is there; these have to be.
+    // The library only validates claims that are present, so mark these as required.
     match method.audiences.is_empty() {
         true => {
             validation.validate_aud = false;
@@ -206,7 +207,7 @@ fn verify_with(
             ErrorKind::ImmatureSignature => "the token is not valid yet",
             ErrorKind::InvalidSignature => "the token's signature is wrong",
             ErrorKind::InvalidAudience => "the token is for another audience",
-            ErrorKind::InvalidIssuer => "the token is of another issuer",
+            ErrorKind::InvalidIssuer => "the token is from another issuer",
             ErrorKind::MissingRequiredClaim(_) => "the token lacks exp, iss or aud",
             _ => "malformed token",
         })
@@ -229,7 +230,7 @@ pub(super) fn library_algorithm(algorithm: SignatureAlgorithm) -> Algorithm {
     }
 }
 
-/// Verifies with ring, and signs nothing.
+/// A crypto provider that verifies signatures with ring and cannot sign.
 static RING: CryptoProvider = CryptoProvider {
     signer_factory: |_, _| Err(new_error(ErrorKind::UnsupportedAlgorithm)),
     verifier_factory: |algorithm, key| {
