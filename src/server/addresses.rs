@@ -1,4 +1,5 @@
-//! The addresses of a node: taken before anything else is done, and written down for whoever started it with port 0.
+//! Binds a node's addresses early in startup, and writes them to a file so that ports chosen by the
+//! system can be found.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,18 +14,18 @@ use super::{ServerError, system};
 use crate::config::{ListenerConfig, NodeConfig};
 use crate::proxy::{self, BindError, BoundListener, ListenerOptions, Tls};
 
-/// Every socket of a node, bound.
+/// All bound sockets of a node.
 #[derive(Debug)]
 pub(super) struct Bound {
     pub(super) peer: TcpListener,
     pub(super) admin: TcpListener,
     pub(super) sites: Vec<Site>,
-    /// In the order of `sites`.
+    /// The proxy's sockets, in the same order as `sites`.
     pub(super) listeners: Vec<BoundListener>,
 }
 
 impl Bound {
-    /// Binds them all, or says which key has an address that cannot be had.
+    /// Binds all addresses. An error names the configuration key of the address that failed.
     pub(super) async fn take(config: &NodeConfig) -> Result<Bound, ServerError> {
         let peer = listen("cluster.peer_address", config.cluster.peer_address).await?;
         let admin = listen("admin.address", config.admin.address).await?;
@@ -43,7 +44,7 @@ impl Bound {
         })
     }
 
-    /// Where they are, ports resolved.
+    /// Returns the bound addresses with their actual ports.
     pub(super) fn addresses(&self) -> Result<Addresses, ServerError> {
         let local =
             |listener: &TcpListener| listener.local_addr().map_err(system("a bound address"));
@@ -55,18 +56,18 @@ impl Bound {
     }
 }
 
-/// The listeners of one address, as they are configured: never empty.
+/// The configured listeners that share one address. Never empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Group {
-    /// Their places in the file.
-    places: Vec<usize>,
-    /// Whether it is `[::]:P`, and another listener has `0.0.0.0:P`.
+    /// The listeners' indexes in the configuration file.
+    indexes: Vec<usize>,
+    /// Whether the address is `[::]:P` and another listener uses `0.0.0.0:P`.
     is_ipv6_only: bool,
     pub(super) listeners: Vec<ListenerConfig>,
 }
 
 impl Group {
-    /// Listeners by their address. Those of port 0 each get a port of their own.
+    /// Groups listeners by address. Each listener with port 0 forms its own group.
     pub(super) fn all(listeners: &[ListenerConfig]) -> Vec<Group> {
         let mut groups: Vec<Group> = Vec::new();
         let has_ipv4 = |port| {
@@ -83,11 +84,11 @@ impl Group {
             };
             match groups.iter_mut().find(is_shared) {
                 Some(group) => {
-                    group.places.push(index);
+                    group.indexes.push(index);
                     group.listeners.push(listener.clone());
                 }
                 None => groups.push(Group {
-                    places: vec![index],
+                    indexes: vec![index],
                     is_ipv6_only: is_ipv6_only(listener.address),
                     listeners: vec![listener.clone()],
                 }),
@@ -100,32 +101,34 @@ impl Group {
         self.listeners[0].address
     }
 
-    /// Whether it is what stands at `site`, perhaps with other options. A port that the system chose belongs to the listener's name.
+    /// Returns true if this group corresponds to `site`, even if its options differ. Listeners with
+    /// port 0 are matched by name.
     pub(super) fn is_of(&self, site: &Site) -> bool {
         let own = &self.listeners[0];
-        let there = &site.listeners[0];
-        own.address == there.address && (own.address.port() != 0 || own.name == there.name)
+        let existing = &site.listeners[0];
+        own.address == existing.address && (own.address.port() != 0 || own.name == existing.name)
     }
 
-    /// The options of the listener that holds for connections, and of those that share its address.
+    /// Returns the options of the first listener, which apply to connections, and those of the
+    /// other listeners on the address.
     ///
     /// # Errors
     ///
-    /// One cannot speak TLS as it is told.
+    /// Fails if a listener's TLS settings are invalid.
     pub(super) fn options(&self) -> Result<(ListenerOptions, Vec<ListenerOptions>), ServerError> {
-        let first = options(self.places[0], &self.listeners[0])?;
-        let rest = self.places.iter().zip(&self.listeners).skip(1);
+        let first = options(self.indexes[0], &self.listeners[0])?;
+        let rest = self.indexes.iter().zip(&self.listeners).skip(1);
         let sharing = rest
-            .map(|(place, listener)| options(*place, listener))
+            .map(|(index, listener)| options(*index, listener))
             .collect::<Result<_, _>>()?;
         Ok((first, sharing))
     }
 
-    /// Takes the address.
+    /// Binds the address.
     ///
     /// # Errors
     ///
-    /// It cannot be had, or a listener cannot speak TLS as it is told.
+    /// Fails if the address is unavailable or a listener's TLS settings are invalid.
     pub(super) fn bind(self, workers: usize) -> Result<(Site, BoundListener), ServerError> {
         let options = self.options()?;
         let bind = if self.is_ipv6_only {
@@ -137,7 +140,7 @@ impl Group {
             |BindError {
                  address, source, ..
              }| {
-                let key = format!("listener[{}].address", self.places[0]);
+                let key = format!("listener[{}].address", self.indexes[0]);
                 ServerError::Bind {
                     key,
                     address,
@@ -161,17 +164,17 @@ impl Group {
     }
 }
 
-/// An address that the proxy listens on, and the listeners there.
+/// An address that the proxy listens on, and its listeners.
 #[derive(Debug, Clone)]
 pub(super) struct Site {
-    /// The port resolved.
+    /// The address with its actual port.
     pub(super) address: SocketAddr,
     pub(super) listeners: Vec<ListenerConfig>,
-    /// Those of the listener that holds for connections, and of those that share its address.
+    /// The options of the first listener, which apply to connections, and those of the others.
     pub(super) options: (ListenerOptions, Vec<ListenerOptions>),
 }
 
-/// The addresses of the listeners, ports resolved.
+/// Returns the actual address of each listener by name.
 pub(super) fn by_name(sites: &[Site]) -> BTreeMap<String, SocketAddr> {
     let named = |site: &Site| {
         let address = site.address;
@@ -183,17 +186,17 @@ pub(super) fn by_name(sites: &[Site]) -> BTreeMap<String, SocketAddr> {
     sites.iter().flat_map(named).collect()
 }
 
-/// Where a node listens.
+/// The addresses that a node listens on.
 #[derive(Debug, Serialize)]
 pub(super) struct Addresses {
     pub(super) peer: SocketAddr,
     pub(super) admin: SocketAddr,
-    /// By the listener's name.
+    /// The proxy's addresses by listener name.
     pub(super) listeners: BTreeMap<String, SocketAddr>,
 }
 
 impl Addresses {
-    /// Writes `addresses.json` into `dir`: whole or not at all, so that a reader never sees half of it.
+    /// Writes `addresses.json` to `dir` atomically, so that a reader never sees a partial file.
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
         let path = dir.join("addresses.json");
         let temporary = dir.join("addresses.json.new");
@@ -214,7 +217,7 @@ async fn listen(key: &str, address: SocketAddr) -> Result<TcpListener, ServerErr
     })
 }
 
-/// Networks by their first address and the length of their prefix.
+/// Returns the trusted networks as pairs of a network address and a prefix length.
 pub(super) fn trusted_proxies(config: &ListenerConfig) -> Vec<(IpAddr, u8)> {
     config
         .trusted_proxies

@@ -1,8 +1,10 @@
 //! The threads that serve the admin API.
 //!
-//! Reading documents, checking them and writing lists takes as long as a caller's request is large. On the threads that carry Raft's
-//! heartbeats a few hundred such calls would cost the leader its leadership, so they have threads of their own, which run at the
-//! process's own priority, behind the control threads. What a call needs of Raft is done over there ([`crate::raft::Node`]).
+//! Parsing, validating and serializing documents takes time in proportion to their size. On the
+//! threads that send Raft heartbeats, a few hundred such calls would make the leader lose its
+//! leadership. The admin API therefore has its own threads, which run at the process's normal
+//! priority, below the control threads. Raft operations still run on the control threads
+//! ([`crate::raft::Node`]).
 
 use std::io;
 
@@ -14,13 +16,13 @@ use tracing::error;
 
 use crate::admin::{self, AdminState, BLOCKING_THREADS_MAX, Secured};
 
-/// Threads that serve calls. Two keep one long answer from holding up the short ones.
+/// The number of admin threads. With two, one slow response does not delay the quick ones.
 const ADMIN_THREADS: usize = 2;
 
-/// The admin API, served until this is stopped or dropped.
+/// The runtime that serves the admin API until it is stopped or dropped.
 #[derive(Debug)]
 pub(super) struct AdminThreads {
-    /// Taken when it ends: a runtime must not be dropped where async code runs.
+    /// The runtime, taken on drop because it must not be dropped normally in async code.
     runtime: Option<Runtime>,
     serving: JoinHandle<io::Result<()>>,
     stopping: CancellationToken,
@@ -44,7 +46,7 @@ impl AdminThreads {
         let stopping = CancellationToken::new();
         let stopped = stopping.clone();
         let serving = runtime.spawn(async move {
-            // Its new connections must wake these threads and not those that bound it.
+            // Register the listener with this runtime, so that new connections wake these threads.
             let listener = TcpListener::from_std(listener)?;
             let dismissed = state.metrics.admin_connections_dismissed.clone();
             admin::serve(
@@ -64,13 +66,13 @@ impl AdminThreads {
         })
     }
 
-    /// Takes no more calls and finishes those under way.
+    /// Stops accepting calls and waits for those in flight.
     pub(super) async fn stop(mut self) {
         self.stopping.cancel();
         match (&mut self.serving).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => error!(%error, "admin API was not served"),
-            Err(error) => error!(%error, "admin API did not end in order"),
+            Ok(Err(error)) => error!(%error, "the admin API could not be started"),
+            Err(error) => error!(%error, "the admin API did not shut down cleanly"),
         }
     }
 }

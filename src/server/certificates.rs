@@ -1,7 +1,8 @@
-//! The node's own certificates: read before anything else, and looked at again while it runs.
+//! The node's own certificates, which are loaded first at startup and reloaded while the node runs.
 //!
-//! A file that changed is read within [`LOOK_INTERVAL`]; whoever knows that it has changed can ask for a look at once by
-//! [`Certificates::renew`]. Files that cannot be used are an error at the start, and later a warning: the node goes on with what it has.
+//! A changed file is picked up within [`POLL_INTERVAL`], or immediately by calling
+//! [`Certificates::renew`]. Unusable files are an error at startup. Later they only cause a
+//! warning, and the node keeps its current certificates.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -18,15 +19,15 @@ use crate::model::NodeId;
 use crate::observe::{Gauge, Metrics};
 use crate::tls::{AdminFiles, AdminTls, FileError, PeerFiles, PeerTls, Validity};
 
-/// Between two looks at the files.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
-/// Between two warnings of a certificate that ends soon.
-const CONCERN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// The interval between checks for changed files.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval between warnings about a certificate that expires soon.
+const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 const PEER: &str = "cluster.tls";
 const ADMIN: &str = "admin.tls";
 
-/// What of a node's TLS stands in files.
+/// The node's file-based TLS settings.
 #[derive(Debug, Clone)]
 pub(super) struct Certificates {
     pub(super) peer: Option<Arc<PeerTls>>,
@@ -35,7 +36,7 @@ pub(super) struct Certificates {
 }
 
 impl Certificates {
-    /// Reads what the configuration names.
+    /// Loads the files that the configuration names.
     pub(super) async fn load(
         config: &NodeConfig,
         metrics: &Metrics,
@@ -64,11 +65,12 @@ impl Certificates {
             admin,
             metrics: metrics.clone(),
         };
-        certificates.tell();
+        certificates.report_expiry();
         Ok(certificates)
     }
 
-    /// This node's id: what the configuration says, or else the certificate. Both must agree.
+    /// Returns this node's id from the configuration or else from the certificate. Fails if they
+    /// differ.
     pub(super) fn node_id(
         &self,
         configured: Option<NodeId>,
@@ -84,7 +86,7 @@ impl Certificates {
         }
     }
 
-    /// Takes changed files into use for new connections. Reads the disk.
+    /// Reloads changed files for use by new connections. Blocks on disk I/O.
     pub(super) fn renew(&self) {
         let peer = self.peer.as_ref().map(|peer| (PEER, peer.renew()));
         let admin = self.admin.as_ref().map(|admin| (ADMIN, admin.renew()));
@@ -97,36 +99,36 @@ impl Certificates {
                 }
                 Ok(false) => {}
                 Err(error) => {
-                    warn!(section, key = error.key, %error, "changed certificates cannot be used: those from before stay")
+                    warn!(section, key = error.key, %error, "the changed certificates cannot be used; keeping the previous ones")
                 }
             }
         }
         if renewed {
-            self.tell();
+            self.report_expiry();
         }
     }
 
-    /// Looks at the files again and again.
+    /// Polls the files for changes until the task is dropped.
     pub(super) async fn watch(self) {
         if self.peer.is_none() && self.admin.is_none() {
             return;
         }
-        let mut told = Instant::now();
+        let mut reported_at = Instant::now();
         loop {
-            sleep(LOOK_INTERVAL).await;
-            let looking = self.clone();
-            if let Err(error) = task::spawn_blocking(move || looking.renew()).await {
-                error!(%error, "looking at the certificates");
+            sleep(POLL_INTERVAL).await;
+            let certificates = self.clone();
+            if let Err(error) = task::spawn_blocking(move || certificates.renew()).await {
+                error!(%error, "cannot check the certificates for changes");
             }
-            if told.elapsed() >= CONCERN_INTERVAL {
-                self.tell();
-                told = Instant::now();
+            if reported_at.elapsed() >= EXPIRY_WARNING_INTERVAL {
+                self.report_expiry();
+                reported_at = Instant::now();
             }
         }
     }
 
-    /// Says until when the certificates hold.
-    fn tell(&self) {
+    /// Reports the certificates' expiry in the log and in metrics.
+    fn report_expiry(&self) {
         let peer = self
             .peer
             .as_ref()
@@ -140,11 +142,11 @@ impl Certificates {
         });
         peer.into_iter()
             .chain(admin)
-            .for_each(|(section, validity, gauge)| tell_of(section, validity, gauge));
+            .for_each(|(section, validity, gauge)| report_validity(section, validity, gauge));
     }
 }
 
-fn tell_of(section: &'static str, validity: Validity, gauge: &Gauge) {
+fn report_validity(section: &'static str, validity: Validity, gauge: &Gauge) {
     gauge.set(validity.ends_at);
     match validity.concern(SystemTime::now()) {
         Some(concern) => warn!("configuration key `{section}.cert`: the certificate {concern}"),
@@ -156,7 +158,7 @@ fn read_peer(
     PeerTlsConfig { ca, cert, key }: PeerTlsConfig,
     cluster: &str,
 ) -> Result<Arc<PeerTls>, FileError> {
-    warn_of_readers(PEER, &key);
+    warn_if_world_readable(PEER, &key);
     PeerTls::load(PeerFiles { ca, cert, key }, cluster).map(Arc::new)
 }
 
@@ -167,7 +169,7 @@ fn read_admin(
         client_ca,
     }: AdminTlsConfig,
 ) -> Result<Arc<AdminTls>, FileError> {
-    warn_of_readers(ADMIN, &key);
+    warn_if_world_readable(ADMIN, &key);
     AdminTls::load(AdminFiles {
         cert,
         key,
@@ -176,8 +178,9 @@ fn read_admin(
     .map(Arc::new)
 }
 
-/// A key that everybody on the machine can read is none. One that cannot be looked at is an error of its reader.
-fn warn_of_readers(section: &'static str, key: &Path) {
+/// Warns if a private key is world-readable. Errors are ignored here, because loading the key
+/// reports them.
+fn warn_if_world_readable(section: &'static str, key: &Path) {
     let mode = key.metadata().map(|found| found.permissions().mode());
     if mode.is_ok_and(|mode| mode & 0o004 != 0) {
         warn!(

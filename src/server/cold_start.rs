@@ -1,11 +1,13 @@
-//! The cold start: when a node that has just started may serve its table.
+//! Decides when a node that has just started may serve its table.
 //!
-//! Best is a table that is proved up to date, so the node asks for a linearizable read. Without a quorum that never comes; then, after
-//! `cold_start_wait`, what the disk says was committed is served: a proxy that answers from a slightly old table is worth more than none.
+//! The node first attempts a linearizable read, which proves that the table is up to date. That
+//! read cannot succeed without a quorum, so after `cold_start_wait` the node serves the committed
+//! state on its disk. A slightly stale table is better than none.
 //!
-//! What a disk says can be far from what the cluster agreed on: a node that is only joining gets the history from its beginning, and would
-//! answer 404 for what was made later. So a disk counts once the State on it has this node among its members. A node that belongs to no
-//! cluster has nothing that was committed, and goes on waiting.
+//! The state on disk can be far behind, though. A joining node receives the log from its beginning
+//! and would return 404 for routes created later. The disk is therefore used only if its state
+//! lists this node as a member. A node that belongs to no cluster has no committed state and keeps
+//! waiting.
 
 use std::time::Duration;
 
@@ -16,15 +18,15 @@ use crate::model::NodeId;
 use crate::raft::Node;
 use crate::store::AppliedState;
 
-/// Between two reads where one fails at once.
+/// The pause before a failed read is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Done when the table may be published.
+/// Waits until the table may be published.
 pub(super) async fn wait(node: &Node, cold_start_wait: Duration) {
     let deadline = Instant::now() + cold_start_wait;
     tokio::select! {
         () = up_to_date(node) => info!("recovered: the table is up to date"),
-        () = from_disk(node, deadline) => warn!("no quorum yet: serving what the disk says was committed"),
+        () = from_disk(node, deadline) => warn!("no quorum yet: serving the committed state from disk"),
     }
 }
 
@@ -38,8 +40,8 @@ async fn up_to_date(node: &Node) {
     }
 }
 
-/// Done at `deadline` where the disk held a State with this node among its members, else once it has such a State. Never for a node that
-/// was removed: its disk knows nothing of that, and of what came after it.
+/// Waits until `deadline` has passed and the applied state lists this node as a member. Never
+/// completes for a removed node, whose disk has neither the removal nor any later change.
 async fn from_disk(node: &Node, deadline: Instant) {
     sleep_until(deadline).await;
     if node.status().removed.is_some() {
@@ -75,7 +77,7 @@ mod tests {
     use crate::store::{Member, Membership, StoredMembership};
 
     #[test]
-    fn history_from_before_a_node_was_let_in_is_not_served() {
+    fn a_state_from_before_the_node_joined_is_not_served() {
         let members = BTreeMap::from([(1, Member::default()), (2, Member::default())]);
         let membership = Membership::new(vec![[1].into()], members).unwrap();
         let applied = AppliedState {

@@ -1,4 +1,4 @@
-//! Errors of a node as a whole.
+//! Errors that prevent a node from starting or make it stop.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,81 +12,83 @@ use crate::store::OpenError;
 use crate::tls::FileError;
 use crate::{proxy, raft};
 
-/// Why a node did not start, or stopped by itself.
+/// The reason that a node failed to start or stopped on its own.
 #[derive(Debug, Error)]
 pub enum ServerError {
-    /// An address cannot be listened on.
+    /// An address cannot be bound.
     #[error("configuration key `{key}`: cannot listen on {address}: {source}")]
     Bind {
-        /// The address's key.
+        /// The configuration key of the address.
         key: String,
         /// The address.
         address: std::net::SocketAddr,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A file of TLS cannot be used.
+    /// A certificate or key file cannot be used.
     #[error("configuration key `{section}.{}`: {source}", .source.key)]
     Certificates {
-        /// The section that names it.
+        /// The configuration section that names the file.
         section: &'static str,
-        /// Which file, and why not.
+        /// The file and its problem.
         source: FileError,
     },
-    /// The certificate is another node's.
+    /// The peer certificate belongs to another node.
     #[error(
         "configuration key `node_id`: is {configured}, and the certificate of `cluster.tls.cert` is for node {certified}: one of them is \
          wrong"
     )]
     OtherNode {
-        /// What the configuration says.
+        /// The node id in the configuration.
         configured: NodeId,
-        /// What the certificate says.
+        /// The node id in the certificate.
         certified: NodeId,
     },
-    /// A listener cannot speak TLS as it is told.
+    /// A listener's TLS settings are invalid.
     #[error("configuration key `{key}`: {source}")]
     Tls {
-        /// The key.
+        /// The configuration key.
         key: String,
-        /// What is wrong with it.
+        /// The problem with the setting.
         source: proxy::TlsError,
     },
-    /// A new cluster would be formed, and the node's data seems to be elsewhere.
+    /// The node would form a new cluster, but its data appears to be in another directory.
     #[error(
-        "configuration key `data_dir`: {empty} holds no data, so a new cluster would be formed, but {existing} next to the configuration file \
-         holds a node's data. Relative paths start at the working directory: give the one that you mean as an absolute path"
+        "configuration key `data_dir`: {empty} contains no data, so a new cluster would be \
+         formed, but {existing} next to the configuration file contains a node's data. Relative \
+         paths start at the working directory: specify the intended directory as an absolute \
+         path"
     )]
     DataElsewhere {
-        /// Relative to the working directory.
+        /// The data directory resolved relative to the working directory.
         empty: PathBuf,
-        /// Relative to the configuration file.
+        /// The data directory resolved relative to the configuration file.
         existing: PathBuf,
     },
     /// The data directory cannot be used.
     #[error(transparent)]
     Store(#[from] OpenError),
-    /// The Raft node does not start.
+    /// The Raft node failed to start.
     #[error(transparent)]
     Raft(#[from] raft::StartError),
-    /// The proxy does not start.
+    /// The proxy failed to start.
     #[error(transparent)]
     Proxy(#[from] proxy::StartError),
     /// A sealing key cannot be read.
     #[error("configuration section `secrets`: {0}")]
     Secrets(#[from] KeyFileError),
-    /// The access log's file cannot be written.
+    /// The access log file cannot be opened for writing.
     #[error("configuration key `access_log.path`: {0}")]
     AccessLog(#[source] io::Error),
-    /// No exporter for traces.
+    /// The trace exporter cannot be created.
     #[error("configuration key `tracing.otlp_endpoint`: {0}")]
     Traces(#[source] TracesError),
-    /// The system refuses a thread, a signal handler or a small file.
+    /// The operating system failed to create a thread, a signal handler or a small file.
     #[error("{what}: {source}")]
     System {
-        /// What was to be made.
+        /// A description of the resource or operation.
         what: &'static str,
-        /// Why it was not.
+        /// The underlying error.
         source: io::Error,
     },
     /// This node can neither form nor join its cluster.

@@ -1,7 +1,8 @@
-//! Transparent huge pages, which only a large table is worth.
+//! Enables transparent huge pages only for large routing tables.
 //!
-//! The allocator asks the kernel for pages of 2 MiB. Each counts as a whole if a part of it is used, which doubles the memory of a node at
-//! rest. With many routes nearly all of each page is used, and a look-up waits less often for the translation of an address.
+//! The allocator requests 2 MiB pages from the kernel. A partly used page counts in full, which
+//! doubles the memory of an idle node. With many routes, pages are almost full, and lookups benefit
+//! from fewer TLB misses.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,14 +12,16 @@ use tracing::debug;
 
 use crate::model::State;
 
-/// A state with so many resources is a large one: its table takes some 30 MiB.
+/// The number of resources from which a state counts as large. Its table then uses about 30 MiB.
 const LARGE: usize = 50_000;
 
 static IS_DISABLED_HERE: AtomicBool = AtomicBool::new(false);
 
-/// Goes without huge pages until there is a large table. To be called before the process has allocated much.
+/// Disables huge pages until the table is large. Call this before the process has allocated much
+/// memory.
 pub fn disable_huge_pages() {
-    // Who started the process may have decided it already, also for a large table.
+    // If the parent process has already disabled huge pages, they stay disabled even for a large
+    // table.
     if matches!(transparent_huge_pages_are_disabled(), Ok(false))
         && disable_transparent_huge_pages(true).is_ok()
     {
@@ -26,7 +29,7 @@ pub fn disable_huge_pages() {
     }
 }
 
-/// Takes that back once the state is large.
+/// Re-enables huge pages once the state is large.
 pub(super) async fn enable_for_large_table(mut states: watch::Receiver<State>) {
     if !IS_DISABLED_HERE.load(Ordering::Relaxed)
         || states.wait_for(|state| state.len() >= LARGE).await.is_err()
@@ -34,5 +37,5 @@ pub(super) async fn enable_for_large_table(mut states: watch::Receiver<State>) {
         return;
     }
     let enabled = disable_transparent_huge_pages(false);
-    debug!(?enabled, "huge pages for a large table");
+    debug!(?enabled, "enabling huge pages for a large table");
 }

@@ -1,20 +1,27 @@
-//! One node: everything wired together, from the configuration to the graceful stop.
+//! Wires up and runs a node, from its configuration to graceful shutdown. This is the only module
+//! that depends on all others.
 //!
 //! ```text
-//! bind all addresses -> open the store -> Raft node ------> watch<State> -> publisher -> Live -> proxy workers
-//!                                           |                                             |
-//!                                           +---- admin API (readiness: Phase) ----------+
+//! bind addresses -> open store -> Raft node -> watch<State> -> publisher -> Live -> proxy workers
+//!                                     |                                      |
+//!                                     +---- admin API (readiness: Phase) ----+
 //! ```
 //!
-//! Certificates are read ([`certificates`]) and every address is bound before anything is opened or sent, so that a port in use is told at once and nothing has happened yet. The
-//! publisher's gate opens by [`cold_start`]; the listeners take connections from the first table on, and until then the kernel refuses them. Raft and the rest run on the
-//! runtime that calls [`run`]; admin API ([`admin_threads`]), publisher and proxy have threads of their own, so that no flood of calls or
-//! requests costs an election.
+//! Certificates are loaded ([`certificates`]) and all addresses are bound before anything is opened
+//! or sent, so that a port in use fails immediately and without side effects. [`cold_start`]
+//! decides when the first table is published. Until then, the kernel refuses connections to the
+//! listeners.
 //!
-//! SIGHUP reads the configuration again and changes the listeners ([`reload`]); everything else stays as it was at the start.
+//! Raft and the background tasks run on the runtime that calls [`run`]. The admin API
+//! ([`admin_threads`]), the publisher and the proxy have their own threads, so that a flood of
+//! calls or requests cannot cause an election.
 //!
-//! A stop goes the other way: not ready and no more admin writes; leadership handed over; `shutdown_delay`; the proxy
-//! drained while this node still votes; then Raft and the store. This is the only module that knows all others.
+//! SIGHUP reloads the configuration and updates the listeners ([`reload`]). All other settings keep
+//! their startup values.
+//!
+//! Shutdown proceeds in reverse. The node reports that it is not ready, rejects admin writes, hands
+//! over leadership and waits for `shutdown_delay`. It then drains the proxy while it still votes,
+//! and finally stops Raft and the store.
 
 mod addresses;
 mod admin_threads;
@@ -72,20 +79,21 @@ pub use preflight::{check_data_dir, check_files};
 pub use recovery::{Recovery, RestoreError, Restored, recover, restore};
 pub use signals::{stdin_closed, terminated};
 
-/// Threads of the control runtime. Raft is light; two keep one slow call of a peer from holding up heartbeats.
+/// The number of control threads. Raft needs little CPU, but a second thread keeps one slow peer
+/// call from delaying heartbeats.
 const CONTROL_THREADS: usize = 2;
 
-/// How much the control threads' nice value is lowered.
+/// The amount by which the control threads' nice value is lowered.
 const CONTROL_PRECEDENCE: i32 = 10;
 
-/// How long a stop waits for a new leader.
+/// The maximum time that shutdown waits for a new leader.
 const HAND_OVER_DEADLINE: Duration = Duration::from_secs(1);
 
-/// The runtime for [`run`].
+/// Builds the runtime for [`run`].
 ///
 /// # Errors
 ///
-/// The system gives no threads.
+/// Fails if the threads cannot be created.
 pub fn runtime() -> Result<Runtime, ServerError> {
     let mut builder = Builder::new_multi_thread();
     builder
@@ -96,11 +104,11 @@ pub fn runtime() -> Result<Runtime, ServerError> {
     builder.build().map_err(system("the control runtime"))
 }
 
-/// Lets the control threads go before everything else on the machine, where the system allows it (CAP_SYS_NICE): a heartbeat that waits
-/// behind a dozen busy threads at each of its hops costs an election. Threads for blocking work, which a control thread may start, run at
-/// the process's own priority.
+/// Returns a thread start hook that raises the priority of the control threads, if permitted
+/// (CAP_SYS_NICE). A heartbeat that queues behind busy threads at every hop can cause an election.
+/// Blocking threads, which would inherit the raised priority, are reset to the process's own.
 fn priorities() -> impl Fn() + Send + Sync + 'static {
-    // On Linux these are the calling thread's.
+    // On Linux, these calls affect only the calling thread.
     let own = rustix::process::getpriority_process(None).unwrap_or(0);
     let started = AtomicUsize::new(0);
     move || {
@@ -112,19 +120,21 @@ fn priorities() -> impl Fn() + Send + Sync + 'static {
             own
         };
         if let Err(error) = rustix::process::setpriority_process(None, wanted) {
-            tracing::debug!(%error, "control threads run at the priority of everything else");
+            tracing::debug!(%error, "cannot raise the priority of the control threads");
         }
     }
 }
 
-/// Reads the configuration again.
+/// A function that reloads the configuration.
 pub type Reread = Arc<dyn Fn() -> Result<NodeConfig, ConfigError> + Send + Sync>;
 
-/// Runs a node until `shutdown` ends, then stops it in order. SIGHUP changes its listeners to what `reread` gives.
+/// Runs a node until `shutdown` completes, then stops it gracefully. On SIGHUP, updates the
+/// listeners from the configuration that `reread` returns.
 ///
 /// # Errors
 ///
-/// The node cannot start, can never belong to its cluster, or its disk failed and the configuration says to exit then.
+/// Fails if the node cannot start or can never join its cluster, or if its disk fails and it is
+/// configured to exit in that case.
 pub async fn run(
     config: NodeConfig,
     reread: Reread,
@@ -133,11 +143,11 @@ pub async fn run(
     run_announced(config, reread, shutdown, |_| {}).await
 }
 
-/// As [`run`], and calls `announce` once the proxy serves.
+/// Like [`run`], but calls `announce` once the proxy is serving.
 ///
 /// # Errors
 ///
-/// As of [`run`].
+/// See [`run`].
 pub async fn run_announced(
     config: NodeConfig,
     reread: Reread,
@@ -157,7 +167,8 @@ pub async fn run_announced(
     outcome
 }
 
-/// Lets the process open as many files as it may, and says where these are too few for the connections that its listeners take.
+/// Raises the open file limit to its maximum, and warns if that is too low for the listeners'
+/// connection limits.
 fn limit_files(config: &NodeConfig) -> Result<(), ServerError> {
     let allowed = descriptors::raise_limit().map_err(system("the limit of open files"))?;
     let wanted: usize = config
@@ -169,14 +180,15 @@ fn limit_files(config: &NodeConfig) -> Result<(), ServerError> {
         tracing::warn!(
             allowed,
             connections_max = wanted,
-            "the limit of open files is lower than what the listeners may take, and each connection to a backend takes one too: raise it \
-             (`ulimit -Hn`, LimitNOFILE= of systemd) or lower `connections_max`"
+            "the open file limit is lower than the listeners' connection limits, and backend \
+             connections need files too: raise it (`ulimit -Hn`, or LimitNOFILE= in systemd) or \
+             lower `connections_max`"
         );
     }
     Ok(())
 }
 
-/// A node whose admin API answers and whose Raft side runs; its proxy serves once there is a table.
+/// A node whose admin API and Raft are running. Its proxy starts once there is a table.
 struct Server {
     config: NodeConfig,
     node: Node,
@@ -189,18 +201,18 @@ struct Server {
     admin: AdminThreads,
     publisher: Publisher,
     discovery: Discovery,
-    canary: SchedulingMonitor,
+    scheduling_monitor: SchedulingMonitor,
     gate: Option<oneshot::Sender<()>>,
-    /// Their ports are reserved until the proxy starts: clients are refused.
+    /// The bound sockets, which reserve their ports but refuse clients until the proxy starts.
     listeners: Vec<BoundListener>,
     sites: Vec<Site>,
-    /// What the admin API knows of the listeners.
+    /// The listener settings shared with the admin API.
     explained: watch::Sender<Arc<[admin::Listener]>>,
     proxy: Option<ProxyHandle>,
     sinks: Sinks,
     addresses: addresses::Addresses,
     certificates: Certificates,
-    /// Run as long as the node does.
+    /// Background tasks that run for the lifetime of the node.
     _tasks: JoinSet<()>,
 }
 
@@ -213,7 +225,7 @@ impl Server {
         let bound = Bound::take(&config).await?;
         let addresses = bound.addresses()?;
         let keyring = keyring(&config)?;
-        let canary = SchedulingMonitor::start(&metrics).map_err(system("the canary thread"))?;
+        let scheduling_monitor = SchedulingMonitor::start(&metrics).map_err(system("the scheduling monitor thread"))?;
         if preflight::forms_cluster(&config) {
             info!(data_dir = %preflight::absolute(&config.data_dir).display(), "forming a new cluster: the data directory is empty");
         }
@@ -227,7 +239,8 @@ impl Server {
         tasks.spawn(certificates.clone().watch());
         tasks.spawn(huge_pages::enable_for_large_table(opened.states.clone()));
         let live = Arc::new(Live::with_keyring(keyring));
-        // Before the node, which reads the log first: meanwhile the table is made of what the snapshot holds.
+        // Start the publisher first, so that it builds a table from the snapshot while the node
+        // reads the log.
         let (gate, begin) = oneshot::channel();
         let publisher = Publisher::start(
             opened.states.clone(),
@@ -257,7 +270,7 @@ impl Server {
             opened,
             admin_address: advertised_admin(&config, &addresses),
             published: live.published(),
-            scheduling_gap: canary.gap(),
+            scheduling_gap: scheduling_monitor.gap(),
             transport,
             metrics: metrics.clone(),
         })
@@ -320,7 +333,7 @@ impl Server {
             admin,
             publisher,
             discovery,
-            canary,
+            scheduling_monitor,
             gate,
             listeners,
             sites,
@@ -333,7 +346,7 @@ impl Server {
         })
     }
 
-    /// Publishes the first table, lets the proxy take requests, and goes on until the node must end by itself.
+    /// Publishes the first table, starts the proxy, and runs until a fatal error occurs.
     async fn serve(
         &mut self,
         reread: &Reread,
@@ -352,7 +365,8 @@ impl Server {
                 Some(()) = hangups.recv() => self.reload(reread).await,
             }
         }
-        // First, so that whoever waits for a change to be live can connect from then on.
+        // Listen before publishing, so that a client can connect as soon as its change is reported
+        // live.
         listen(&self.listeners)?;
         self.publish_first().await;
         self.start_proxy()?;
@@ -373,11 +387,11 @@ impl Server {
     async fn publish_first(&mut self) {
         let mut published = self.live.published();
         if let Some(gate) = self.gate.take() {
-            // A publisher that is gone has logged why; the node then stays not ready.
+            // If the publisher has exited, it has logged the reason, and the node stays not ready.
             let _ = gate.send(());
         }
         if published.changed().await.is_err() {
-            error!("nothing publishes the table any more");
+            error!("the table publisher has stopped");
         }
     }
 
@@ -420,7 +434,7 @@ impl Server {
         }
     }
 
-    /// See the page of this module.
+    /// Shuts the node down in the order described in the module documentation.
     async fn stop(self) {
         info!(node = self.node.node_id(), "stopping");
         self.phase.send_replace(Phase::Draining);
@@ -442,28 +456,28 @@ impl Server {
         self.admin.stop().await;
         let node = self.node.node_id();
         self.node.shutdown().await;
-        // Each joins a thread.
-        let threads = (self.publisher, self.canary, self.discovery);
+        // Dropping each of these blocks until its thread has ended.
+        let threads = (self.publisher, self.scheduling_monitor, self.discovery);
         let joined = task::spawn_blocking(move || drop(threads));
         if let Err(error) = joined.await {
-            error!(%error, "a thread did not end in order");
+            error!(%error, "a thread did not shut down cleanly");
         }
         self.sinks.end().await;
         info!(node, "stopped");
     }
 }
 
-/// Lets clients connect; they are served once the proxy has the listeners.
+/// Starts listening. Connections are queued until the proxy takes over the listeners.
 fn listen(listeners: &[BoundListener]) -> Result<(), ServerError> {
     let listening = listeners.iter().try_for_each(BoundListener::listen);
     listening.map_err(|error| proxy::StartError::Listen(error).into())
 }
 
-/// Waits until there is a reason.
+/// Waits until a failure reason is set, and returns it.
 async fn reason_of(reasons: &mut watch::Receiver<Option<String>>) -> String {
     match reasons.wait_for(Option::is_some).await {
         Ok(reason) => reason.clone().unwrap_or_default(),
-        // Nobody is left to give one.
+        // The sender is gone, so no failure can be reported.
         Err(_) => std::future::pending().await,
     }
 }
@@ -485,7 +499,7 @@ async fn open_store(
     Ok(opened?)
 }
 
-/// Small files, read before anything else is opened: a key that is missing is told at once.
+/// Loads the sealing keys. This runs before the store is opened, so that a missing key fails early.
 fn keyring(config: &NodeConfig) -> Result<Arc<Keyring>, ServerError> {
     let keyring = Keyring::load(
         config.secrets.key_file.as_deref(),
@@ -497,10 +511,10 @@ fn keyring(config: &NodeConfig) -> Result<Arc<Keyring>, ServerError> {
     Ok(Arc::new(keyring))
 }
 
-/// Where callers reach the admin API, and how.
+/// Returns the admin API address to advertise to clients, with `https://` if it uses TLS.
 fn advertised_admin(config: &NodeConfig, addresses: &addresses::Addresses) -> String {
     let own = addresses.admin;
-    // One that listens everywhere is nowhere in particular; where peers find the node, callers do too.
+    // Clients cannot connect to a wildcard address, so use the host at which peers reach the node.
     let host = peers_host(config).filter(|_| own.ip().is_unspecified());
     let bound = host.map_or_else(|| own.to_string(), |host| format!("{host}:{}", own.port()));
     let address = config.admin.advertise.clone().unwrap_or(bound);
@@ -511,7 +525,8 @@ fn advertised_admin(config: &NodeConfig, addresses: &addresses::Addresses) -> St
     }
 }
 
-/// The host under which peers reach this node, where it is configured; an IPv6 address with its brackets.
+/// Returns the host at which peers reach this node, if configured. IPv6 addresses keep their
+/// brackets.
 fn peers_host(config: &NodeConfig) -> Option<&str> {
     let ClusterConfig {
         advertise,

@@ -1,4 +1,4 @@
-//! Checks of a configuration against the files of this machine. Nothing is bound or written.
+//! Checks a configuration against the files on this machine, without binding or writing anything.
 
 use std::path::{Path, PathBuf};
 
@@ -9,11 +9,11 @@ use crate::config::NodeConfig;
 use crate::observe::Metrics;
 use crate::store::IdentityFile;
 
-/// Reads the certificates and keys that `config` names, as a start would.
+/// Loads the certificates and keys that `config` names, as startup would.
 ///
 /// # Errors
 ///
-/// The first that cannot be used.
+/// Returns the error of the first file that cannot be used.
 pub async fn check_files(config: &NodeConfig) -> Result<(), ServerError> {
     Certificates::load(config, &Metrics::new())
         .await?
@@ -24,17 +24,18 @@ pub async fn check_files(config: &NodeConfig) -> Result<(), ServerError> {
         .try_for_each(|group| group.options().map(drop))
 }
 
-/// Keeps a node that was started from the wrong working directory from forming a new, empty cluster. `file` is where `config` was read.
+/// Prevents a node that was started in the wrong working directory from forming a new, empty
+/// cluster. `file` is the path of the configuration file.
 ///
 /// # Errors
 ///
-/// The same relative path next to `file` holds a node's data.
+/// Fails if the data directory, resolved relative to `file`, contains a node's data.
 pub fn check_data_dir(config: &NodeConfig, file: &Path) -> Result<(), ServerError> {
-    let beside = file.parent().unwrap_or(file).join(&config.data_dir);
-    if forms_cluster(config) && IdentityFile::exists_in(&beside) {
+    let next_to_file = file.parent().unwrap_or(file).join(&config.data_dir);
+    if forms_cluster(config) && IdentityFile::exists_in(&next_to_file) {
         return Err(ServerError::DataElsewhere {
             empty: absolute(&config.data_dir),
-            existing: absolute(&beside),
+            existing: absolute(&next_to_file),
         });
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! `raftgate recover` and `raftgate restore`: from a configuration to what [`crate::store`] does, and the words for it.
+//! `raftgate recover` and `raftgate restore`: runs the [`crate::store`] operations for a
+//! configuration and describes their results.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -17,14 +18,14 @@ use crate::store::{
 };
 use crate::table::Snapshot;
 
-/// What became of a recovery.
+/// The outcome of a recovery.
 #[derive(Debug, Clone)]
 pub enum Recovery {
-    /// There is a new cluster.
+    /// A new cluster was created.
     Done(Recovered),
-    /// One that was cut off is finished now.
+    /// An interrupted recovery was completed.
     Finished(Recovered),
-    /// Nobody agreed to it: nothing was changed.
+    /// The user did not confirm, and nothing was changed.
     Declined,
 }
 
@@ -51,11 +52,13 @@ impl fmt::Display for Recovery {
     }
 }
 
-/// Makes a new cluster of one node from the stopped node of `config`, if `agree` does when it has read what was found. Blocks.
+/// Creates a new single-node cluster from the stopped node of `config`. `agree` receives a
+/// description of the data and must confirm. Blocks.
 ///
 /// # Errors
 ///
-/// The data directory is in use, damaged or of no use, or `agree` failed. Nothing is ever removed; running it again goes on.
+/// Fails if the data directory is in use, damaged or unusable, or if `agree` fails. No data is ever
+/// deleted, and running it again resumes the recovery.
 pub fn recover<E>(
     config: &NodeConfig,
     agree: impl FnOnce(&str) -> Result<bool, E>,
@@ -78,39 +81,39 @@ where
     Ok(Recovery::Done(recovered))
 }
 
-/// The keys that the cluster made for secrets go with the data.
+/// Copies the cluster's sealing keys into the recovered data directory.
 fn keep_keys(config: &NodeConfig, recovered: &Recovered) {
     if let Err(error) = ClusterKeys::keep(&recovered.kept, &config.data_dir) {
-        tracing::error!(%error, from = %recovered.kept.display(), "the keys for secrets were not taken over: copy cluster-keys.json by hand");
+        tracing::error!(%error, from = %recovered.kept.display(), "the keys for secrets could not be copied: copy cluster-keys.json manually");
     }
 }
 
-/// Why no backup was restored.
+/// The reason that a backup could not be restored.
 #[derive(Debug, Error)]
 pub enum RestoreError {
-    /// The configuration does not say who the first member is.
+    /// The configuration does not identify the first member.
     #[error("configuration key `{key}`: {message}")]
     Config {
-        /// Which key.
+        /// The configuration key.
         key: &'static str,
-        /// What is missing.
+        /// The problem with the key.
         message: &'static str,
     },
-    /// The key file is of no use.
+    /// A key file is unusable.
     #[error(transparent)]
     Key(#[from] KeyFileError),
-    /// The backup or the data directory is of no use.
+    /// The backup or the data directory is unusable.
     #[error(transparent)]
     Backup(#[from] BackupError),
 }
 
-/// A new cluster that begins with a backup.
+/// A new cluster created from a backup.
 #[derive(Debug, Clone)]
 pub struct Restored {
     cluster_id: ClusterId,
     revision: Revision,
     resource_count: usize,
-    /// Resources with a secret that no key opens, and why.
+    /// Warnings about resources whose secrets cannot be unsealed with any available key.
     unopened: Vec<String>,
 }
 
@@ -133,34 +136,37 @@ impl fmt::Display for Restored {
     }
 }
 
-/// What follows once there is a cluster of one node.
+/// The instructions printed after a single-node cluster has been created.
 const NEXT_STEP: &str =
-    "start the node with `raftgate serve`, and other nodes, empty, with `raftgate serve --join`";
+    "start the node with `raftgate serve`, and other nodes with an empty data directory and \
+     `raftgate serve --join`";
 
-/// Makes a new cluster, whose only member is the node of `config`, of the backup at `backup`. `key_files` have the keys of the secrets in it. Blocks.
+/// Creates a new cluster from the file `backup`, with the node of `config` as its only member.
+/// `key_files` contain the keys for the secrets in the backup. Blocks.
 ///
 /// # Errors
 ///
-/// A backup that is damaged or of a later version, a data directory that is not empty, or a configuration without `node_id` or with a port
-/// that is taken anew at each start.
+/// Fails if the backup is damaged or from a newer version, the data directory is not empty, or the
+/// configuration lacks `node_id` or uses peer port 0.
 pub fn restore(
     config: &NodeConfig,
     backup: &Path,
     key_files: &[PathBuf],
 ) -> Result<Restored, RestoreError> {
-    let fault = |key, message| RestoreError::Config { key, message };
-    let node_id = config.node_id.ok_or(fault(
+    let config_error = |key, message| RestoreError::Config { key, message };
+    let node_id = config.node_id.ok_or(config_error(
         "node_id",
         "is missing: it becomes the first member's id",
     ))?;
     let (peer_address, admin_address) = addresses(config, node_id, None);
     if peer_address.ends_with(":0") {
-        return Err(fault(
+        return Err(config_error(
             "cluster.peer_address",
-            "port 0 is another one at each start, and other nodes are to join this one",
+            "port 0 changes at every start, but other nodes need a fixed address to join this \
+             one",
         ));
     }
-    // Read first: nothing is written if they are of no use.
+    // Read the keys first, so that nothing is written if they are unusable.
     let keys = key_files
         .iter()
         .map(|file| ImportedKey::read(file))
@@ -198,7 +204,7 @@ pub fn restore(
     })
 }
 
-/// A warning, if `keyring` does not open the credentials of a registry.
+/// Returns a warning if `keyring` cannot unseal the credentials of a registry.
 fn unopened_secret(discovery: &Resource, keyring: &Keyring) -> Option<String> {
     let spec = parse_discovery(&serde_json::from_slice(&discovery.spec).ok()?)
         .ok()?
@@ -218,13 +224,14 @@ fn unopened_secret(discovery: &Resource, keyring: &Keyring) -> Option<String> {
             )
             .err()?;
         Some(format!(
-            "{} will give no endpoints: /{field}: {error}",
+            "{} will provide no endpoints: /{field}: {error}",
             discovery.key
         ))
     })
 }
 
-/// Where the node is reached, as the configuration says; a port that is taken anew at each start only the old membership knows.
+/// Returns the node's peer and admin addresses from the configuration. For port 0, uses the address
+/// in the old membership.
 fn addresses(config: &NodeConfig, node_id: u64, own: Option<&Member>) -> (String, String) {
     let bound = |address: SocketAddr, old: Option<&String>| match old {
         Some(old) if address.port() == 0 => old.clone(),
@@ -244,7 +251,7 @@ fn addresses(config: &NodeConfig, node_id: u64, own: Option<&Member>) -> (String
     (peer, admin)
 }
 
-/// What a person must know before agreeing.
+/// Describes the consequences of a recovery for the confirmation prompt.
 fn describe(report: &SurvivorReport) -> String {
     let show = |log_id: Option<LogId>| {
         log_id.map_or_else(
@@ -265,27 +272,31 @@ fn describe(report: &SurvivorReport) -> String {
         format!("  known committed: {} (revision {})", show(report.committed), report.committed_revision),
         format!("  revision:        {} with {} resources", report.revision, report.resource_count),
         String::new(),
-        "This makes a new cluster, with a new id, whose only member is this node. It is for when the majority's disks are lost for good."
+        "This creates a new cluster, with a new id, whose only member is this node. Use it only \
+         if the disks of a majority are permanently lost."
             .to_owned(),
-        "- Lost is what the others committed and this node had not received. No disk that is left can tell whether there is any: recover \
-         the survivor whose last entry is the highest, by term and then by index."
+        "- Entries that the other members committed but this node had not received are lost. \
+         The remaining disks cannot show whether there are any, so recover the surviving node \
+         with the highest last entry, by term and then by index."
             .to_owned(),
     ];
     lines.push(match report.uncommitted_count() {
         0 => "- Every entry of its log is known to be committed.".to_owned(),
         count => format!(
-            "- {count} entries become committed that this disk does not know to be committed (revision {} to {}). Some may have been \
-             answered as failed or unknown.",
+            "- {count} entries become committed although this disk does not record them as \
+             committed (revision {} to {}). Some may have been reported to clients as failed or \
+             unknown.",
             report.committed_revision, report.revision
         ),
     });
     lines.push(
-        "- The other members do not belong to the new cluster and are refused. They must stay stopped: together they might still be a \
-         majority of the old one."
+        "- The other members do not belong to the new cluster and will be refused. They must \
+         stay stopped, because together they might still form a majority of the old cluster."
             .to_owned(),
     );
     lines
-        .push("- What the data directory holds now is kept, beside it or in it; where exactly is printed at the end.".to_owned());
+        .push("- The current contents of the data directory are kept, next to it or inside it. \
+             The exact location is printed at the end.".to_owned());
     lines.join("\n")
 }
 

@@ -1,10 +1,13 @@
-//! SIGHUP: the listeners become what the configuration says now.
+//! Updates the listeners from the configuration on SIGHUP.
 //!
-//! What can fail comes first (reading, checking, binding), so that a fault leaves everything as it was. Then new listeners are served,
-//! those that changed serve new connections by their new options, and those that are gone are drained. A node without a table yet does the
-//! same with the ports that it has reserved. Changed files of the node's own
-//! certificates are taken at once, without the wait for the next look ([`certificates`](super::certificates)). What else changed in the
-//! configuration is named, for it waits for a restart.
+//! The steps that can fail (reading, validating, binding) come first, so that an error changes
+//! nothing. Then new listeners start, changed ones apply their options to new connections, and
+//! removed ones are drained. A node that has no table yet makes the same changes to its reserved
+//! ports.
+//!
+//! The node's own certificates are reloaded immediately instead of at the next poll
+//! ([`certificates`](super::certificates)). Other changed settings are logged, because they need a
+//! restart.
 
 use std::sync::Arc;
 
@@ -17,29 +20,29 @@ use super::{Reread, Server, ServerError, explain, listen};
 use crate::config::{ConfigError, NodeConfig};
 use crate::proxy::BoundListener;
 
-/// Why the configuration that was read again is not taken.
+/// The reason that a reloaded configuration is rejected.
 #[derive(Debug, Error)]
 enum ReloadError {
-    /// It is not valid.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A new listener cannot be bound, or one cannot speak TLS as it is told.
+    /// A new listener cannot be bound, or a listener's TLS settings are invalid.
     #[error(transparent)]
     Listener(#[from] ServerError),
-    /// The reader panicked.
+    /// The task that reads the configuration panicked.
     #[error("the configuration was not read: {0}")]
     Read(#[from] task::JoinError),
 }
 
 impl Server {
-    /// Takes over what can be changed while the node runs; an error is told, and changes nothing. The node's own certificates are looked
-    /// at in any case.
+    /// Applies the settings that can change at run time. An error is logged and changes nothing.
+    /// The node's own certificates are reloaded in either case.
     pub(super) async fn reload(&mut self, reread: &Reread) {
         let certificates = self.certificates.clone();
         if let Err(error) = task::spawn_blocking(move || certificates.renew()).await {
-            error!(%error, "looking at the certificates");
+            error!(%error, "cannot check the certificates for changes");
         }
-        let result = match self.take_over(reread).await {
+        let result = match self.apply_config(reread).await {
             Ok(()) => "applied",
             Err(error) => {
                 error!(
@@ -55,7 +58,7 @@ impl Server {
             .inc();
     }
 
-    async fn take_over(&mut self, reread: &Reread) -> Result<(), ReloadError> {
+    async fn apply_config(&mut self, reread: &Reread) -> Result<(), ReloadError> {
         let read = Arc::clone(reread);
         let config = task::spawn_blocking(move || read()).await??;
         config
@@ -126,9 +129,9 @@ impl Server {
     }
 }
 
-/// From the listeners that there are to those that are wanted.
+/// The differences between the current and the configured listeners.
 struct Changes {
-    /// What there is afterwards.
+    /// All sites after the reload.
     sites: Vec<Site>,
     added: Vec<BoundListener>,
     changed: Vec<Site>,
@@ -136,7 +139,7 @@ struct Changes {
 }
 
 impl Changes {
-    /// Binds what is new, and reads what TLS needs.
+    /// Computes the changes, binding new addresses and loading TLS files.
     fn of(present: &[Site], config: &NodeConfig) -> Result<Changes, ServerError> {
         let mut changes = Changes {
             sites: Vec::new(),

@@ -1,4 +1,4 @@
-//! Signals: the wish to stop, to read the configuration again, and to reopen the access log.
+//! The signals that stop the node, reload its configuration and reopen its access log.
 
 use std::io::{self, Read};
 
@@ -8,11 +8,12 @@ use tracing::info;
 
 use super::{ServerError, system};
 
-/// Done at the first SIGTERM or SIGINT. From the call on, neither ends the process by itself.
+/// Returns a future that completes on the first SIGTERM or SIGINT. After this call, neither signal
+/// terminates the process.
 ///
 /// # Errors
 ///
-/// The handlers cannot be installed.
+/// Fails if the signal handlers cannot be installed.
 pub fn terminated() -> Result<impl Future<Output = ()>, ServerError> {
     let mut terminate =
         signal(SignalKind::terminate()).map_err(system("the handler of SIGTERM"))?;
@@ -26,12 +27,14 @@ pub fn terminated() -> Result<impl Future<Output = ()>, ServerError> {
     })
 }
 
-/// Every SIGHUP from now on; it does not end the process any more. Those that come before they are taken count as one.
+/// Returns a stream of SIGHUPs, which no longer terminate the process. Pending signals are
+/// coalesced.
 pub(super) fn hangups() -> Result<Signal, ServerError> {
     signal(SignalKind::hangup()).map_err(system("the handler of SIGHUP"))
 }
 
-/// SIGHUP and SIGUSR1, which tools send after they have renamed a log file. Neither ends the process any more.
+/// SIGHUP and SIGUSR1, which log rotation tools send after renaming a file. Neither terminates the
+/// process.
 pub(super) struct Rotations([Signal; 2]);
 
 impl Rotations {
@@ -51,16 +54,17 @@ impl Rotations {
     }
 }
 
-/// Done once the standard input has ended: whoever started this process is gone.
+/// Returns a future that completes when standard input closes, which means that the parent process
+/// is gone.
 pub fn stdin_closed() -> impl Future<Output = ()> {
     let (closed, wait) = oneshot::channel();
-    // A thread of its own, never joined: a read of the standard input cannot be cancelled.
+    // The thread is never joined, because a read from standard input cannot be cancelled.
     let reader = std::thread::Builder::new()
         .name("stdin".into())
         .spawn(move || {
             let mut buffer = [0; 64];
             while !matches!(io::stdin().lock().read(&mut buffer), Ok(0) | Err(_)) {}
-            // Nobody waits any more when the node is stopping already.
+            // The receiver is gone if the node is already stopping.
             let _ = closed.send(());
         });
     async move {

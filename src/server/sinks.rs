@@ -1,4 +1,5 @@
-//! Where requests are logged and traced: opened with the node, and written to the end when it stops, if somebody takes it.
+//! The access log and trace exporter. They start with the node and are flushed at shutdown, within
+//! a time limit.
 
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -13,24 +14,24 @@ use crate::config::NodeConfig;
 use crate::model::NodeId;
 use crate::observe::{AccessLog, Metrics, RequestSinks, TraceOptions, Traces};
 
-/// How long a stop waits for the collector.
+/// The maximum time that shutdown waits for the trace collector.
 const EXPORT_DEADLINE: Duration = Duration::from_secs(2);
-/// How long a stop waits for whoever reads the access log.
+/// The maximum time that shutdown waits for the access log to be written.
 const WRITE_DEADLINE: Duration = Duration::from_secs(2);
-/// Between two looks whether the access log is written.
-const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+/// The interval between checks that the access log thread has finished.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The access log and the traces, and who writes them.
+/// The access log and traces, with their background writers.
 #[derive(Debug)]
 pub(super) struct Sinks {
     access_log: Option<(AccessLog, JoinHandle<()>)>,
-    /// Sends what is left of the traces once nobody makes any.
+    /// The exporter task, which sends the remaining spans once all producers are dropped.
     exporter: Option<task::JoinHandle<()>>,
     reopening: task::JoinSet<()>,
 }
 
 impl Sinks {
-    /// Opens the access log's file, so that one that cannot be written is told at once.
+    /// Opens the access log file, so that an unwritable path fails at startup.
     pub(super) fn open(config: &NodeConfig, metrics: &Metrics) -> Result<Sinks, ServerError> {
         let open = |path: &std::path::PathBuf| {
             let file = (path.as_os_str() != "-").then_some(path.as_path());
@@ -62,7 +63,7 @@ impl Sinks {
         });
     }
 
-    /// For the proxy, once the node knows its id.
+    /// Starts the trace exporter, which needs the node id, and returns the sinks for the proxy.
     pub(super) fn start(
         &mut self,
         config: &NodeConfig,
@@ -90,13 +91,13 @@ impl Sinks {
         })
     }
 
-    /// Writes and sends what is left. The proxy is gone.
+    /// Flushes the remaining entries and spans. Call this after the proxy has stopped.
     pub(super) async fn end(mut self) {
         self.reopening.shutdown().await;
         if let Some(exporter) = self.exporter
             && timeout(EXPORT_DEADLINE, exporter).await.is_err()
         {
-            warn!("the collector does not accept the last spans");
+            warn!("timed out sending the last spans to the collector");
         }
         let Some((log, writer)) = self.access_log else {
             return;
@@ -104,14 +105,15 @@ impl Sinks {
         drop(log);
         let ended = async {
             while !writer.is_finished() {
-                sleep(LOOK_INTERVAL).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
-        // A thread that waits for a reader cannot be stopped: it ends with the process.
+        // A thread that is blocked on a full pipe cannot be stopped, so it ends with the process.
         match timeout(WRITE_DEADLINE, ended).await {
-            Err(_) => warn!("nobody reads the last entries of the access log"),
+            Err(_) => warn!("timed out writing the last entries of the access log: its reader is not \
+                 reading"),
             Ok(()) if writer.join().is_err() => {
-                error!("the access log's thread did not end in order")
+                error!("the access log thread did not shut down cleanly")
             }
             Ok(()) => {}
         }
