@@ -1,4 +1,4 @@
-//! TLS of the admin API.
+//! TLS for the admin API.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -19,14 +19,14 @@ use super::names::{CallerName, Validity, caller_of};
 use super::provider;
 use super::renewal::Renewing;
 
-/// Where the admin API's certificate stands.
+/// The paths of the admin API's TLS files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdminFiles {
-    /// The certificate, its chain after it.
+    /// The certificate, followed by its chain.
     pub cert: PathBuf,
-    /// Its key.
+    /// The private key.
     pub key: PathBuf,
-    /// The CAs of callers. `None`: callers are not asked for certificates.
+    /// The CAs for client certificates, or `None` to not request client certificates.
     pub client_ca: Option<PathBuf>,
 }
 
@@ -35,7 +35,7 @@ struct Current {
     validity: Validity,
 }
 
-/// The admin API's certificate, and the CAs of its callers.
+/// The admin API's certificate and the CAs that it trusts for clients.
 pub struct AdminTls {
     renewing: Renewing<Current>,
 }
@@ -49,11 +49,11 @@ impl fmt::Debug for AdminTls {
 }
 
 impl AdminTls {
-    /// Reads the files.
+    /// Loads the files.
     ///
     /// # Errors
     ///
-    /// A file that cannot be used, by its key.
+    /// Fails if a file cannot be used. The error names its configuration key.
     pub fn load(files: AdminFiles) -> Result<AdminTls, FileError> {
         let paths = [&files.cert, &files.key]
             .into_iter()
@@ -65,25 +65,28 @@ impl AdminTls {
         })
     }
 
-    /// How long the certificate holds.
+    /// Returns the certificate's validity period.
     pub fn validity(&self) -> Validity {
         self.renewing.current().validity
     }
 
-    /// Takes changed files into use for new connections; true where there were any. Reads the disk.
+    /// Reloads changed files for use by new connections. Returns true if any changed. Blocks on
+    /// disk I/O.
     ///
     /// # Errors
     ///
-    /// The changed files cannot be used; everything is as it was.
+    /// Fails if the changed files cannot be used. The previous settings then stay in effect.
     pub fn renew(&self) -> Result<bool, FileError> {
         self.renewing.renew()
     }
 
-    /// The handshake with a caller. Gives who that is, where it showed a certificate of `client_ca` that names somebody.
+    /// Performs the handshake with a client. Also returns the client's name if it presented a
+    /// certificate that `client_ca` signed and that contains a usable name.
     ///
     /// # Errors
     ///
-    /// It speaks something else, shows a certificate of another CA, or was not done within `limit`.
+    /// Fails if the client does not use TLS, presents a certificate from another CA, or does not
+    /// finish within `limit`.
     pub async fn accept(
         &self,
         stream: TcpStream,

@@ -1,6 +1,7 @@
-//! A CA for one cluster, and the certificates that it signs: of nodes, and of those who call the admin API.
+//! A cluster's CA, which issues certificates for nodes and admin API clients.
 //!
-//! ECDSA on P-256, which everything that speaks TLS can verify. A certificate begins an hour before it is made, for clocks differ.
+//! Keys use ECDSA on P-256, which every TLS implementation supports. Certificates are backdated by
+//! an hour to allow for clock skew.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -20,42 +21,42 @@ use crate::model::pem::{self, PemError};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
-/// The longest that a certificate holds: a century, after which dates have other forms.
+/// The maximum validity of a certificate: a century, which keeps dates within their usual format.
 const DAYS_MAX: u32 = 36_500;
 
-/// Why no certificate was made.
+/// The reason that a certificate could not be created.
 #[derive(Debug, Error)]
 pub enum AuthorityError {
-    /// A name cannot stand in a certificate.
-    #[error("\"{0}\" is no host name and no IP address")]
+    /// A host is neither a valid DNS name nor an IP address.
+    #[error("\"{0}\" is not a valid host name or IP address")]
     Host(String),
-    /// Likewise.
-    #[error("\"{0}\" is no name: 1 to 64 visible characters of ASCII without `/`")]
+    /// A client name is invalid.
+    #[error("\"{0}\" is not a valid name: use 1 to 64 visible ASCII characters other than `/`")]
     Name(String),
-    /// Likewise.
-    #[error("\"{0}\" is no name of a cluster: letters, digits, `-`, `.` and `_`")]
+    /// A cluster name is invalid.
+    #[error("\"{0}\" is not a valid cluster name: use letters, digits, `-`, `.` and `_`")]
     Cluster(String),
-    /// A CA's certificate and key that cannot be used.
+    /// The CA's certificate or key cannot be used.
     #[error("the CA cannot be used: {0}")]
     Unusable(#[source] rcgen::Error),
-    /// A CA's certificate or key that is not PEM.
+    /// The CA's certificate or key is not valid PEM.
     #[error("the CA cannot be read: {0}")]
     Damaged(#[from] PemError),
-    /// A CA whose certificate and key do not belong together.
-    #[error("the CA's key is not that of its certificate")]
+    /// The CA's key does not match its certificate.
+    #[error("the CA's key does not match its certificate")]
     OtherKey,
-    /// The library gives none.
-    #[error("no certificate was made: {0}")]
+    /// `rcgen` failed to create a key or certificate.
+    #[error("cannot create the certificate: {0}")]
     NotMade(#[from] rcgen::Error),
 }
 
-/// A certificate and its key, in PEM.
+/// A certificate and its private key in PEM format.
 pub struct Issued {
     /// The certificate.
     pub certificate: String,
-    /// The key, in PKCS#8.
+    /// The private key in PKCS#8 format.
     pub key: Zeroizing<String>,
-    /// How long it holds.
+    /// The certificate's validity period.
     pub validity: Validity,
 }
 
@@ -67,19 +68,19 @@ impl fmt::Debug for Issued {
     }
 }
 
-/// Whom a certificate is for.
+/// The subject of a certificate.
 #[derive(Debug, Clone, Copy)]
 pub enum Subject<'a> {
-    /// A node, as peers and callers of the admin API reach it.
+    /// A node. Both peers and admin API clients verify its certificate.
     Node {
         /// The cluster's name.
         cluster: &'a str,
         /// The node's id.
         id: NodeId,
-        /// Host names and IP addresses, as they stand in addresses.
+        /// The host names and IP addresses at which the node is reached.
         hosts: &'a [String],
     },
-    /// Somebody who calls the admin API; history knows him by this name.
+    /// An admin API client. The history records its writes under this name.
     Caller(&'a str),
 }
 
@@ -95,15 +96,15 @@ impl fmt::Debug for Authority {
 }
 
 impl Authority {
-    /// Makes a CA that holds for `days`.
+    /// Creates a CA that is valid for `days`.
     ///
     /// # Errors
     ///
-    /// The library makes no key or certificate.
+    /// Fails if the key or certificate cannot be generated.
     pub fn create(days: u32) -> Result<Issued, AuthorityError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let mut params = lasting(days);
-        // Two CAs of one cluster, an old and a new one, must be told apart.
+        let mut params = valid_for(days);
+        // A random suffix distinguishes a cluster's old and new CAs during rotation.
         let number = uuid::Uuid::new_v4().simple().to_string();
         params.distinguished_name = common_name(&format!("raftgate CA {}", &number[..8]));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -112,11 +113,11 @@ impl Authority {
         issued(&certificate, &key)
     }
 
-    /// The CA of a certificate and its key, both in PEM.
+    /// Loads a CA from its certificate and key in PEM format.
     ///
     /// # Errors
     ///
-    /// They are not PEM, of no use, or do not belong together.
+    /// Fails if either is not valid PEM or is unusable, or if they do not match.
     pub fn load(certificate: &str, key: &str) -> Result<Authority, AuthorityError> {
         let key = pem::private_key(key.as_bytes())?
             .ok_or(AuthorityError::Unusable(rcgen::Error::CouldNotParseKeyPair))?;
@@ -134,13 +135,13 @@ impl Authority {
         Ok(Authority { issuer })
     }
 
-    /// Makes a certificate that holds for `days`.
+    /// Issues a certificate that is valid for `days`.
     ///
     /// # Errors
     ///
-    /// A name that cannot stand in a certificate.
+    /// Fails if a name is not valid in a certificate.
     pub fn issue(&self, subject: Subject<'_>, days: u32) -> Result<Issued, AuthorityError> {
-        let mut params = lasting(days);
+        let mut params = valid_for(days);
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
@@ -161,16 +162,16 @@ impl Authority {
                 params
                     .subject_alt_names
                     .push(SanType::URI(node_uri(cluster, id).try_into()?));
-                // It answers peers and callers, and calls peers.
+                // A node is both a TLS server and a client of its peers.
                 params.extended_key_usages = vec![
                     ExtendedKeyUsagePurpose::ServerAuth,
                     ExtendedKeyUsagePurpose::ClientAuth,
                 ];
             }
             Subject::Caller(name) => {
-                let is_good = (1..=64).contains(&name.len())
+                let is_valid = (1..=64).contains(&name.len())
                     && name.bytes().all(|b| b.is_ascii_graphic() && b != b'/');
-                if !is_good {
+                if !is_valid {
                     return Err(AuthorityError::Name(name.to_owned()));
                 }
                 params.distinguished_name = common_name(name);
@@ -193,7 +194,7 @@ fn issued(certificate: &Certificate, key: &KeyPair) -> Result<Issued, AuthorityE
     })
 }
 
-fn lasting(days: u32) -> CertificateParams {
+fn valid_for(days: u32) -> CertificateParams {
     let now = SystemTime::now();
     let mut params = CertificateParams::default();
     params.not_before = (now - HOUR).into();

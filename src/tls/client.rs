@@ -1,4 +1,4 @@
-//! TLS of whoever calls the admin API from the command line.
+//! TLS for the command line as a client of the admin API.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,22 +9,23 @@ use rustls::{ClientConfig, RootCertStore};
 use super::files::{FileError, Problem, Reader, identity};
 use super::provider;
 
-/// What a caller brings.
+/// The TLS files of an admin API client.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientFiles {
-    /// The CAs of the nodes' admin API.
+    /// The CAs that sign the nodes' admin API certificates.
     pub ca: Option<PathBuf>,
-    /// Whether the system's CAs count where `ca` names none; to read them takes a while.
+    /// Whether to trust the system's CAs if `ca` is not set. Loading them is slow.
     pub system: bool,
-    /// The caller's certificate and its key.
+    /// The client's certificate and private key.
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
-/// The settings for a caller. Those of the system's CAs that cannot be read are left out: a server of theirs is refused then.
+/// Builds a client configuration. Unreadable system CAs are skipped, so servers that they signed
+/// are rejected.
 ///
 /// # Errors
 ///
-/// A file that cannot be used, by its key.
+/// Fails if a file cannot be used. The error names its option.
 pub fn client_config(files: &ClientFiles) -> Result<ClientConfig, FileError> {
     let provider = provider();
     let roots = match &files.ca {
@@ -38,7 +39,7 @@ pub fn client_config(files: &ClientFiles) -> Result<ClientConfig, FileError> {
     };
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions();
-    // The one provider serves both versions.
+    // ring supports both TLS 1.2 and TLS 1.3.
     let config = config
         .expect("ring serves the default versions of TLS")
         .with_root_certificates(roots);

@@ -1,4 +1,4 @@
-//! Why a handshake came to nothing, in words for a person and in a closed set for a metric.
+//! Handshake errors, with a message for people and a fixed set of metric labels.
 
 use std::io;
 use std::time::Duration;
@@ -8,36 +8,36 @@ use thiserror::Error;
 
 use super::handshake_limit::HANDSHAKES_MAX;
 
-/// Why a handshake came to nothing.
+/// The reason that a TLS handshake failed.
 #[derive(Debug, Error)]
 pub enum HandshakeError {
-    /// It was not done in time.
+    /// The handshake timed out.
     #[error("no handshake within {0:?}")]
     Deadline(Duration),
-    /// Others needed its place.
-    #[error("{HANDSHAKES_MAX} later ones came before it was done")]
+    /// The handshake was evicted to make room for newer ones.
+    #[error("evicted by {HANDSHAKES_MAX} newer handshakes before it completed")]
     Crowded,
-    /// The other side does not speak TLS.
+    /// The other side does not use TLS.
     #[error("it does not use TLS, and this side does: both must use it, or neither")]
     ClearText,
-    /// The other side's certificate is not one that this side takes.
+    /// This side rejected the other side's certificate.
     #[error("its certificate {0}")]
     Certificate(String),
-    /// The other side does not take this one's certificate, or wants another version or suite.
+    /// The other side rejected this side's certificate, TLS version or cipher suites.
     #[error(
         "the peer rejected the handshake ({0:?}): check that this node's certificate has not expired and is signed by a CA that the peer trusts"
     )]
     Alert(AlertDescription),
-    /// Bytes that are no TLS, or none that is served.
+    /// The other side sent invalid or unsupported TLS data.
     #[error("{0}")]
     Protocol(TlsError),
-    /// The connection ended.
-    #[error("broke off: {0}")]
+    /// The connection was closed or failed.
+    #[error("the connection was interrupted: {0}")]
     Broken(#[source] io::Error),
 }
 
 impl HandshakeError {
-    /// The value of a metric's label.
+    /// Returns the metric label for this error.
     pub fn reason(&self) -> &'static str {
         match self {
             HandshakeError::Deadline(_) => "deadline",
@@ -50,7 +50,7 @@ impl HandshakeError {
         }
     }
 
-    /// tokio-rustls hides the cause in an `io::Error`.
+    /// Classifies a tokio-rustls error, which wraps the actual cause in an `io::Error`.
     pub(super) fn of(error: io::Error) -> HandshakeError {
         let Some(cause) = error
             .get_ref()
@@ -63,19 +63,19 @@ impl HandshakeError {
                 HandshakeError::ClearText
             }
             TlsError::NoCertificatesPresented => {
-                HandshakeError::Certificate("is missing: it shows none".to_owned())
+                HandshakeError::Certificate("is missing: none was presented".to_owned())
             }
-            TlsError::InvalidCertificate(cause) => HandshakeError::Certificate(said_of(cause)),
+            TlsError::InvalidCertificate(cause) => HandshakeError::Certificate(describe(cause)),
             TlsError::AlertReceived(alert) => HandshakeError::Alert(*alert),
             cause => HandshakeError::Protocol(cause.clone()),
         }
     }
 }
 
-fn said_of(cause: &CertificateError) -> String {
+fn describe(cause: &CertificateError) -> String {
     match cause {
         CertificateError::UnknownIssuer => {
-            "is not signed by the CA that this side knows".to_owned()
+            "is not signed by a CA that this side trusts".to_owned()
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
             format!("has expired: {cause}")
@@ -84,17 +84,18 @@ fn said_of(cause: &CertificateError) -> String {
     }
 }
 
-/// What a caller of the admin API can do about an error of TLS.
+/// Returns a hint that helps an admin API client fix a TLS error.
 pub fn advice(error: &(dyn std::error::Error + 'static)) -> Option<&'static str> {
     match error.downcast_ref::<TlsError>()? {
         TlsError::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            Some("--ca FILE says which CA the nodes' certificates are of")
+            Some("use --ca FILE to specify the CA that signed the nodes' certificates")
         }
         TlsError::InvalidMessage(InvalidMessage::InvalidContentType) => {
             Some("this node does not use TLS: use http://")
         }
         TlsError::AlertReceived(_) => Some(
-            "--cert FILE and --key FILE say who calls, by a certificate that the node's admin.tls.client_ca signed",
+            "use --cert FILE and --key FILE to authenticate with a certificate signed by the \
+             node's admin.tls.client_ca",
         ),
         _ => None,
     }

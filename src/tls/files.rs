@@ -1,4 +1,4 @@
-//! Certificates and keys out of the files that the configuration names.
+//! Loads certificates and keys from the files that the configuration names.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -14,48 +14,48 @@ use zeroize::Zeroizing;
 
 use crate::model::pem::{self, PemError};
 
-/// The largest file that is read: a bundle of some hundred CAs.
+/// The maximum file size, which is enough for a bundle of several hundred CAs.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// A file that cannot be used.
 #[derive(Debug, Error)]
 #[error("file {}: {problem}", .path.display())]
 pub struct FileError {
-    /// The key of the configuration, or the option, that names the file: `ca`, `cert`, `key` or `client_ca`.
+    /// The configuration key or option that names the file: `ca`, `cert`, `key` or `client_ca`.
     pub key: &'static str,
-    /// The file.
+    /// The path of the file.
     pub path: PathBuf,
-    /// What is wrong with it.
+    /// The problem with the file.
     pub problem: Problem,
 }
 
-/// What is wrong with a file.
+/// The reason that a file cannot be used.
 #[derive(Debug, Error)]
 pub enum Problem {
-    /// It is not there, or not for this user.
+    /// The file is missing or unreadable.
     #[error("cannot be read: {0}")]
     Read(#[source] io::Error),
-    /// Nobody has as many certificates.
-    #[error("is over {FILE_BYTES_MAX} bytes long: this is no certificate or key")]
+    /// The file is too large to be a certificate bundle or key.
+    #[error("is over {FILE_BYTES_MAX} bytes long, which is too large for a certificate or key")]
     TooLong,
-    /// A block of PEM that is cut off or damaged.
+    /// A PEM block is truncated or damaged.
     #[error("is not PEM: {0}")]
     Pem(#[source] PemError),
-    /// PEM of something else, or no PEM at all.
+    /// The file contains no PEM certificate.
     #[error("contains no certificate in PEM (-----BEGIN CERTIFICATE-----)")]
     NoCertificate,
-    /// Likewise.
+    /// The file contains no unencrypted PEM private key.
     #[error("contains no unencrypted private key in PEM (-----BEGIN PRIVATE KEY-----)")]
     NoKey,
-    /// Certificate and key do not belong together.
-    #[error("is not the key of the certificate in {}: both must be of one renewal", .0.display())]
+    /// The key does not match the certificate at this path.
+    #[error("is not the key of the certificate in {}: both files must come from the same renewal", .0.display())]
     OtherKey(PathBuf),
-    /// What is in it is of no use here.
+    /// The contents are unsuitable for this purpose.
     #[error("{0}")]
     Unsuitable(String),
 }
 
-/// Reads all that must fit into memory, and tells whose key failed.
+/// A reader for one size-limited file, whose errors name the file's configuration key.
 pub(super) struct Reader {
     pub(super) key: &'static str,
     pub(super) path: PathBuf,
@@ -90,7 +90,7 @@ impl Reader {
         }
     }
 
-    /// Every certificate of the file, in its order; at least one.
+    /// Returns all certificates in the file, in order. Fails if there are none.
     pub(super) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, FileError> {
         let certificates =
             pem::certificates(&self.bytes()?).map_err(|error| self.error(Problem::Pem(error)))?;
@@ -101,7 +101,7 @@ impl Reader {
         }
     }
 
-    /// The CAs of the file.
+    /// Returns the file's certificates as trust anchors.
     pub(super) fn roots(&self) -> Result<Arc<RootCertStore>, FileError> {
         let mut roots = RootCertStore::empty();
         for certificate in self.certificates()? {
@@ -121,7 +121,7 @@ impl Reader {
     }
 }
 
-/// A certificate, with its chain, and its key.
+/// Loads a certificate chain and its private key.
 pub(super) fn identity(
     cert: &Path,
     key: &Path,

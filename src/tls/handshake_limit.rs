@@ -1,7 +1,7 @@
 //! Limits the number of pending TLS handshakes on a port.
 //!
-//! A new handshake beyond the limit evicts the oldest one. A legitimate peer completes its handshake within milliseconds, so
-//! clients that connect and stay silent evict each other.
+//! A new handshake beyond the limit evicts the oldest one. A legitimate peer completes its
+//! handshake within milliseconds, so clients that connect and stay silent evict each other.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -10,42 +10,42 @@ use tokio::sync::oneshot;
 
 use super::failure::HandshakeError;
 
-/// Handshakes under way at one port at most.
+/// The maximum number of pending handshakes per port.
 pub(super) const HANDSHAKES_MAX: usize = 256;
 
-/// The handshakes of one port, the oldest first. One whose sender is dropped gives way.
+/// The pending handshakes of one port, oldest first. Dropping a sender evicts its handshake.
 #[derive(Debug, Default)]
 pub struct HandshakeLimit(VecDeque<oneshot::Sender<Infallible>>);
 
-/// Room for one handshake, until others need it.
+/// Permission to run one handshake, until it is evicted.
 #[derive(Debug)]
 pub struct HandshakePermit(oneshot::Receiver<Infallible>);
 
 impl HandshakeLimit {
-    /// Makes room for one more.
+    /// Returns a permit for a new handshake, evicting the oldest one if the limit is reached.
     pub fn begin(&mut self) -> HandshakePermit {
         self.0.retain(|handshake| !handshake.is_closed());
         if self.0.len() >= HANDSHAKES_MAX {
             self.0.pop_front();
         }
-        let (held, place) = oneshot::channel();
-        self.0.push_back(held);
-        HandshakePermit(place)
+        let (sender, receiver) = oneshot::channel();
+        self.0.push_back(sender);
+        HandshakePermit(receiver)
     }
 }
 
 impl HandshakePermit {
-    /// Shakes hands, unless the place is needed before that is done.
+    /// Runs `handshake` until it completes or is evicted.
     ///
     /// # Errors
     ///
-    /// Those of `handshake`, or [`HandshakeError::Crowded`].
+    /// Returns the error of `handshake`, or [`HandshakeError::Crowded`] after an eviction.
     pub async fn hold<T>(
         self,
         handshake: impl Future<Output = Result<T, HandshakeError>>,
     ) -> Result<T, HandshakeError> {
         tokio::select! {
-            shaken = handshake => shaken,
+            result = handshake => result,
             _ = self.0 => Err(HandshakeError::Crowded),
         }
     }

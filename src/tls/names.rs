@@ -1,4 +1,4 @@
-//! What a certificate says: which node it is for, who shows it, how long it holds.
+//! Reads the node id, client name and validity period from a certificate.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,16 +11,16 @@ use x509_parser::prelude::FromDer as _;
 
 use crate::model::NodeId;
 
-/// What begins the URI of a node.
+/// The scheme of the URI that identifies a node.
 const SCHEME: &str = "raftgate://";
 
-/// How long before its end a certificate is spoken of, at most: two weeks.
+/// The earliest that expiry warnings start: two weeks in advance.
 const NOTICE_SECONDS_MAX: i64 = 14 * 86_400;
 
-/// The longest name of a caller, as long as that of a token may be.
+/// The maximum length of a client name, which is the same as for token names.
 const CALLER_BYTES_MAX: usize = 128;
 
-/// The URI that stands for a node in its certificate.
+/// Returns the URI that identifies a node in its certificate.
 pub(super) fn node_uri(cluster: &str, node: NodeId) -> String {
     format!("{SCHEME}{cluster}/node/{node}")
 }
@@ -28,7 +28,7 @@ pub(super) fn node_uri(cluster: &str, node: NodeId) -> String {
 fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, String> {
     X509Certificate::from_der(certificate)
         .map(|(_, parsed)| parsed)
-        .map_err(|error| format!("is no X.509 certificate: {error}"))
+        .map_err(|error| format!("is not an X.509 certificate: {error}"))
 }
 
 fn alternative_names<'a>(certificate: &'a X509Certificate<'a>) -> &'a [GeneralName<'a>] {
@@ -38,7 +38,8 @@ fn alternative_names<'a>(certificate: &'a X509Certificate<'a>) -> &'a [GeneralNa
     }
 }
 
-/// The node of `cluster` that a certificate is for; exactly one.
+/// Returns the id of the node that a certificate names. It must name exactly one node, in
+/// `cluster`.
 pub(super) fn node_of(certificate: &CertificateDer<'_>, cluster: &str) -> Result<NodeId, String> {
     let parsed = parse(certificate)?;
     let uris: Vec<&str> = alternative_names(&parsed)
@@ -66,11 +67,12 @@ pub(super) fn node_of(certificate: &CertificateDer<'_>, cluster: &str) -> Result
     }
 }
 
-/// The name by which history knows somebody who showed a certificate: 1 to 128 visible characters of ASCII.
+/// The name of a client that presented a certificate, as recorded in the history: 1 to 128 visible
+/// ASCII characters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CallerName(pub Arc<str>);
 
-/// The subject's common name, or else the first usable one of the alternative names.
+/// Returns the subject's common name, or else the first usable subject alternative name.
 pub(super) fn caller_of(certificate: &CertificateDer<'_>) -> Option<CallerName> {
     let parsed = parse(certificate).ok()?;
     let common = parsed
@@ -94,12 +96,12 @@ pub(super) fn caller_of(certificate: &CertificateDer<'_>) -> Option<CallerName> 
         .map(|name| CallerName(Arc::from(name)))
 }
 
-/// From when until when a certificate holds.
+/// The validity period of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Validity {
-    /// Seconds since 1970.
+    /// The start, as Unix time in seconds.
     pub begins_at: i64,
-    /// Seconds since 1970.
+    /// The end, as Unix time in seconds.
     pub ends_at: i64,
 }
 
@@ -113,8 +115,8 @@ impl Validity {
         })
     }
 
-    /// What a person should be told about it at `now`: that it has ended, has not begun, or ends soon, which is within a quarter of its
-    /// whole time and two weeks.
+    /// Returns a warning if the certificate has expired at `now`, is not yet valid, or expires
+    /// soon. "Soon" means within two weeks or a quarter of its lifetime, whichever is shorter.
     pub fn concern(self, now: SystemTime) -> Option<String> {
         let now = now
             .duration_since(UNIX_EPOCH)
@@ -125,7 +127,7 @@ impl Validity {
                 Some(format!("expired at {}: renew it", Instant(ends_at)))
             }
             Validity { begins_at, .. } if begins_at > now => Some(format!(
-                "is valid from {} on only: is the clock right?",
+                "is not valid until {}: is the clock right?",
                 Instant(begins_at)
             )),
             Validity { ends_at, .. } if ends_at.saturating_sub(notice) <= now => {
@@ -142,12 +144,12 @@ impl fmt::Display for Validity {
     }
 }
 
-/// Seconds since 1970 as a time that people read.
+/// A Unix time in seconds that is displayed in RFC 3339 format.
 struct Instant(i64);
 
 impl fmt::Display for Instant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Beyond the year 9999 humantime has no words.
+        // humantime cannot format years after 9999.
         let seconds = u64::try_from(self.0).unwrap_or(0).min(253_402_300_799);
         write!(
             f,

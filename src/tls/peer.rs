@@ -1,8 +1,9 @@
-//! TLS between peers: both sides show who they are.
+//! Mutual TLS between peers.
 //!
-//! Only TLS 1.3, for both ends are this program. In it the side that connects is done before the other has looked at its certificate; so
-//! [`PeerTls::connect`] goes on until the peer's first bytes are there (HTTP/2 begins with the settings of both). A refusal shows as a failed
-//! connection then, after which nothing was sent, and not as a call whose outcome nobody knows.
+//! Only TLS 1.3 is enabled, because both ends run this program. In TLS 1.3, the client finishes its
+//! handshake before the server has checked the client's certificate. [`PeerTls::connect`] therefore
+//! also waits for the peer's first bytes, which are its HTTP/2 settings. A rejection then appears
+//! as a failed connection on which nothing was sent, rather than as a call with an unknown outcome.
 
 use std::fmt;
 use std::io;
@@ -28,21 +29,21 @@ use super::provider;
 use super::renewal::Renewing;
 use crate::model::NodeId;
 
-/// What peers agree on inside.
+/// The application protocol that peers negotiate.
 const ALPN: &[u8] = b"h2";
 
-/// Where a node's identity among its peers stands.
+/// The paths of a node's peer TLS files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerFiles {
     /// The CAs of the cluster's nodes.
     pub ca: PathBuf,
-    /// This node's certificate, its chain after it.
+    /// This node's certificate, followed by its chain.
     pub cert: PathBuf,
-    /// Its key.
+    /// The private key.
     pub key: PathBuf,
 }
 
-/// What the files say at present.
+/// The settings built from the current files.
 struct Current {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
@@ -66,11 +67,11 @@ impl fmt::Debug for PeerTls {
 }
 
 impl PeerTls {
-    /// Reads the files; `cluster` is the name of the cluster, which certificates name too.
+    /// Loads the files. The certificate must name a node of `cluster`.
     ///
     /// # Errors
     ///
-    /// A file that cannot be used, by its key.
+    /// Fails if a file cannot be used. The error names its configuration key.
     pub fn load(files: PeerFiles, cluster: &str) -> Result<PeerTls, FileError> {
         let cluster: Arc<str> = Arc::from(cluster);
         let first = Current::read(&files, &cluster)?.node_id;
@@ -93,30 +94,32 @@ impl PeerTls {
         })
     }
 
-    /// The node that the certificate is for. A renewal does not change it.
+    /// Returns the node id in the certificate. A renewal cannot change it.
     pub fn node_id(&self) -> NodeId {
         self.renewing.current().node_id
     }
 
-    /// How long the certificate holds.
+    /// Returns the certificate's validity period.
     pub fn validity(&self) -> Validity {
         self.renewing.current().validity
     }
 
-    /// Takes changed files into use for new connections; true where there were any. Reads the disk.
+    /// Reloads changed files for use by new connections. Returns true if any changed. Blocks on
+    /// disk I/O.
     ///
     /// # Errors
     ///
-    /// The changed files cannot be used; everything is as it was.
+    /// Fails if the changed files cannot be used. The previous settings then stay in effect.
     pub fn renew(&self) -> Result<bool, FileError> {
         self.renewing.renew()
     }
 
-    /// The handshake with a peer that has connected. Gives the node that its certificate is for.
+    /// Performs the handshake with a peer that has connected. Also returns the node id in its
+    /// certificate.
     ///
     /// # Errors
     ///
-    /// Whoever connected is no node of this cluster, or was not done within `limit`.
+    /// Fails if the client is not a node of this cluster or does not finish within `limit`.
     pub async fn accept(
         &self,
         stream: TcpStream,
@@ -132,11 +135,13 @@ impl PeerTls {
         Ok((stream, node))
     }
 
-    /// The handshake with the peer at `host`, up to its first bytes. `node` is who it must be, where that is known.
+    /// Performs the handshake with the peer at `host` and waits for its first bytes. `node` is the
+    /// expected node id, if known.
     ///
     /// # Errors
     ///
-    /// It is no node of this cluster, is not at `host`, is another one, refuses this one, or was not done within `limit`.
+    /// Fails if the peer's certificate does not match this cluster, `host` or `node`, if the peer
+    /// rejects this node, or if `limit` is exceeded.
     pub async fn connect(
         &self,
         stream: TcpStream,
@@ -144,7 +149,7 @@ impl PeerTls {
         node: Option<NodeId>,
         limit: Duration,
     ) -> Result<client::TlsStream<TcpStream>, HandshakeError> {
-        // An address of IPv6 stands in brackets where a port follows.
+        // Remove the brackets around an IPv6 address.
         let name = host
             .strip_prefix('[')
             .and_then(|rest| rest.strip_suffix(']'))
@@ -152,7 +157,8 @@ impl PeerTls {
         let name = ServerName::try_from(name.to_owned());
         let name = name.map_err(|_| {
             HandshakeError::Certificate(format!(
-                "cannot be held to \"{host}\", which is no name and no address"
+                "cannot be checked against \"{host}\", which is not a valid host name or \
+                 address"
             ))
         })?;
         let connector = TlsConnector::from(Arc::clone(&self.renewing.current().client));
@@ -179,7 +185,7 @@ impl PeerTls {
     fn node_of(&self, chain: Option<&[CertificateDer<'_>]>) -> Result<NodeId, HandshakeError> {
         let leaf = chain.and_then(|chain| chain.first());
         let leaf = leaf
-            .ok_or_else(|| HandshakeError::Certificate("is missing: it shows none".to_owned()))?;
+            .ok_or_else(|| HandshakeError::Certificate("is missing: none was presented".to_owned()))?;
         node_of(leaf, &self.cluster).map_err(HandshakeError::Certificate)
     }
 }

@@ -1,4 +1,4 @@
-//! What is made of files, and made again when they change.
+//! Values that are built from files and rebuilt when the files change.
 
 use std::fs;
 use std::path::PathBuf;
@@ -7,7 +7,8 @@ use std::time::SystemTime;
 
 use super::files::FileError;
 
-/// What tells one content of a file from another. Renaming another file over it changes the inode, writing into it the time.
+/// The metadata that identifies a version of a file. Replacing the file changes the inode, and
+/// writing to it changes the modification time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Stamp {
     inode: u64,
@@ -17,17 +18,18 @@ struct Stamp {
 
 type Build<T> = Box<dyn Fn() -> Result<T, FileError> + Send + Sync>;
 
-/// A value that stands for the present content of some files.
+/// A value built from the current contents of some files.
 pub(super) struct Renewing<T> {
     paths: Vec<PathBuf>,
     build: Build<T>,
     current: RwLock<Arc<T>>,
-    /// What the files were before they were last read, so that a change while they are read is seen at the next look.
+    /// The stamps taken before the last read, so that the next check detects a change made during
+    /// that read.
     seen: Mutex<Vec<Option<Stamp>>>,
 }
 
 impl<T> Renewing<T> {
-    /// Reads `paths` by `build`.
+    /// Builds the initial value with `build`, and watches `paths` for changes.
     pub(super) fn load(
         paths: Vec<PathBuf>,
         build: impl Fn() -> Result<T, FileError> + Send + Sync + 'static,
@@ -42,13 +44,14 @@ impl<T> Renewing<T> {
         })
     }
 
-    /// What was last read whole.
+    /// Returns the last value that was built successfully.
     pub(super) fn current(&self) -> Arc<T> {
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Reads the files again where one of them changed; true where that took effect. After an error the value is as it was, and the files
-    /// are read again once they change: while certificate and key are replaced one after the other, they do not fit for a moment.
+    /// Rebuilds the value if a file has changed, and returns true if it did so. After an error, the
+    /// old value stays and the next change triggers another attempt. This matters because a
+    /// certificate and its key briefly mismatch while they are being replaced.
     pub(super) fn renew(&self) -> Result<bool, FileError> {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let found = stamps(&self.paths);

@@ -1,4 +1,4 @@
-//! Files that cannot be used, and files that change.
+//! Tests of unusable and changing files.
 
 use std::fs;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -111,7 +111,7 @@ fn a_file_that_cannot_be_used_is_named_with_its_key_and_the_fix() {
 }
 
 #[test]
-fn files_are_read_whole_however_they_were_joined() {
+fn concatenated_files_are_read_completely() {
     let pki = Pki::new();
     let other = Pki::new();
     let good = pki.node("test", 1, &["127.0.0.1"]);
@@ -153,13 +153,13 @@ fn files_are_read_whole_however_they_were_joined() {
         .is_ok()
     );
 
-    // And the CA's own files, of `raftgate certs`.
+    // The same applies to the CA files of `raftgate certs`.
     let ca = |name: &str| format!("\u{feff}text{}", text(&pki.path(name)));
     assert!(Authority::load(&ca("ca.pem"), &ca("ca-key.pem")).is_ok());
 }
 
 #[test]
-fn changed_files_take_effect_once_they_fit() {
+fn changed_files_take_effect_once_they_match() {
     let pki = Pki::new();
     let files = pki.node("test", 1, &["127.0.0.1"]);
     let peer = PeerTls::load(files.clone(), "test").unwrap();
@@ -167,7 +167,7 @@ fn changed_files_take_effect_once_they_fit() {
     let old_key = fs::read(&files.key).unwrap();
     let before = peer.validity();
 
-    // The new certificate is there, and its key not yet.
+    // The certificate has been replaced, but its key has not.
     pki.sign(
         "node1",
         super::Subject::Node {
@@ -188,13 +188,13 @@ fn changed_files_take_effect_once_they_fit() {
     assert_eq!(peer.validity(), before);
     assert!(
         !peer.renew().unwrap(),
-        "what failed is not read again before it changes"
+        "files that failed are not read again until they change"
     );
     replace(&files.key, &new_key);
     assert!(peer.renew().unwrap());
     assert!(peer.validity().ends_at > before.ends_at);
 
-    // Of another node.
+    // A certificate for another node is rejected.
     let other = pki.node("test", 2, &["127.0.0.1"]);
     replace(&files.cert, &fs::read(other.cert).unwrap());
     replace(&files.key, &fs::read(other.key).unwrap());
@@ -207,7 +207,7 @@ fn changed_files_take_effect_once_they_fit() {
     assert_eq!(peer.node_id(), 1);
 }
 
-/// As whoever renews certificates does it.
+/// Replaces a file by renaming, as renewal tools do.
 fn replace(path: &std::path::Path, bytes: &[u8]) {
     let new = path.with_extension("new");
     fs::write(&new, bytes).unwrap();
@@ -215,7 +215,7 @@ fn replace(path: &std::path::Path, bytes: &[u8]) {
 }
 
 #[test]
-fn names_are_taken_from_where_they_stand() {
+fn names_are_read_from_the_subject_and_alternative_names() {
     let named = |common: Option<&str>, names: &[&str]| {
         let mut params = CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
@@ -284,7 +284,7 @@ fn names_are_taken_from_where_they_stand() {
 }
 
 #[test]
-fn a_certificate_is_spoken_of_before_its_end() {
+fn a_certificate_gets_a_warning_before_it_expires() {
     let day = 86_400;
     let year = Validity {
         begins_at: 0,
@@ -295,7 +295,7 @@ fn a_certificate_is_spoken_of_before_its_end() {
     assert_eq!(concern(year, at(350 * day)), "");
     assert!(concern(year, at(352 * day)).contains("expires at 1971-01-01T00:00:00Z: renew it"));
     assert!(concern(year, at(365 * day)).contains("expired at"));
-    // One of a day is not spoken of all day.
+    // A one-day certificate does not get a warning for its whole lifetime.
     let short = Validity {
         begins_at: 1000,
         ends_at: 1000 + day,

@@ -1,4 +1,4 @@
-//! Who gets through.
+//! Tests which handshakes succeed and how failures are classified.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -10,13 +10,14 @@ use super::Pki;
 use crate::model::NodeId;
 use crate::tls::{HandshakeError, PeerTls};
 
-/// Longer than any handshake takes.
+/// A timeout that no handshake reaches.
 const LONG: Duration = Duration::from_secs(30);
 
-/// What both sides say of a handshake; the one that is called speaks first after it.
-async fn meet(
-    called: Arc<PeerTls>,
-    calling: &PeerTls,
+/// Runs a handshake and returns the results of both sides. The server sends the first bytes after
+/// it.
+async fn handshake(
+    server: Arc<PeerTls>,
+    client: &PeerTls,
     host: &str,
     node: Option<NodeId>,
 ) -> (Result<NodeId, HandshakeError>, Result<(), HandshakeError>) {
@@ -24,19 +25,19 @@ async fn meet(
     let address = listener.local_addr().unwrap();
     let accepting = tokio::spawn(async move {
         let (stream, _) = listener.accept().await.unwrap();
-        let (mut stream, node) = called.accept(stream, LONG).await?;
+        let (mut stream, node) = server.accept(stream, LONG).await?;
         stream.write_all(b"settings").await.unwrap();
-        // Until the other side is through with it.
+        // Keep the connection open until the client is done.
         drop(stream.read_u8().await);
         Ok(node)
     });
     let stream = TcpStream::connect(address).await.unwrap();
-    let connected = match calling.connect(stream, host, node, LONG).await {
+    let connected = match client.connect(stream, host, node, LONG).await {
         Err(error) => Err(error),
         Ok(mut stream) => {
             let mut bytes = [0; 8];
             stream.read_exact(&mut bytes).await.unwrap();
-            assert_eq!(&bytes, b"settings", "what was waited for is still there");
+            assert_eq!(&bytes, b"settings", "the bytes that `connect` waited for are not consumed");
             Ok(())
         }
     };
@@ -44,18 +45,18 @@ async fn meet(
 }
 
 #[tokio::test]
-async fn peers_know_each_other_by_ca_host_and_node() {
+async fn peers_verify_the_ca_host_and_node_id() {
     let pki = Pki::new();
     let other = Pki::new();
     let one = Arc::new(pki.peer(1));
     let two = pki.peer(2);
-    let (accepted, connected) = meet(Arc::clone(&one), &two, "127.0.0.1", Some(1)).await;
+    let (accepted, connected) = handshake(Arc::clone(&one), &two, "127.0.0.1", Some(1)).await;
     assert_eq!((accepted.unwrap(), connected.unwrap()), (2, ()));
-    let (accepted, connected) = meet(Arc::clone(&one), &two, "127.0.0.1", None).await;
+    let (accepted, connected) = handshake(Arc::clone(&one), &two, "127.0.0.1", None).await;
     assert_eq!((accepted.unwrap(), connected.unwrap()), (2, ()));
 
-    // A wrong node at that address.
-    let (_, connected) = meet(Arc::clone(&one), &two, "127.0.0.1", Some(3)).await;
+    // The node at this address is not the expected one.
+    let (_, connected) = handshake(Arc::clone(&one), &two, "127.0.0.1", Some(3)).await;
     assert!(
         connected
             .unwrap_err()
@@ -63,9 +64,9 @@ async fn peers_know_each_other_by_ca_host_and_node() {
             .contains("is for node 1, and node 3 was expected")
     );
 
-    // A host that the certificate does not name. Brackets around an address of IPv6 are none of it.
+    // The certificate does not name the host. Brackets around an IPv6 address are ignored.
     for host in ["127.0.0.2", "gate.example", "[::1]", "::1"] {
-        let (accepted, connected) = meet(Arc::clone(&one), &two, host, Some(1)).await;
+        let (accepted, connected) = handshake(Arc::clone(&one), &two, host, Some(1)).await;
         let refused = connected.unwrap_err();
         assert!(
             refused.reason() == "certificate" && refused.to_string().contains("not valid for name"),
@@ -74,9 +75,9 @@ async fn peers_know_each_other_by_ca_host_and_node() {
         assert_eq!(accepted.unwrap_err().reason(), "alert", "{host}");
     }
 
-    // Another CA, from either side; each says whose certificate it was.
+    // The two sides use different CAs.
     let stranger = other.peer(2);
-    let (accepted, connected) = meet(Arc::clone(&one), &stranger, "127.0.0.1", Some(1)).await;
+    let (accepted, connected) = handshake(Arc::clone(&one), &stranger, "127.0.0.1", Some(1)).await;
     assert!(
         connected
             .unwrap_err()
@@ -85,11 +86,12 @@ async fn peers_know_each_other_by_ca_host_and_node() {
     );
     assert_eq!(accepted.unwrap_err().reason(), "alert");
 
-    // It knows the cluster's CA, and has no certificate of it: the connecting side would be done before it is refused.
+    // The client trusts the cluster's CA but has a certificate from another one. Its handshake
+    // completes before the server rejects it.
     let mut files = other.node("test", 2, &["127.0.0.1"]);
     files.ca = pki.path("ca.pem");
     let half = PeerTls::load(files, "test").unwrap();
-    let (accepted, connected) = meet(Arc::clone(&one), &half, "127.0.0.1", Some(1)).await;
+    let (accepted, connected) = handshake(Arc::clone(&one), &half, "127.0.0.1", Some(1)).await;
     assert!(
         accepted
             .unwrap_err()
@@ -106,7 +108,7 @@ async fn peers_know_each_other_by_ca_host_and_node() {
 
     // A node of another cluster under the same CA.
     let blue = PeerTls::load(pki.node("blue", 2, &["127.0.0.1"]), "blue").unwrap();
-    let (accepted, connected) = meet(one, &blue, "127.0.0.1", Some(1)).await;
+    let (accepted, connected) = handshake(one, &blue, "127.0.0.1", Some(1)).await;
     assert!(
         accepted
             .unwrap_err()
@@ -117,13 +119,13 @@ async fn peers_know_each_other_by_ca_host_and_node() {
 }
 
 #[tokio::test]
-async fn a_caller_of_the_admin_api_is_no_peer() {
+async fn an_admin_client_is_not_accepted_as_a_peer() {
     let pki = Pki::new();
     let one = pki.peer(1);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let config = crate::tls::client_config(&pki.client(Some("alice"))).unwrap();
-    let calling = tokio::spawn(async move {
+    let client = tokio::spawn(async move {
         let stream = TcpStream::connect(address).await.unwrap();
         let name = "127.0.0.1".try_into().unwrap();
         let mut stream = tokio_rustls::TlsConnector::from(Arc::new(config))
@@ -134,11 +136,11 @@ async fn a_caller_of_the_admin_api_is_no_peer() {
     let (stream, _) = listener.accept().await.unwrap();
     let refused = one.accept(stream, LONG).await.unwrap_err();
     assert!(refused.to_string().contains("names no node"), "{refused}");
-    assert!(calling.await.unwrap().is_err());
+    assert!(client.await.unwrap().is_err());
 }
 
 #[tokio::test]
-async fn what_is_no_handshake_is_told_apart() {
+async fn handshake_failures_are_classified() {
     let pki = Pki::new();
     let one = Arc::new(pki.peer(1));
     for (bytes, limit, expected) in [
@@ -149,11 +151,11 @@ async fn what_is_no_handshake_is_told_apart() {
         (b"\x16\x03", Duration::from_millis(50), "deadline"),
     ] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut calling = TcpStream::connect(listener.local_addr().unwrap())
+        let mut client = TcpStream::connect(listener.local_addr().unwrap())
             .await
             .unwrap();
         let (stream, _) = listener.accept().await.unwrap();
-        calling.write_all(bytes).await.unwrap();
+        client.write_all(bytes).await.unwrap();
         let refused = one.accept(stream, limit).await.unwrap_err();
         assert_eq!(refused.reason(), expected, "{bytes:?}: {refused}");
     }
@@ -166,7 +168,7 @@ async fn what_is_no_handshake_is_told_apart() {
         "broken"
     );
 
-    // One that answers in clear text, and one that says nothing.
+    // A server that responds in cleartext, and one that stays silent.
     for (bytes, limit, expected) in [
         (
             &b"\x00\x00\x00\x04\x00\x00\x00\x00\x00"[..],
@@ -176,8 +178,8 @@ async fn what_is_no_handshake_is_told_apart() {
         (b"", Duration::from_millis(50), "deadline"),
     ] {
         let stream = TcpStream::connect(address).await.unwrap();
-        let (mut called, _) = listener.accept().await.unwrap();
-        called.write_all(bytes).await.unwrap();
+        let (mut server, _) = listener.accept().await.unwrap();
+        server.write_all(bytes).await.unwrap();
         let refused = one
             .connect(stream, "127.0.0.1", None, limit)
             .await
@@ -187,7 +189,7 @@ async fn what_is_no_handshake_is_told_apart() {
 }
 
 #[tokio::test]
-async fn an_expired_certificate_is_refused_and_so_said() {
+async fn an_expired_certificate_is_rejected_with_that_reason() {
     let pki = Pki::new();
     let files = pki.sign(
         "node2",
@@ -199,7 +201,7 @@ async fn an_expired_certificate_is_refused_and_so_said() {
         0,
     );
     let expired = PeerTls::load(files, "test").unwrap();
-    // It ends with the second in which it was made.
+    // The certificate expires at the end of the second in which it was created.
     let ends =
         UNIX_EPOCH + Duration::from_secs(u64::try_from(expired.validity().ends_at).unwrap() + 1);
     while SystemTime::now() <= ends {
@@ -211,7 +213,7 @@ async fn an_expired_certificate_is_refused_and_so_said() {
             .concern(SystemTime::now())
             .is_some_and(|concern| concern.contains("expired at"))
     );
-    let (accepted, connected) = meet(Arc::new(pki.peer(1)), &expired, "127.0.0.1", None).await;
+    let (accepted, connected) = handshake(Arc::new(pki.peer(1)), &expired, "127.0.0.1", None).await;
     let refused = accepted.unwrap_err();
     assert!(
         refused.reason() == "certificate" && refused.to_string().contains("has expired"),

@@ -1,4 +1,4 @@
-//! Identities that tests make for themselves, and what comes of their handshakes.
+//! TLS tests and a helper that creates certificates for them.
 
 mod files;
 mod handshakes;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use super::{AdminFiles, Authority, ClientFiles, Issued, PeerFiles, PeerTls, Subject};
 use crate::model::NodeId;
 
-/// A CA, and a directory of what it signed.
+/// A CA and a directory of the certificates that it signed.
 pub(crate) struct Pki {
     directory: tempfile::TempDir,
     authority: Authority,
@@ -30,7 +30,7 @@ impl Pki {
         self.directory.path().join(name)
     }
 
-    /// Makes the certificate of a node, in the place of one that was there.
+    /// Issues a node certificate, replacing any existing one.
     pub(crate) fn node(&self, cluster: &str, id: NodeId, hosts: &[&str]) -> PeerFiles {
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         self.sign(
@@ -44,7 +44,7 @@ impl Pki {
         )
     }
 
-    /// Makes the certificate of a caller, and gives it in the place of a node's.
+    /// Issues a client certificate and returns its files in the same form as a node's.
     pub(crate) fn caller(&self, name: &str) -> PeerFiles {
         self.sign(name, Subject::Caller(name), 30)
     }
@@ -62,12 +62,13 @@ impl Pki {
         }
     }
 
-    /// A node of the cluster `test` on 127.0.0.1.
+    /// Returns the identity of a node of the cluster `test` on 127.0.0.1.
     pub(crate) fn peer(&self, id: NodeId) -> PeerTls {
         PeerTls::load(self.node("test", id, &["127.0.0.1"]), "test").unwrap()
     }
 
-    /// The admin API of a node on 127.0.0.1, which asks for certificates of this CA.
+    /// Returns the files for an admin API on 127.0.0.1 that accepts client certificates from this
+    /// CA.
     pub(crate) fn admin(&self) -> AdminFiles {
         let PeerFiles { ca, cert, key } = self.node("test", 1, &["127.0.0.1", "localhost"]);
         AdminFiles {
@@ -77,7 +78,8 @@ impl Pki {
         }
     }
 
-    /// A client that knows this CA, and shows a certificate for `name`.
+    /// Returns the files for a client that trusts this CA and presents a certificate for `name`, if
+    /// given.
     pub(crate) fn client(&self, name: Option<&str>) -> ClientFiles {
         let identity = name
             .map(|name| self.caller(name))
