@@ -12,17 +12,17 @@ use tokio::time::Instant;
 
 use crate::model::spec::{DropGuard, Instance, InstanceStatus};
 
-/// The time within which departures add up, and within which an arrival replaces one.
+/// The window within which departures are counted together, and an arrival can replace a departure.
 const DROP_WINDOW: Duration = Duration::from_secs(60);
-/// The time before an empty list within which departures count as part of the same loss.
+/// The window before an empty list within which departures count as part of the same loss.
 ///
-/// Earlier ones were probably stopped on purpose, so they stay in the reserve.
+/// Instances that left earlier were probably stopped on purpose, so they stay in the reserve.
 const SAME_LOSS: Duration = Duration::from_secs(5);
 /// The number of changes within [`FLAP_WINDOW`] above which an instance is flapping.
 const CHANGES_MAX: usize = 6;
 const FLAP_WINDOW: Duration = Duration::from_secs(60);
 
-/// The maximum number of instances that a message names.
+/// The maximum number of instances listed in a message.
 const NAMED_MAX: usize = 3;
 
 /// Instances by ID.
@@ -32,7 +32,7 @@ pub(super) type InstanceSet = BTreeMap<String, Instance>;
 #[derive(Debug)]
 pub(super) struct Instances {
     guard: DropGuard,
-    /// Whether every departure is held, even a single or replaced one.
+    /// Whether the guard holds every departed instance, even a single or replaced one.
     holds_all: bool,
     /// The registry's latest list.
     listed: InstanceSet,
@@ -48,10 +48,10 @@ pub(super) struct Instances {
 #[derive(Debug)]
 struct Departure {
     instance: Instance,
-    /// The instance's own arrival, if it was recent. Only later arrivals can replace it.
+    /// The time at which the instance arrived, if recent. Only later arrivals can replace it.
     arrived_at: Option<Instant>,
     left_at: Instant,
-    /// The end of the hold, if the guard holds it.
+    /// The end of the hold, if the guard holds the instance.
     held_until: Option<Instant>,
 }
 
@@ -120,7 +120,7 @@ impl Instances {
         }
     }
 
-    /// Accepts the complete set that the registry lists now.
+    /// Records the registry's current, complete list of instances.
     pub(super) fn list(&mut self, found: InstanceSet, now: Instant) {
         self.expire(now);
         let mut before = std::mem::take(&mut self.listed);
@@ -177,7 +177,7 @@ impl Instances {
         {
             self.arrivals.insert(id.to_owned(), now);
         }
-        // The first sight of an instance is not a change.
+        // The first appearance of an instance is not a change.
         if before.map_or(has_changed_recently, |before| {
             before.status != instance.status
         }) {
@@ -185,7 +185,8 @@ impl Instances {
         }
     }
 
-    /// Pairs departures with later arrivals, and forgets both: that was a deploy, not a loss.
+    /// Pairs departures with later arrivals and forgets both, because they indicate a deploy, not a
+    /// loss.
     fn forget_replaced(&mut self) {
         let mut arrivals: Vec<(Instant, String)> = self
             .arrivals
@@ -241,7 +242,7 @@ impl Instances {
         }
     }
 
-    /// Ends that normal use once at least half as many instances are ready again.
+    /// Moves the held instances back to the reserve once at least half as many are ready again.
     fn return_to_reserve(&mut self, ready: usize) {
         for departure in self.departures.values_mut() {
             departure
@@ -398,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn many_that_disappear_at_once_are_held() {
+    fn many_instances_that_disappear_together_are_held() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut instances = Instances::new(DropGuard::DEFAULT, set(1..=4));
@@ -456,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn the_guard_can_be_off_and_lets_single_ones_go() {
+    fn the_guard_can_be_disabled_and_ignores_single_departures() {
         let now = Instant::now();
         let off = DropGuard {
             hold: Duration::ZERO,

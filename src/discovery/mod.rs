@@ -1,15 +1,17 @@
-//! Makes the instances that service registries list endpoints of services.
+//! Turns the instances listed in service registries into endpoints of services.
 //!
 //! ```text
-//!  registry --> registries::* --> Instances (guard, damping) --> Source --> log --> State --> table
+//! registry -> registries::* -> Instances (guard, damping) -> Source -> log -> State -> table
 //! ```
 //!
-//! The leader alone asks the registries, once for all nodes, and writes the differences to the log. It names its term and the version that it
-//! compared with, so that a former leader changes nothing. Everything about a registry lives in one task, which ends with the leadership; the next
-//! leader reads all sets again.
+//! Only the leader queries the registries, on behalf of all nodes, and writes the differences to
+//! the log. Each write carries the leader's term and the version it compared against, so a former
+//! leader cannot change anything. All state for a registry lives in one task, which ends with the
+//! leadership. The next leader reads all instances again.
 //!
-//! A client of a registry ([`registries`]) reports complete sets, or errors. An error never changes a set, and neither does a registry that lost
-//! its data, for a while ([`instances`]).
+//! A registry client ([`registries`]) reports either a complete set of instances or an error. An
+//! error never changes the set. If a registry loses its data, the previous set is kept for a while
+//! ([`instances`]).
 
 mod instances;
 mod registries;
@@ -27,20 +29,22 @@ use crate::observe::Metrics;
 use crate::raft::Node;
 use crate::table::Live;
 
-/// What following registries stands on.
+/// The dependencies of service discovery.
 #[derive(Clone)]
 pub struct Options {
-    /// Takes the endpoints.
+    /// The Raft node through which endpoints are written.
     pub node: Node,
-    /// Opens tokens and passwords, and has client certificates.
+    /// The live configuration, which decrypts tokens and passwords and provides client
+    /// certificates.
     pub live: Arc<Live>,
     /// This node's metrics.
     pub metrics: Metrics,
 }
 
-/// Follows registries while it exists and the node leads.
+/// A handle to service discovery, which follows the registries while this node is the leader.
+/// Dropping the handle stops it.
 ///
-/// On a thread of its own: large answers take long to read, and nothing else should wait for that.
+/// Discovery runs on its own thread, so that parsing large responses does not delay other work.
 #[derive(Debug)]
 pub struct Discovery {
     stop: Option<oneshot::Sender<()>>,
@@ -48,11 +52,11 @@ pub struct Discovery {
 }
 
 impl Discovery {
-    /// Starts the thread.
+    /// Starts the discovery thread.
     ///
     /// # Errors
     ///
-    /// No thread or runtime could be made.
+    /// Returns an error if the thread or its runtime cannot be created.
     pub fn start(options: Options) -> io::Result<Discovery> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -65,7 +69,7 @@ impl Discovery {
                     () = role::run(options) => {}
                 }
             });
-            // A look-up of a host name may block a thread for long.
+            // Do not wait: a host name lookup may block a thread for a long time.
             runtime.shutdown_background();
         };
         let thread = std::thread::Builder::new()
@@ -84,7 +88,7 @@ impl Drop for Discovery {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("following registries panicked");
+            tracing::error!("the service discovery thread panicked");
         }
     }
 }

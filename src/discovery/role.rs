@@ -1,4 +1,5 @@
-//! Runs one [`Source`] for each registry while this node leads, or while nobody does.
+//! Runs one [`Source`] per registry while this node is the leader, or while the cluster has no
+//! leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,34 +20,37 @@ use crate::model::{
 use crate::observe::Metrics;
 use crate::raft::RegistryStatus;
 
-/// Between two looks at State and leadership.
-const INTERVAL: Duration = Duration::from_millis(100);
+/// The interval at which the state and the leadership are checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a node waits for a leader before it follows the registries itself. A partition often cuts it off from them too, and each node that
-/// asks is a load for them.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// How long its own endpoints stay after there is a leader, which has to ask the registries first.
+/// The time that a node waits for a leader before it follows the registries itself. The wait is
+/// long because a partition often cuts the node off from the registries too, and each querying node
+/// adds to their load.
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time that local endpoints stay in use after a leader is elected, because the leader must
+/// query the registries first.
 const OVERLAP: Duration = Duration::from_secs(5);
 
-/// Who follows the registries.
+/// This node's role in following the registries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Role {
-    /// This node, for the cluster, in this term.
+    /// This node is the leader in this term, and follows the registries for the cluster.
     Leader(u64),
-    /// Each node for itself.
+    /// There is no leader, so each node follows the registries for itself.
     Alone,
-    /// Another one.
-    Nobody,
+    /// This node does not follow the registries.
+    Idle,
 }
 
-/// Runs until it is dropped.
+/// Follows the registries according to this node's role, until the future is dropped.
 pub(super) async fn run(options: Options) {
-    let mut ticks = tokio::time::interval(INTERVAL);
+    let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut running: Option<Sources> = None;
-    let mut role = Role::Nobody;
+    let mut role = Role::Idle;
     let mut leader_at = Instant::now();
-    // While there are own endpoints and a leader again: since when, and the version that it found.
+    // Set while local endpoints are still in use after a leader returned: the start time and the
+    // endpoints version at that time.
     let mut overlap: Option<(Instant, u64)> = None;
     loop {
         ticks.tick().await;
@@ -54,9 +58,9 @@ pub(super) async fn run(options: Options) {
         let live = &options.live;
         let next = match node.leading_term() {
             Some(term) => Role::Leader(term),
-            None if node.has_leader() => Role::Nobody,
-            None if leader_at.elapsed() >= PATIENCE => Role::Alone,
-            None => Role::Nobody,
+            None if node.has_leader() => Role::Idle,
+            None if leader_at.elapsed() >= LEADERLESS_TIMEOUT => Role::Alone,
+            None => Role::Idle,
         };
         if node.has_leader() {
             leader_at = Instant::now();
@@ -74,7 +78,7 @@ pub(super) async fn run(options: Options) {
                 Role::Alone => {
                     tracing::warn!(
                         "no leader for {}s: this node follows the service registries itself",
-                        PATIENCE.as_secs()
+                        LEADERLESS_TIMEOUT.as_secs()
                     );
                     live.set_local_endpoints(Some(node.state().endpoints().clone()));
                     Some(Target::Local {
@@ -82,9 +86,9 @@ pub(super) async fn run(options: Options) {
                         live: Arc::clone(live),
                     })
                 }
-                Role::Nobody => None,
+                Role::Idle => None,
             };
-            // The tasks of before end here.
+            // Replacing the sources aborts the tasks of the previous role.
             running = target.map(|target| Sources::new(target, options.clone()));
             node.report_registries(Vec::new());
         }
@@ -104,20 +108,20 @@ pub(super) async fn run(options: Options) {
     }
 }
 
-/// The sources, while this node follows them in one role.
+/// The sources that run while this node has one role.
 struct Sources {
     target: Target,
     options: Options,
-    /// What the sources were made of.
-    seen: State,
-    /// By service: the registry, and its name there.
+    /// The state from which the sources were last updated.
+    last_state: State,
+    /// The registry of each service, and the service's name in that registry.
     wanted: BTreeMap<Name, (Name, String)>,
-    /// What is taken from each registry, with what has a route of its own there.
-    taken: BTreeMap<Name, BTreeSet<String>>,
+    /// The services followed in each registry, including those with a generated route.
+    followed: BTreeMap<Name, BTreeSet<String>>,
     sources: BTreeMap<Name, Running>,
 }
 
-/// A source and its task.
+/// A handle to a running source. Dropping it aborts the task.
 struct Running {
     revision: Revision,
     services: watch::Sender<BTreeSet<String>>,
@@ -136,16 +140,16 @@ impl Drop for Running {
 
 impl Sources {
     fn new(target: Target, options: Options) -> Sources {
-        let seen = State::default();
+        let last_state = State::default();
         let wanted = BTreeMap::new();
-        let taken = BTreeMap::new();
+        let followed = BTreeMap::new();
         let sources = BTreeMap::new();
         Sources {
             target,
             options,
-            seen,
+            last_state,
             wanted,
-            taken,
+            followed,
             sources,
         }
     }
@@ -157,19 +161,19 @@ impl Sources {
             .next()
             .is_some();
         if !has_registries && self.sources.is_empty() && !self.has_instances(&state) {
-            // Nobody uses registries: services need not be looked at.
+            // No registry is in use, so the services need not be scanned.
             return;
         }
-        let is_changed = state.revision() != self.seen.revision();
+        let is_changed = state.revision() != self.last_state.revision();
         if is_changed {
             self.note_services(&state);
         }
-        // Endpoints hold the names of the services that routes are made for.
-        if is_changed || state.endpoints().version() != self.seen.endpoints().version() {
+        // The names of services with generated routes are stored as endpoints.
+        if is_changed || state.endpoints().version() != self.last_state.endpoints().version() {
             self.run_sources(&state);
             self.remove_unused(&state).await;
         }
-        self.seen = state;
+        self.last_state = state;
         let status = |running: &Running| {
             running
                 .status
@@ -183,7 +187,7 @@ impl Sources {
     }
 
     fn has_instances(&self, state: &State) -> bool {
-        let is_same = state.endpoints().version() == self.seen.endpoints().version();
+        let is_same = state.endpoints().version() == self.last_state.endpoints().version();
         !is_same
             && state
                 .endpoints()
@@ -191,9 +195,9 @@ impl Sources {
                 .any(|source| matches!(source, EndpointSource::Discovery { .. }))
     }
 
-    /// Notes what services want from registries.
+    /// Updates the registry references of the services that changed.
     fn note_services(&mut self, state: &State) {
-        for (before, after) in state.changes_since(&self.seen) {
+        for (before, after) in state.changes_since(&self.last_state) {
             let Some(resource) = after
                 .or(before)
                 .filter(|resource| resource.key.kind == Kind::Service)
@@ -207,7 +211,7 @@ impl Sources {
         }
     }
 
-    /// Starts, changes and ends sources.
+    /// Starts, updates and stops sources to match `state`.
     fn run_sources(&mut self, state: &State) {
         let is_present = |name: &Name, running: &Running| {
             let resource = state.get(&ResourceKey::new(Kind::Discovery, name.clone()));
@@ -215,16 +219,16 @@ impl Sources {
         };
         self.sources
             .retain(|name, running| is_present(name, running));
-        self.taken.clear();
+        self.followed.clear();
         for (source, service) in self.wanted.values() {
-            self.taken
+            self.followed
                 .entry(source.clone())
                 .or_default()
                 .insert(service.clone());
         }
         for resource in state.resources_after(Kind::Discovery, None) {
             let name = &resource.key.name;
-            let services = self.taken.entry(name.clone()).or_default();
+            let services = self.followed.entry(name.clone()).or_default();
             services.extend(with_routes(resource, state));
             let services = services.clone();
             if let Some(running) = self.sources.get(name) {
@@ -237,7 +241,7 @@ impl Sources {
         }
     }
 
-    /// Removes the instances that no service takes any more.
+    /// Removes the instances that no service uses any more.
     async fn remove_unused(&self, state: &State) {
         let is_used = |source: &EndpointSource| match source {
             EndpointSource::Registration { .. } => true,
@@ -249,9 +253,9 @@ impl Sources {
                 let present = state.get(&ResourceKey::new(Kind::Discovery, discovery.clone()));
                 present.is_some_and(|present| present.created_revision == *created_revision)
                     && self
-                        .taken
+                        .followed
                         .get(discovery)
-                        .is_some_and(|taken| taken.contains(service))
+                        .is_some_and(|followed| followed.contains(service))
             }
         };
         let unused = state
@@ -279,9 +283,9 @@ impl Sources {
     }
 }
 
-/// What a service wants: the registry, and its name there.
+/// Returns the registry that a service uses, and the service's name in that registry.
 fn wanted(service: &Resource) -> Option<(Name, String)> {
-    // Most services want nothing, and there may be a hundred thousand.
+    // Skip parsing if possible: most services use no registry, and there may be 100,000.
     memchr::memmem::find(&service.spec, b"\"discovery\"")?;
     let spec = parse_service(&serde_json::from_slice(&service.spec).ok()?)
         .ok()?
@@ -293,7 +297,8 @@ fn wanted(service: &Resource) -> Option<(Name, String)> {
     ))
 }
 
-/// The services that have routes because the registry lists them, and [`NAMES`] to know them.
+/// Returns the listed services that get a generated route, plus [`NAMES`] to keep that list
+/// current.
 fn with_routes(discovery: &Resource, state: &State) -> Vec<String> {
     let spec = serde_json::from_slice(&discovery.spec)
         .ok()
@@ -310,7 +315,7 @@ fn with_routes(discovery: &Resource, state: &State) -> Vec<String> {
     listed.chain([NAMES]).map(str::to_owned).collect()
 }
 
-/// Starts a source; `None` if its document cannot be read here.
+/// Starts a source, or returns `None` if this node cannot parse its document.
 fn start(
     resource: &Resource,
     services: BTreeSet<String>,

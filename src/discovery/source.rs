@@ -1,4 +1,5 @@
-//! One registry and the services that are taken from it: compares what it lists with State, and writes the differences.
+//! Follows the services of one registry: compares their instances with the state, and writes the
+//! differences.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,13 +20,13 @@ use crate::model::{EndpointChange, EndpointSource, Name, Revision, State};
 use crate::observe::Metrics;
 use crate::raft::RegistryStatus;
 
-/// Between two writes. The first change after a pause is written at once.
+/// The minimum time between writes. The first change after a pause is written immediately.
 const WRITE_INTERVAL: Duration = Duration::from_millis(200);
-/// Bytes of one write; the rest follows in the next.
+/// The size limit of one write. The remainder goes into the next write.
 const WRITE_BYTES_MAX: usize = 1024 * 1024;
-/// Reports of the registry's client that wait.
+/// The maximum number of queued reports from the registry client.
 const REPORTS_MAX: usize = 64;
-/// Services that are named one by one in a status.
+/// The maximum number of services whose problems are listed individually in a status.
 const PROBLEMS_MAX: usize = 5;
 
 pub(super) struct Source {
@@ -36,19 +37,19 @@ pub(super) struct Source {
     options: Options,
     services: watch::Receiver<BTreeSet<String>>,
     status: Arc<Mutex<RegistryStatus>>,
-    known: BTreeMap<String, Known>,
+    known: BTreeMap<String, ServiceState>,
 }
 
-/// What is known of one service.
-struct Known {
+/// The tracked state of one service.
+struct ServiceState {
     instances: Instances,
-    /// Whether the registry has answered in this term.
+    /// Whether the registry has responded in this term.
     is_listed: bool,
-    /// Why it did not answer last time.
+    /// The error of the last query, if it failed.
     error: Option<String>,
-    /// What of its answer cannot be used.
+    /// A description of the unusable entries in the last response.
     problem: Option<String>,
-    /// Whether State may differ.
+    /// Whether the instances may differ from the replicated state.
     is_changed: bool,
 }
 
@@ -74,7 +75,7 @@ impl Source {
         }
     }
 
-    /// Runs until it is aborted.
+    /// Follows the registry until the task is aborted.
     pub(super) async fn run(mut self) {
         let (reports, mut received) = mpsc::channel(REPORTS_MAX);
         let access = Access {
@@ -84,7 +85,7 @@ impl Source {
             services: self.services.clone(),
             reports,
         };
-        // A task of its own: it ends with this one, whose end drops the receiver and, with it, this set.
+        // The client runs in its own task. Dropping the `JoinSet` aborts it when this task ends.
         let mut client = tokio::task::JoinSet::new();
         client.spawn(registries::follow(self.spec.registry.clone(), access));
         self.follow_services();
@@ -116,12 +117,12 @@ impl Source {
             }
             if Instant::now() >= next_write && self.known.values().any(|known| known.is_changed) {
                 self.write().await;
-                // A comparison that found no difference delays nothing.
+                // Only delay the next write if this comparison found a difference.
                 if self.known.values().any(|known| known.is_changed) {
                     next_write = Instant::now() + WRITE_INTERVAL;
                 }
             }
-            self.tell();
+            self.publish_status();
         }
     }
 
@@ -149,7 +150,7 @@ impl Source {
                     Some(routes) if is_names => Instances::of_names(routes.forget_after, present),
                     _ => Instances::new(self.spec.guard, present),
                 };
-                Known {
+                ServiceState {
                     instances,
                     is_listed: false,
                     error: None,
@@ -166,7 +167,7 @@ impl Source {
             if self
                 .known
                 .get(&report.service)
-                .is_some_and(|known| matters(&report, &known.instances, reports.as_slice()))
+                .is_some_and(|known| is_relevant(&report, &known.instances, reports.as_slice()))
             {
                 self.note(report);
             }
@@ -177,7 +178,7 @@ impl Source {
         let Some(known) = self.known.get_mut(&report.service) else {
             return;
         };
-        match report.answer {
+        match report.result {
             Ok(found) => {
                 known.instances.list(by_id(found.instances), Instant::now());
                 known.is_listed = true;
@@ -212,14 +213,15 @@ impl Source {
                     .with_label_values(&[self.name.as_str()])
                     .inc();
                 if known.error.as_ref() != Some(&error) {
-                    tracing::warn!(discovery = %self.name, service = report.service, error, "a registry does not say which endpoints there are: they stay as they are");
+                    tracing::warn!(discovery = %self.name, service = report.service, error, "cannot query a service registry; the current endpoints stay in use");
                 }
                 known.error = Some(error);
             }
         }
     }
 
-    /// Writes what differs from State. What is written is compared again after the next interval, for it may have been refused.
+    /// Writes the differences from the state. A write may be refused, so the written services are
+    /// compared again after the next interval.
     async fn write(&mut self) {
         let state = self.target.state();
         let now = Instant::now();
@@ -274,8 +276,8 @@ impl Source {
 
     /// Copies the tags and metadata that `routes` requires to the names of services that have them.
     ///
-    /// A service without known instances keeps its previous mark, so that its route lasts as long as
-    /// its name.
+    /// A service without known instances keeps its previous mark, so that its route lasts as long
+    /// as its name.
     fn mark_opted_in(&self, names: &mut InstanceSet, state: &State) {
         let Some(routes) = self
             .spec
@@ -314,8 +316,8 @@ impl Source {
         }
     }
 
-    /// Tells people how it is.
-    fn tell(&self) {
+    /// Updates the metrics and the status of this registry.
+    fn publish_status(&self) {
         let mut total = Counts::default();
         let services = || self.known.iter().filter(|(service, _)| *service != NAMES);
         for counts in services().map(|(_, known)| known.instances.counts()) {
@@ -372,11 +374,13 @@ impl Source {
     }
 }
 
-/// False for a set that a `later` one replaces: skipping it keeps a backlog from forming. While the guard holds instances every set counts,
-/// because it may list them again; if they are removed after that, nothing is held.
-fn matters(report: &Report, instances: &Instances, later: &[Report]) -> bool {
-    let replaces = |later: &Report| later.service == report.service && later.answer.is_ok();
-    report.answer.is_err() || instances.holds_any() || !later.iter().any(replaces)
+/// Returns false if a `later` report replaces this one, so that skipping it prevents a backlog.
+///
+/// No report is skipped while the guard holds instances. The report may list them again, which ends
+/// the hold even if a later report removes them.
+fn is_relevant(report: &Report, instances: &Instances, later: &[Report]) -> bool {
+    let replaces = |later: &Report| later.service == report.service && later.result.is_ok();
+    report.result.is_err() || instances.holds_any() || !later.iter().any(replaces)
 }
 
 fn by_status(counts: Counts) -> [(&'static str, usize); 4] {
@@ -397,9 +401,10 @@ fn show_counts(metrics: &Metrics, name: &str, counts: Counts) {
     }
 }
 
-/// For a registry that this node no longer reads: old values would look like an outage, or be added to the new leader's.
+/// Removes the metrics of a registry that this node no longer follows. Stale values would look like
+/// an outage, or be added to those of the new leader.
 pub(super) fn remove_metrics(metrics: &Metrics, name: &str) {
-    // An error says that there was no such series.
+    // An error only means that the series does not exist.
     for (status, _) in by_status(Counts::default()) {
         let _ = metrics
             .discovery_instances
@@ -409,7 +414,7 @@ pub(super) fn remove_metrics(metrics: &Metrics, name: &str) {
     let _ = metrics.discovery_errors.remove_label_values(&[name]);
 }
 
-/// Gives each instance its address as its ID, and merges those that no service could tell apart.
+/// Indexes instances by address, and merges those that no service could distinguish.
 ///
 /// Entries at one address with different tags or metadata stay separate, as `address#2` and so on,
 /// because a service must select among them before they are merged.
@@ -437,7 +442,8 @@ fn by_id(mut found: Vec<Instance>) -> InstanceSet {
     instances
 }
 
-/// Removes all but the lowest priority, because older members would use backups like other instances.
+/// Removes all but the lowest priority, because older members would use backups like other
+/// instances.
 fn remove_backups(instances: &mut InstanceSet) {
     let listed = instances
         .values()
@@ -446,7 +452,8 @@ fn remove_backups(instances: &mut InstanceSet) {
     instances.retain(|_, instance| instance.held_until.is_some() || instance.priority == lowest);
 }
 
-/// What makes the endpoints of `source` at `state` those that are `used`, up to `bytes_max`.
+/// Builds the change that turns the endpoints of `source` in `state` into `used`, limited to about
+/// `bytes_max`.
 fn difference(
     source: EndpointSource,
     used: InstanceSet,
@@ -487,7 +494,7 @@ fn difference(
     }
 }
 
-/// Makes `change` leave the entry that stands for an empty list.
+/// Extends `change` so that it adds or keeps the entry that marks an empty list.
 fn mark_empty_list(change: &mut EndpointChange, state: &State) {
     change.remove.retain(|id| id != Instance::EMPTY_LIST_ID);
     let key = (change.source.clone(), Instance::EMPTY_LIST_ID.to_owned());
@@ -531,13 +538,13 @@ mod tests {
     fn a_replaced_set_is_skipped_unless_it_can_end_a_hold() {
         let reports = [&[1][..], &[2]].map(|ports| Report {
             service: "s".to_owned(),
-            answer: Ok(listed(ports).into()),
+            result: Ok(listed(ports).into()),
         });
         let mut instances = Instances::new(DropGuard::DEFAULT, by_id(listed(&[1])));
-        assert!(!matters(&reports[0], &instances, &reports[1..]));
-        assert!(matters(&reports[1], &instances, &[]));
+        assert!(!is_relevant(&reports[0], &instances, &reports[1..]));
+        assert!(is_relevant(&reports[1], &instances, &[]));
         // A registry that restarts lists nothing at first.
         instances.list(InstanceSet::new(), Instant::now());
-        assert!(matters(&reports[0], &instances, &reports[1..]));
+        assert!(is_relevant(&reports[0], &instances, &reports[1..]));
     }
 }

@@ -1,4 +1,4 @@
-//! Where the endpoints of registries go.
+//! The destination of discovered endpoints.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -11,17 +11,17 @@ use crate::table::Live;
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Takes the endpoints of registries.
+/// The place to which discovered endpoints are written.
 #[derive(Clone)]
 pub(super) enum Target {
-    /// All nodes: this one leads.
+    /// The replicated log, while this node is the leader.
     Cluster { node: Node, term: u64 },
-    /// This node alone: there is no leader.
+    /// This node only, while the cluster has no leader.
     Local { node: Node, live: Arc<Live> },
 }
 
 impl Target {
-    /// What is there.
+    /// Returns the current state, including the endpoints written to this target.
     pub(super) fn state(&self) -> State {
         match self {
             Target::Cluster { node, .. } => node.state(),
@@ -29,7 +29,8 @@ impl Target {
         }
     }
 
-    /// Changes endpoints. Whoever calls looks at [`state`](Target::state) to see whether it happened.
+    /// Writes endpoint changes. The caller must check [`state`](Target::state) to see whether they
+    /// were applied.
     pub(super) async fn write(&self, changes: Vec<EndpointChange>) {
         match self {
             Target::Cluster { node, term } => {
@@ -46,7 +47,7 @@ impl Target {
                     body,
                 };
                 if let Err(error) = node.propose(command, Instant::now() + WRITE_TIMEOUT).await {
-                    tracing::debug!(%error, "endpoints of a registry are not written yet");
+                    tracing::debug!(%error, "discovered endpoints could not be written yet");
                 }
             }
             Target::Local { live, .. } => {

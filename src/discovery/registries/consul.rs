@@ -1,11 +1,12 @@
-//! Consul: blocking queries of the health of each service.
+//! The Consul client, which runs a blocking health query for each service.
 //!
 //! `passing` is not used, because it makes a service without instances look like one whose checks
 //! all fail.
 //!
 //! Since Consul 1.10, an agent serves blocking queries from a local view that it keeps current by
-//! streaming. That view knows nothing of leaders or ACL filtering, and is cleared when a token is
-//! revoked. A query without an index still goes to the servers, so it settles every doubt.
+//! streaming. That view has no information about leaders or ACL filtering, and is cleared when a
+//! token is revoked. A query without an index still goes to the servers, so it is used to confirm
+//! doubtful responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,17 +25,21 @@ use super::{Access, Found, NAMES, Retry, without_brackets};
 use crate::model::spec::{Consul, Instance, InstanceStatus};
 use crate::upstream::{Connector, HttpClient};
 
-/// How long a query waits for a change.
+/// The time that a blocking query waits for a change.
 const WAIT: Duration = Duration::from_secs(60);
-/// How long a response may take beyond that: an election of Consul takes up to ten seconds.
+/// The time allowed for a response in addition to [`WAIT`]. A Consul election takes up to ten
+/// seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Queries that wait at one time: an agent takes 200 connections of one client, and those of a process that was restarted count until they end.
+/// The maximum number of concurrent blocking queries. An agent accepts 200 connections per client,
+/// and the connections of a restarted process count until they close.
 const WAITING_MAX: usize = 90;
-/// Queries at one time of the services that have no turn to wait. They keep no connection.
+/// The maximum number of concurrent queries for the remaining services, which are polled and keep
+/// no connection open.
 const POLLING_MAX: usize = 8;
-/// Between two queries of a service that has no turn to wait.
+/// The interval between queries for a service that is polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// Answers for one service in quick succession, and the time that gives one more.
+/// The number of responses for one service that may arrive without a pause. One more is allowed per
+/// [`BURST_REFILL`].
 const BURST: u32 = 5;
 const BURST_REFILL: Duration = Duration::from_secs(1);
 
@@ -48,8 +53,8 @@ const FILTERED: HeaderName = HeaderName::from_static("x-consul-results-filtered-
 pub(super) async fn follow(consul: Consul, access: Access) {
     let client = Arc::new(Client {
         connector: access.connector(&consul.servers),
-        turns: Semaphore::new(WAITING_MAX),
-        polls: Semaphore::new(POLLING_MAX),
+        blocking_permits: Semaphore::new(WAITING_MAX),
+        polling_permits: Semaphore::new(POLLING_MAX),
         consul,
     });
     access
@@ -60,8 +65,8 @@ pub(super) async fn follow(consul: Consul, access: Access) {
 struct Client {
     consul: Consul,
     connector: Connector,
-    turns: Semaphore,
-    polls: Semaphore,
+    blocking_permits: Semaphore,
+    polling_permits: Semaphore,
 }
 
 /// The result of one query.
@@ -78,21 +83,21 @@ impl Client {
     async fn follow(self: Arc<Self>, access: Access, service: String) {
         let mut client = HttpClient::new(&self.connector);
         let mut retry = Retry::default();
-        let mut pace = Pace::new();
+        let mut limiter = QueryLimiter::new();
         let mut index = 0;
         // Consul marks filtered responses only if the request has a token. Without one, an empty
         // list proves nothing until an instance has been seen.
         let mut trusts_empty = self.consul.token.is_some();
-        let mut turn = None;
+        let mut permit = None;
         loop {
-            // Kept with its connection.
-            turn = turn.or_else(|| self.turns.try_acquire().ok());
-            let waits = turn.is_some() || service == NAMES;
-            let response = if waits {
+            // A service keeps its permit for as long as it keeps its connection.
+            permit = permit.or_else(|| self.blocking_permits.try_acquire().ok());
+            let is_blocking = permit.is_some() || service == NAMES;
+            let response = if is_blocking {
                 self.next_listing(&mut client, &access, &service, index)
                     .await
             } else {
-                let _poll = self.polls.acquire().await;
+                let _poll = self.polling_permits.acquire().await;
                 self.query(&mut HttpClient::new(&self.connector), &access, &service, 0)
                     .await
             };
@@ -119,10 +124,10 @@ impl Client {
                     continue;
                 }
             }
-            if !waits {
+            if !is_blocking {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            pace.wait().await;
+            limiter.wait().await;
         }
     }
 
@@ -161,14 +166,14 @@ impl Client {
         if let Some(token) = &self.consul.token {
             let token = access.open("token", token)?;
             let mut token = HeaderValue::from_str(&token)
-                .map_err(|_| "/token has characters that no token has".to_owned())?;
+                .map_err(|_| "/token contains characters that are not valid in a token".to_owned())?;
             token.set_sensitive(true);
             request = request.header(TOKEN, token);
         }
         let request = request
             .body(Full::default())
             .map_err(|error| error.to_string())?;
-        // Consul adds up to a sixteenth. A query without an index does not wait.
+        // Consul adds a jitter of up to one sixteenth. A query without an index does not wait.
         let wait = if index > 0 {
             WAIT + WAIT / 16
         } else {
@@ -182,7 +187,7 @@ impl Client {
         read(response.headers(), response.body(), service == NAMES)
     }
 
-    /// The path and query for `service`.
+    /// Builds the path and query string for `service`.
     fn target(&self, service: &str, index: u64) -> String {
         let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
         let mut target = match service {
@@ -219,15 +224,15 @@ impl Client {
     }
 }
 
-/// A service whose answers come all the time is polled once a second.
-struct Pace {
+/// A rate limiter that slows a constantly changing service down to one query per second.
+struct QueryLimiter {
     left: u32,
     since: Instant,
 }
 
-impl Pace {
-    fn new() -> Pace {
-        Pace {
+impl QueryLimiter {
+    fn new() -> QueryLimiter {
+        QueryLimiter {
             left: BURST,
             since: Instant::now(),
         }
@@ -392,7 +397,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_read() {
+    fn responses_are_parsed() {
         let mut headers = HeaderMap::new();
         headers.insert(INDEX, HeaderValue::from_static("42"));
         let body = r#"[

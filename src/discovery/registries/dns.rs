@@ -17,7 +17,7 @@ use crate::model::spec::{Dns, Instance};
 
 const TTL_MIN: Duration = Duration::from_secs(1);
 const TTL_MAX: Duration = Duration::from_secs(60);
-/// For records that nobody may keep, and for names without addresses.
+/// The TTL used for records with a TTL of zero, and for names without addresses.
 const TTL_OF_ZERO: Duration = Duration::from_secs(5);
 
 pub(super) async fn follow(dns: Dns, access: Access) {
@@ -37,20 +37,20 @@ async fn follow_name(
     service: String,
 ) {
     let mut retry = Retry::default();
-    let mut seen = Seen::default();
+    let mut history = History::default();
     let is_srv = dns.is_always_srv || Dns::is_srv_name(&service);
     loop {
         let found = match &secured {
-            Some(resolver) => seen.look_up(&**resolver, &service, is_srv).await,
-            // Created each time: the system may have other servers now.
+            Some(resolver) => history.look_up(&**resolver, &service, is_srv).await,
+            // Create a new resolver each time, because the system's servers may have changed.
             None => match RecordResolver::new(&dns.servers) {
-                Ok(resolver) => seen.look_up(&resolver, &service, is_srv).await,
+                Ok(resolver) => history.look_up(&resolver, &service, is_srv).await,
                 Err(error) => Err(error.to_string()),
             },
         };
         match found {
             Ok((Found { instances, problem }, ttl)) => {
-                let instances = seen.keep(instances, dns.keep, Instant::now());
+                let instances = history.keep(instances, dns.keep, Instant::now());
                 access
                     .report(&service, Ok(Found { instances, problem }))
                     .await;
@@ -70,15 +70,15 @@ async fn follow_name(
     }
 }
 
-/// What responses had.
+/// The addresses and instances from earlier responses.
 #[derive(Debug, Default)]
-struct Seen {
-    /// The last addresses of each name, IPv4 and IPv6.
+struct History {
+    /// The last known IPv4 and IPv6 addresses of each name.
     families: BTreeMap<String, [Vec<IpAddr>; 2]>,
     instances: BTreeMap<String, (Instance, Instant)>,
 }
 
-impl Seen {
+impl History {
     async fn look_up(
         &mut self,
         resolver: &impl RecordSource,
@@ -111,7 +111,7 @@ impl Seen {
                 .addresses(resolver, &record.target)
                 .await
                 .unwrap_or_else(|error| {
-                    // It keeps its last addresses, and does not hold up the other targets.
+                    // A failing target keeps its last addresses and does not block the others.
                     problem = Some(format!("target {}: {error}", record.target));
                     (
                         self.families
@@ -147,7 +147,7 @@ impl Seen {
         ))
     }
 
-    /// If one family is not known at present, its last addresses stay.
+    /// Looks up both address families. If one lookup fails, that family keeps its last addresses.
     async fn addresses(
         &mut self,
         resolver: &impl RecordSource,
@@ -160,12 +160,12 @@ impl Seen {
         let known = self.families.entry(name.to_owned()).or_default();
         let mut ttl = TTL_MAX;
         let mut errors = Vec::new();
-        for (known, answer) in known.iter_mut().zip([ipv4, ipv6]) {
-            match answer {
+        for (known, result) in known.iter_mut().zip([ipv4, ipv6]) {
+            match result {
                 Ok(records) if records.found.is_empty() => known.clear(),
                 Ok(records) => (*known, ttl) = (records.found, ttl.min(records.ttl)),
                 Err(error) => {
-                    // Its addresses have outlived their TTL.
+                    // The known addresses have outlived their TTL, so retry soon.
                     if !known.is_empty() {
                         ttl = TTL_MIN;
                     }
@@ -174,14 +174,15 @@ impl Seen {
             }
         }
         match errors.pop() {
-            // Nothing is known for certain.
+            // Both lookups failed, or one failed and no address is known.
             Some(error) if errors.len() == 1 || known.iter().all(Vec::is_empty) => Err(error),
             _ if known.iter().all(Vec::is_empty) => Ok((Vec::new(), TTL_OF_ZERO)),
             _ => Ok((known.concat(), ttl)),
         }
     }
 
-    /// With those that a response had no longer ago than `keep`: some servers give a few of many.
+    /// Returns `found` plus the instances seen within `keep`, because some servers return only a
+    /// subset in each response.
     fn keep(&mut self, found: Vec<Instance>, keep: Duration, now: Instant) -> Vec<Instance> {
         for instance in found {
             self.instances.insert(instance.id(), (instance, now));
@@ -201,7 +202,7 @@ mod tests {
 
     use super::*;
 
-    /// Has this IPv4 address, or fails for that family.
+    /// A mock server that returns this IPv4 address, or fails IPv4 queries if it is `None`.
     struct Server(Option<IpAddr>);
 
     impl RecordSource for Server {
@@ -222,29 +223,29 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_family_that_fails_keeps_its_addresses_and_is_asked_again_soon() {
-        let mut seen = Seen::default();
+    async fn a_failing_family_keeps_its_addresses_and_is_retried_soon() {
+        let mut history = History::default();
         let address = IpAddr::from([10, 0, 0, 1]);
         assert_eq!(
-            seen.addresses(&Server(Some(address)), "a.test").await,
+            history.addresses(&Server(Some(address)), "a.test").await,
             Ok((vec![address], Duration::from_secs(10)))
         );
         assert_eq!(
-            seen.addresses(&Server(None), "a.test").await,
+            history.addresses(&Server(None), "a.test").await,
             Ok((vec![address], TTL_MIN))
         );
     }
 
     #[test]
-    fn addresses_are_kept_as_long_as_asked_for() {
-        let mut seen = Seen::default();
+    fn addresses_are_kept_for_the_configured_time() {
+        let mut history = History::default();
         let start = Instant::now();
         let mut ports = |found: &[u16], keep, seconds| {
             let found = found
                 .iter()
                 .map(|port| Instance::new("a", Some(*port)))
                 .collect();
-            let kept = seen.keep(
+            let kept = history.keep(
                 found,
                 Duration::from_secs(keep),
                 start + Duration::from_secs(seconds),

@@ -1,6 +1,7 @@
-//! DNS queries over TLS (RFC 7858), signed with a key (RFC 8945), or both. There is no fallback to anything weaker.
+//! DNS queries over TLS (RFC 7858), signed with a key (RFC 8945), or both. There is no fallback to
+//! a weaker transport.
 //!
-//! hickory's resolver signs no ordinary queries, so only its messages are used here.
+//! hickory's resolver does not sign ordinary queries, so only its message types are used here.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,12 +21,13 @@ use crate::dns::{LookupError, RecordSource, Records};
 use crate::model::spec::{Dns, DnsKey, RegistryServers, ServerAddress};
 use crate::upstream::{Connector, ServerConnection, ServerProtocol, TlsProblem};
 
-/// For all names together; each carries one query at a time. unbound serves ten by default.
+/// The connection limit for all names together. Each connection carries one query at a time, and
+/// unbound accepts ten by default.
 const CONNECTIONS_MAX: usize = 8;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Queries for one name whose aliases the server does not follow itself.
+/// The maximum number of queries for one name if the server does not follow aliases itself.
 const ALIASES_MAX: usize = 8;
-/// By how many seconds the clocks may differ (RFC 8945 10).
+/// The permitted clock difference, in seconds (RFC 8945 10).
 const CLOCK_SKEW_MAX: u16 = 300;
 
 pub(super) struct SecuredResolver {
@@ -38,7 +40,7 @@ pub(super) struct SecuredResolver {
 }
 
 impl SecuredResolver {
-    /// `None` if `dns` has neither TLS nor a key.
+    /// Creates a resolver, or returns `None` if `dns` uses neither TLS nor a key.
     pub(super) fn new(dns: &Dns, access: &Access) -> Option<SecuredResolver> {
         let is_tls = dns.tls.is_some();
         let address = |server: &SocketAddr| ServerAddress {
@@ -60,13 +62,13 @@ impl SecuredResolver {
         })
     }
 
-    /// The response of the first server that has one.
-    async fn ask_any(&self, query: &Query) -> Result<Message, LookupError> {
+    /// Queries the servers in turn and returns the first valid response.
+    async fn query_any_server(&self, query: &Query) -> Result<Message, LookupError> {
         let _permit = self.permits.acquire().await;
         let mut errors = Vec::new();
         for _ in 0..self.server_count {
             let server = self.connector.server();
-            match self.ask_server(server, query).await {
+            match self.query_server(server, query).await {
                 Ok(response) => return Ok(response),
                 Err(error) => errors.push(format!("{}: {error}", server.authority())),
             }
@@ -77,7 +79,7 @@ impl SecuredResolver {
         Err(LookupError::Failed(errors.join("; ")))
     }
 
-    async fn ask_server(&self, server: &ServerAddress, query: &Query) -> io::Result<Message> {
+    async fn query_server(&self, server: &ServerAddress, query: &Query) -> io::Result<Message> {
         let mut request = Message::query();
         request.metadata.recursion_desired = true;
         request.add_query(query.clone());
@@ -127,7 +129,7 @@ impl SecuredResolver {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .pop();
-        // The server may have closed it since.
+        // The server may have closed the idle connection in the meantime.
         if let Some((_, mut connection)) = idle.filter(|(other, _)| other == server)
             && let Ok(response) = exchange(&mut connection, request).await
         {
@@ -150,7 +152,7 @@ impl RecordSource for SecuredResolver {
     ) -> Result<Records<RData>, LookupError> {
         let mut ttl = None;
         for aliases in 0..ALIASES_MAX {
-            let response = self.ask_any(&Query::query(name.clone(), record_type)).await;
+            let response = self.query_any_server(&Query::query(name.clone(), record_type)).await;
             let response = response.map_err(|error| {
                 if aliases == 0 {
                     error
@@ -189,7 +191,7 @@ impl RecordSource for SecuredResolver {
     }
 }
 
-/// One message each way, each after its length (RFC 1035 4.2.2).
+/// Sends a request and reads its response. Each message has a length prefix (RFC 1035 4.2.2).
 async fn exchange(connection: &mut ServerConnection, request: &[u8]) -> io::Result<Vec<u8>> {
     let length = u16::try_from(request.len()).map_err(io::Error::other)?;
     let exchanged = tokio::time::timeout(RESPONSE_TIMEOUT, async {
@@ -217,7 +219,7 @@ async fn exchange(connection: &mut ServerConnection, request: &[u8]) -> io::Resu
     })
 }
 
-/// The response to `request`, if it can be trusted and says which records there are.
+/// Parses the response to `request`, and checks that it is authentic, complete and not an error.
 fn read_response(
     request: &Message,
     bytes: &[u8],
@@ -315,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_complete_response_with_the_right_signature_counts() {
+    fn only_a_complete_and_correctly_signed_response_is_accepted() {
         read(Some("right"), |_| {}).unwrap();
         for (result, part) in [
             (read(None, |_| {}), "not signed"),

@@ -1,7 +1,7 @@
-//! etcd: reads all keys of a service, and watches them from the revision after that.
+//! The etcd client, which reads all keys of a service and then watches them from the next revision.
 //!
-//! A watch is never resumed. Whatever ended it, everything is read again: the revisions of a restored backup go back, and a watch for a future one
-//! says nothing.
+//! A watch is never resumed. When it ends, all keys are read again, because restoring a backup
+//! moves the revision backwards, and a watch on a future revision stays silent.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,20 +29,21 @@ use crate::pb::etcd::{
 };
 use crate::upstream::Connector;
 
-/// Keys of one response.
+/// The maximum number of keys per response.
 const PAGE_KEYS: i64 = 1_000;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// After this time everything is read again, whatever the watch says.
+/// The interval at which all keys are read again, even if the watch is healthy.
 const READ_INTERVAL: Duration = Duration::from_secs(300);
-/// After this time without a change a service is reported again, as a sign that the registry is there.
-const REPORT_AGAIN: Duration = Duration::from_secs(30);
-/// Between two reports of one service.
+/// The interval at which an unchanged service is reported again, to show that the registry is
+/// reachable.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
+/// The minimum time between two reports for one service.
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The kind of an event that deletes a key.
+/// The event type for a deleted key.
 const DELETED: i32 = 1;
 
-/// The error of a login while authentication is off.
+/// The error that a login returns if authentication is disabled.
 const AUTH_DISABLED: &str = "authentication is not enabled";
 /// Errors that a new login fixes: the token expired, users or roles changed, or authentication was
 /// turned on. etcd's own client also recognizes them by their text.
@@ -53,12 +54,12 @@ const LOGIN_ERRORS: [&str; 3] = [
 ];
 const WATCH_ENDED: &str = "etcd ended the watch";
 
-/// The keys under one prefix. A value is read once, when it changes.
+/// The keys under one prefix. Each value is parsed only when it changes.
 struct Values {
     prefix: String,
-    /// `None`: only the names of services are wanted.
+    /// The value format, or `None` if only the service names are needed.
     format: Option<EtcdFormat>,
-    /// `None`: the value holds no address.
+    /// The instances by key. `None` marks a value that contains no address.
     instances: BTreeMap<Bytes, Option<Vec<Instance>>>,
 }
 
@@ -112,14 +113,14 @@ impl Values {
                 problem: Some(problem),
             };
         }
-        let mut unread = self
+        let mut unparsed = self
             .instances
             .iter()
             .filter(|(_, instances)| instances.is_none());
-        let problem = unread.next().map(|(first, _)| {
+        let problem = unparsed.next().map(|(first, _)| {
             format!(
                 "{} values are not known to hold an address, such as that of {:?}",
-                unread.count() + 1,
+                unparsed.count() + 1,
                 self.without_prefix(first)
             )
         });
@@ -147,7 +148,7 @@ pub(super) async fn follow(etcd: Etcd, access: Access) {
 
 struct Client {
     connector: Connector,
-    /// For the next watches. Those that run keep theirs.
+    /// The session for new watches. Running watches keep their own session.
     session: Mutex<Arc<Session>>,
 }
 
@@ -156,7 +157,7 @@ impl Client {
         let mut retry = Retry::default();
         loop {
             let session = Arc::clone(&*self.session.lock().await);
-            // Without an error it is time to read everything again.
+            // `Ok` means that it is time to read all keys again.
             if let Err(error) = session.follow_once(&access, &service, &mut retry).await {
                 let error = grpc_error(
                     &session.server,
@@ -170,7 +171,8 @@ impl Client {
         }
     }
 
-    /// Moves to the next member, with a new login: one that is frozen or cut off from the others still accepts connections.
+    /// Switches to the next member and logs in again. This is needed because a frozen or
+    /// partitioned member still accepts connections.
     async fn replace(&self, failed: Arc<Session>) {
         let mut session = self.session.lock().await;
         if Arc::ptr_eq(&session, &failed) {
@@ -249,7 +251,7 @@ impl Session {
                         .map_err(|_| "etcd's login returned no valid token")?,
                 ),
                 Err(status) if status.message().contains(AUTH_DISABLED) => None,
-                Err(status) => return Err(told(status)),
+                Err(status) => return Err(describe_status(status)),
             };
             *login = Login {
                 generation: generation + 1,
@@ -277,7 +279,7 @@ impl Session {
         call(self.login_after(access, generation).await?).await
     }
 
-    /// Reads and watches until it is time to read again.
+    /// Reads all keys, then watches them until the next full read is due.
     async fn follow_once(
         &self,
         access: &Access,
@@ -296,18 +298,18 @@ impl Session {
             .await?;
         retry.reset();
         loop {
-            let look_again = read_again.min(Instant::now() + REPORT_AGAIN);
-            match timeout_at(look_again, next(&mut watch, &mut values)).await {
+            let wake_at = read_again.min(Instant::now() + HEARTBEAT_INTERVAL);
+            match timeout_at(wake_at, next(&mut watch, &mut values)).await {
                 Ok(is_changed) => {
                     if !is_changed? {
                         continue;
                     }
                 }
                 Err(_) if Instant::now() >= read_again => return Ok(()),
-                // The connection is alive: its pings are answered.
+                // The connection is still alive, because its pings would have failed otherwise.
                 Err(_) => {}
             }
-            // Many keys that change at once are one change.
+            // Events that follow in quick succession are combined into one report.
             access.report(service, Ok(values.found())).await;
             let deadline = Instant::now() + REPORT_INTERVAL;
             let mut is_changed = false;
@@ -320,7 +322,7 @@ impl Session {
         }
     }
 
-    /// Reads all values at one revision, and gives that revision.
+    /// Reads all values at a single revision, and returns that revision.
     async fn read_all(&self, access: &Access, values: &mut Values) -> Result<i64, String> {
         let mut revision = 0;
         let mut key = Bytes::from(values.prefix.clone());
@@ -354,10 +356,10 @@ impl Session {
             PathAndQuery::from_static("/etcdserverpb.KV/Range"),
         )
         .await
-        .map_err(told)
+        .map_err(describe_status)
     }
 
-    /// Watches from `start_revision` on, as long as the sender lives.
+    /// Starts a watch at `start_revision`. The watch ends when the returned sender is dropped.
     async fn watch(
         &self,
         login: Login,
@@ -372,7 +374,7 @@ impl Session {
             start_revision,
             fragment: true,
         };
-        // There is room for one.
+        // The new channel has room for this message.
         let _ = sender.try_send(WatchRequest {
             create: Some(create),
         });
@@ -392,13 +394,13 @@ impl Session {
         };
         let stream = timeout(CALL_TIMEOUT, open)
             .await
-            .unwrap_or_else(|_| Err(late()))
-            .map_err(told)?;
+            .unwrap_or_else(|_| Err(timeout_status()))
+            .map_err(describe_status)?;
         let mut stream = stream.into_inner();
         // The first message has no events: it confirms or refuses the watch.
         timeout(CALL_TIMEOUT, receive(&mut stream))
             .await
-            .map_err(|_| told(late()))??;
+            .map_err(|_| describe_status(timeout_status()))??;
         Ok((stream, sender))
     }
 }
@@ -427,15 +429,15 @@ where
     };
     timeout(CALL_TIMEOUT, call)
         .await
-        .unwrap_or_else(|_| Err(late()))
+        .unwrap_or_else(|_| Err(timeout_status()))
         .map(tonic::Response::into_inner)
 }
 
-fn late() -> Status {
+fn timeout_status() -> Status {
     Status::deadline_exceeded("no response in time")
 }
 
-/// The first key that does not begin with `prefix`, which ends with a slash.
+/// Returns the first key after those that start with `prefix`, which must end with a slash.
 fn end_of(prefix: &str) -> Bytes {
     let mut end = prefix.as_bytes().to_vec();
     if let Some(last) = end.last_mut() {
@@ -446,7 +448,7 @@ fn end_of(prefix: &str) -> Bytes {
 
 /// Returns the next message of a watch, or the reason why the watch ended.
 async fn receive(watch: &mut Streaming<WatchResponse>) -> Result<WatchResponse, String> {
-    let message = watch.message().await.map_err(told)?.ok_or(WATCH_ENDED)?;
+    let message = watch.message().await.map_err(describe_status)?.ok_or(WATCH_ENDED)?;
     if message.canceled {
         return Err(format!("{WATCH_ENDED}: {}", message.cancel_reason));
     }
@@ -467,7 +469,7 @@ async fn next(watch: &mut Streaming<WatchResponse>, values: &mut Values) -> Resu
     Ok(is_changed)
 }
 
-fn told(status: Status) -> String {
+fn describe_status(status: Status) -> String {
     let mut causes =
         std::iter::successors(std::error::Error::source(&status), |cause| cause.source());
     match causes

@@ -1,4 +1,4 @@
-//! The forms in which services write their addresses into etcd.
+//! Parses the formats in which services register their addresses in etcd.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
@@ -12,19 +12,20 @@ use crate::model::spec::{EtcdFormat, Instance};
 const CLOUDWEGO_WEIGHT: u64 = 10;
 const WEIGHT_MAX: u32 = 1_000_000;
 
-/// The instances of one key, whose part after the service's name is `key`. `None`: no address is found.
+/// Parses the instances of one etcd entry, or returns `None` if it contains no address. `key` is
+/// the part of the key after the service name.
 pub(super) fn read(format: EtcdFormat, key: &str, value: &[u8]) -> Option<Vec<Instance>> {
     let text = std::str::from_utf8(value).ok()?.trim();
     if format == EtcdFormat::GoFrame {
-        // `{version}/{host:port,host:port}`; the value holds metadata.
+        // The key is `{version}/{host:port,host:port}`, and the value contains the metadata.
         let addresses = key.rsplit('/').next()?;
         let metadata = serde_json::from_str(text)
             .ok()
-            .map(|value: Value| texts(&value))
+            .map(|value: Value| string_fields(&value))
             .unwrap_or_default();
         let instances = addresses
             .split(',')
-            .filter_map(at)
+            .filter_map(parse_address)
             .map(|instance| Instance {
                 metadata: metadata.clone(),
                 ..instance
@@ -32,25 +33,25 @@ pub(super) fn read(format: EtcdFormat, key: &str, value: &[u8]) -> Option<Vec<In
         return non_empty(instances.collect());
     }
     match serde_json::from_str(text) {
-        Ok(Value::Object(fields)) => of_object(&fields),
-        Ok(Value::String(address)) => Some(vec![at(&address)?]),
-        _ => Some(vec![at(text)?]),
+        Ok(Value::Object(fields)) => parse_object(&fields),
+        Ok(Value::String(address)) => Some(vec![parse_address(&address)?]),
+        _ => Some(vec![parse_address(text)?]),
     }
 }
 
-fn of_object(fields: &Map<String, Value>) -> Option<Vec<Instance>> {
+fn parse_object(fields: &Map<String, Value>) -> Option<Vec<Instance>> {
     let field = |names: &[&str]| {
         let found = fields
             .iter()
             .find(|(name, _)| names.iter().any(|wanted| name.eq_ignore_ascii_case(wanted)));
         found.map(|(_, value)| value)
     };
-    let metadata = || field(&["metadata"]).map(texts).unwrap_or_default();
+    let metadata = || field(&["metadata"]).map(string_fields).unwrap_or_default();
     // go-micro: a list of nodes. Its `endpoints` describe methods, not addresses.
     if let Some(Value::Array(nodes)) = field(&["nodes"]) {
         let instances = nodes
             .iter()
-            .filter_map(|node| of_object(node.as_object()?))
+            .filter_map(|node| parse_object(node.as_object()?))
             .flatten();
         let inherit = |node: Instance| Instance {
             metadata: metadata().into_iter().chain(node.metadata).collect(),
@@ -71,7 +72,7 @@ fn of_object(fields: &Map<String, Value>) -> Option<Vec<Instance>> {
             Some(Instance {
                 metadata: metadata(),
                 scheme: Some(scheme.to_owned()),
-                ..at(address)?
+                ..parse_address(address)?
             })
         });
         if let Some(instances) = non_empty(instances.collect()) {
@@ -85,10 +86,10 @@ fn of_object(fields: &Map<String, Value>) -> Option<Vec<Instance>> {
     let instance = match port.filter(|port| *port > 0) {
         // The text is either a host or a complete address.
         Some(port) if authority(text).parse::<Ipv6Addr>().is_ok() => {
-            at(&format!("{}:{port}", authority(text)))?
+            parse_address(&format!("{}:{port}", authority(text)))?
         }
-        Some(port) => at(&format!("{}:{port}", authority(text))).or_else(|| at(text))?,
-        None => at(text)?,
+        Some(port) => parse_address(&format!("{}:{port}", authority(text))).or_else(|| parse_address(text))?,
+        None => parse_address(text)?,
     };
     let (tags, labels) = match field(&["tags"]) {
         Some(Value::Array(tags)) => (
@@ -98,7 +99,7 @@ fn of_object(fields: &Map<String, Value>) -> Option<Vec<Instance>> {
                 .collect(),
             BTreeMap::new(),
         ),
-        Some(labels) => (BTreeSet::new(), texts(labels)),
+        Some(labels) => (BTreeSet::new(), string_fields(labels)),
         None => Default::default(),
     };
     let weight = field(&["weight"]).and_then(Value::as_u64);
@@ -123,8 +124,8 @@ fn non_empty(instances: Vec<Instance>) -> Option<Vec<Instance>> {
     (!instances.is_empty()).then_some(instances)
 }
 
-/// The fields of an object, numbers and booleans as text.
-fn texts(value: &Value) -> BTreeMap<String, String> {
+/// Returns the scalar fields of an object, with numbers and booleans converted to strings.
+fn string_fields(value: &Value) -> BTreeMap<String, String> {
     let text = |value: &Value| match value {
         Value::String(text) => Some(text.clone()),
         Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
@@ -148,7 +149,7 @@ fn authority(address: &str) -> &str {
 }
 
 /// Parses `host:port`, with an optional scheme and trailing slash.
-fn at(address: &str) -> Option<Instance> {
+fn parse_address(address: &str) -> Option<Instance> {
     let (host, port) = authority(address).rsplit_once(':')?;
     let host = without_brackets(host);
     let is_name = !host.is_empty()
@@ -167,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_known_form_is_read() {
+    fn every_known_format_is_parsed() {
         let table = [
             ("10.0.0.7:8080", vec!["10.0.0.7:8080"]),
             (" http://a.internal:80\n", vec!["a.internal:80"]),
@@ -289,7 +290,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nothing_breaks_the_reader(key in ".{0,40}", value in prop::collection::vec(any::<u8>(), 0..80)) {
+        fn arbitrary_input_does_not_panic(key in ".{0,40}", value in prop::collection::vec(any::<u8>(), 0..80)) {
             read(EtcdFormat::Auto, &key, &value);
             read(EtcdFormat::GoFrame, &key, &value);
         }

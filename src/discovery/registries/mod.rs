@@ -1,7 +1,7 @@
-//! Clients of service registries.
+//! Clients for service registries.
 //!
-//! Each reports the complete set of a service's instances whenever it may have changed, or an error. Nothing here decides what an answer means for
-//! requests.
+//! Each client reports the complete set of a service's instances whenever it may have changed, or
+//! an error. The clients do not decide how a report affects requests.
 
 mod consul;
 mod dns;
@@ -28,47 +28,48 @@ use crate::secrets::SecretLocation;
 use crate::table::{Live, ServiceId};
 use crate::upstream::{Connector, ServerProtocol};
 
-/// Between two pings, and how long an answer may take.
+/// The interval between pings, and the timeout for each ping.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
-/// One message can be about thousands of instances.
+/// The message size limit. It is high because one message can list thousands of instances.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 const RETRY_FIRST: Duration = Duration::from_millis(500);
-/// The longest wait grows with the number of services, within the two bounds: a registry that is back is noticed soon, and one that is overloaded
-/// gets few queries.
+/// The increase of the maximum retry delay per service, within the two bounds below. With few
+/// services, a recovered registry is noticed quickly. With many, an overloaded registry receives
+/// few queries.
 const RETRY_PER_SERVICE: Duration = Duration::from_millis(100);
 const RETRY_LONGEST_MIN: Duration = Duration::from_secs(3);
 const RETRY_LONGEST_MAX: Duration = Duration::from_secs(30);
 
-/// In place of a service: the names of all services.
+/// A pseudo service name that requests the names of all services.
 pub(super) const NAMES: &str = "";
 
-/// What the client of a registry found out about one service.
+/// The result of querying a registry for one service.
 #[derive(Debug)]
 pub(super) struct Report {
-    /// Its name in the registry.
+    /// The service's name in the registry.
     pub(super) service: String,
-    /// All of its instances, or why they are not known at present.
-    pub(super) answer: Result<Found, String>,
+    /// All instances of the service, or the reason why they are currently unknown.
+    pub(super) result: Result<Found, String>,
 }
 
-/// What a client of a registry works with.
+/// The context that a registry client runs in.
 #[derive(Clone)]
 pub(super) struct Access {
-    /// The `Discovery` resource.
+    /// The name of the `Discovery` resource.
     pub(super) name: Name,
     pub(super) created_revision: Revision,
     pub(super) live: Arc<Live>,
-    /// The services that are wanted, by their names in the registry.
+    /// The services to follow, by their names in the registry.
     pub(super) services: watch::Receiver<BTreeSet<String>>,
     pub(super) reports: mpsc::Sender<Report>,
 }
 
-/// What a registry lists for a service.
+/// The instances that a registry lists for a service.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Found {
     pub(super) instances: Vec<Instance>,
-    /// What of it cannot be used.
+    /// A description of the entries that cannot be used, if any.
     pub(super) problem: Option<String>,
 }
 
@@ -88,9 +89,9 @@ fn without_brackets(host: &str) -> &str {
         .unwrap_or(host)
 }
 
-/// A gRPC client that connects by itself, to the port that is `above` the configured one.
-fn grpc_client(connector: Connector, above: u16) -> Grpc<Channel> {
-    // The address is not used: the connector knows where to go.
+/// Builds a gRPC client that connects lazily, to the configured port plus `port_offset`.
+fn grpc_client(connector: Connector, port_offset: u16) -> Grpc<Channel> {
+    // The address is a placeholder, because the connector chooses the server.
     let endpoint = Endpoint::from_static("http://registry")
         .http2_keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE);
@@ -100,7 +101,7 @@ fn grpc_client(connector: Connector, above: u16) -> Grpc<Channel> {
             let connector = connector.clone();
             async move {
                 connector
-                    .connect(above, ServerProtocol::Http2)
+                    .connect(port_offset, ServerProtocol::Http2)
                     .await
                     .map(TokioIo::new)
             }
@@ -108,17 +109,17 @@ fn grpc_client(connector: Connector, above: u16) -> Grpc<Channel> {
     Grpc::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// `error` with the server that it is about, and with `advice` if that server does not seem to use gRPC.
+/// Adds the server's address to `error`, and `advice` if the server does not seem to speak gRPC.
 fn grpc_error(server: &ServerAddress, error: String, advice: &str) -> String {
     match error.contains("http2 error") {
         true => format!("{server} does not respond with gRPC: {advice} ({error})"),
-        // Errors of connecting name it.
+        // Connection errors already name the server.
         false if error.contains(&server.host) => error,
         false => format!("{server}: {error}"),
     }
 }
 
-/// Follows the wanted services until it is dropped.
+/// Follows the requested services until the future is dropped.
 pub(super) async fn follow(registry: Registry, access: Access) {
     match registry {
         Registry::Consul(consul) => consul::follow(consul, access).await,
@@ -129,23 +130,24 @@ pub(super) async fn follow(registry: Registry, access: Access) {
 }
 
 impl Access {
-    /// Tells of `service`. If nobody listens any more, this client ends soon.
-    async fn report(&self, service: &str, answer: Result<Found, String>) {
+    /// Sends a report for `service`. A closed channel is ignored, because this client is then about
+    /// to stop.
+    async fn report(&self, service: &str, result: Result<Found, String>) {
         let _ = self
             .reports
             .send(Report {
                 service: service.to_owned(),
-                answer,
+                result,
             })
             .await;
     }
 
-    /// A secret of the resource in plain text.
+    /// Decrypts a secret of the `Discovery` resource.
     fn open(&self, field: &'static str, secret: &Secret) -> Result<String, String> {
         let Secret::Sealed(sealed) = secret else {
             return Err(format!("/{field} is not stored"));
         };
-        let place = SecretLocation {
+        let location = SecretLocation {
             kind: Kind::Discovery,
             name: &self.name,
             field,
@@ -153,7 +155,7 @@ impl Access {
         let plain = self
             .live
             .keyring()
-            .open(place, sealed)
+            .open(location, sealed)
             .map_err(|error| format!("/{field}: {error}"))?;
         Ok(String::from_utf8_lossy(&plain).into_owned())
     }
@@ -166,7 +168,8 @@ impl Access {
         Connector::new(servers.clone(), id, Arc::clone(&self.live))
     }
 
-    /// Runs `follow` for each service that is wanted, as long as it is.
+    /// Runs one `follow` task per requested service, and aborts it when the service is no longer
+    /// needed.
     async fn each_service<F: Future<Output = ()> + Send + 'static>(
         mut self,
         follow: impl Fn(Access, String) -> F,
@@ -195,8 +198,7 @@ impl Access {
     }
 }
 
-/// How long to wait after an error: half a second first, then twice as long each time. Never exactly, so that tasks do not
-/// keep in step.
+/// Exponential backoff that starts at half a second. Jitter keeps tasks from retrying in step.
 #[derive(Debug, Default)]
 struct Retry {
     failures: u32,

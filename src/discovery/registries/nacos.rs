@@ -1,7 +1,7 @@
-//! Nacos 2 and 3, over gRPC: one connection for all services.
+//! The client for Nacos 2 and 3, which uses one gRPC connection for all services.
 //!
-//! Messages are JSON in an envelope. The server pushes the whole set of a service when it changes; because a push can be lost, the subscriptions are
-//! repeated every minute.
+//! Messages are JSON in an envelope. When a service changes, the server pushes all its instances. A
+//! push can be lost, so subscriptions are renewed every minute.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,28 +27,30 @@ use crate::model::spec::{Instance, InstanceStatus, Nacos};
 use crate::pb::nacos::Payload;
 use crate::upstream::{Connector, HttpClient};
 
-/// Between the configured port and that of gRPC.
+/// The offset of the gRPC port from the configured port.
 const GRPC_PORT_OFFSET: u16 = 1_000;
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// The server hashes the password, which takes long.
+/// The login timeout. It is long because the server hashes the password.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 const SUBSCRIBE_INTERVAL: Duration = Duration::from_secs(60);
-/// Between two lists of all services, which nobody can subscribe to, and names of one page.
+/// The interval at which the list of all services is polled, because Nacos has no subscription for
+/// it.
 const LIST_INTERVAL: Duration = Duration::from_secs(10);
+/// The number of names per page of the service list.
 const PAGE_NAMES: usize = 500;
-/// How long the server may take to know a new connection.
+/// The time that the server may take to register a new connection.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(3);
 const SETUP_RETRY: Duration = Duration::from_millis(50);
-/// Weights are fractions there, and integers here.
+/// The factor that converts Nacos's fractional weights to integers.
 const WEIGHT_FACTOR: f64 = 100.0;
-/// What the server answers until then.
+/// The error code that the server returns until it has registered the connection.
 const UNREGISTERED: i64 = 301;
 const BAD_REQUEST: i64 = 400;
 const FORBIDDEN: i64 = 403;
-/// The minimum time between logins that refusals cause.
+/// The minimum time between logins triggered by refused requests.
 const RELOGIN_INTERVAL: Duration = Duration::from_secs(60);
-/// The paths of the login: of version 3, and of earlier ones.
+/// The login paths for version 3 and for earlier versions.
 const LOGIN_PATHS: [&str; 2] = ["/nacos/v3/auth/user/login", "/nacos/v1/auth/login"];
 
 pub(super) async fn follow(nacos: Nacos, mut access: Access) {
@@ -75,7 +77,7 @@ pub(super) async fn follow(nacos: Nacos, mut access: Access) {
     }
 }
 
-/// A connection that the server knows.
+/// A connection that is registered with the server.
 struct Session<'a> {
     nacos: &'a Nacos,
     connector: &'a Connector,
@@ -97,7 +99,7 @@ struct Refusal {
 
 impl Refusal {
     /// Returns true if another server might accept the request.
-    fn is_server_fault(&self) -> bool {
+    fn is_server_error(&self) -> bool {
         !matches!(self.code, Some(BAD_REQUEST | FORBIDDEN))
     }
 }
@@ -107,7 +109,7 @@ struct Token {
     renew_at: Instant,
 }
 
-/// Runs until the connection fails, or nobody wants anything any more.
+/// Follows the services over one connection, until it fails or the source stops.
 async fn follow_once(
     nacos: &Nacos,
     connector: &Connector,
@@ -137,7 +139,7 @@ async fn follow_once(
         if wanted.remove(NAMES) {
             if list_again <= Instant::now() {
                 let names = match session.names(access).await? {
-                    Err(refusal) if refusal.is_server_fault() && wanted.is_empty() => {
+                    Err(refusal) if refusal.is_server_error() && wanted.is_empty() => {
                         return Err(refusal.message);
                     }
                     names => names.map(Found::from).map_err(|refusal| refusal.message),
@@ -158,7 +160,7 @@ async fn follow_once(
         tokio::select! {
             push = pushes.recv() => {
                 let push = push.ok_or("Nacos ended the connection")?;
-                session.answer(access, push, &mut replies).await?;
+                session.handle_push(access, push, &mut replies).await?;
             }
             changed = access.services.changed() => if changed.is_err() {
                 return Ok(());
@@ -175,7 +177,8 @@ async fn follow_once(
     }
 }
 
-/// Opens the stream of the server's own requests. Its first response may come with the first of them.
+/// Opens the stream on which the server pushes requests. The response headers may only arrive with
+/// the first push.
 async fn open_stream(
     nacos: &Nacos,
     mut grpc: Grpc<Channel>,
@@ -215,7 +218,7 @@ async fn open_stream(
 }
 
 impl Session<'_> {
-    /// Calls the server, and reads its answer.
+    /// Sends a request to the server and returns its JSON response.
     async fn call(&mut self, name: &str, body: Value) -> Result<Value, String> {
         let payload = Payload::new(
             name,
@@ -226,16 +229,13 @@ impl Session<'_> {
         let call = async {
             self.grpc.ready().await.map_err(|error| error.to_string())?;
             let codec = ProstCodec::<Payload, Payload>::default();
-            let answer = self
-                .grpc
-                .unary(tonic::Request::new(payload), path, codec)
-                .await;
-            answer.map_err(|status| status.message().to_owned())
+            let response = self.grpc.unary(tonic::Request::new(payload), path, codec).await;
+            response.map_err(|status| status.message().to_owned())
         };
-        let answer = timeout(CALL_TIMEOUT, call)
+        let response = timeout(CALL_TIMEOUT, call)
             .await
             .map_err(|_| "Nacos does not respond".to_owned())??;
-        answer
+        response
             .into_inner()
             .json()
             .ok_or_else(|| format!("Nacos responded to {name} with no JSON"))
@@ -260,7 +260,7 @@ impl Session<'_> {
                 let _ = self.subscribe(access, &service, false).await?;
             }
         }
-        let mut server_fault = None;
+        let mut server_error = None;
         for service in wanted {
             if self.refused.contains(service) || (self.subscribed.contains(service) && !renews) {
                 continue;
@@ -273,15 +273,15 @@ impl Session<'_> {
                 Err(refusal) => {
                     self.subscribed.remove(service);
                     self.refused.insert(service.clone());
-                    if refusal.is_server_fault() {
-                        server_fault = Some(refusal.message.clone());
+                    if refusal.is_server_error() {
+                        server_error = Some(refusal.message.clone());
                     }
                     access.report(service, Err(refusal.message)).await;
                 }
             }
         }
         // A server that fails for every service is replaced by the next one.
-        server_fault
+        server_error
             .filter(|_| self.subscribed.is_empty())
             .map_or(Ok(()), Err)
     }
@@ -302,7 +302,8 @@ impl Session<'_> {
             .await
     }
 
-    /// Sends a request that the server may refuse. The outer error means that the connection failed.
+    /// Sends a request that the server may refuse. The outer error means that the connection
+    /// failed.
     async fn request(
         &mut self,
         access: &Access,
@@ -348,13 +349,13 @@ impl Session<'_> {
                 "namespace": self.nacos.namespace, "groupName": self.nacos.group, "pageNo": page, "pageSize": PAGE_NAMES,
                 "selector": "", "module": "naming",
             });
-            let answer = match self.request(access, "ServiceListRequest", request).await? {
+            let response = match self.request(access, "ServiceListRequest", request).await? {
                 Ok(response) => response,
                 Err(refusal) => return Ok(Err(refusal)),
             };
-            let found = answer["serviceNames"]
+            let found = response["serviceNames"]
                 .as_array()
-                .ok_or("Nacos gives no list of services")?;
+                .ok_or("the response of Nacos has no list of services")?;
             names.extend(
                 found
                     .iter()
@@ -368,15 +369,15 @@ impl Session<'_> {
         Ok(Ok(names))
     }
 
-    /// `group@@service` names another group.
+    /// Splits `group@@service` into group and name. A plain name belongs to the configured group.
     fn name<'s>(&'s self, service: &'s str) -> (&'s str, &'s str) {
         service
             .split_once("@@")
             .unwrap_or((&self.nacos.group, service))
     }
 
-    /// Answers a request of the server.
-    async fn answer(
+    /// Acknowledges and handles a request pushed by the server.
+    async fn handle_push(
         &mut self,
         access: &Access,
         push: Payload,
@@ -399,21 +400,21 @@ impl Session<'_> {
         if name == "NotifySubscriberRequest" {
             let info = &body["serviceInfo"];
             let wanted = access.services.borrow().clone();
-            let told = |field: &str| {
+            let field_of = |field: &str| {
                 info[field]
                     .as_str()
                     .or_else(|| body[field].as_str())
                     .unwrap_or_default()
                     .to_owned()
             };
-            let told_name = told("name");
-            let (group, told_name) = match told_name.split_once("@@") {
+            let pushed_name = field_of("name");
+            let (group, pushed_name) = match pushed_name.split_once("@@") {
                 Some((group, name)) => (group.to_owned(), name.to_owned()),
-                None => (told("groupName"), told_name),
+                None => (field_of("groupName"), pushed_name),
             };
-            // It may be wanted with and without its group.
+            // The service may be requested both with and without its group.
             for service in &wanted {
-                if self.name(service) == (group.as_str(), told_name.as_str()) {
+                if self.name(service) == (group.as_str(), pushed_name.as_str()) {
                     access.report(service, read(info)).await;
                 }
             }
@@ -498,7 +499,7 @@ fn read(info: &Value) -> Result<Found, String> {
     }
 }
 
-/// Logs in, if there is a user.
+/// Logs in and returns the token, or `None` if no user is configured.
 async fn log_in(
     nacos: &Nacos,
     connector: &Connector,
@@ -522,19 +523,19 @@ async fn log_in(
             .map_err(|error| error.to_string())?;
         match client.send(request, LOGIN_TIMEOUT).await {
             Ok(response) => {
-                let answer: Value = serde_json::from_slice(response.body())
+                let body: Value = serde_json::from_slice(response.body())
                     .map_err(|error| format!("Nacos' login: {error}"))?;
-                // Version 3 may wrap it.
-                let answer = if answer["data"].is_object() {
-                    &answer["data"]
+                // Version 3 may wrap the response in `data`.
+                let body = if body["data"].is_object() {
+                    &body["data"]
                 } else {
-                    &answer
+                    &body
                 };
-                let text = answer["accessToken"]
+                let text = body["accessToken"]
                     .as_str()
-                    .ok_or("Nacos' login gave no token")?
+                    .ok_or("the login response of Nacos contains no token")?
                     .to_owned();
-                let ttl = Duration::from_secs(answer["tokenTtl"].as_u64().unwrap_or(600));
+                let ttl = Duration::from_secs(body["tokenTtl"].as_u64().unwrap_or(600));
                 return Ok(Some(Token {
                     text,
                     renew_at: Instant::now() + ttl.mul_f64(0.9),
@@ -556,7 +557,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn services_are_read() {
+    fn services_are_parsed() {
         let info = json!({"name": "s", "hosts": [
             {"ip": "10.0.0.1", "port": 80, "weight": 1.0, "healthy": true, "enabled": true, "metadata": {"a": "b"}},
             {"ip": "10.0.0.2", "port": 80, "weight": 0.5, "healthy": false, "enabled": true},
@@ -579,7 +580,7 @@ mod tests {
     }
 
     #[test]
-    fn one_odd_instance_does_not_affect_the_others() {
+    fn one_malformed_instance_does_not_affect_the_others() {
         let info = json!({"hosts": [
             {"ip": "[::1]", "port": 80, "weight": 0.29, "metadata": {"a": null}},
             {"ip": "a", "port": 0},
