@@ -1,11 +1,13 @@
-//! Finds the addresses of host names.
+//! Resolves host names to addresses.
 //!
-//! [`Resolver::look_up`] reads the hosts file and asks the DNS servers of `resolv.conf`, with its search list. [`look_up_by_system`] asks the
-//! operating system, which may know more sources, and blocks a thread.
+//! [`Resolver::look_up`] reads the hosts file and queries the DNS servers in `resolv.conf`, using
+//! its search list. [`look_up_by_system`] uses the operating system's resolver, which may have more
+//! sources but blocks a thread.
 //!
-//! Servers are asked over UDP and, if the response may be incomplete, over TCP: Consul gives three addresses over UDP, however many there are,
-//! and does not mark the response as truncated. Each of these queries has a connection of its own, because dnsmasq answers all queries of one
-//! connection by what it knew when it was opened.
+//! Servers are queried over UDP, and again over TCP if the response may be incomplete. Consul
+//! returns at most three addresses over UDP, and does not mark the response as truncated. Each TCP
+//! query uses a new connection, because dnsmasq serves a connection from the data it had when the
+//! connection was opened.
 
 mod records;
 mod servers;
@@ -28,53 +30,53 @@ use thiserror::Error;
 pub(crate) use self::records::{RecordResolver, RecordSource, Records};
 use self::servers::{QueryError, Transport, query_in_turn};
 
-/// What the resolver is made of.
+/// The system files that configure the resolver.
 const FILES: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
-/// How long a connection and a response over TCP may take.
+/// The timeout for connecting and receiving a response over TCP.
 const TCP_TIMEOUT: Duration = Duration::from_secs(2);
-/// From so many addresses on a response over UDP may be incomplete.
+/// The number of addresses at which a UDP response may be incomplete.
 const ADDRESSES_OVER_UDP: usize = 3;
-/// How long addresses from the hosts file are valid: it is read again when it changes.
+/// The TTL of addresses from the hosts file, which is read again when it changes.
 const HOSTS_TTL: Duration = Duration::from_secs(60);
 
-/// The addresses of a name, sorted, at least one, and how long they are valid.
+/// The result of a successful lookup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Answer {
-    /// Each once.
+    /// The addresses, sorted and without duplicates. Never empty.
     pub(crate) addresses: Vec<IpAddr>,
-    /// The least TTL of the records.
+    /// The lowest TTL of the records.
     pub(crate) ttl: Duration,
 }
 
-/// Why a name has no addresses.
+/// The reason why a lookup returned no addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(crate) enum LookupError {
-    /// A server says that there are none.
+    /// A server confirmed that the name has no addresses.
     #[error("the name does not exist or has no address")]
     NotFound,
-    /// Nobody knows.
+    /// The lookup failed, so the addresses are unknown.
     #[error("{0}")]
     Failed(String),
 }
 
-/// Looks up names by the files of one moment. It runs on the runtime that it is used on.
+/// A resolver built from a snapshot of the system files. It runs on the caller's runtime.
 pub(crate) struct Resolver {
     hosts: Hosts,
     servers: Vec<SocketAddr>,
     search: Vec<Name>,
-    /// A name with at least this many dots is tried as it is before the search list.
+    /// The number of dots at which a name is tried unchanged before the search list.
     ndots: usize,
     timeout: Duration,
     udp: Transport,
     tcp: Transport,
-    stamps: [Option<SystemTime>; 2],
+    modified_times: [Option<SystemTime>; 2],
 }
 
 impl Resolver {
-    /// Reads the system's files. What is missing or malformed in them is missing here.
+    /// Builds a resolver from the system files, ignoring any that are missing or malformed.
     pub(crate) fn from_system() -> Resolver {
-        // Before the files are read: a change after that is noticed.
-        let stamps = stamps();
+        // Read the modification times first, so that a concurrent change is noticed later.
+        let modified_times = modified_times();
         let (config, options) = read_system_conf().unwrap_or_else(|error| {
             tracing::warn!(%error, "/etc/resolv.conf is not usable: host names are looked up in /etc/hosts and by the system only");
             (ResolverConfig::from_parts(None, Vec::new(), Vec::new()), ResolverOpts::default())
@@ -83,7 +85,7 @@ impl Resolver {
             &config,
             &options,
             Hosts::from_system().unwrap_or_default(),
-            stamps,
+            modified_times,
         )
     }
 
@@ -91,7 +93,7 @@ impl Resolver {
         config: &ResolverConfig,
         options: &ResolverOpts,
         hosts: Hosts,
-        stamps: [Option<SystemTime>; 2],
+        modified_times: [Option<SystemTime>; 2],
     ) -> Resolver {
         Resolver {
             hosts,
@@ -114,23 +116,23 @@ impl Resolver {
                 options.clone(),
                 TCP_TIMEOUT.min(options.timeout),
             ),
-            stamps,
+            modified_times,
         }
     }
 
-    /// Whether the files have changed since.
+    /// Returns true if the system files have changed since they were read.
     pub(crate) fn is_outdated(&self) -> bool {
-        self.stamps != stamps()
+        self.modified_times != modified_times()
     }
 
-    /// The addresses of `host`.
+    /// Returns the addresses of `host`.
     ///
     /// # Errors
     ///
-    /// There are none, or no server says what they are.
+    /// Returns an error if the name has no addresses, or if no server responds successfully.
     pub(crate) async fn look_up(&self, host: &str) -> Result<Answer, LookupError> {
         if host.eq_ignore_ascii_case("localhost") {
-            // Whatever the hosts file has: a server may listen at either.
+            // Ignore the hosts file, because a local server may listen on either address.
             return Ok(Answer {
                 addresses: vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
                 ttl: HOSTS_TTL,
@@ -158,7 +160,7 @@ impl Resolver {
         }
     }
 
-    /// Returns the absolute names that `name` may stand for, in the order of resolv.conf(5).
+    /// Returns the absolute names that `name` may expand to, in the order of resolv.conf(5).
     fn candidates(&self, mut name: Name) -> Vec<Name> {
         if name.is_fqdn() {
             return vec![name];
@@ -236,7 +238,8 @@ impl Resolver {
         }
     }
 
-    /// A name that stands there is not asked for elsewhere, whichever address families it has.
+    /// Looks `host` up in the hosts file. A name found there is not sent to DNS, even if it has
+    /// only one address family.
     fn look_up_in_hosts(&self, host: &str) -> Option<Vec<IpAddr>> {
         let name = Name::from_utf8(host).ok()?;
         let of_type = |kind| {
@@ -257,17 +260,18 @@ impl Resolver {
     }
 }
 
-/// The addresses that the operating system finds for `host`.
+/// Returns the addresses of `host` from the operating system's resolver.
 ///
 /// # Errors
 ///
-/// It finds none, or gives up.
+/// Returns an error if the name has no addresses or the lookup fails.
 pub(crate) async fn look_up_by_system(host: &str) -> io::Result<Vec<IpAddr>> {
     let found = tokio::net::lookup_host((host, 0)).await?;
     Ok(sorted(found.map(|address| address.ip())))
 }
 
-/// Without those that this machine has no route to, as long as there are others: many machines have no IPv6.
+/// Removes the addresses that this machine has no route to, unless none would remain. Many machines
+/// have no IPv6.
 pub(crate) fn routable(addresses: Vec<IpAddr>) -> Vec<IpAddr> {
     let reachable: Vec<IpAddr> = addresses
         .iter()
@@ -281,7 +285,7 @@ pub(crate) fn routable(addresses: Vec<IpAddr>) -> Vec<IpAddr> {
     }
 }
 
-/// Asks the routing table; nothing is sent.
+/// Checks the routing table for `address`, without sending a packet.
 fn has_route(address: IpAddr) -> bool {
     let any: IpAddr = if address.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
@@ -300,6 +304,6 @@ fn sorted(addresses: impl Iterator<Item = IpAddr>) -> Vec<IpAddr> {
     addresses
 }
 
-fn stamps() -> [Option<SystemTime>; 2] {
+fn modified_times() -> [Option<SystemTime>; 2] {
     FILES.map(|file| fs::metadata(file).and_then(|file| file.modified()).ok())
 }

@@ -1,6 +1,7 @@
-//! Records as DNS servers have them: names are absolute, and neither the hosts file nor a search list counts.
+//! Raw DNS record lookups. Names are absolute, and neither the hosts file nor a search list
+//! applies.
 //!
-//! Servers are asked over TCP first, because a response over UDP may lack records without saying so.
+//! Servers are queried over TCP first, because a UDP response may silently omit records.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -17,16 +18,16 @@ use super::{LookupError, TCP_TIMEOUT, sorted};
 /// AAAA records, so a silent server would delay every update.
 const EMPTY_GRACE: Duration = Duration::from_secs(1);
 
-/// What a server says, and for how long; nothing if there are no such records.
+/// The records in a response, and their TTL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Records<T> {
-    /// Without an order.
+    /// The records, in no particular order. Empty if the name has no such records.
     pub(crate) found: Vec<T>,
-    /// The least TTL.
+    /// The lowest TTL of the records.
     pub(crate) ttl: Duration,
 }
 
-/// Where a service runs (RFC 2782).
+/// An SRV record, which gives the location of a service (RFC 2782).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServiceRecord {
     pub(crate) priority: u16,
@@ -35,38 +36,38 @@ pub(crate) struct ServiceRecord {
     pub(crate) target: String,
 }
 
-/// A way to ask DNS servers.
+/// A client that queries DNS servers for records.
 pub(crate) trait RecordSource {
-    /// The records of an absolute name, with the aliases that lead to them.
+    /// Returns the records of an absolute name, including the aliases that lead to them.
     async fn query(
         &self,
         name: Name,
         record_type: RecordType,
     ) -> Result<Records<RData>, LookupError>;
 
-    /// Addresses of one family.
+    /// Returns the IPv4 or IPv6 addresses of `name`.
     ///
     /// # Errors
     ///
-    /// No server knows.
+    /// Returns an error if no server responds successfully.
     async fn addresses(&self, name: &str, is_ipv6: bool) -> Result<Records<IpAddr>, LookupError> {
         let record_type = if is_ipv6 {
             RecordType::AAAA
         } else {
             RecordType::A
         };
-        let records = self.ask(name, record_type, |data| data.ip_addr()).await?;
+        let records = self.query_as(name, record_type, |data| data.ip_addr()).await?;
         Ok(Records {
             found: sorted(records.found.into_iter()),
             ttl: records.ttl,
         })
     }
 
-    /// Where the service of this name runs.
+    /// Returns the SRV records of `name`.
     ///
     /// # Errors
     ///
-    /// No server knows.
+    /// Returns an error if no server responds successfully.
     async fn services(&self, name: &str) -> Result<Records<ServiceRecord>, LookupError> {
         let read = |data: &RData| match data {
             RData::SRV(record) if !record.target.is_root() => Some(ServiceRecord {
@@ -77,10 +78,10 @@ pub(crate) trait RecordSource {
             }),
             _ => None,
         };
-        self.ask(name, RecordType::SRV, read).await
+        self.query_as(name, RecordType::SRV, read).await
     }
 
-    async fn ask<T>(
+    async fn query_as<T>(
         &self,
         name: &str,
         record_type: RecordType,
@@ -103,7 +104,7 @@ pub(crate) trait RecordSource {
     }
 }
 
-/// Asks for records. It runs on the runtime that it is used on.
+/// A [`RecordSource`] that uses plain TCP and UDP. It runs on the caller's runtime.
 pub(crate) struct RecordResolver {
     tcp: Transport,
     udp: Transport,
@@ -111,11 +112,11 @@ pub(crate) struct RecordResolver {
 }
 
 impl RecordResolver {
-    /// Asks `servers`, or those of the system if there are none.
+    /// Creates a resolver for `servers`, or for the system's servers if the list is empty.
     ///
     /// # Errors
     ///
-    /// The system names no servers.
+    /// Returns an error if the system's servers are needed but not configured.
     pub(crate) fn new(servers: &[SocketAddr]) -> io::Result<RecordResolver> {
         let servers = match servers {
             [] => {

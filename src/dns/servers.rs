@@ -1,4 +1,4 @@
-//! Sends queries to DNS servers, and gives each server its turn.
+//! Sends queries to DNS servers, trying each server in turn.
 //!
 //! hickory has one deadline for all servers, stops at the first refusal and reports only the last
 //! error. So it only ever receives one server, one transport and one absolute name.
@@ -25,7 +25,7 @@ use super::{LookupError, Records};
 /// because the first request to an endpoint may wait for its name.
 const HEAD_START: Duration = Duration::from_millis(200);
 
-/// The reason why one server did not say which records exist.
+/// The reason why a query to one server failed.
 #[derive(Debug, Error)]
 pub(super) enum QueryError {
     /// An error response, which another transport would not change.

@@ -31,7 +31,8 @@ const ABSENT: Script = Responds(ResponseCode::NXDomain);
 const FAILS: Script = Responds(ResponseCode::ServFail);
 const REFUSES: Script = Responds(ResponseCode::Refused);
 
-/// Starts a server for UDP. Its TCP port never responds if it is silent, and is closed otherwise.
+/// Starts a UDP server. Its TCP port accepts connections but never responds for [`Silent`], and is
+/// closed otherwise.
 async fn serve(script: Script) -> (SocketAddr, AbortOnDropHandle<()>) {
     let (socket, listener) = loop {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -86,7 +87,7 @@ fn resolver(settings: &str, servers: &[SocketAddr]) -> Resolver {
 }
 
 #[tokio::test]
-async fn each_server_gets_its_turn_and_errors_are_not_absence() {
+async fn servers_are_tried_in_turn_and_errors_do_not_mean_not_found() {
     let table: [(&[Script], &str); 12] = [
         (&[Knows], "found"),
         (&[ABSENT], "absent"),
@@ -110,10 +111,10 @@ async fn each_server_gets_its_turn_and_errors_are_not_absence() {
         );
         for host in ["app", "app.one.test"] {
             let found = match resolver.look_up(host).await {
-                Ok(answer) if answer.addresses == [ADDRESS] => "found",
+                Ok(resolved) if resolved.addresses == [ADDRESS] => "found",
                 Err(LookupError::NotFound) => "absent",
                 Err(LookupError::Failed(_)) => "failed",
-                Ok(answer) => panic!("{answer:?}"),
+                Ok(resolved) => panic!("{resolved:?}"),
             };
             assert_eq!(found, expected, "{host} at {scripts:?}");
         }
@@ -131,7 +132,7 @@ async fn each_server_gets_its_turn_and_errors_are_not_absence() {
 }
 
 #[test]
-fn the_search_list_and_ndots_give_the_candidates() {
+fn candidates_follow_the_search_list_and_ndots() {
     for (ndots, host, expected) in [
         (1, "a", "a.x.test. a.y.test. a."),
         (1, "a.b", "a.b. a.b.x.test. a.b.y.test."),
@@ -154,7 +155,7 @@ fn the_search_list_and_ndots_give_the_candidates() {
 }
 
 #[tokio::test]
-async fn the_hosts_file_and_the_system_know_this_machine() {
+async fn both_resolvers_find_localhost() {
     let resolver = Resolver::from_system();
     assert!(!resolver.is_outdated());
     let found = resolver.look_up("localhost").await.unwrap();
@@ -170,9 +171,9 @@ async fn the_hosts_file_and_the_system_know_this_machine() {
 }
 
 #[test]
-fn addresses_without_a_route_go_as_long_as_there_are_others() {
+fn unroutable_addresses_are_removed_unless_none_would_remain() {
     let here = IpAddr::from(Ipv4Addr::LOCALHOST);
-    // An address that the system lets nobody send to.
+    // A reserved address, which usually has no route.
     let nowhere = IpAddr::from(Ipv4Addr::new(240, 0, 0, 1));
     let is_without_route = !has_route(nowhere);
     assert_eq!(
