@@ -1,8 +1,9 @@
-//! The access log: one JSON object a line for each request, off by default.
+//! The access log, which has one line of JSON per request. It is disabled by default.
 //!
-//! A worker hands its entry over through a bounded channel and never waits: what the writer thread cannot take, because its disk is full or
-//! nobody reads the pipe, is dropped and counted. The thread gathers for a moment and writes what came in one piece: a worker pays for
-//! waking it once a burst and not once a line.
+//! Workers pass entries to a writer thread through a bounded channel, and never wait. If the writer
+//! falls behind, because the disk is full or the pipe is not being read, entries are dropped and
+//! counted. The writer collects entries briefly and writes them as one batch, so workers pay for
+//! waking it once per burst instead of once per line.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -22,14 +23,15 @@ use super::log_throttle::LogThrottle;
 use super::metrics::Counter;
 use super::whole_lines::WholeLines;
 
-/// Entries that wait for the writer at most.
-const WAITING_MAX: usize = 8192;
-/// How long the writer gathers after the first entry. At 100,000 requests a second 2,000 entries come meanwhile.
-const GATHER: Duration = Duration::from_millis(20);
-/// So much is written in one piece.
-const PIECE_BYTES: usize = 64 * 1024;
+/// The maximum number of queued entries.
+const QUEUE_CAPACITY: usize = 8192;
+/// The time that the writer collects entries after the first one. At 100,000 requests per second,
+/// this is 2,000 entries.
+const BATCH_DELAY: Duration = Duration::from_millis(20);
+/// The size at which a batch is written.
+const BATCH_BYTES: usize = 64 * 1024;
 
-/// One request, as it is written. Times in seconds.
+/// The log entry for one request. Durations are in seconds.
 #[derive(Debug, Clone, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 #[expect(missing_docs, reason = "docs/observability.md explains them")]
@@ -71,20 +73,24 @@ pub struct AccessEntry {
     pub refusal: Option<String>,
 }
 
-/// Takes entries from any thread. Clones share one writer; it ends, flushed, once the last clone is gone.
+/// A handle that accepts entries from any thread. Clones share one writer, which flushes and exits
+/// when the last clone is dropped.
 #[derive(Debug, Clone)]
 pub struct AccessLog {
-    /// `None` only wakes the writer.
+    /// The writer's queue. Sending `None` only wakes the writer.
     entries: SyncSender<Option<AccessEntry>>,
     is_rotated: Arc<AtomicBool>,
     dropped: Counter,
 }
 
 impl AccessLog {
-    /// Appends to the file at `path`, or to standard output without one. `dropped` counts what could not be taken. The handle ends
-    /// after the last clone of the log.
+    /// Starts a writer that appends to the file at `path`, or to standard output if `path` is
+    /// `None`. `dropped` counts lost entries. The returned thread exits after the last clone of the
+    /// log is dropped.
     ///
-    /// Errors: the file cannot be opened, or no thread started.
+    /// # Errors
+    ///
+    /// Returns an error if the file cannot be opened or the thread cannot be started.
     pub fn open(path: Option<&Path>, dropped: Counter) -> io::Result<(AccessLog, JoinHandle<()>)> {
         let target = match path {
             Some(path) => open(path)?,
@@ -95,7 +101,7 @@ impl AccessLog {
             match path.as_deref().map(open) {
                 Some(Ok(reopened)) => *target = reopened,
                 Some(Err(error)) => {
-                    tracing::error!(%error, "access log not reopened: entries go on into the file that was open")
+                    tracing::error!(%error, "cannot reopen the access log; entries still go to the previous file")
                 }
                 None => {}
             }
@@ -107,7 +113,7 @@ impl AccessLog {
         dropped: Counter,
         reopen: impl Fn(&mut WholeLines<W>) + Send + 'static,
     ) -> io::Result<(AccessLog, JoinHandle<()>)> {
-        let (entries, waiting) = sync_channel(WAITING_MAX);
+        let (entries, queue) = sync_channel(QUEUE_CAPACITY);
         let log = AccessLog {
             entries,
             is_rotated: Arc::default(),
@@ -119,7 +125,7 @@ impl AccessLog {
                 reopen(target);
             }
         };
-        let write = move || write_all(&waiting, target, prepare, &dropped);
+        let write = move || write_all(&queue, target, prepare, &dropped);
         Ok((
             log,
             std::thread::Builder::new()
@@ -128,14 +134,14 @@ impl AccessLog {
         ))
     }
 
-    /// Has the file opened again by its path, because it may have been renamed.
+    /// Makes the writer reopen the file by its path, for log rotation.
     pub fn reopen(&self) {
         self.is_rotated.store(true, Ordering::SeqCst);
-        // If the queue is full the writer is awake.
+        // If the queue is full, the writer is already awake.
         let _ = self.entries.try_send(None);
     }
 
-    /// Hands an entry over, or counts it as dropped.
+    /// Queues an entry, or counts it as dropped if the queue is full.
     pub fn record(&self, entry: AccessEntry) {
         if self.entries.try_send(Some(entry)).is_err() {
             self.dropped.inc();
@@ -143,7 +149,8 @@ impl AccessLog {
     }
 }
 
-/// Opens the file for appending, from the beginning of a line. Does not wait for somebody to read a named pipe.
+/// Opens the file for appending, starting on a new line. Does not wait for a named pipe to have a
+/// reader.
 fn open(path: &Path) -> io::Result<WholeLines<File>> {
     let file_type = path.metadata().map(|metadata| metadata.file_type()).ok();
     if !file_type.is_some_and(|file_type| file_type.is_fifo()) {
@@ -153,8 +160,9 @@ fn open(path: &Path) -> io::Result<WholeLines<File>> {
             file_type.is_some_and(|file_type| file_type.is_file()) && ends_within_line(path),
         );
     }
-    // Opened for reading too, it has a reader from the start, and what is written waits in it for others. Whoever may only write needs a
-    // reader now, and drops what does not fit.
+    // Opening the pipe for reading too gives it a reader from the start, so entries stay buffered
+    // until a real reader arrives. With write-only permission, a reader must already exist, and
+    // entries that do not fit are dropped.
     let file = OpenOptions::new()
         .read(true)
         .append(true)
@@ -169,7 +177,8 @@ fn open(path: &Path) -> io::Result<WholeLines<File>> {
     WholeLines::to_file(file?, false)
 }
 
-/// Whether the last process could not finish its last line. A file that may not be read is taken as whole.
+/// Returns true if the file ends with an unfinished line. An unreadable file is assumed to be
+/// complete.
 fn ends_within_line(path: &Path) -> bool {
     let read_last = || -> io::Result<[u8; 1]> {
         let mut file = File::open(path)?;
@@ -181,17 +190,17 @@ fn ends_within_line(path: &Path) -> bool {
     read_last().is_ok_and(|last| last != *b"\n")
 }
 
-/// `prepare` runs before each write.
+/// Writes queued entries in batches until the channel closes. Calls `prepare` before each write.
 fn write_all<W: Write>(
-    waiting: &Receiver<Option<AccessEntry>>,
+    queue: &Receiver<Option<AccessEntry>>,
     mut target: WholeLines<W>,
     prepare: impl Fn(&mut WholeLines<W>),
     dropped: &Counter,
 ) {
-    let mut lines = Vec::with_capacity(PIECE_BYTES);
+    let mut lines = Vec::with_capacity(BATCH_BYTES);
     let errors = LogThrottle::default();
-    while let Ok(first) = waiting.recv() {
-        std::thread::sleep(GATHER);
+    while let Ok(first) = queue.recv() {
+        std::thread::sleep(BATCH_DELAY);
         let mut next = Some(first);
         while let Some(entry) = next {
             let begin = lines.len();
@@ -199,8 +208,8 @@ fn write_all<W: Write>(
                 Some(Ok(())) => lines.push(b'\n'),
                 Some(Err(_)) | None => lines.truncate(begin),
             }
-            next = waiting.try_recv().ok();
-            if next.is_some() && lines.len() < PIECE_BYTES {
+            next = queue.try_recv().ok();
+            if next.is_some() && lines.len() < BATCH_BYTES {
                 continue;
             }
             prepare(&mut target);
@@ -243,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_one_object_a_line_and_ends_flushed() {
+    fn writes_one_object_per_line_and_flushes_on_drop() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("access.log");
         let (log, thread) =
@@ -274,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_that_stands_still_costs_entries_and_never_time() {
+    fn a_blocked_writer_drops_entries_instead_of_blocking() {
         struct Stuck(std::sync::mpsc::Receiver<()>);
         impl Write for Stuck {
             fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -289,7 +298,7 @@ mod tests {
         let dropped = Metrics::new().access_log_dropped;
         let (log, thread) =
             AccessLog::to(WholeLines::new(Stuck(stuck)), dropped.clone(), |_| {}).unwrap();
-        for _ in 0..2 * WAITING_MAX + 2000 {
+        for _ in 0..2 * QUEUE_CAPACITY + 2000 {
             log.record(entry("/"));
         }
         assert!(dropped.get() >= 1000, "{}", dropped.get());

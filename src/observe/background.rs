@@ -1,7 +1,8 @@
-//! Lines that a thread of their own writes: whoever logs never waits for a reader, a terminal or a disk.
+//! Writes log lines on a dedicated thread, so that callers never wait for a reader, terminal or
+//! disk.
 //!
-//! What the thread cannot write in time waits, up to [`WAITING_BYTES_MAX`]; more is dropped and counted. At the end of the process
-//! [`Background::flush`] gives the reader a bounded time for the rest.
+//! Lines are queued up to [`WAITING_BYTES_MAX`]. Further lines are dropped and counted. Before the
+//! process exits, [`Background::flush`] gives the reader a limited time to take the rest.
 
 use std::fs::File;
 use std::io;
@@ -15,14 +16,14 @@ use std::time::{Duration, Instant};
 use super::metrics::Counter;
 use super::whole_lines::WholeLines;
 
-/// Bytes that wait for the thread at most.
+/// The maximum number of queued bytes.
 const WAITING_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// How long the end of a process waits for a reader.
+/// The time that an exiting process waits for the reader.
 pub(super) const FLUSH_PATIENCE: Duration = Duration::from_secs(2);
-/// Between two looks whether everything is written.
+/// The interval at which a flush checks whether the queue is empty.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Takes lines from any thread. Clones share the thread that writes them.
+/// A handle that accepts lines from any thread. Clones share one writer thread.
 #[derive(Debug, Clone)]
 pub struct Background {
     lines: Sender<Vec<u8>>,
@@ -32,17 +33,17 @@ pub struct Background {
 #[derive(Debug, Default)]
 struct Shared {
     waiting_bytes: AtomicUsize,
-    /// Lines that are not in `counter` yet.
+    /// The number of dropped lines not yet added to `counter`.
     dropped: AtomicU64,
     counter: OnceLock<Counter>,
 }
 
 impl Background {
-    /// Writes to a standard stream.
+    /// Starts a thread that writes to a standard stream.
     ///
     /// # Errors
     ///
-    /// The stream is closed, or the operating system gives no thread.
+    /// Returns an error if the stream is closed or the thread cannot be started.
     pub fn start(stream: impl AsFd) -> io::Result<Background> {
         let target = WholeLines::to_stream(stream)?;
         let (lines, waiting) = channel();
@@ -57,7 +58,7 @@ impl Background {
         Ok(background)
     }
 
-    /// Hands over whole lines, or counts one as dropped. Never blocks.
+    /// Queues complete lines, or counts one dropped line if the queue is full. Never blocks.
     pub fn push(&self, lines: Vec<u8>) {
         let bytes = lines.len();
         let waiting = self
@@ -72,7 +73,7 @@ impl Background {
         }
     }
 
-    /// Waits until everything is written, for two seconds at most.
+    /// Waits up to two seconds for all queued lines to be written.
     pub fn flush(&self) {
         let deadline = Instant::now() + FLUSH_PATIENCE;
         while self.shared.waiting_bytes.load(Ordering::Acquire) > 0 && Instant::now() < deadline {
@@ -80,7 +81,7 @@ impl Background {
         }
     }
 
-    /// Counts dropped lines in `counter` too, those from before included. The first counter stays.
+    /// Reports dropped lines, including earlier ones, to `counter`. Only the first counter is used.
     pub(super) fn count_dropped(&self, counter: &Counter) {
         let _ = self.shared.counter.set(counter.clone());
         self.shared.drop_lines(0);
@@ -98,7 +99,7 @@ impl Shared {
 
 fn write_all(waiting: &Receiver<Vec<u8>>, mut target: WholeLines<File>, shared: &Shared) {
     for lines in waiting {
-        // An error cannot be logged here: this writes the log.
+        // The error cannot be logged, because this is the log's own writer.
         if let Err(dropped) = target.write(&lines) {
             shared.drop_lines(dropped.lines);
         }
@@ -108,7 +109,8 @@ fn write_all(waiting: &Receiver<Vec<u8>>, mut target: WholeLines<File>, shared: 
     }
 }
 
-/// Does `work`, such as printing the last message of a process, and goes on without it if nobody takes what it writes.
+/// Runs `work`, such as printing a final message, and waits up to two seconds for it. A blocked
+/// output stream therefore cannot keep the process from exiting.
 pub fn within_patience(work: impl FnOnce() + Send + 'static) {
     let working = thread::spawn(work);
     let deadline = Instant::now() + FLUSH_PATIENCE;
@@ -125,7 +127,7 @@ mod tests {
     use crate::observe::Metrics;
 
     #[test]
-    fn a_reader_that_comes_back_finds_whole_lines_and_what_is_missing_was_counted() {
+    fn a_resumed_reader_gets_whole_lines_and_dropped_lines_are_counted() {
         let (mut reader, writer) = io::pipe().unwrap();
         let background = Background::start(&writer).unwrap();
         drop(writer);

@@ -1,20 +1,21 @@
-//! Which routes have counters of their own.
+//! Limits the number of routes that have their own counters.
 //!
-//! A counter takes two kilobytes with its labels, and a line of what is scraped. A table may have a million routes: counters for all of them took
-//! more memory than the table. So the routes that were asked for first are counted by name, and all others together.
+//! A counter with its labels takes two kilobytes of memory and one line per scrape. A table may
+//! have a million routes, and counters for all of them used more memory than the table itself. So
+//! the first routes to receive requests are counted by name, and all others share one label.
 
 use std::collections::HashSet;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use foldhash::fast::RandomState;
 
-/// Routes that are counted by name.
+/// The maximum number of routes that are counted by name.
 pub const COUNTED_ROUTES_MAX: usize = 10_000;
 
-/// The label of all other routes. No resource has this name.
+/// The label shared by all other routes. It is not a valid resource name.
 pub const OTHER_ROUTES: &str = "*";
 
-/// The routes that are counted by name. Cloning shares them.
+/// The set of routes that are counted by name. Clones share the set.
 #[derive(Debug, Clone)]
 pub struct CountedRoutes(Arc<Inner>);
 
@@ -33,7 +34,7 @@ impl Default for CountedRoutes {
 }
 
 impl CountedRoutes {
-    /// As many as `max`.
+    /// Creates an empty set with room for `max` names.
     pub(super) fn with_names(max: usize) -> CountedRoutes {
         CountedRoutes(Arc::new(Inner {
             max,
@@ -41,7 +42,8 @@ impl CountedRoutes {
         }))
     }
 
-    /// Returns the label of the route `name`: its name, or [`OTHER_ROUTES`] if all labels are taken.
+    /// Returns the label of the route `name`: its name, or [`OTHER_ROUTES`] if all labels are
+    /// taken.
     pub fn label<'n>(&self, name: &'n str) -> &'n str {
         let find = |names: &Names| match names.contains(name) {
             true => Some(name),
@@ -66,7 +68,7 @@ impl CountedRoutes {
         self.read().len() >= self.0.max
     }
 
-    /// Makes room for another name. Returns false if `name` had no label.
+    /// Frees the label of `name` for another route. Returns false if `name` had no label.
     pub(super) fn release(&self, name: &str) -> bool {
         self.write().remove(name)
     }

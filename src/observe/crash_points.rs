@@ -1,9 +1,10 @@
-//! Places at which a test ends the process as a crash would, for the fault-injection suite alone.
+//! Points at which the fault-injection suite can abort the process to simulate a crash.
 //!
-//! In a program built with the feature `crash-points`, the variable `FAILPOINTS` arms them as the crate `fail` reads it:
-//! `FAILPOINTS='append-synced=7*off->return'` ends the process at the eighth passing. Every other program has none of this.
+//! With the `crash-points` feature, the `FAILPOINTS` variable arms them, in the syntax of the
+//! `fail` crate. For example, `FAILPOINTS='append-synced=7*off->return'` aborts the process the
+//! eighth time that point is reached. Other builds contain none of this code.
 
-/// All of them.
+/// The names of all crash points.
 pub const CRASH_POINTS: [&str; 23] = [
     "vote-begun",
     "vote-once",
@@ -30,18 +31,18 @@ pub const CRASH_POINTS: [&str; 23] = [
     "members-joint",
 ];
 
-/// Reads `FAILPOINTS`, for the whole life of the process.
+/// Arms the crash points listed in `FAILPOINTS` for the lifetime of the process.
 #[cfg(feature = "crash-points")]
 pub fn arm_crash_points() {
-    tracing::warn!("this program was built with crash points, for tests alone");
+    tracing::warn!("this program was built with crash points and is only meant for tests");
     std::mem::forget(fail::FailScenario::setup());
 }
 
-/// There are none.
+/// Does nothing, because this build has no crash points.
 #[cfg(not(feature = "crash-points"))]
 pub const fn arm_crash_points() {}
 
-/// Ends the process where this point is armed.
+/// Aborts the process if this crash point is armed.
 #[cfg(feature = "crash-points")]
 pub fn crash_point(name: &'static str) {
     fail::fail_point!(name, |_| end(name));
@@ -54,7 +55,7 @@ fn end(name: &str) {
     std::process::abort();
 }
 
-/// Nothing in this program.
+/// Does nothing, because this build has no crash points.
 #[cfg(not(feature = "crash-points"))]
 #[inline(always)]
 pub const fn crash_point(_name: &'static str) {}
@@ -84,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn every_point_is_passed_somewhere_and_once() {
+    fn every_crash_point_appears_exactly_once_in_the_source() {
         let mut found = Vec::new();
         collect(
             &Path::new(env!("CARGO_MANIFEST_DIR")).join("src"),

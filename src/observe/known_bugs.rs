@@ -1,43 +1,47 @@
-//! Bugs that the fault-injection suite must find: what is not caught by it when it is switched on, the suite does not test.
+//! Deliberate bugs that the fault-injection suite must detect. If the suite misses one, it has a
+//! gap in its coverage.
 //!
-//! A program built with the feature `known-bugs` has the one that `RAFTGATE_KNOWN_BUG` names, and says so when it starts. Every other
-//! program has none of this code.
+//! A build with the `known-bugs` feature enables the bug named in `RAFTGATE_KNOWN_BUG`, and logs a
+//! warning at startup. Other builds contain none of this code.
 
-/// One of them. Each breaks an invariant of docs/fault-testing.md.
+/// A deliberate bug. Each one breaks an invariant in docs/fault-testing.md.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KnownBug {
-    /// The log is flushed and not synced: a power cut loses acknowledged changes (I1).
+    /// The log is flushed but not synced, so a power cut loses acknowledged changes (I1).
     FlushWithoutSync,
-    /// The vote is written and not synced: after a power cut a node can vote twice in a term.
+    /// The vote is written but not synced, so a node can vote twice in a term after a power cut.
     VoteNotSynced,
-    /// A local State is given as linearizable (I2).
+    /// A linearizable read returns the local state without confirmation (I2).
     StaleRead,
-    /// A snapshot says that it covers one entry more than it does (I1, I4).
+    /// A snapshot claims to cover one more entry than it does (I1, I4).
     SnapshotOneAhead,
-    /// A write of unknown outcome is sent again although it has no idempotency key (I9).
+    /// A write with an unknown outcome is retried although it has no idempotency key (I9).
     BlindRetry,
-    /// A leader that restarts leads on in its old term, although its followers may have committed what it never had on disk (I1, I4).
+    /// A restarted leader keeps leading in its old term, although its followers may have committed
+    /// entries that never reached its disk (I1, I4).
     LeaderRestore,
-    /// A node publishes what is appended and not committed (I4, I5).
+    /// A node publishes entries that are appended but not committed (I4, I5).
     PublishOnAppend,
-    /// A node whose data directory was wiped is taken back under its old id (I1).
+    /// A node whose data directory was wiped can rejoin under its old ID (I1).
     IdReuse,
-    /// A table says that it is of a revision whose changes it does not have, until the background check builds it anew (I5).
+    /// A routing table claims a revision whose changes it lacks, until the background check
+    /// rebuilds it (I5).
     StaleTable,
-    /// Members do not send each other what they counted for rate limits (I11).
+    /// Members do not send each other their rate limit counts (I11).
     CountsNotSent,
-    /// They add the counts of others twice (I11).
+    /// Members add each other's rate limit counts twice (I11).
     CountsAddedTwice,
-    /// A node that is cut off gives the whole rate limit (I11).
+    /// A partitioned node allows the full rate limit (I11).
     SilenceUnnoticed,
-    /// A member that restarted does not get the levels of the buckets (I11).
+    /// A restarted member does not receive the current bucket levels (I11).
     RestartForgets,
-    /// A resumed watch skips the revisions that were published while the client was disconnected (I10).
+    /// A resumed watch skips the revisions that were published while the client was disconnected
+    /// (I10).
     WatchSkipsBacklog,
 }
 
 impl KnownBug {
-    /// As `RAFTGATE_KNOWN_BUG` names it.
+    /// Returns the name that selects this bug in `RAFTGATE_KNOWN_BUG`.
     #[cfg(feature = "known-bugs")]
     fn name(self) -> &'static str {
         match self {
@@ -58,7 +62,7 @@ impl KnownBug {
         }
     }
 
-    /// Whether this program has it.
+    /// Returns true if `RAFTGATE_KNOWN_BUG` enables this bug.
     #[cfg(feature = "known-bugs")]
     pub fn is_on(self) -> bool {
         static NAME: std::sync::OnceLock<String> = std::sync::OnceLock::new();
@@ -66,36 +70,36 @@ impl KnownBug {
             let name = std::env::var("RAFTGATE_KNOWN_BUG").unwrap_or_default();
             tracing::warn!(
                 name,
-                "this program was built with known bugs, for tests alone"
+                "this program was built with known bugs and is only meant for tests"
             );
             name
         });
         name == self.name()
     }
 
-    /// Whether this program has it.
+    /// Returns false, because this build has no deliberate bugs.
     #[cfg(not(feature = "known-bugs"))]
     pub const fn is_on(self) -> bool {
         false
     }
 }
 
-/// Waits for a random part of `RAFTGATE_SYNC_DELAY_MS` before the log's sync, so that what a crash between append and sync breaks has the
-/// time to show. Not a bug: the sound program passes with it.
+/// Sleeps for a random time of up to `RAFTGATE_SYNC_DELAY_MS` before the log is synced, to widen
+/// the window for a crash between append and sync. This is not a bug: a correct build still passes.
 #[cfg(feature = "known-bugs")]
 pub fn delay_sync() {
-    static MOST: std::sync::OnceLock<u64> = std::sync::OnceLock::new();
-    let most = *MOST.get_or_init(|| {
+    static DELAY_MAX_MS: std::sync::OnceLock<u64> = std::sync::OnceLock::new();
+    let delay_max_ms = *DELAY_MAX_MS.get_or_init(|| {
         std::env::var("RAFTGATE_SYNC_DELAY_MS")
             .ok()
             .and_then(|text| text.parse().ok())
             .unwrap_or(0)
     });
-    if most > 0 {
-        std::thread::sleep(std::time::Duration::from_millis(fastrand::u64(..=most)));
+    if delay_max_ms > 0 {
+        std::thread::sleep(std::time::Duration::from_millis(fastrand::u64(..=delay_max_ms)));
     }
 }
 
-/// Nothing in this program.
+/// Does nothing, because this build has no sync delay.
 #[cfg(not(feature = "known-bugs"))]
 pub const fn delay_sync() {}

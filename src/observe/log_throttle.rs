@@ -1,7 +1,7 @@
 //! Throttles repeated log lines.
 //!
-//! An unreachable or misconfigured peer causes the same event many times a second. The first event is logged immediately, later
-//! ones once a minute with their count. Metrics count every event.
+//! An unreachable or misconfigured peer causes the same event many times a second. The first event
+//! is logged immediately, later ones once a minute with their count. Metrics count every event.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -13,75 +13,79 @@ use tracing::subscriber::Interest;
 use tracing::{Event, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Filter};
 
-/// Between two lines about the same.
-const TELL_INTERVAL: Duration = Duration::from_secs(60);
-/// Different things that are known at one time. Some of them are named by whoever is on the other side of a connection.
-const KNOWN_MAX: usize = 256;
+/// The minimum time between two lines about the same event.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// The maximum number of tracked events. The limit is needed because remote peers control some
+/// keys.
+const TRACKED_MAX: usize = 256;
 
-/// When each thing was told last.
+/// Tracks when each kind of event was last logged.
 #[derive(Debug)]
 pub struct LogThrottle<K> {
-    known: Mutex<HashMap<K, LastLogged>>,
+    tracked: Mutex<HashMap<K, LastLogged>>,
 }
 
 #[derive(Debug)]
 struct LastLogged {
     at: Instant,
-    /// How often it happened since.
-    untold: u64,
+    /// The number of occurrences since the event was last logged.
+    suppressed: u64,
 }
 
 impl<K> Default for LogThrottle<K> {
     fn default() -> LogThrottle<K> {
         LogThrottle {
-            known: Mutex::default(),
+            tracked: Mutex::default(),
         }
     }
 }
 
 impl<K: Eq + Hash> LogThrottle<K> {
-    fn known(&self) -> MutexGuard<'_, HashMap<K, LastLogged>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn tracked(&self) -> MutexGuard<'_, HashMap<K, LastLogged>> {
+        self.tracked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `what` happened at `now`. Where it is to be told: how often it happened since it was told last.
-    pub fn note(&self, what: K, now: Instant) -> Option<u64> {
-        let mut known = self.known();
-        if let Some(told) = known.get_mut(&what) {
-            told.untold += 1;
-            if now.saturating_duration_since(told.at) < TELL_INTERVAL {
+    /// Records that the event `key` occurred at `now`. If it should be logged, returns the number
+    /// of occurrences since it was last logged.
+    pub fn note(&self, key: K, now: Instant) -> Option<u64> {
+        let mut tracked = self.tracked();
+        if let Some(last) = tracked.get_mut(&key) {
+            last.suppressed += 1;
+            if now.saturating_duration_since(last.at) < LOG_INTERVAL {
                 return None;
             }
-            let count = std::mem::take(&mut told.untold);
-            told.at = now;
+            let count = std::mem::take(&mut last.suppressed);
+            last.at = now;
             return Some(count);
         }
-        if known.len() >= KNOWN_MAX {
-            known.retain(|_, told| now.saturating_duration_since(told.at) < TELL_INTERVAL);
+        if tracked.len() >= TRACKED_MAX {
+            tracked.retain(|_, last| now.saturating_duration_since(last.at) < LOG_INTERVAL);
         }
-        // Where so many things happen at once, one more is not told.
-        let has_room = known.len() < KNOWN_MAX;
+        // If the table is still full, the new event is not logged.
+        let has_room = tracked.len() < TRACKED_MAX;
         has_room.then(|| {
-            known.insert(what, LastLogged { at: now, untold: 0 });
+            tracked.insert(key, LastLogged { at: now, suppressed: 0 });
             1
         })
     }
 
-    /// `what` is over; true where it had been told. The next time it is news again.
-    pub fn end(&self, what: &K) -> bool {
-        self.known().remove(what).is_some()
+    /// Forgets the event `key`, so that its next occurrence is logged immediately. Returns true if
+    /// it had been logged.
+    pub fn end(&self, key: &K) -> bool {
+        self.tracked().remove(key).is_some()
     }
 }
 
-/// Lets each warning of the libraries for Raft and HTTP/2 pass once a minute: the one warns at every heartbeat of a peer that is away, the other at
-/// every connection that resets too much.
+/// A filter that lets each warning from the Raft and HTTP/2 libraries through once a minute. The
+/// former warns on every heartbeat to an unreachable peer, and the latter on every connection that
+/// resets too many streams.
 #[derive(Debug, Default)]
 pub(super) struct LibraryWarnings {
-    told: LogThrottle<Identifier>,
+    throttle: LogThrottle<Identifier>,
 }
 
 impl LibraryWarnings {
-    fn is_meant(metadata: &Metadata<'_>) -> bool {
+    fn applies_to(metadata: &Metadata<'_>) -> bool {
         let level = *metadata.level();
         let is_of_library = ["openraft", "h2::"]
             .iter()
@@ -96,7 +100,7 @@ impl<S: Subscriber> Filter<S> for LibraryWarnings {
     }
 
     fn callsite_enabled(&self, metadata: &'static Metadata<'static>) -> Interest {
-        if LibraryWarnings::is_meant(metadata) {
+        if LibraryWarnings::applies_to(metadata) {
             Interest::sometimes()
         } else {
             Interest::always()
@@ -105,9 +109,9 @@ impl<S: Subscriber> Filter<S> for LibraryWarnings {
 
     fn event_enabled(&self, event: &Event<'_>, _context: &Context<'_, S>) -> bool {
         let metadata = event.metadata();
-        !LibraryWarnings::is_meant(metadata)
+        !LibraryWarnings::applies_to(metadata)
             || self
-                .told
+                .throttle
                 .note(metadata.callsite(), Instant::now())
                 .is_some()
     }
@@ -118,34 +122,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_is_told_and_then_one_a_minute_with_how_many() {
-        let refrain = LogThrottle::default();
+    fn the_first_event_is_logged_and_then_one_per_minute_with_a_count() {
+        let throttle = LogThrottle::default();
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        assert_eq!(refrain.note("away", at(0)), Some(1));
-        assert!((1..60).all(|second| refrain.note("away", at(second)).is_none()));
+        assert_eq!(throttle.note("away", at(0)), Some(1));
+        assert!((1..60).all(|second| throttle.note("away", at(second)).is_none()));
         assert_eq!(
-            refrain.note("other", at(30)),
+            throttle.note("other", at(30)),
             Some(1),
-            "one thing does not hide another"
+            "one event does not suppress another"
         );
-        assert_eq!(refrain.note("away", at(60)), Some(60));
-        assert_eq!(refrain.note("away", at(61)), None);
-        assert!(refrain.end(&"away"));
-        assert!(!refrain.end(&"away"));
-        assert_eq!(refrain.note("away", at(62)), Some(1), "news again");
+        assert_eq!(throttle.note("away", at(60)), Some(60));
+        assert_eq!(throttle.note("away", at(61)), None);
+        assert!(throttle.end(&"away"));
+        assert!(!throttle.end(&"away"));
+        assert_eq!(throttle.note("away", at(62)), Some(1), "logged immediately after it ended");
     }
 
     #[test]
-    fn what_is_known_is_bounded() {
-        let refrain = LogThrottle::default();
+    fn the_number_of_tracked_events_is_bounded() {
+        let throttle = LogThrottle::default();
         let start = Instant::now();
-        let told = (0..10 * KNOWN_MAX)
-            .filter(|&number| refrain.note(number, start).is_some())
+        let logged = (0..10 * TRACKED_MAX)
+            .filter(|&number| throttle.note(number, start).is_some())
             .count();
-        assert_eq!((told, refrain.known().len()), (KNOWN_MAX, KNOWN_MAX));
+        assert_eq!((logged, throttle.tracked().len()), (TRACKED_MAX, TRACKED_MAX));
         assert_eq!(
-            refrain.note(usize::MAX, start + TELL_INTERVAL),
+            throttle.note(usize::MAX, start + LOG_INTERVAL),
             Some(1),
             "room again"
         );

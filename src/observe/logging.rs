@@ -1,10 +1,12 @@
-//! The program's own log: structured events on the standard error.
+//! The program's own log, written as structured events to standard error.
 //!
-//! error = a person must act, warn = degraded, info = a state changed, debug = per request. Events carry fields, not prose. What would be
-//! logged at every heartbeat is throttled ([`super::log_throttle`]).
+//! Levels: `error` means that a person must act, `warn` that the node is degraded, `info` that a
+//! state changed, and `debug` is per request. Events carry fields, not prose. Events that would
+//! repeat on every heartbeat are throttled ([`super::log_throttle`]).
 //!
-//! A node must go on whoever reads its log: a control thread that waits for a terminal costs an election. So its lines, and the messages of
-//! panics, are written in the [`Background`]. A command that ends by itself waits for its reader as any other program does.
+//! A node must keep running even if its log is not being read, because a control thread that blocks
+//! on a terminal causes an election. So a node writes log lines and panic messages in the
+//! [`Background`]. Short-lived commands block on their reader like any other program.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal, Write};
@@ -23,36 +25,37 @@ use super::background::Background;
 use super::log_throttle::LibraryWarnings;
 use super::metrics::Counter;
 
-/// What a node's log is written by.
+/// The background writer of a node's log.
 static BACKGROUND: OnceLock<Background> = OnceLock::new();
 
-/// Why the log was not set up.
+/// An error from setting up the log.
 #[derive(Debug, Error)]
 pub enum LoggingError {
-    /// The filter cannot be read.
+    /// The filter is invalid.
     #[error("configuration key `log`: `{filter}`: {reason}")]
     Filter {
-        /// What was given.
+        /// The configured filter.
         filter: String,
-        /// Why.
+        /// The parser's error message.
         reason: String,
     },
-    /// This process has a log already.
+    /// The log was already set up in this process.
     #[error("the log was set up twice")]
     Twice,
-    /// The standard error is closed, or there is no thread for it.
+    /// Standard error is closed, or the writer thread cannot be started.
     #[error("the log cannot be written to the standard error: {0}")]
     Stream(#[source] io::Error),
 }
 
-/// Sends the events that pass `filter` (as in `info` or `info,raftgate::raft=debug`) to the standard error, coloured on a terminal, and
-/// waits for whoever reads it. Once a process.
+/// Logs the events that pass `filter` (such as `info` or `info,raftgate::raft=debug`) to standard
+/// error, in colour on a terminal. Writes block until they are read. Call this once per process.
 pub fn init(filter: &str) -> Result<(), LoggingError> {
     let log = subscriber(parse(filter)?, io::stderr, is_coloured());
     log.try_init().map_err(|_| LoggingError::Twice)
 }
 
-/// As [`init`], for a process that must never wait for a reader: what nobody takes is dropped. [`flush`] belongs to its end.
+/// Works like [`init`], but never blocks: lines that are not read in time are dropped. Call
+/// [`flush`] before the process exits.
 pub fn init_in_background(filter: &str) -> Result<(), LoggingError> {
     let filter = parse(filter)?;
     let background = Background::start(io::stderr()).map_err(LoggingError::Stream)?;
@@ -66,7 +69,7 @@ pub fn init_in_background(filter: &str) -> Result<(), LoggingError> {
     Ok(())
 }
 
-/// Whether `filter` can be used.
+/// Checks that `filter` is valid.
 pub fn check(filter: &str) -> Result<(), LoggingError> {
     parse(filter).map(drop)
 }
@@ -75,21 +78,21 @@ fn is_coloured() -> bool {
     io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// Gives whoever reads the log two seconds for what is not written yet.
+/// Waits up to two seconds for the queued log lines to be written.
 pub fn flush() {
     if let Some(background) = BACKGROUND.get() {
         background.flush();
     }
 }
 
-/// Counts what is dropped of the process's log in `counter`.
+/// Reports the number of dropped log lines to `counter`.
 pub(crate) fn count_dropped(counter: &Counter) {
     if let Some(background) = BACKGROUND.get() {
         background.count_dropped(counter);
     }
 }
 
-/// Takes one event, which comes in one piece.
+/// A writer for one event, which arrives in a single `write` call.
 struct Line(Background);
 
 impl Write for Line {
@@ -103,7 +106,7 @@ impl Write for Line {
     }
 }
 
-/// What the standard library would print.
+/// Formats a panic the way the standard library does.
 fn describe(panic: &PanicHookInfo<'_>) -> String {
     let backtrace = Backtrace::capture();
     let backtrace = if backtrace.status() == BacktraceStatus::Captured {
@@ -144,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bad_filter_is_named() {
+    fn the_error_names_the_invalid_filter() {
         assert!(parse("info,raftgate::raft=debug").is_ok());
         let message = parse("raftgate=loud").unwrap_err().to_string();
         assert!(
@@ -154,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn each_warning_of_the_raft_library_passes_once_and_all_of_this_program() {
+    fn only_library_warnings_are_throttled() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let writer = std::sync::Mutex::new(file.reopen().unwrap());
         let log = subscriber(parse("info,openraft=warn").unwrap(), writer, false);

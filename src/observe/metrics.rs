@@ -1,7 +1,7 @@
-//! Every metric family, in one list.
+//! Declares all metric families in one list.
 //!
-//! Names start with `raftgate_`, base units stand last (`_seconds`, `_bytes`), counters end in `_total`. Label values are bounded by
-//! the configuration or are closed sets, never what a client sends.
+//! Names start with `raftgate_` and end with their base unit (`_seconds`, `_bytes`). Counters end
+//! in `_total`. Label values come from the configuration or from closed sets, never from a client.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -13,45 +13,45 @@ use prometheus::{
 use super::counted_routes::CountedRoutes;
 use super::route_series::NamedRoutes;
 
-/// Only ever grows.
+/// A value that only increases.
 pub type Counter = IntCounter;
 /// A [`Counter`] for each set of label values.
 pub type CounterVec = IntCounterVec;
-/// Goes up and down.
+/// A value that can increase and decrease.
 pub type Gauge = IntGauge;
 /// A [`Gauge`] for each set of label values.
 pub type GaugeVec = IntGaugeVec;
-/// Counts observations by size.
+/// A distribution of observed values, counted in buckets.
 pub type Histogram = prometheus::Histogram;
 /// A [`Histogram`] for each set of label values.
 pub type HistogramVec = prometheus::HistogramVec;
 
-/// From 100 microseconds to 10 seconds.
+/// The default buckets, from 100 microseconds to 10 seconds.
 const SECONDS_BUCKETS: [f64; 16] = [
     0.0001, 0.000_25, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
     5.0, 10.0,
 ];
 
-/// Of families with many histograms: from a millisecond to 10 seconds.
+/// The buckets for families with many histograms, from 1 millisecond to 10 seconds.
 const COARSE_BUCKETS: [f64; 11] = [
     0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0,
 ];
 
-/// Routes whose latency is told by name.
+/// The maximum number of routes whose latency is reported by name.
 const TIMED_ROUTES_MAX: usize = 1_000;
 
-/// A declared family: its constructor needs its name once.
+/// Generates [`Metrics`] and its constructor from one declaration per family.
 macro_rules! families {
     ($( $(#[doc = $doc:literal])+ $field:ident : $type:ident = $name:literal $([$($label:literal),+])? ; )+) => {
-        /// Handles to every family of this node. Cloning shares them.
+        /// Handles to all metric families of this node. Clones share the families.
         #[derive(Debug, Clone)]
         pub struct Metrics {
             registry: Arc<Registry>,
-            /// Those that `requests` has labels for.
+            /// The routes that have their own label in `requests`.
             pub counted_routes: CountedRoutes,
-            /// Those that `route_duration` has labels for.
+            /// The routes that have their own label in `route_duration`.
             pub timed_routes: CountedRoutes,
-            /// Consumers that `policy_refusals` has labels for.
+            /// The consumers that have their own label in `policy_refusals`.
             pub counted_consumers: CountedRoutes,
             pub(super) named_routes: Arc<NamedRoutes>,
             sampling: Arc<Mutex<()>>,
@@ -59,7 +59,7 @@ macro_rules! families {
         }
 
         impl Metrics {
-            /// All families, at zero, in a registry of their own.
+            /// Creates all families, set to zero, in a new registry.
             pub fn new() -> Metrics {
                 let registry = Arc::new(Registry::new());
                 $( let $field = make::$type(&registry, $name, concat!($($doc),+).trim(), &[$($($label),+)?]); )+
@@ -71,43 +71,47 @@ macro_rules! families {
 }
 
 families! {
-    /// Completed requests. `code` is the response status. `kind`, `route` and `service` are empty if no route matched. `route` is
-    /// `*` after the first 10,000 routes.
+    /// Completed requests. `code` is the response status. `kind`, `route` and `service` are empty
+    /// if no route matched. `route` is `*` after the first 10,000 routes.
     requests: CounterVec = "raftgate_requests_total" ["kind", "route", "service", "method", "code"];
     /// Time from the request headers to the end of the response.
     request_duration: Histogram = "raftgate_request_duration_seconds";
-    /// Time from the request headers to the end of the response, of requests that went to a service. `route` is `*` after the first
-    /// 1,000 routes.
+    /// Time from the request headers to the end of the response, for requests routed to a service.
+    /// `route` is `*` after the first 1,000 routes.
     route_duration: HistogramVec = "raftgate_route_duration_seconds" ["route", "service"];
-    /// Time from sending a request to a backend to its response headers.
+    /// Time from sending a request to a backend until its response headers arrive.
     upstream_duration: Histogram = "raftgate_upstream_duration_seconds";
     /// Requests that no route matches.
     route_misses: Counter = "raftgate_route_misses_total";
-    /// Error responses made by the gateway, by `Proxy-Status` error type (RFC 9209).
+    /// Error responses generated by the gateway, by `Proxy-Status` error type (RFC 9209).
     proxy_errors: CounterVec = "raftgate_proxy_errors_total" ["error"];
-    /// Rejected requests. `reason` is line_end, request_line, version, target_size, head_size, field, host, length,
-    /// length_and_coding, coding, chunk, trailers, plain_http (HTTP on a TLS port), library (rejected by the HTTP library) or
-    /// body_size (content over its limit).
+    /// Rejected requests. `reason` is line_end, request_line, version, target_size, head_size,
+    /// field, host, length, length_and_coding, coding, chunk, trailers, plain_http (HTTP on a TLS
+    /// port), library (rejected by the HTTP library) or body_size (body too large).
     requests_refused: CounterVec = "raftgate_requests_refused_total" ["reason"];
     /// Open client connections.
     downstream_connections: Gauge = "raftgate_downstream_connections";
-    /// Client connections closed before their first request. `reason` is per_address, proxy_protocol or open_files.
+    /// Client connections closed before their first request. `reason` is per_address,
+    /// proxy_protocol or open_files.
     connections_refused: CounterVec = "raftgate_connections_refused_total" ["reason"];
     /// Times that new connections had to wait because a listener had reached `connections_max`.
     connections_held_back: Counter = "raftgate_connections_held_back_total";
-    /// Client connections and HTTP/2 streams closed because of a limit or a protocol error. `reason` is header_read_timeout,
-    /// idle_timeout, stream_idle_timeout, or the HTTP/2 error code of GOAWAY: enhance_your_calm (flood), compression_error,
-    /// flow_control_error, frame_size_error, protocol_error, stream_closed, internal_error, other.
+    /// Client connections and HTTP/2 streams closed because of a limit or a protocol error.
+    /// `reason` is header_read_timeout, idle_timeout, stream_idle_timeout, or the HTTP/2 error code
+    /// of GOAWAY: enhance_your_calm (flood), compression_error, flow_control_error,
+    /// frame_size_error, protocol_error, stream_closed, internal_error, other.
     connections_ended: CounterVec = "raftgate_connections_ended_total" ["reason"];
-    /// HTTP/2 client streams reset by the gateway, by error code (RFC 9113 7): refused_stream (more than 128 at a time),
-    /// protocol_error (malformed), internal_error (response aborted), cancel, no_error, stream_closed, flow_control_error,
-    /// frame_size_error, enhance_your_calm, compression_error, other.
+    /// HTTP/2 client streams reset by the gateway, by error code (RFC 9113 7): refused_stream (more
+    /// than 128 at a time), protocol_error (malformed), internal_error (response aborted), cancel,
+    /// no_error, stream_closed, flow_control_error, frame_size_error, enhance_your_calm,
+    /// compression_error, other.
     streams_reset: CounterVec = "raftgate_streams_reset_total" ["reason"];
     /// Completed TLS handshakes with clients. `kind` is full or resumed.
     tls_handshakes: CounterVec = "raftgate_tls_handshakes_total" ["kind"];
-    /// Failed TLS handshakes with clients. `reason` is timeout, closed (by the client), not_tls, plain_http, malformed,
-    /// misbehaved, incompatible (no common version, cipher suite or protocol), no_certificate (for the server name),
-    /// client_certificate (missing or invalid), alert (from the client) or other.
+    /// Failed TLS handshakes with clients. `reason` is timeout, closed (by the client), not_tls,
+    /// plain_http, malformed, misbehaved, incompatible (no common version, cipher suite or
+    /// protocol), no_certificate (for the server name), client_certificate (missing or invalid),
+    /// alert (from the client) or other.
     tls_handshake_failures: CounterVec = "raftgate_tls_handshake_failures_total" ["reason"];
     /// Idle HTTP/1.1 connections whose buffers were released.
     connections_rested: Counter = "raftgate_connections_rested_total";
@@ -117,44 +121,50 @@ families! {
     requests_given_up: Counter = "raftgate_requests_given_up_total";
     /// Requests in progress.
     requests_active: Gauge = "raftgate_requests_active";
-    /// Lines of the program log that were dropped because nobody read them or the disk was full.
+    /// Lines of the program log that were dropped because the reader was too slow or the disk was
+    /// full.
     log_dropped: Counter = "raftgate_log_dropped_total";
-    /// Access log entries that were dropped because nobody read them or the disk was full.
+    /// Access log entries that were dropped because the reader was too slow or the disk was full.
     access_log_dropped: Counter = "raftgate_access_log_dropped_total";
-    /// Trace spans. `result` is exported, failed (rejected by the collector, or not reachable) or overflow (dropped before
-    /// sending).
+    /// Trace spans. `result` is exported, failed (rejected by the collector, or not reachable) or
+    /// overflow (dropped before sending).
     spans: CounterVec = "raftgate_spans_total" ["result"];
-    /// Connections to backends, those of health checks included. `result` is opened or failed.
+    /// Connection attempts to backends, including health checks. `result` is opened or failed.
     upstream_connects: CounterVec = "raftgate_upstream_connects_total" ["service", "result"];
-    /// Since when an endpoint gets no requests, as Unix time; there is none for all others. `reason` is unreachable, unhealthy (fails its
-    /// checks), ejected (requests failed) or unchecked (new).
+    /// Unix time at which an endpoint stopped receiving requests. Only excluded endpoints have a
+    /// series. `reason` is unreachable, unhealthy (failed its health checks), ejected (requests
+    /// failed) or unchecked (new).
     endpoint_excluded: GaugeVec = "raftgate_endpoint_excluded_timestamp_seconds" ["service", "endpoint", "reason"];
-    /// Endpoints from each registry, on the leader. `status` is ready, unready, held (gone from the registry at once with many others, still used)
-    /// or flapping (come and go too often).
+    /// Endpoints from each registry, reported by the leader. `status` is ready, unready, held (kept
+    /// after many disappeared from the registry together) or flapping (appears and disappears too
+    /// often).
     discovery_instances: GaugeVec = "raftgate_discovery_instances" ["source", "status"];
-    /// When a registry answered last, as Unix time, on the leader.
+    /// Unix time of the last successful response from a registry, reported by the leader.
     discovery_last_success: GaugeVec = "raftgate_discovery_last_success_timestamp_seconds" ["source"];
-    /// Queries of a registry that failed.
+    /// Failed registry queries.
     discovery_errors: CounterVec = "raftgate_discovery_errors_total" ["source"];
-    /// Requests that a service did not get because of its `limits` or its `breaker`. `limit` is requests, connections or breaker.
+    /// Requests rejected because of a service's `limits` or `breaker`. `limit` is requests,
+    /// connections or breaker.
     limit_exceeded: CounterVec = "raftgate_limit_exceeded_total" ["service", "limit"];
-    /// When the keys of a token issuer were fetched last, as Unix time.
+    /// Unix time at which the keys of a token issuer were last fetched.
     issuer_keys_last_success: GaugeVec = "raftgate_issuer_keys_last_success_timestamp_seconds" ["issuer"];
-    /// Requests that a policy did not let pass. `section` is addresses, respond, rateLimit, authentication, externalAuth, access or missing (there is no such policy).
-    /// `consumer` is empty if nobody was recognised, and `*` after the first 1,000 consumers.
+    /// Requests rejected by a policy. `section` is addresses, respond, rateLimit, authentication,
+    /// externalAuth, access or missing (the policy does not exist). `consumer` is empty if no
+    /// consumer was identified, and `*` after the first 1,000 consumers.
     policy_refusals: CounterVec = "raftgate_policy_refusals_total" ["policy", "section", "consumer"];
-    /// Keys of a rate limit whose bucket is not full, of those that this node had requests for.
+    /// Rate limit keys that this node has seen and whose bucket is not full.
     rate_limit_keys: GaugeVec = "raftgate_rate_limit_keys" ["policy"];
-    /// Keys of a rate limit that have no request left.
+    /// Rate limit keys that have no requests left.
     rate_limit_exhausted_keys: GaugeVec = "raftgate_rate_limit_exhausted_keys" ["policy"];
-    /// Requests that are left for the key of a rate limit that has the fewest.
+    /// The lowest number of remaining requests among the keys of a rate limit.
     rate_limit_remaining_min: GaugeVec = "raftgate_rate_limit_remaining_min" ["policy"];
-    /// Keys of rate limits that were evicted before their bucket was full, because too many were in use.
+    /// Rate limit keys that were evicted before their bucket refilled, because too many were in
+    /// use.
     rate_limit_dropped_keys: Counter = "raftgate_rate_limit_dropped_keys_total";
     /// Informational responses from backends. `status` is 102, 103 or other; 100 is not counted.
     upstream_informational: CounterVec = "raftgate_upstream_informational_total" ["status"];
-    /// Mirrored requests. `result` is sent, failed, late (timed out), lagged (the body fell behind), busy (too many), no_service,
-    /// no_endpoint, no_grpc or no_certificate.
+    /// Mirrored requests. `result` is sent, failed, late (timed out), lagged (the body fell
+    /// behind), busy (too many), no_service, no_endpoint, no_grpc or no_certificate.
     mirrors: CounterVec = "raftgate_mirrors_total" ["service", "result"];
     /// Configuration reloads by SIGHUP. `result` is applied or refused.
     config_reloads: CounterVec = "raftgate_config_reloads_total" ["result"];
@@ -176,8 +186,8 @@ families! {
     raft_is_leader: Gauge = "raftgate_raft_is_leader";
     /// 1 if this node knows a leader that a quorum follows.
     raft_has_quorum: Gauge = "raftgate_raft_has_quorum";
-    /// Raft terms that began. `starved` is true if this process got no CPU time for more than half of the shortest election
-    /// timeout just before.
+    /// Raft terms started. `starved` is true if, just before, this process got no CPU time for more
+    /// than half of the shortest election timeout.
     raft_elections: CounterVec = "raftgate_raft_elections_total" ["starved"];
     /// Wake-up delay of a thread that only sleeps; shows CPU starvation of this process.
     scheduling_gap: Histogram = "raftgate_scheduling_gap_seconds";
@@ -191,10 +201,11 @@ families! {
     raft_applied_index: Gauge = "raftgate_raft_applied_index";
     /// Messages from other nodes that were rejected, by reason.
     raft_peer_refusals: CounterVec = "raftgate_raft_peer_refusals_total" ["reason"];
-    /// Failed TLS handshakes between nodes and on the admin API. `place` is peer_in, peer_out or admin; `reason` is certificate,
-    /// alert (from the other side), clear_text, tls (peer uses TLS, this node does not), protocol, deadline, crowded or broken.
+    /// Failed TLS handshakes between nodes and on the admin API. `place` is peer_in, peer_out or
+    /// admin; `reason` is certificate, alert (from the other side), clear_text, tls (peer uses TLS,
+    /// this node does not), protocol, deadline, crowded or broken.
     node_tls_failures: CounterVec = "raftgate_node_tls_failures_total" ["place", "reason"];
-    /// Expiry of this node's certificate for other nodes, as Unix time; 0 without TLS.
+    /// Expiry of this node's peer certificate, as Unix time; 0 without TLS.
     peer_certificate_expiry: Gauge = "raftgate_peer_certificate_expiry_timestamp_seconds";
     /// Expiry of the admin API's certificate, as Unix time; 0 without TLS.
     admin_certificate_expiry: Gauge = "raftgate_admin_certificate_expiry_timestamp_seconds";
@@ -214,23 +225,24 @@ families! {
     log_bytes: Gauge = "raftgate_log_since_snapshot_bytes";
     /// Disk space used by the log.
     log_disk_bytes: Gauge = "raftgate_log_disk_bytes";
-    /// 1 after a storage error: the Raft part of this process has stopped permanently.
+    /// 1 after a storage error, which permanently stops Raft in this process.
     storage_failed: Gauge = "raftgate_storage_failed";
     /// 1 if a member is known to hold different data at the same revision or log ID.
     raft_diverged: Gauge = "raftgate_raft_diverged";
-    /// 1 if this node has isolated itself because its data differs from the majority. It serves no linearizable reads and does
-    /// not become leader.
+    /// 1 if this node has isolated itself because its data differs from the majority. It serves no
+    /// linearizable reads and does not become leader.
     raft_stands_aside: Gauge = "raftgate_raft_stands_aside";
-    /// 1 if the routing table was found to differ from the configuration. It was rebuilt then.
+    /// 1 if the routing table was found to differ from the configuration and was rebuilt.
     table_diverged: Gauge = "raftgate_table_diverged";
-    /// Detected divergences. `kind` is state or revision (between nodes), or table (routing table and configuration).
+    /// Detected divergences. `kind` is state or revision (between nodes), or table (routing table
+    /// and configuration).
     divergences: CounterVec = "raftgate_divergences_total" ["kind"];
 }
 
 impl Metrics {
-    /// Renders after `sample` has set the gauges that are worked out for each scrape.
+    /// Calls `sample` to set the gauges that are computed per scrape, then renders all families.
     pub fn render_sampled(&self, sample: impl FnOnce(&Metrics)) -> String {
-        // Of two that render at one time, one would have a part of the other's.
+        // Without the lock, one scrape could reset the gauges while another renders them.
         let _one_at_a_time = self.sampling.lock().unwrap_or_else(PoisonError::into_inner);
         for family in [
             &self.endpoint_excluded,
@@ -244,10 +256,10 @@ impl Metrics {
         self.render()
     }
 
-    /// The Prometheus text exposition of every family.
+    /// Renders all families in the Prometheus text format.
     pub fn render(&self) -> String {
         let mut text = Vec::new();
-        // Encoding into memory fails only for a family without a name, and every name stands above.
+        // Encoding into memory only fails for a family without a name, and all families have one.
         if let Err(error) = TextEncoder::new().encode(&self.registry.gather(), &mut text) {
             tracing::error!(%error, "metrics not encoded");
         }
@@ -261,7 +273,8 @@ impl Default for Metrics {
     }
 }
 
-/// One constructor a type. They panic on a name that is invalid or stands twice, which the test below rules out.
+/// One constructor per metric type. They panic on an invalid or duplicate name, which the test
+/// below rules out.
 #[expect(non_snake_case, reason = "named for the types that they make")]
 mod make {
     use super::*;

@@ -1,4 +1,4 @@
-//! What is seen from outside: metrics, structured logs, the access log, traces, and how late the machine lets this process run.
+//! Observability: metrics, structured logs, the access log, traces and scheduling delays.
 
 mod access_log;
 mod background;
@@ -26,11 +26,11 @@ pub use request_metrics::RequestMetrics;
 pub(crate) use route_series::RouteSeries;
 pub use traces::{Span, Trace, TraceOptions, Traces, TracesError};
 
-/// What is told of every request, one by one.
+/// The destinations that record individual requests.
 #[derive(Debug, Clone, Default)]
 pub struct RequestSinks {
-    /// `None` writes no access log.
+    /// The access log, or `None` if it is disabled.
     pub access_log: Option<AccessLog>,
-    /// `None` makes no spans, and no `traceparent`.
+    /// The trace exporter. If `None`, no spans or `traceparent` headers are generated.
     pub traces: Option<Traces>,
 }

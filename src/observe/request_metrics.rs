@@ -1,18 +1,18 @@
-//! Where one kind of request is counted.
+//! Metric handles for recording requests.
 
 use std::sync::Arc;
 
 use super::metrics::{Counter, Histogram};
 use super::route_series::Lease;
 
-/// Handles for requests that have their labels in common.
+/// The metric handles for requests that share the same labels.
 #[derive(Debug, Clone)]
 pub struct RequestMetrics {
-    /// How many there were.
+    /// The number of requests.
     pub count: Counter,
-    /// How long they took; only of those that went to a service.
+    /// The request durations. Only present for requests routed to a service.
     pub duration: Option<Histogram>,
-    /// `None` for series that are never freed.
+    /// The lease on the series, or `None` if they are never freed.
     pub(super) lease: Option<Arc<Lease>>,
 }
 
@@ -22,10 +22,10 @@ impl RequestMetrics {
         self.lease.as_ref().is_some_and(|lease| lease.is_revoked())
     }
 
-    /// A request ended after so many seconds.
+    /// Records a completed request that took `duration` seconds.
     pub fn record(&self, duration: f64) {
         if let Some(lease) = self.lease.as_ref().filter(|lease| lease.is_revoked()) {
-            return lease.record_anew(duration);
+            return lease.record_after_revocation(duration);
         }
         self.count.inc();
         if let Some(durations) = &self.duration {

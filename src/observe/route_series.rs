@@ -37,7 +37,7 @@ pub(super) struct Lease {
     is_revoked: AtomicBool,
     series: Arc<RouteSeries>,
     labels: Labels,
-    /// The handle that counts after the revocation.
+    /// The replacement handle that records requests after this lease is revoked.
     successor: Mutex<Option<RequestMetrics>>,
 }
 
@@ -46,9 +46,9 @@ impl Lease {
         self.is_revoked.load(Ordering::Relaxed)
     }
 
-    /// Records a request of a handle whose series were freed.
+    /// Records a request for a handle whose series were freed.
     #[cold]
-    pub(super) fn record_anew(&self, duration: f64) {
+    pub(super) fn record_after_revocation(&self, duration: f64) {
         let mut successor = self
             .successor
             .lock()
@@ -130,7 +130,7 @@ impl RouteSeries {
 }
 
 impl NamedRoute {
-    /// Notes the number of requests, and returns the time since it last changed.
+    /// Samples the request count, and returns the time since it last changed.
     fn idle_time(&mut self, now: Instant) -> Duration {
         let total = self.counters.values().map(Counter::get).sum();
         let since = self
@@ -283,7 +283,7 @@ mod tests {
             assert_eq!(series(&metrics, "requests_total"), requests);
             assert_eq!(series(&metrics, "route_duration_seconds_count"), durations);
 
-            // A cached handle keeps counting visibly.
+            // Requests recorded through a cached handle still appear in the output.
             idle.record(0.0);
             idle.record(0.0);
             let expected = if counted == 2 {

@@ -1,7 +1,8 @@
-//! Measures how late a thread wakes up that only sleeps.
+//! Measures scheduling delay with a thread that only sleeps.
 //!
-//! Raft's timers need CPU time when they fire. If the host gives this process none for a good part of an election timeout, a
-//! follower starts an election although its leader is healthy. This metric shows that the host was the cause.
+//! Raft's timers need CPU time when they fire. If the host starves this process for a large part of
+//! an election timeout, a follower starts an election although its leader is healthy. This metric
+//! shows that the host was the cause.
 
 use std::io;
 use std::sync::Arc;
@@ -11,12 +12,13 @@ use std::time::{Duration, Instant};
 
 use super::Metrics;
 
-/// Between two wake-ups.
+/// The time that the thread sleeps between measurements.
 const INTERVAL: Duration = Duration::from_millis(10);
-/// The gap that is shown is the worst of this time, or of up to twice of it.
+/// The length of a measurement window. The reported gap is the worst of the last one to two
+/// windows.
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// How late the canary was lately. Clones share it.
+/// The recent wake-up delay of the monitor thread. Clones share the value.
 #[derive(Debug, Clone, Default)]
 pub struct SchedulingGap {
     shared: Arc<Shared>,
@@ -24,33 +26,33 @@ pub struct SchedulingGap {
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// Nanoseconds, of the window that is going on and of the one before.
-    present: AtomicU64,
+    /// The worst gaps of the current and the previous window, in nanoseconds.
+    current: AtomicU64,
     previous: AtomicU64,
 }
 
 impl SchedulingGap {
-    /// The worst gap of the last one to two seconds.
+    /// Returns the worst gap of the last one to two seconds.
     pub fn worst(&self) -> Duration {
-        let [present, previous] =
-            [&self.shared.present, &self.shared.previous].map(|gap| gap.load(Ordering::Relaxed));
-        Duration::from_nanos(present.max(previous))
+        let [current, previous] =
+            [&self.shared.current, &self.shared.previous].map(|gap| gap.load(Ordering::Relaxed));
+        Duration::from_nanos(current.max(previous))
     }
 
     fn note(&self, gap: Duration) {
-        self.shared.present.fetch_max(
+        self.shared.current.fetch_max(
             u64::try_from(gap.as_nanos()).unwrap_or(u64::MAX),
             Ordering::Relaxed,
         );
     }
 
-    fn turn(&self) {
-        let ended = self.shared.present.swap(0, Ordering::Relaxed);
+    fn rotate_window(&self) {
+        let ended = self.shared.current.swap(0, Ordering::Relaxed);
         self.shared.previous.store(ended, Ordering::Relaxed);
     }
 }
 
-/// The thread; it ends when this is dropped.
+/// A handle to the monitor thread. Dropping it stops the thread.
 #[derive(Debug)]
 pub struct SchedulingMonitor {
     gap: SchedulingGap,
@@ -59,7 +61,7 @@ pub struct SchedulingMonitor {
 }
 
 impl SchedulingMonitor {
-    /// Starts it.
+    /// Starts the monitor thread.
     pub fn start(metrics: &Metrics) -> io::Result<SchedulingMonitor> {
         let gap = SchedulingGap::default();
         let stop = Arc::new(AtomicBool::new(false));
@@ -77,7 +79,7 @@ impl SchedulingMonitor {
                     noted.note(late);
                     histogram.observe(late.as_secs_f64());
                     if window.elapsed() >= WINDOW {
-                        noted.turn();
+                        noted.rotate_window();
                         window = Instant::now();
                     }
                 }
@@ -89,7 +91,7 @@ impl SchedulingMonitor {
         })
     }
 
-    /// What it measures.
+    /// Returns a handle to the measured gap.
     pub fn gap(&self) -> SchedulingGap {
         self.gap.clone()
     }
@@ -99,7 +101,7 @@ impl Drop for SchedulingMonitor {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // It cannot panic, and if it did there is nothing left to do.
+            // The thread cannot panic, and a panic would need no cleanup.
             let _ = thread.join();
         }
     }
@@ -115,22 +117,22 @@ mod tests {
         gap.note(Duration::from_millis(80));
         gap.note(Duration::from_millis(3));
         assert_eq!(gap.worst(), Duration::from_millis(80));
-        gap.turn();
+        gap.rotate_window();
         assert_eq!(gap.worst(), Duration::from_millis(80));
         gap.note(Duration::from_millis(5));
-        gap.turn();
+        gap.rotate_window();
         assert_eq!(gap.worst(), Duration::from_millis(5));
     }
 
     #[test]
-    fn the_thread_measures_and_ends() {
+    fn the_thread_measures_and_stops() {
         let metrics = Metrics::new();
-        let canary = SchedulingMonitor::start(&metrics).unwrap();
+        let monitor = SchedulingMonitor::start(&metrics).unwrap();
         let deadline = Instant::now() + Duration::from_secs(20);
         while metrics.scheduling_gap.get_sample_count() < 3 {
-            assert!(Instant::now() < deadline, "the canary does not wake up");
+            assert!(Instant::now() < deadline, "the monitor thread does not wake up");
             thread::sleep(Duration::from_millis(5));
         }
-        drop(canary);
+        drop(monitor);
     }
 }

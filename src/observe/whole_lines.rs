@@ -1,8 +1,10 @@
-//! Writes whole lines to whatever takes them, also where a write fails in the middle of one.
+//! Writes only whole lines, even if a write fails in the middle of one.
 //!
-//! A disk that is full takes a part of what it is given, and a pipe that several processes write to mixes pieces of more than 4 KiB. So
-//! pieces end with a line, and a line that was begun is cut off a file again; elsewhere its rest goes first as soon as there is room again. Everything else that a write
-//! left over is dropped: whoever waited for it would wait for the reader.
+//! A full disk accepts only part of a write, and a pipe shared by several processes interleaves
+//! writes larger than 4 KiB. So each write ends at a line boundary. A partly written line is
+//! truncated from a regular file. On other targets, its remainder is written first once there is
+//! room. All other unwritten lines are dropped, because keeping them would mean waiting for the
+//! reader.
 
 use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom, Write};
@@ -11,10 +13,10 @@ use std::os::unix::fs::FileTypeExt as _;
 
 use thiserror::Error;
 
-/// A pipe takes so many bytes in one piece, or none of them (`PIPE_BUF` of Linux).
+/// The largest write to a pipe that is atomic (`PIPE_BUF` on Linux).
 const PIPE_PIECE_BYTES: usize = 4096;
 
-/// Lines that were dropped, and why.
+/// The number of lines that were dropped, and the cause.
 #[derive(Debug, Error)]
 #[error("{lines} lines dropped: {source}")]
 pub(super) struct Dropped {
@@ -22,19 +24,20 @@ pub(super) struct Dropped {
     pub(super) source: io::Error,
 }
 
-/// A target of lines.
+/// A writer that never leaves a broken line in its target.
 #[derive(Debug)]
 pub(super) struct WholeLines<W> {
     target: W,
     piece_bytes_max: usize,
-    /// The rest of a line whose beginning is written.
+    /// The remainder of a partly written line.
     rest: Vec<u8>,
     /// Removes the last bytes that were written, if the target allows it.
-    take_back: fn(&mut W, u64) -> bool,
+    undo: fn(&mut W, u64) -> bool,
 }
 
 impl WholeLines<File> {
-    /// Writes to `file`, from the beginning of a line: `is_within_line` says that the file ends in the middle of one.
+    /// Creates a writer for `file`. If `is_within_line` is true, the file ends in the middle of a
+    /// line, so a line feed is written first.
     pub(super) fn to_file(file: File, is_within_line: bool) -> io::Result<WholeLines<File>> {
         let is_pipe = file.metadata()?.file_type().is_fifo();
         let piece_bytes_max = if is_pipe {
@@ -50,33 +53,35 @@ impl WholeLines<File> {
         Ok(WholeLines {
             piece_bytes_max,
             rest,
-            take_back: truncate_by,
+            undo: truncate_by,
             ..WholeLines::new(file)
         })
     }
 
-    /// Writes to one of the standard streams, without its lock: who else prints there does not wait.
+    /// Creates a writer for a standard stream. It bypasses the stream's lock, so it never blocks
+    /// other code that prints there.
     pub(super) fn to_stream(stream: impl AsFd) -> io::Result<WholeLines<File>> {
         WholeLines::to_file(File::from(stream.as_fd().try_clone_to_owned()?), false)
     }
 }
 
 impl<W: Write> WholeLines<W> {
-    /// Writes to `target`, in pieces as large as they come.
+    /// Creates a writer for `target` that does not split its input.
     pub(super) fn new(target: W) -> WholeLines<W> {
         WholeLines {
             target,
             piece_bytes_max: usize::MAX,
             rest: Vec::new(),
-            take_back: |_, _| false,
+            undo: |_, _| false,
         }
     }
 
-    /// Writes `lines`, each of which ends with a line feed. Blocks as long as the target does.
+    /// Writes `lines`, each of which must end with a line feed. Blocks while the target blocks.
     ///
     /// # Errors
     ///
-    /// The target fails. Later lines are written all the same where it takes them.
+    /// Returns an error if the target fails. Later calls still write their lines if the target
+    /// recovers.
     pub(super) fn write(&mut self, lines: &[u8]) -> Result<(), Dropped> {
         let rest = std::mem::take(&mut self.rest);
         if let Err((written, source)) = write_all(&mut self.target, &rest) {
@@ -95,7 +100,7 @@ impl<W: Write> WholeLines<W> {
                     .rev()
                     .take_while(|byte| **byte != b'\n')
                     .count();
-                let is_begun = begun > 0 && !(self.take_back)(&mut self.target, begun as u64);
+                let is_begun = begun > 0 && !(self.undo)(&mut self.target, begun as u64);
                 let (rest, dropped) = left[written..].split_at(if is_begun {
                     line_bytes(&left[written..])
                 } else {
@@ -113,7 +118,8 @@ impl<W: Write> WholeLines<W> {
     }
 }
 
-/// Shortens a regular file, unless somebody else has appended to it since the last write.
+/// Truncates a regular file by `bytes`, unless another writer has appended to it since the last
+/// write.
 fn truncate_by(file: &mut File, bytes: u64) -> bool {
     let Ok(end) = file.stream_position() else {
         return false;
@@ -128,7 +134,7 @@ fn truncate_by(file: &mut File, bytes: u64) -> bool {
             .is_ok()
 }
 
-/// Bytes of the first line.
+/// Returns the length of the first line, including its line feed.
 fn line_bytes(lines: &[u8]) -> usize {
     lines
         .iter()
@@ -136,12 +142,12 @@ fn line_bytes(lines: &[u8]) -> usize {
         .map_or(lines.len(), |end| end + 1)
 }
 
-/// Bytes of as many whole lines as fit into `most`, and of one at least.
-fn piece_bytes(lines: &[u8], most: usize) -> usize {
-    if lines.len() <= most {
+/// Returns the length of the whole lines that fit into `limit`, but at least of the first line.
+fn piece_bytes(lines: &[u8], limit: usize) -> usize {
+    if lines.len() <= limit {
         return lines.len();
     }
-    lines[..most]
+    lines[..limit]
         .iter()
         .rposition(|byte| *byte == b'\n')
         .map_or_else(|| line_bytes(lines), |end| end + 1)
@@ -151,7 +157,7 @@ fn count(lines: &[u8]) -> u64 {
     lines.iter().filter(|byte| **byte == b'\n').count() as u64
 }
 
-/// As [`Write::write_all`]; an error comes with how much was written before it.
+/// Works like [`Write::write_all`], but an error includes the number of bytes already written.
 fn write_all(target: &mut impl Write, bytes: &[u8]) -> Result<(), (usize, io::Error)> {
     let mut written = 0;
     while written < bytes.len() {
@@ -169,7 +175,7 @@ fn write_all(target: &mut impl Write, bytes: &[u8]) -> Result<(), (usize, io::Er
 mod tests {
     use super::*;
 
-    /// A disk with room for some more bytes.
+    /// A mock disk with limited free space.
     #[derive(Default)]
     struct Disk {
         written: Vec<u8>,
@@ -195,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_costs_whole_lines_wherever_it_fills_up() {
+    fn a_full_disk_drops_only_whole_lines() {
         let lines = "one\ntwo\nthree\n";
         for room in 0..=lines.len() {
             let mut target = WholeLines::new(Disk {
@@ -222,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_for_a_pipe_end_with_a_line() {
+    fn writes_to_a_pipe_end_at_a_line_boundary() {
         let disk = Disk {
             room: usize::MAX,
             ..Disk::default()

@@ -1,4 +1,4 @@
-//! The environment variables that OpenTelemetry defines for all programs.
+//! Reads the standard OpenTelemetry environment variables.
 
 use std::collections::BTreeMap;
 
@@ -7,16 +7,17 @@ use percent_encoding::percent_decode_str;
 
 use super::TraceOptions;
 
-/// Those that the conventions for HTTP know.
+/// The methods listed in the semantic conventions for HTTP.
 const KNOWN_METHODS: &str = "CONNECT,DELETE,GET,HEAD,OPTIONS,PATCH,POST,PUT,QUERY,TRACE";
 const SERVICE_NAME: &str = "service.name";
 
-/// An empty variable counts as not set.
+/// Reads an environment variable, treating an empty value as unset.
 fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// `key=value,key=value`, percent-encoded. A malformed list is ignored as a whole.
+/// Parses a variable as a percent-encoded `key=value,key=value` list. A malformed list is ignored
+/// entirely.
 fn pairs(name: &str) -> Option<Vec<(String, String)>> {
     let decoded = |text: &str| {
         Some(
@@ -41,7 +42,7 @@ fn pairs(name: &str) -> Option<Vec<(String, String)>> {
     pairs
 }
 
-/// Headers for the collector.
+/// Returns the headers to send to the collector.
 pub(super) fn headers() -> HeaderMap {
     let pairs =
         pairs("OTEL_EXPORTER_OTLP_TRACES_HEADERS").or_else(|| pairs("OTEL_EXPORTER_OTLP_HEADERS"));
@@ -52,7 +53,7 @@ pub(super) fn headers() -> HeaderMap {
         .collect()
 }
 
-/// Methods that spans have under their own names.
+/// Returns the HTTP methods that spans report by name.
 pub(super) fn known_methods() -> Vec<String> {
     let methods = variable("OTEL_INSTRUMENTATION_HTTP_KNOWN_METHODS");
     methods
@@ -63,7 +64,8 @@ pub(super) fn known_methods() -> Vec<String> {
         .collect()
 }
 
-/// Attributes of the node. The environment overrides defaults, and not a configured name.
+/// Returns this node's resource attributes. The environment overrides the defaults, but not a
+/// configured service name.
 pub(super) fn resource(options: &TraceOptions) -> BTreeMap<String, String> {
     let mut attributes = BTreeMap::from([
         (

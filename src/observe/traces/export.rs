@@ -1,6 +1,7 @@
-//! Sends spans to the collector in batches, and counts what it accepted.
+//! Sends spans to the collector in batches, and counts the results.
 //!
-//! The generated client is used directly, because the SDK's exporter reports a partial success as a whole one.
+//! The generated client is used directly, because the SDK's exporter reports a partial success as a
+//! full success.
 
 use std::mem;
 use std::time::{Duration, Instant};
@@ -21,21 +22,21 @@ use super::message::Encoder;
 use super::{Span, TraceOptions, TracesError, environment};
 use crate::observe::{CounterVec, LogThrottle, Metrics};
 
-/// Spans of one message at most.
+/// The maximum number of spans per message.
 const BATCH_MAX: usize = 512;
-/// How long the task gathers after the first span of a message that is not full.
-const GATHER: Duration = Duration::from_millis(200);
+/// The time that the task waits for more spans after the first span of a batch.
+const BATCH_DELAY: Duration = Duration::from_millis(200);
 /// How long the collector may take to accept a message.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A message is sent once its spans have so many bytes. Collectors accept 4 MiB by default.
+/// The size at which a batch is sent early. Collectors accept 4 MiB by default.
 const BATCH_BYTES: usize = 1024 * 1024;
-/// Waits before the retries of a message.
+/// The delays before each retry of a message.
 const BACKOFFS: [Duration; 3] = [
     Duration::from_millis(100),
     Duration::from_millis(300),
     Duration::from_millis(900),
 ];
-/// Those that OTLP allows a retry for.
+/// The status codes that OTLP defines as retryable.
 const RETRYABLE: [Code; 6] = [
     Code::Cancelled,
     Code::DeadlineExceeded,
@@ -69,9 +70,9 @@ impl ExportTask {
         })
     }
 
-    pub(super) async fn run(mut self, mut waiting: mpsc::Receiver<Span>) {
+    pub(super) async fn run(mut self, mut queue: mpsc::Receiver<Span>) {
         let mut batch = Vec::new();
-        while let Some(first) = waiting.recv().await {
+        while let Some(first) = queue.recv().await {
             let gather = async {
                 let mut next = Some(first);
                 let mut bytes = 0;
@@ -80,14 +81,14 @@ impl ExportTask {
                     bytes += span.encoded_len();
                     batch.push(span);
                     next = if batch.len() < BATCH_MAX && bytes < BATCH_BYTES {
-                        waiting.recv().await
+                        queue.recv().await
                     } else {
                         None
                     };
                 }
             };
-            // What was gathered by then is sent.
-            let _ = timeout(GATHER, gather).await;
+            // On timeout, send the spans collected so far.
+            let _ = timeout(BATCH_DELAY, gather).await;
             self.export(mem::take(&mut batch)).await;
         }
     }

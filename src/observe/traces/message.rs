@@ -1,4 +1,4 @@
-//! A request as a span of OTLP, by the semantic conventions for HTTP servers.
+//! Encodes a request as an OTLP span, following the semantic conventions for HTTP servers.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -109,7 +109,8 @@ impl Encoder {
     }
 }
 
-/// What failed, as the conventions have it for a server: a client's own mistake is no failure of the span, an answer that breaks off is.
+/// Returns the error of a failed span. By the conventions for servers, a client error (4xx) is not
+/// a failure, but an aborted response is.
 fn failure(entry: &AccessEntry) -> Option<String> {
     match entry.status {
         400..500 => None,

@@ -1,9 +1,10 @@
-//! OpenTelemetry traces: a span for each sampled request, sent to a collector by OTLP over gRPC. Off by default.
+//! OpenTelemetry traces: one span per sampled request, sent to a collector by OTLP over gRPC.
+//! Tracing is disabled by default.
 //!
-//! A worker hands what it knows of a request over through a bounded channel and never waits; what the channel cannot take is dropped and
-//! counted. One task makes spans of it, gathers them for a moment and sends them; a collector that is away costs the spans of the meantime
-//! and nothing else. Names of attributes are those of OpenTelemetry's semantic conventions for HTTP, and `raftgate.*` for what only a
-//! gateway knows.
+//! Workers pass request data through a bounded channel and never wait. If the channel is full, the
+//! span is dropped and counted. One task encodes the spans, batches them and sends them. An
+//! unreachable collector only causes spans to be lost. Attribute names follow OpenTelemetry's
+//! semantic conventions for HTTP, and gateway-specific attributes are named `raftgate.*`.
 
 mod environment;
 mod export;
@@ -21,91 +22,97 @@ use self::export::ExportTask;
 use super::access_log::AccessEntry;
 use super::metrics::{CounterVec, Metrics};
 
-/// Requests that wait for the task at most.
-const WAITING_MAX: usize = 4096;
+/// The maximum number of queued spans.
+const QUEUE_CAPACITY: usize = 4096;
 const MILLION: u64 = 1_000_000;
 
-/// How spans are made, and where they go.
+/// The settings for sampling and exporting spans.
 #[derive(Debug, Clone)]
 pub struct TraceOptions {
-    /// The collector: `http://HOST:PORT`.
+    /// The collector's address, as `http://HOST:PORT`.
     pub endpoint: String,
-    /// Of a million requests that bring no decision with them, how many are sampled.
+    /// The sampling rate, per million, for requests that carry no sampling decision.
     pub sampled_per_million: u32,
-    /// `service.name` of all spans.
+    /// The `service.name` of all spans.
     pub service_name: String,
-    /// The node, as `service.instance.id`.
+    /// This node's ID, exported as `service.instance.id`.
     pub node_id: u64,
 }
 
-/// Why there are no traces.
+/// An error from setting up the trace exporter.
 #[derive(Debug, Error)]
 #[error(transparent)]
 pub struct TracesError(#[from] tonic::transport::Error);
 
-/// Where a request stands in its trace (W3C Trace Context), and whether it gets a span.
+/// A request's position in its trace (W3C Trace Context), and its sampling decision.
 #[derive(Debug, Clone, Copy)]
 pub struct Trace {
-    /// The whole trace.
+    /// The ID of the trace.
     pub trace_id: TraceId,
-    /// This request's own span.
+    /// The ID of this request's span.
     pub span_id: SpanId,
-    /// The caller's span, where it has one.
+    /// The ID of the caller's span, if any.
     pub parent: Option<SpanId>,
-    /// Whether a span is made.
+    /// Whether a span is recorded.
     pub is_sampled: bool,
-    /// Whether the caller says that the trace id is random (Trace Context Level 2).
+    /// Whether the caller marked the trace ID as random (Trace Context Level 2).
     pub is_random: bool,
 }
 
 impl Trace {
-    /// As `traceparent` has them.
+    /// Returns the trace flags for the `traceparent` header.
     pub fn flags(self) -> u8 {
         u8::from(self.is_sampled) | u8::from(self.is_random) << 1
     }
 }
 
-/// What a span tells beside what an access log tells.
+/// The data of one span: an access log entry plus trace-specific fields.
 #[derive(Debug)]
 pub struct Span {
-    /// Its place.
+    /// The span's position in its trace.
     pub trace: Trace,
     /// The caller's `tracestate`.
     pub state: String,
-    /// As the client sent it.
+    /// The request method, as the client sent it.
     pub method: Method,
-    /// When the request's answer had ended.
+    /// The time at which the response ended.
     pub ended: SystemTime,
-    /// `url.scheme`.
+    /// The value of `url.scheme`.
     pub scheme: &'static str,
-    /// `network.protocol.version`.
+    /// The value of `network.protocol.version`.
     pub version: &'static str,
-    /// The path as the rule has it: a value of the configuration, so there are not many.
+    /// The path pattern of the matched rule. It comes from the configuration, so its cardinality is
+    /// low.
     pub pattern: Option<String>,
-    /// The request.
+    /// The access log entry of the request.
     pub entry: AccessEntry,
 }
 
-/// Takes spans from any thread. Clones share one task; it ends, with everything sent, once the last clone is gone.
+/// A handle that accepts spans from any thread. Clones share one export task, which sends the
+/// remaining spans and exits when the last clone is dropped.
 #[derive(Debug, Clone)]
 pub struct Traces {
     spans: mpsc::Sender<Span>,
-    /// Trace ids whose lower 63 bits are below are sampled, as OpenTelemetry's `TraceIdRatioBased` has it: who samples as many, samples
-    /// the same.
+    /// The sampling threshold for the lower 63 bits of a trace ID. This matches OpenTelemetry's
+    /// `TraceIdRatioBased`, so services with the same rate sample the same traces.
     sampled_below: u64,
     dropped: CounterVec,
 }
 
 impl Traces {
-    /// Begins. The handle ends after the last clone. Needs a runtime of tokio.
+    /// Starts the export task on the current Tokio runtime. The task exits after the last clone of
+    /// the handle is dropped.
     ///
-    /// Errors: the endpoint cannot be one. A collector that is away is none.
+    /// # Errors
+    ///
+    /// Returns an error if the endpoint is not a valid URL. An unreachable collector is not an
+    /// error.
     pub fn start(
         options: TraceOptions,
         metrics: &Metrics,
     ) -> Result<(Traces, JoinHandle<()>), TracesError> {
-        let (spans, waiting) = mpsc::channel(WAITING_MAX);
-        let task = tokio::spawn(ExportTask::new(&options, metrics)?.run(waiting));
+        let (spans, queue) = mpsc::channel(QUEUE_CAPACITY);
+        let task = tokio::spawn(ExportTask::new(&options, metrics)?.run(queue));
         let sampled_below = (1 << 63) / MILLION * u64::from(options.sampled_per_million);
         Ok((
             Traces {
@@ -117,13 +124,13 @@ impl Traces {
         ))
     }
 
-    /// Whether a trace that begins here is sampled.
+    /// Returns true if a trace that starts at this gateway is sampled.
     pub fn samples(&self, trace_id: TraceId) -> bool {
         let [.., a, b, c, d, e, f, g, h] = trace_id.to_bytes();
         u64::from_be_bytes([a, b, c, d, e, f, g, h]) >> 1 < self.sampled_below
     }
 
-    /// Hands a span over, or counts it as dropped.
+    /// Queues a span, or counts it as dropped if the queue is full.
     pub fn record(&self, span: Span) {
         if self.spans.try_send(span).is_err() {
             self.dropped.with_label_values(&["overflow"]).inc();
@@ -136,11 +143,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_task_that_stands_still_costs_spans_and_never_time() {
-        // Takes connections and never says a word.
-        let deaf = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    async fn a_blocked_exporter_drops_spans_instead_of_blocking() {
+        // This collector accepts connections but never responds.
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let options = TraceOptions {
-            endpoint: format!("http://{}", deaf.local_addr().unwrap()),
+            endpoint: format!("http://{}", silent.local_addr().unwrap()),
             sampled_per_million: 1_000_000,
             service_name: "edge".into(),
             node_id: 1,
@@ -154,7 +161,7 @@ mod tests {
             is_sampled: true,
             is_random: false,
         };
-        for _ in 0..WAITING_MAX + 100 {
+        for _ in 0..QUEUE_CAPACITY + 100 {
             let entry = AccessEntry::default();
             traces.record(Span {
                 trace,
