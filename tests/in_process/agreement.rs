@@ -1,4 +1,5 @@
-//! Random transactions from many clients at all nodes: one State everywhere, and a table that does not depend on how it came to be.
+//! Sends random transactions from many clients to all nodes. Every node must reach the same state,
+//! and its routing table must not depend on the sequence of updates.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use tokio::time::Instant;
 const CLIENTS: usize = 16;
 const NAMES: u64 = 60;
 
-/// How many transactions the clients send in all.
+/// Returns the total number of transactions that the clients send.
 fn transactions() -> usize {
     std::env::var("RAFTGATE_TRANSACTIONS").map_or(1_600, |count| {
         count.parse().expect("RAFTGATE_TRANSACTIONS is a number")
@@ -102,7 +103,7 @@ fn document(value: &Value) -> Bytes {
     canonical(value).unwrap()
 }
 
-/// A random route over few hosts and paths, so that routes compete for requests.
+/// Builds a random route from a few hosts and paths, so that routes compete for requests.
 fn random_route(random: &mut fastrand::Rng) -> Bytes {
     let host = [
         None,
@@ -163,7 +164,8 @@ fn random_operation(random: &mut fastrand::Rng) -> Operation {
     }
 }
 
-/// Put, delete, conditional, several operations; many refused because of each other.
+/// Builds a random transaction of puts and deletes, sometimes conditional. Many are refused because
+/// they conflict.
 fn random_transaction(random: &mut fastrand::Rng, known: &State) -> Transaction {
     let operations: Vec<Operation> = (0..random.usize(1..4))
         .map(|_| random_operation(random))
@@ -193,7 +195,7 @@ fn command(transaction: Transaction) -> Command {
     }
 }
 
-/// What a client saw: applied and changed, applied without a change, refused.
+/// The number of transactions with each outcome.
 #[derive(Debug, Default)]
 struct Counts {
     changed: usize,
@@ -219,7 +221,8 @@ async fn run_client(node: Node, seed: u64) -> Counts {
     counts
 }
 
-/// A table that follows a node's States as the publisher does, change by change.
+/// Updates a table incrementally from a node's states, as the publisher does, until revision
+/// `last`.
 async fn follow(node: Node, last: tokio::sync::watch::Receiver<Option<Revision>>) -> Arc<Snapshot> {
     let mut states = node.states();
     let mut state = State::default();
@@ -263,11 +266,11 @@ async fn random_transactions_leave_one_state_and_one_table() {
     assert_eq!(
         state.revision(),
         Revision(counts.changed as u64),
-        "a revision for every change, none for others: {counts:?}"
+        "each change must get exactly one revision: {counts:?}"
     );
     assert!(
         counts.refused > transactions() / 20 && counts.changed > transactions() / 2,
-        "the mix is too plain: {counts:?}"
+        "too few refused or applied transactions: {counts:?}"
     );
     for other in &states {
         assert_eq!(
@@ -280,28 +283,28 @@ async fn random_transactions_leave_one_state_and_one_table() {
     for follower in followers {
         let table = follower.await.unwrap();
         assert_eq!(table.identity(), scratch.identity());
-        compare_answers(&table, &scratch, &state);
+        compare_routing(&table, &scratch, &state);
     }
     for node in &cluster.nodes {
         node.shutdown().await;
     }
 }
 
-/// 1,000 random requests: both tables answer as a scan over State does.
-fn compare_answers(table: &Arc<Snapshot>, scratch: &Arc<Snapshot>, state: &State) {
+/// Checks that both tables route 1,000 random requests like a linear scan of the state.
+fn compare_routing(table: &Arc<Snapshot>, scratch: &Arc<Snapshot>, state: &State) {
     let rules = all_matches(state);
     let mut random = fastrand::Rng::with_seed(7);
     let mut hits = 0;
     for _ in 0..1_000 {
         let request = Request::random(&mut random);
-        let answers = [table, scratch].map(|snapshot| {
+        let results = [table, scratch].map(|snapshot| {
             snapshot
                 .find(&request.view())
                 .map(|found| (found.rule.route.as_str().to_owned(), found.match_index))
         });
         let expected = scan(&rules, &request);
-        assert_eq!(answers[0], expected, "by changes: {request:?}");
-        assert_eq!(answers[1], expected, "from scratch: {request:?}");
+        assert_eq!(results[0], expected, "by changes: {request:?}");
+        assert_eq!(results[1], expected, "from scratch: {request:?}");
         hits += usize::from(expected.is_some());
     }
     assert!(hits > 300, "too few hits to judge: {hits}");
@@ -361,7 +364,7 @@ impl Request {
     }
 }
 
-/// One match of one rule, as the scan sees it.
+/// One match of one rule, in the form that the linear scan uses.
 struct Row {
     route: String,
     created: Revision,
@@ -390,12 +393,13 @@ fn all_matches(state: &State) -> Vec<Row> {
     rows
 }
 
-/// The route that answers, by looking at every one of them: the standard's order, written down once more.
+/// Finds the winning route by a linear scan. This is an independent implementation of the
+/// standard's precedence rules.
 fn scan(rows: &[Row], request: &Request) -> Option<(String, usize)> {
     let matching = rows.iter().filter(|row| {
         host_rank(row, request).is_some() && path_rank(&row.condition, request.path).is_some()
     });
-    let matching = matching.filter(|row| others_hold(&row.condition, request));
+    let matching = matching.filter(|row| other_conditions_match(&row.condition, request));
     let best = matching.min_by_key(|row| {
         let more_first = |count: usize| usize::MAX - count;
         (
@@ -411,7 +415,8 @@ fn scan(rows: &[Row], request: &Request) -> Option<(String, usize)> {
     Some((best.route.clone(), best.match_index))
 }
 
-/// Smaller is better: the exact host, then wildcards by longest suffix, then none.
+/// Ranks a host match, lowest first: the exact host, then wildcards by longest suffix, then no
+/// host.
 fn host_rank(row: &Row, request: &Request) -> Option<usize> {
     match row.host.as_deref() {
         None => Some(usize::MAX),
@@ -425,8 +430,8 @@ fn host_rank(row: &Row, request: &Request) -> Option<usize> {
     }
 }
 
-/// Smaller is better: Exact, then templates element by element (literal, parameter, rest), then the longest expression, then the longest
-/// prefix.
+/// Ranks a path match, lowest first: exact, then templates by segment (literal, parameter, rest),
+/// then the longest regular expression, then the longest prefix.
 fn path_rank(condition: &RouteMatch, path: &str) -> Option<(u8, Vec<u8>, usize)> {
     let value = condition.path.value.as_str();
     match condition.path.match_type {
@@ -477,7 +482,7 @@ fn template_rank(template: &str, path: &str) -> Option<Vec<u8>> {
     elements.next().is_none().then_some(rank)
 }
 
-fn others_hold(condition: &RouteMatch, request: &Request) -> bool {
+fn other_conditions_match(condition: &RouteMatch, request: &Request) -> bool {
     let method = condition
         .method
         .as_ref()

@@ -1,8 +1,10 @@
-//! What the follower of client connections takes for a request, the HTTP library takes for the same one, byte by byte.
+//! Checks that the gateway's framing check (the follower) and the HTTP library agree on the
+//! boundaries of every request.
 //!
-//! Each input is followed as a whole, byte by byte, and in pieces: the verdict must not depend on that. Whatever was passed then goes
-//! through the library's own server: as a whole, and each message for itself. Both must give the same requests, as many as were followed,
-//! and the library must find nothing wrong with any.
+//! Each input is checked in one piece, byte by byte, and in random pieces, and the verdict must be
+//! the same. The accepted bytes then go through the library's server, both together and one message
+//! at a time. Both runs must yield the same requests, as many as the follower counted, and the
+//! library must reject none.
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,7 +24,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use crate::fuzz::{Choices, bytes, time};
 
 const HEAD_BYTES_MAX: usize = 1024;
-/// Messages that both sides read.
+/// The number of messages that both parsers read.
 static COMPARED: AtomicUsize = AtomicUsize::new(0);
 const LINES: [&str; 15] = [
     "GET / HTTP/1.1\r\n",
@@ -41,7 +43,7 @@ const LINES: [&str; 15] = [
     "GET / HTTP/1.1\n",
     "GET  / HTTP/1.1\r\n",
 ];
-const FIELDS: [&str; 22] = [
+const HEADERS: [&str; 22] = [
     "Content-Length: 3\r\n",
     "Transfer-Encoding: chunked\r\n",
     "X: y\r\n",
@@ -90,47 +92,48 @@ const BODIES: [&str; 22] = [
     "GET / HTTP/1.1\r\nHost: a\r\n\r\n",
 ];
 
-/// A request as the library gives it.
+/// A request as parsed by the library.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Seen {
+struct ParsedRequest {
     line: String,
     fields: HeaderMap,
     body: Bytes,
     trailers: Option<HeaderMap>,
-    is_kept: bool,
+    is_keep_alive: bool,
 }
 
 fn input(choices: &mut Choices<'_>) -> Vec<u8> {
     let mut input = Vec::new();
     for _ in 0..=choices.number(3) {
-        // The sound ones stand first; the others are there to be refused, and seldom, or nothing would come behind them.
-        let line = if choices.seldom() {
+        // The valid samples come first in each list. Invalid ones are chosen rarely, because
+        // nothing after them is parsed.
+        let line = if choices.rarely() {
             choices.one(&LINES)
         } else {
             choices.one(&LINES[..9])
         };
         input.extend_from_slice(line.as_bytes());
-        if !choices.seldom() {
+        if !choices.rarely() {
             input.extend_from_slice(b"Host: a\r\n");
         }
         for _ in 0..choices.number(3) {
-            let field = if choices.seldom() {
-                choices.one(&FIELDS)
+            let field = if choices.rarely() {
+                choices.one(&HEADERS)
             } else {
-                choices.one(&FIELDS[..9])
+                choices.one(&HEADERS[..9])
             };
             input.extend_from_slice(field.as_bytes());
         }
         input.extend_from_slice(b"\r\n");
         for _ in 0..choices.number(3) {
-            let body = if choices.seldom() {
+            let body = if choices.rarely() {
                 choices.one(&BODIES)
             } else {
                 choices.one(&BODIES[..9])
             };
             input.extend_from_slice(body.as_bytes());
         }
-        if choices.seldom() {
+        if choices.rarely() {
             let place = choices.number(input.len().min(256));
             let end = input.len() - 1 - place;
             input[end] = choices.one(b"\r\n\0 \t:;,/0a\x7f\xff");
@@ -139,7 +142,7 @@ fn input(choices: &mut Choices<'_>) -> Vec<u8> {
     input
 }
 
-/// How much was passed, and why no more.
+/// The number of accepted bytes, and the flaw that stopped the follower.
 #[derive(Debug, PartialEq, Eq)]
 struct Followed {
     passed: usize,
@@ -147,7 +150,8 @@ struct Followed {
     heads: u64,
 }
 
-/// The verdict over pieces of `sizes` bytes, again and again. What a refusal takes back of a piece counts as passed no more.
+/// Feeds `input` to a follower in pieces, cycling through `sizes`. Bytes withheld by a refusal do
+/// not count as passed.
 fn follow(input: &[u8], sizes: &[usize]) -> Followed {
     let mut follower = Follower::new(HEAD_BYTES_MAX);
     let mut sizes = sizes.iter().copied().cycle();
@@ -162,7 +166,7 @@ fn follow(input: &[u8], sizes: &[usize]) -> Followed {
             assert_eq!(
                 (again.passed, again.flaw),
                 (0, refusal.flaw),
-                "a refusal is not the end"
+                "the follower must keep refusing after a refusal"
             );
             let passed = at + refusal.passed;
             let flaw = Some(refusal.flaw);
@@ -181,7 +185,7 @@ fn follow(input: &[u8], sizes: &[usize]) -> Followed {
     }
 }
 
-/// Where each message that came to its end does so.
+/// Returns the end offset of each complete message.
 fn ends(input: &[u8]) -> Vec<usize> {
     let mut follower = Follower::new(HEAD_BYTES_MAX);
     let mut ends = Vec::new();
@@ -196,8 +200,9 @@ fn ends(input: &[u8]) -> Vec<usize> {
     ends
 }
 
-/// What the library takes `input`, which is sound, for once its targets are escaped, and whether it answered anything by itself.
-async fn read(input: &[u8]) -> (Vec<Seen>, bool) {
+/// Escapes the targets in the valid `input` and parses it with the library. Returns the requests,
+/// and whether the library rejected any input.
+async fn read(input: &[u8]) -> (Vec<ParsedRequest>, bool) {
     let mut follower = Follower::new(HEAD_BYTES_MAX);
     follower.follow(input).unwrap();
     let escaped = follower.escaped(input);
@@ -209,17 +214,17 @@ async fn read(input: &[u8]) -> (Vec<Seen>, bool) {
         async move {
             let (head, body) = request.into_parts();
             let line = format!("{} {} {:?}", head.method, head.uri, head.version);
-            let is_kept =
+            let is_keep_alive =
                 head.version == http::Version::HTTP_11 && head.method != http::Method::CONNECT;
-            // A body that breaks off is none: the message has not come to its end.
+            // Skip a truncated body, because its message is incomplete.
             if let Ok(body) = body.collect().await {
                 let trailers = body.trailers().cloned();
-                sink.lock().unwrap().push(Seen {
+                sink.lock().unwrap().push(ParsedRequest {
                     line,
                     fields: head.headers,
                     body: body.to_bytes(),
                     trailers,
-                    is_kept,
+                    is_keep_alive,
                 });
             }
             Ok::<_, Infallible>(Response::new(Empty::<Bytes>::new()))
@@ -238,8 +243,8 @@ async fn read(input: &[u8]) -> (Vec<Seen>, bool) {
         .serve_connection(TokioIo::new(server), service)
         .await;
     let refused = served.is_err_and(|error| error.is_parse() || error.is_parse_too_large());
-    let mut answers = Vec::new();
-    client.read_to_end(&mut answers).await.unwrap();
+    let mut responses = Vec::new();
+    client.read_to_end(&mut responses).await.unwrap();
     let seen = std::mem::take(&mut *seen.lock().unwrap());
     (seen, refused)
 }
@@ -255,16 +260,16 @@ fn compare(input: &[u8], sizes: &[usize]) {
             "{} in pieces of {sizes:?}",
             input.escape_ascii()
         );
-        // Of a message that is there as a whole nothing passes.
+        // If an invalid message arrives in one piece, none of it passes.
         assert!(
             other.passed >= whole.passed && other.heads - whole.heads <= 1,
             "less is passed of pieces"
         );
     }
-    // All of what was passed byte by byte is sound, and a message that had begun is not completed.
+    // The bytes that passed one at a time are valid, and an invalid message is never completed.
     let passed = &input[..single.passed];
     let ends = ends(passed);
-    let sound = &input[..ends.last().copied().unwrap_or(0)];
+    let valid = &input[..ends.last().copied().unwrap_or(0)];
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .unwrap();
@@ -273,23 +278,23 @@ fn compare(input: &[u8], sizes: &[usize]) {
         let mut start = 0;
         for end in &ends {
             let text = input[start..*end].escape_ascii().to_string();
-            // Empty lines before a head belong to its message.
+            // Empty lines before a request line belong to that request.
             let (mut one, refused) = read(&input[start..*end]).await;
             assert!(!refused, "the library refuses {text}");
             assert_eq!(one.len(), 1, "not one request: {text}");
             expected.append(&mut one);
             start = *end;
         }
-        let under_way = single.heads - expected.len() as u64;
+        let incomplete = single.heads - expected.len() as u64;
         assert!(
-            under_way <= 1,
-            "{under_way} messages have a head and no end"
+            incomplete <= 1,
+            "{incomplete} messages have a head and no end"
         );
         COMPARED.fetch_add(expected.len(), Ordering::Relaxed);
-        if let Some(last) = expected.iter().position(|seen| !seen.is_kept) {
+        if let Some(last) = expected.iter().position(|seen| !seen.is_keep_alive) {
             expected.truncate(last + 1);
         }
-        for bytes in [sound, passed] {
+        for bytes in [valid, passed] {
             let (all, refused) = read(bytes).await;
             assert!(!refused, "the library refuses {}", bytes.escape_ascii());
             assert_eq!(all, expected, "{}", bytes.escape_ascii());
@@ -298,16 +303,16 @@ fn compare(input: &[u8], sizes: &[usize]) {
 }
 
 #[test]
-fn the_library_reads_what_was_followed() {
+fn the_library_and_the_follower_agree_on_framing() {
     check!()
         .with_test_time(time())
         .with_max_len(1024)
         .with_generator((produce::<bool>(), bytes(512), bytes(8)))
-        .for_each(|(is_wild, bytes, sizes)| {
+        .for_each(|(is_raw, bytes, sizes)| {
             let sizes: Vec<usize> = std::iter::once(3)
                 .chain(sizes.iter().map(|size| usize::from(*size) / 4))
                 .collect();
-            match is_wild {
+            match is_raw {
                 true => compare(bytes, &sizes),
                 false => compare(&input(&mut Choices(bytes)), &sizes),
             }

@@ -1,7 +1,8 @@
-//! Fuzz targets: what comes from outside may be refused, and never panics, and never means two things.
+//! Fuzz targets. External input may be rejected, but must never cause a panic or be ambiguous.
 //!
-//! `cargo test` runs each with random input for a second, `RAFTGATE_FUZZ_SECONDS=600 cargo test --test in_process fuzz` longer, and
-//! `cargo bolero test fuzz::paths` (any of the three) under libFuzzer. A failure prints the input, made as small as it gets.
+//! `cargo test` runs each target with random input for one second, and `RAFTGATE_FUZZ_SECONDS=600
+//! cargo test --test in_process fuzz` runs them for longer. `cargo bolero test fuzz::paths` runs
+//! one of the three under libFuzzer. A failure prints the minimized input.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +38,7 @@ pub(crate) fn bytes(count_max: usize) -> impl ValueGenerator<Output = Vec<u8>> {
     produce::<Vec<u8>>().with().len(0..=count_max)
 }
 
-/// Choices, made by bytes; zero for ever once they are used up.
+/// A source of choices driven by fuzzer bytes. It returns zero once the bytes run out.
 pub(crate) struct Choices<'a>(pub(crate) &'a [u8]);
 
 impl Choices<'_> {
@@ -53,7 +54,7 @@ impl Choices<'_> {
         list[self.number(list.len())]
     }
 
-    pub(crate) fn seldom(&mut self) -> bool {
+    pub(crate) fn rarely(&mut self) -> bool {
         self.number(16) == 1
     }
 
@@ -93,7 +94,7 @@ fn paths() {
             assert_eq!(
                 normalize(&path, EscapedSlashes::Keep).as_deref(),
                 Ok(path.as_ref()),
-                "a second time changes it"
+                "normalization is not idempotent"
             );
             assert!(
                 path.starts_with('/') && path.is_ascii() && !path.contains(['?', '#', '\\', ' ']),
@@ -179,7 +180,7 @@ const TEXTS: [&str; 28] = [
     "{id}",
 ];
 
-/// Any JSON, of the words of routes.
+/// Generates arbitrary JSON from the field names and values that routes use.
 fn any_value(choices: &mut Choices<'_>, depth: usize) -> Value {
     match choices.number(if depth == 0 { 5 } else { 9 }) {
         0 => Value::Null,
@@ -202,7 +203,7 @@ fn any_value(choices: &mut Choices<'_>, depth: usize) -> Value {
     }
 }
 
-/// A kind of route, and what reads its documents.
+/// A route kind and its parser.
 type RouteKind = (
     Kind,
     fn(&Value) -> Result<Parsed<RouteSpec>, Vec<FieldError>>,
@@ -213,7 +214,7 @@ const KINDS: [RouteKind; 2] = [
     (Kind::GrpcRoute, parse_grpc_route),
 ];
 
-/// A route that is mostly good.
+/// Generates a route that is usually valid.
 fn likely_route(kind: Kind, choices: &mut Choices<'_>) -> Value {
     let mut route = Map::new();
     if choices.number(2) == 1 {
@@ -232,7 +233,7 @@ fn likely_route(kind: Kind, choices: &mut Choices<'_>) -> Value {
         .map(|_| likely_rule(kind, choices))
         .collect();
     route.insert("rules".into(), json!(rules));
-    if choices.seldom() {
+    if choices.rarely() {
         route.insert(choices.one(&FIELDS).into(), any_value(choices, 4));
     }
     Value::Object(route)
@@ -260,7 +261,7 @@ fn likely_rule(kind: Kind, choices: &mut Choices<'_>) -> Value {
         }
         _ => {}
     }
-    if choices.seldom() {
+    if choices.rarely() {
         rule[choices.one(&FIELDS)] = any_value(choices, 3);
     }
     rule
@@ -317,10 +318,10 @@ fn specs() {
         .with_test_time(time())
         .with_max_len(1024)
         .with_generator((produce::<bool>(), bytes(512)))
-        .for_each(|(is_wild, bytes)| {
+        .for_each(|(is_arbitrary, bytes)| {
             let mut choices = Choices(bytes);
             let (kind, parse) = choices.one(&KINDS);
-            let document = if *is_wild {
+            let document = if *is_arbitrary {
                 any_value(&mut choices, 7)
             } else {
                 likely_route(kind, &mut choices)
@@ -427,7 +428,7 @@ fn matching() {
                     headers: &headers,
                 };
                 let found = snapshot.find(&view);
-                let told = snapshot.explain(&view).outcome;
+                let explained = snapshot.explain(&view).outcome;
                 let place = found.as_ref().map(|m| {
                     (
                         m.rule.kind().as_str(),
@@ -436,10 +437,10 @@ fn matching() {
                         m.match_index,
                     )
                 });
-                let told = told
+                let explained = explained
                     .as_ref()
                     .map(|c| (c.kind, c.route.as_str(), c.rule, c.match_index));
-                assert_eq!(place, told, "{documents:#?} {path}");
+                assert_eq!(place, explained, "{documents:#?} {path}");
             }
         });
 }

@@ -1,8 +1,9 @@
-//! What needs the library's insides: three nodes in one process, and the shape of the source tree.
+//! Tests that use the library directly: a three-node cluster in one process, request framing, and
+//! fuzz targets.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "in a test an unexpected answer is a failure"
+    reason = "an unexpected result should fail the test"
 )]
 
 mod agreement;

@@ -1,4 +1,4 @@
-//! Protections of the admin API and the command line, with a real node.
+//! Tests the safeguards of the admin API and the command line against a real node.
 
 use std::fs;
 use std::path::Path;
@@ -68,7 +68,7 @@ async fn a_page_of_another_origin_cannot_roll_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_placeholder_token_opens_nothing() {
+async fn a_placeholder_token_grants_no_access() {
     let cluster = single_node("[[admin.tokens]]\nname = \"ci\"\ntoken = \"${TOKEN}\"\n").await;
     let node = &cluster.nodes[0];
     let request = || cluster.client.get(node.admin("/v1/routes"));

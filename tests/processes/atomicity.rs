@@ -1,4 +1,4 @@
-//! One revision a request: a transaction of two operations is never seen in part.
+//! Checks that each request sees exactly one revision, so a transaction is never partly visible.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -7,15 +7,16 @@ use std::time::Duration;
 use reqwest::{Method, StatusCode};
 use serde_json::json;
 
-use crate::harness::{Backend, Cluster, Traffic, route, wait_for_answers};
+use crate::harness::{Backend, Cluster, Traffic, route, wait_for_responses};
 
 const MOVES: usize = 60;
 
-/// Good answers at each node after a move, before the next one is sent: however fast the machine, every move is judged.
-const ANSWERS_A_MOVE: u64 = 3;
+/// The number of successful responses that each node must serve after a move. This ensures that
+/// every move is checked, however fast the machine is.
+const RESPONSES_PER_MOVE: u64 = 3;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_path_moves_from_one_backend_to_another_as_a_whole() {
+async fn a_path_moves_between_backends_atomically() {
     let a = Backend::start("a").await;
     let b = Backend::start("b").await;
     let cluster = Cluster::start().await;
@@ -26,8 +27,9 @@ async fn a_path_moves_from_one_backend_to_another_as_a_whole() {
         .await;
     cluster.wait_agreement(&[0, 1, 2], first).await;
 
-    // Revision -> which backend answers there. Filled in as the moves are acknowledged, judged at the end.
-    let truth = Mutex::new(BTreeMap::from([(first, "a")]));
+    // The expected backend for each revision. It is filled as moves are acknowledged, and checked
+    // at the end.
+    let expected = Mutex::new(BTreeMap::from([(first, "a")]));
     let seen: Arc<Mutex<BTreeMap<(u64, String), u64>>> = Arc::default();
     let traffic: Vec<Traffic> = (0..3)
         .map(|index| {
@@ -64,32 +66,32 @@ async fn a_path_moves_from_one_backend_to_another_as_a_whole() {
             .await
             .unwrap();
         assert_eq!(status, StatusCode::OK, "{body}");
-        truth
+        expected
             .lock()
             .unwrap()
             .insert(body["revision"].as_u64().unwrap(), service);
-        wait_for_answers(&traffic, ANSWERS_A_MOVE).await;
+        wait_for_responses(&traffic, RESPONSES_PER_MOVE).await;
     }
     for traffic in traffic {
         let (good, failures) = traffic.finish().await;
         assert!(
             failures.is_empty(),
-            "{} beside {good} good ones: {failures:?}",
+            "{} failures and {good} successes: {failures:?}",
             failures.len()
         );
     }
-    let truth = truth.into_inner().unwrap();
+    let expected = expected.into_inner().unwrap();
     let seen = seen.lock().unwrap();
     for ((revision, backend), count) in seen.iter() {
         assert_eq!(
-            truth.get(revision),
+            expected.get(revision),
             Some(&backend.as_str()),
-            "{count} answers from {backend} at revision {revision}"
+            "{count} responses from {backend} at revision {revision}"
         );
     }
     assert!(
         seen.len() > MOVES / 2,
-        "answers at only {} of {MOVES} revisions",
+        "responses were seen at only {} of {MOVES} revisions",
         seen.len()
     );
 }

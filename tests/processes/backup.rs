@@ -1,4 +1,4 @@
-//! What the cluster remembers: a backup that begins a new cluster, and revisions that are watched and taken back.
+//! Tests backups, restoring into a new cluster, watching revisions, and rollbacks.
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
@@ -9,7 +9,7 @@ use reqwest::StatusCode;
 use serde_json::{Value, json};
 
 use crate::harness::{
-    Backend, Cluster, Traffic, bare, eventually, expect_body, route, wait_for_answers,
+    Backend, Cluster, Traffic, bare, eventually, expect_body, route, wait_for_responses,
 };
 use crate::writer::{Writer, admin_bases};
 
@@ -28,13 +28,13 @@ fn restore(config: &Path, backup: &Path) -> (Option<i32>, String) {
     )
 }
 
-/// What a table of `/v1/cluster` or `/v1/table` says under `key`.
-async fn told(cluster: &Cluster, index: usize, path: &str, key: &str) -> Value {
+/// Returns the field `key` of the admin API's response for `path`.
+async fn admin_field(cluster: &Cluster, index: usize, path: &str, key: &str) -> Value {
     cluster.get(index, path).await.unwrap()[key].clone()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_under_load_is_one_revision_and_begins_a_new_cluster() {
+async fn a_backup_under_load_is_consistent_and_restores_into_a_new_cluster() {
     let cluster = Cluster::start().await;
     let backend = Backend::start("backend").await;
     cluster
@@ -43,7 +43,7 @@ async fn a_backup_under_load_is_one_revision_and_begins_a_new_cluster() {
     cluster
         .put(0, "/v1/routes/kept", &route("/kept", "backend"))
         .await;
-    // Two routes for one path: the older one answers, so that ages must come through a backup.
+    // The older of two routes for one path wins, so the backup must preserve their ages.
     cluster
         .put(0, "/v1/routes/z-older", &route("/same", "backend"))
         .await;
@@ -76,7 +76,8 @@ async fn a_backup_under_load_is_one_revision_and_begins_a_new_cluster() {
         .await
         .unwrap();
 
-    // Several into one file, by way of a link that is there already: one of them is there, whole, and the link is still one.
+    // Two concurrent backups through an existing symlink leave one complete file, and the link
+    // intact.
     let link = cluster.path().join("link");
     let device = cluster.path().join("device");
     std::os::unix::fs::symlink("same.backup", &link).unwrap();
@@ -93,12 +94,12 @@ async fn a_backup_under_load_is_one_revision_and_begins_a_new_cluster() {
     assert_eq!(cluster.command(0, &into(&device)).await.0, Some(0));
     assert!(
         !fs::metadata("/dev/null").unwrap().is_file(),
-        "a device stays one"
+        "a device must not be replaced by a file"
     );
     assert_eq!(
         cluster.command(0, &into(cluster.path())).await.0,
         Some(1),
-        "a directory is none"
+        "a directory is not a valid target"
     );
     let names: Vec<_> = fs::read_dir(cluster.path())
         .unwrap()
@@ -111,7 +112,7 @@ async fn a_backup_under_load_is_one_revision_and_begins_a_new_cluster() {
         "{names:?}"
     );
 
-    // Neither a directory with something in it nor half of a backup.
+    // A restore rejects a non-empty data directory and a truncated backup.
     let (code, text) = restore(&cluster.nodes[0].config_file(), &file);
     assert!(
         code == Some(1) && text.contains("it is not empty"),
@@ -139,21 +140,21 @@ async fn a_backup_under_load_is_one_revision_and_begins_a_new_cluster() {
     assert_eq!(
         table,
         (revision, entry["digest"].as_str().unwrap().to_owned()),
-        "what the old cluster had at that revision"
+        "the digest must match the old cluster's at that revision"
     );
     assert_ne!(
-        told(&new, 0, "/v1/cluster", "clusterId").await,
-        told(&cluster, 0, "/v1/cluster", "clusterId").await
+        admin_field(&new, 0, "/v1/cluster", "clusterId").await,
+        admin_field(&cluster, 0, "/v1/cluster", "clusterId").await
     );
     assert_eq!(
         new.get(0, &format!("/v1/revisions/{revision}"))
             .await
             .unwrap(),
         entry,
-        "history comes with it"
+        "the history must be restored too"
     );
 
-    // Other nodes join, and what the old cluster's routes said is served by all.
+    // Another node joins, and both nodes serve the old cluster's routes.
     let joined = new.join(0);
     new.wait_ready(joined).await;
     let after = new
@@ -170,7 +171,7 @@ async fn a_backup_under_load_is_one_revision_and_begins_a_new_cluster() {
     ];
     let traffic = paths
         .map(|(index, path)| Traffic::start(new.nodes[index].proxy(path), expect_body("backend")));
-    wait_for_answers(&traffic, 20).await;
+    wait_for_responses(&traffic, 20).await;
     for traffic in traffic {
         let (good, failures) = traffic.finish().await;
         assert!(
@@ -180,7 +181,7 @@ async fn a_backup_under_load_is_one_revision_and_begins_a_new_cluster() {
             failures.first()
         );
     }
-    // From its own disk as well.
+    // The restored cluster also restarts from its own disks.
     assert_eq!(
         [joined, 0].map(|index| new.nodes[index].stop()),
         [Some(0); 2]
@@ -190,7 +191,7 @@ async fn a_backup_under_load_is_one_revision_and_begins_a_new_cluster() {
     new.wait_ready(0).await;
     new.wait_agreement(&[0, joined], after).await;
 
-    // Without a quorum a node still gives what it has.
+    // Without a quorum, a node can still back up its local state.
     let mut cluster = cluster;
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
@@ -210,7 +211,7 @@ async fn a_backup_under_load_is_one_revision_and_begins_a_new_cluster() {
     );
     assert_eq!(
         json!(last),
-        told(
+        admin_field(
             &cluster,
             0,
             "/v1/revisions?consistency=local&limit=1",
@@ -221,7 +222,7 @@ async fn a_backup_under_load_is_one_revision_and_begins_a_new_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_goes_on_at_another_node_and_a_rollback_is_live_everywhere() {
+async fn a_watch_resumes_on_another_node_and_a_rollback_reaches_all_nodes() {
     let mut cluster = Cluster::start().await;
     cluster
         .put(1, "/v1/services/a", &json!({"endpoints": []}))
@@ -242,7 +243,7 @@ async fn a_watch_goes_on_at_another_node_and_a_rollback_is_live_everywhere() {
         .stdout(File::create(&printed).unwrap())
         .spawn()
         .unwrap();
-    let told = || -> Vec<u64> {
+    let revisions = || -> Vec<u64> {
         let text = fs::read_to_string(&printed).unwrap();
         text.lines()
             .filter_map(|line| serde_json::from_str::<Value>(line).ok()?["revision"].as_u64())
@@ -251,8 +252,8 @@ async fn a_watch_goes_on_at_another_node_and_a_rollback_is_live_everywhere() {
     let mut last = 1;
     for number in 0..60 {
         if number == 30 {
-            eventually("it is watched", || async {
-                (told().len() > 10).then_some(())
+            eventually("the watch prints revisions", || async {
+                (revisions().len() > 10).then_some(())
             })
             .await;
             assert_eq!(cluster.nodes[0].stop(), Some(0));
@@ -261,16 +262,16 @@ async fn a_watch_goes_on_at_another_node_and_a_rollback_is_live_everywhere() {
             .put(1, &format!("/v1/routes/r{number}"), &route("/x", "a"))
             .await;
     }
-    eventually("all of it was told", || async {
-        (told().last() == Some(&last)).then_some(())
+    eventually("the watch prints the last revision", || async {
+        (revisions().last() == Some(&last)).then_some(())
     })
     .await;
     watching.kill().unwrap();
     watching.wait().unwrap();
     assert!(
-        told().into_iter().eq(1..=last),
+        revisions().into_iter().eq(1..=last),
         "each once, in order: {:?}",
-        told()
+        revisions()
     );
 
     cluster.nodes[0].start();

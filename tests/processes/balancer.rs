@@ -1,4 +1,4 @@
-//! A node behind a load balancer.
+//! Tests a node behind a load balancer.
 
 use std::time::Duration;
 
@@ -10,10 +10,11 @@ use tokio::net::TcpStream;
 
 use crate::harness::{Backend, Cluster, route};
 
-/// AWS's balancers use a connection again until it has been idle for 60 s, and cannot repeat a POST that meets a closing one.
+/// AWS load balancers reuse a connection until it has been idle for 60 s, and cannot retry a POST
+/// that hits a closing connection.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: .ci/long runs it"]
-async fn posts_a_minute_apart_meet_no_closing_connection() {
+async fn posts_a_minute_apart_do_not_hit_a_closing_connection() {
     let cluster = Cluster::start_single("").await;
     let backend = Backend::start("").await;
     cluster.put(0, "/v1/services/s", &backend.service()).await;

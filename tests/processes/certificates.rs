@@ -1,4 +1,5 @@
-//! Certificates as people make them: by the program, as files, copied to where a node reads them.
+//! Creates certificates the way an operator does: with `raftgate certs`, then copies the files to
+//! each node.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,7 @@ use reqwest::{Client, ClientBuilder};
 
 use crate::harness::bare;
 
-/// Runs `raftgate certs`, which must succeed; gives what it said.
+/// Runs `raftgate certs`, asserts that it succeeds, and returns its output.
 pub(crate) fn certs(arguments: &[&str]) -> String {
     let output = bare(env!("CARGO_BIN_EXE_raftgate"))
         .arg("certs")
@@ -21,13 +22,13 @@ pub(crate) fn certs(arguments: &[&str]) -> String {
     text
 }
 
-/// A CA and what it signed, in a directory.
+/// A directory with a CA and the certificates that it signed.
 pub(crate) struct Authority {
     dir: PathBuf,
 }
 
 impl Authority {
-    /// A new CA, and the certificate of a caller named `tester`.
+    /// Creates a CA and a client certificate named `tester`.
     pub(crate) fn create(dir: PathBuf) -> Authority {
         let name = dir.to_str().unwrap().to_owned();
         certs(&["ca", "--dir", &name]);
@@ -43,7 +44,7 @@ impl Authority {
         fs::read_to_string(self.path("ca.pem")).unwrap()
     }
 
-    /// Makes a node's certificate anew, and puts it where the node reads it.
+    /// Issues a new certificate for a node, and installs it in the directory `tls`.
     pub(crate) fn certify(&self, id: usize, host: &str, tls: &Path) {
         certs(&[
             "node",
@@ -67,7 +68,7 @@ impl Authority {
         }
     }
 
-    /// Calls of HTTPS as `tester`, or as nobody.
+    /// Builds an HTTPS client, which presents the certificate of `tester` if `is_known` is true.
     pub(crate) fn client(&self, is_known: bool) -> Client {
         let identity = is_known.then(|| {
             (
@@ -86,7 +87,7 @@ impl Authority {
             .unwrap()
     }
 
-    /// The command line's settings for the same.
+    /// Returns the environment variables that make the command line connect as `tester`.
     pub(crate) fn environment(&self) -> [(&'static str, PathBuf); 3] {
         [
             ("RAFTGATE_CA", self.path("ca.pem")),
@@ -96,21 +97,22 @@ impl Authority {
     }
 }
 
-/// Calls of HTTP and HTTPS. The library knows no provider of cryptography by itself.
+/// Returns a builder for HTTP and HTTPS clients. TLS is preconfigured because reqwest has no
+/// default crypto provider here.
 pub(crate) fn builder(files: &ClientFiles) -> ClientBuilder {
     Client::builder()
         .tls_backend_preconfigured(client_config(files).unwrap())
         .no_proxy()
 }
 
-/// Replaces a file as a whole.
+/// Replaces a file atomically.
 pub(crate) fn replace(path: &Path, text: &str) {
     let new = path.with_extension("new");
     fs::write(&new, text).unwrap();
     fs::rename(new, path).unwrap();
 }
 
-/// The keys of a configuration for a node whose files stand in `tls`, by section: the peers' and the admin API's.
+/// Returns the `tls` settings of the peer and admin sections, for a node whose files are in `tls`.
 pub(crate) fn settings(tls: &Path) -> (String, String) {
     let [ca, cert, key] = ["ca.pem", "node.pem", "node-key.pem"].map(|name| tls.join(name));
     let peer = format!("tls = {{ ca = {ca:?}, cert = {cert:?}, key = {key:?} }}\n");

@@ -1,4 +1,4 @@
-//! What the command line says to a person, and the files that it takes.
+//! Tests the messages of the command line, and the files that it accepts.
 
 use crate::harness::Cluster;
 
@@ -58,7 +58,7 @@ async fn members_that_are_down_or_removed() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash and script"]
-async fn deleting_what_is_in_use_asks_a_person_and_warns_a_script() {
+async fn deleting_a_resource_in_use_prompts_on_a_terminal_and_warns_in_a_script() {
     let cluster = Cluster::start_single("").await;
     for (script, code, part) in [
         (
@@ -100,7 +100,7 @@ async fn deleting_what_is_in_use_asks_a_person_and_warns_a_script() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash and curl"]
-async fn slips_are_named_with_what_was_meant() {
+async fn typos_are_reported_with_suggestions() {
     let cluster = Cluster::start_single("").await;
     let steps: [(&str, i32, &[&str]); _] = [
         (SHOP, 0, &["!warning"]),
@@ -265,7 +265,7 @@ async fn a_directory_is_compared_and_applied() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash"]
-async fn files_as_people_have_them() {
+async fn real_world_files_are_accepted_or_explained() {
     let cluster = Cluster::start_single("").await;
     let list = "
 kind: HTTPRouteList

@@ -1,4 +1,4 @@
-//! Commands that change routes, at nodes that run as in Kubernetes.
+//! Tests the commands that change routes, on nodes with a Kubernetes-like environment.
 
 use std::fs;
 
@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use crate::harness::{Backend, Cluster, Node, eventually};
 
-/// What Kubernetes sets in each container beside Services named `raftgate` and `raftgate-admin`.
+/// The variables that Kubernetes sets in each container if Services named `raftgate` and
+/// `raftgate-admin` exist.
 const SERVICE_LINKS: [(&str, &str); 9] = [
     ("RAFTGATE_SERVICE_HOST", "10.0.0.11"),
     ("RAFTGATE_SERVICE_PORT", "9081"),
@@ -20,7 +21,7 @@ const SERVICE_LINKS: [(&str, &str); 9] = [
     ("RAFTGATE_ADMIN_PORT", "tcp://10.0.0.12:9081"),
 ];
 
-/// Three nodes that have a leader, started with [`SERVICE_LINKS`].
+/// Starts three nodes with [`SERVICE_LINKS`] and waits for a leader.
 async fn start() -> Cluster {
     let mut cluster = Cluster::prepare();
     for node in &mut cluster.nodes {
@@ -50,7 +51,7 @@ async fn spec(cluster: &Cluster, path: &str) -> Value {
         .clone()
 }
 
-/// Waits until `node` gives this status and body for a host and path.
+/// Waits until `node` responds to a host and path with the expected status and body.
 async fn serves(
     cluster: &Cluster,
     node: &Node,
@@ -59,22 +60,22 @@ async fn serves(
     expected: (StatusCode, &str),
 ) {
     eventually(&format!("{host}{path} is {expected:?}"), || async {
-        let answer = cluster
+        let response = cluster
             .client
             .get(node.proxy(path))
             .header("host", host)
             .send()
             .await
             .ok()?;
-        let status = answer.status();
-        let text = answer.text().await.ok()?;
+        let status = response.status();
+        let text = response.text().await.ok()?;
         (status == expected.0 && (text == expected.1 || !status.is_success())).then_some(())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_route_changes_in_what_is_named_alone() {
+async fn route_set_changes_only_the_given_fields() {
     let cluster = start().await;
     let java = Backend::start("java").await;
     let py = Backend::start("py").await;
@@ -119,7 +120,7 @@ async fn a_route_changes_in_what_is_named_alone() {
         .await;
     }
 
-    // An address changes the endpoints of the service, and nothing else of it.
+    // An address replaces the service's endpoints and keeps its other settings.
     cluster
         .put(
             0,
@@ -162,7 +163,7 @@ async fn a_route_changes_in_what_is_named_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn routes_of_two_gateways_serve_where_they_are_bound() {
+async fn routes_of_two_gateways_are_bound_to_their_listeners() {
     let cluster = start().await;
     let route = |name: &str, gateway: &str, year: u16| {
         format!(
@@ -207,11 +208,11 @@ async fn routes_of_two_gateways_serve_where_they_are_bound() {
         json!(["public"])
     );
 
-    // Of two for the same requests the older one must serve, as in Kubernetes.
+    // If two routes match the same requests, the older one must win, as in Kubernetes.
     let old = route("z-old", "external", 2023);
     let young = route("a-new", "external", 2026);
     let apply = format!("{apply} --gateway external=other");
-    // Of several the oldest is named first: in that order they have to be applied.
+    // The error names the oldest route first, because routes must be applied in that order.
     fs::write(
         &file,
         format!("{young}{}{old}", route("m-middle", "external", 2025)),

@@ -55,7 +55,7 @@ fn node(script: &str) -> Command {
     command
 }
 
-/// Runs a script of `tests/fixtures` to its end, and returns the JSON lines that it printed.
+/// Runs a script from `tests/fixtures` to completion, and returns the JSON lines that it printed.
 pub(crate) async fn node_script(script: &str, arguments: &[&str]) -> Vec<Value> {
     let output = tokio::process::Command::from(node(script))
         .args(arguments)

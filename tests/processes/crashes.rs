@@ -1,4 +1,5 @@
-//! Kill -9 of a leader, a follower, all nodes, and a cold start without a quorum: nothing acknowledged is lost, traffic goes on.
+//! Tests `kill -9` of the leader, a follower and all nodes, and a cold start without a quorum. No
+//! acknowledged write may be lost, and traffic must continue.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +9,8 @@ use serde_json::Value;
 use crate::harness::{Load, Traffic, eventually, expect_body, route};
 use crate::writer::{Writer, admin_bases, check_nothing_lost, wait_for_phase, with_backend};
 
-/// Kills the node that `pick` names of (leader, others), under traffic and writes.
+/// Kills a node under traffic and writes, and returns the longest pause in writes. `pick` chooses
+/// the node, given the leader's index.
 async fn kill_one(pick: impl Fn(usize) -> usize) -> Duration {
     let (mut cluster, _backend) = with_backend(Load::Alone).await;
     let leader = cluster.leader(0).await;
@@ -24,7 +26,7 @@ async fn kill_one(pick: impl Fn(usize) -> usize) -> Duration {
         })
         .collect();
     let writer = Writer::start(admin_bases(&cluster));
-    // Requests and writes before the kill, while the node is gone, and after it came back.
+    // Send requests and writes before the kill, while the node is down, and after its restart.
     wait_for_phase(&traffic, &writer).await;
     let killed_at = Instant::now();
     cluster.nodes[victim].kill();
@@ -59,28 +61,28 @@ async fn kill_one(pick: impl Fn(usize) -> usize) -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_leader_loses_nothing_and_writes_go_on() {
+async fn a_killed_leader_loses_nothing_and_writes_continue() {
     let gap = kill_one(|leader| leader).await;
     assert!(
         gap < Duration::from_secs(1),
-        "writes stood still for {gap:?}"
+        "writes stalled for {gap:?}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_follower_is_not_missed_and_catches_up() {
+async fn a_killed_follower_does_not_stall_writes_and_catches_up() {
     let gap = kill_one(|leader| (leader + 1) % 3).await;
     assert!(
         gap < Duration::from_secs(1),
-        "writes stood still for {gap:?}"
+        "writes stalled for {gap:?}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_three_killed_come_back_with_everything_acknowledged() {
+async fn killing_all_nodes_loses_no_acknowledged_write() {
     let (mut cluster, _backend) = with_backend(Load::Busy).await;
     let writer = Writer::start(admin_bases(&cluster));
-    // In the middle of the writes.
+    // Kill the nodes while writes are in flight.
     writer.wait_for(50).await;
     cluster
         .nodes
@@ -100,7 +102,7 @@ async fn all_three_killed_come_back_with_everything_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_of_three_restarted_alone_proxies_its_committed_table() {
+async fn a_node_restarted_without_a_quorum_serves_its_committed_table() {
     let (mut cluster, _backend) = with_backend(Load::Busy).await;
     for number in 0..50 {
         cluster
@@ -112,7 +114,7 @@ async fn one_of_three_restarted_alone_proxies_its_committed_table() {
             .await;
     }
     let (revision, digest) = cluster.wait_agreement(&[0, 1, 2], 52).await;
-    // A second of quiet: by then every node has written down what is committed.
+    // After one idle second, every node has persisted its commit index.
     tokio::time::sleep(Duration::from_secs(1)).await;
     cluster
         .nodes
@@ -122,8 +124,8 @@ async fn one_of_three_restarted_alone_proxies_its_committed_table() {
     cluster.nodes[1].start();
     let url = cluster.nodes[1].proxy("/r/49");
     eventually("the lone node proxies", || async {
-        let answer = cluster.client.get(&url).send().await.ok()?;
-        (answer.status() == StatusCode::OK).then_some(())
+        let response = cluster.client.get(&url).send().await.ok()?;
+        (response.status() == StatusCode::OK).then_some(())
     })
     .await;
     let took = started.elapsed();
@@ -133,7 +135,7 @@ async fn one_of_three_restarted_alone_proxies_its_committed_table() {
     let ready = cluster
         .get(1, "/readyz")
         .await
-        .expect("/readyz answers 200");
+        .expect("/readyz returns 200");
     assert!(!ready["warnings"].as_array().unwrap().is_empty(), "{ready}");
     let control = cluster
         .client
@@ -159,9 +161,9 @@ async fn one_of_three_restarted_alone_proxies_its_committed_table() {
         .unwrap();
     assert!(metrics.contains("raftgate_raft_has_quorum 0"), "{metrics}");
 
-    let asked = Instant::now();
+    let sent_at = Instant::now();
     let url = cluster.nodes[1].admin("/v1/routes/late");
-    let answer = cluster
+    let response = cluster
         .client
         .put(url)
         .header("raftgate-timeout", "1s")
@@ -169,14 +171,14 @@ async fn one_of_three_restarted_alone_proxies_its_committed_table() {
         .send()
         .await
         .unwrap();
-    assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE);
-    assert!(answer.headers().contains_key("retry-after"));
+    assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+    assert!(response.headers().contains_key("retry-after"));
     assert!(
-        asked.elapsed() < Duration::from_secs(2),
+        sent_at.elapsed() < Duration::from_secs(2),
         "{:?}",
-        asked.elapsed()
+        sent_at.elapsed()
     );
-    let body: Value = answer.json().await.unwrap();
+    let body: Value = response.json().await.unwrap();
     assert_eq!(body["outcome"], "notApplied", "{body}");
     let (status, _) = cluster
         .call(

@@ -1,4 +1,4 @@
-//! Slow and failing syncs, by a library put before the C library's own.
+//! Tests slow and failing syncs, injected by a library loaded with `LD_PRELOAD`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::harness::{
     Backend, Cluster, Node, Traffic, eventually, expect_body, large_transaction, route,
-    wait_for_answers,
+    wait_for_responses,
 };
 use crate::writer::{Writer, check_nothing_lost};
 
@@ -21,7 +21,7 @@ const SHIM: &str = r#"
 #include <sys/syscall.h>
 #include <unistd.h>
 
-static int asked(const char *what) {
+static int is_enabled(const char *what) {
     char path[4096];
     const char *directory = getenv("SYNC_SHIM");
     if (!directory) return 0;
@@ -30,8 +30,8 @@ static int asked(const char *what) {
 }
 
 static int act(void) {
-    if (asked("slow")) usleep(200000);
-    if (asked("fail")) { errno = EIO; return -1; }
+    if (is_enabled("slow")) usleep(200000);
+    if (is_enabled("fail")) { errno = EIO; return -1; }
     return 0;
 }
 
@@ -39,7 +39,7 @@ int fsync(int fd) { return act() ? -1 : (int)syscall(SYS_fsync, fd); }
 int fdatasync(int fd) { return act() ? -1 : (int)syscall(SYS_fdatasync, fd); }
 "#;
 
-/// Builds the library.
+/// Compiles [`SHIM`] into a shared library and returns its path.
 fn shim(directory: &Path) -> PathBuf {
     let source = directory.join("shim.c");
     let library = directory.join("shim.so");
@@ -53,7 +53,7 @@ fn shim(directory: &Path) -> PathBuf {
     library
 }
 
-/// Three nodes behind the library.
+/// Starts three nodes with the shim preloaded, and a route to a backend.
 async fn with_shim() -> (Cluster, Backend) {
     let mut cluster = Cluster::prepare();
     let library = shim(cluster.path());
@@ -98,13 +98,13 @@ async fn the_largest_transaction_commits_without_an_election_while_every_sync_ta
     for node in &cluster.nodes {
         fs::write(node.dir.join("slow"), "").unwrap();
     }
-    // Nearly as many bytes as one may have.
+    // This is just below the size limit for a transaction.
     let transaction = large_transaction(66, 0);
     let bytes = transaction.to_string().len();
     assert!(bytes > 4_000_000, "{bytes}");
     let url = cluster.nodes[(cluster.leader(0).await + 1) % 3].admin("/v1/transactions");
     let started = std::time::Instant::now();
-    let answer = cluster
+    let response = cluster
         .client
         .post(url)
         .header("raftgate-timeout", "20s")
@@ -112,8 +112,8 @@ async fn the_largest_transaction_commits_without_an_election_while_every_sync_ta
         .send()
         .await
         .unwrap();
-    let status = answer.status();
-    let body: Value = answer.json().await.unwrap();
+    let status = response.status();
+    let body: Value = response.json().await.unwrap();
     assert_eq!(status, StatusCode::OK, "{body}");
     eprintln!(
         "a transaction of {bytes} bytes with syncs of 200 ms: {:?}",
@@ -122,11 +122,11 @@ async fn the_largest_transaction_commits_without_an_election_while_every_sync_ta
     cluster
         .wait_agreement(&[0, 1, 2], body["revision"].as_u64().unwrap())
         .await;
-    assert_eq!(terms(&cluster).await, before, "an election");
+    assert_eq!(terms(&cluster).await, before, "an election took place");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_sync_ends_a_leaders_part_in_raft_for_good() {
+async fn a_failed_sync_permanently_stops_raft_on_the_leader() {
     let (mut cluster, _backend) = with_shim().await;
     let failing = cluster.leader(0).await;
     let rest: Vec<usize> = (0..3).filter(|&index| index != failing).collect();
@@ -146,9 +146,9 @@ async fn a_failed_sync_ends_a_leaders_part_in_raft_for_good() {
         (leader != failing as u64 + 1).then_some(())
     })
     .await;
-    // The disk is well again; what the process lost sight of stays lost to it.
+    // The disk recovers, but the process cannot know which writes were lost, so Raft stays stopped.
     fs::remove_file(cluster.nodes[failing].dir.join("fail")).unwrap();
-    wait_for_answers(&traffic, 100).await;
+    wait_for_responses(&traffic, 100).await;
     writer.wait_for(30).await;
     let control = cluster
         .client

@@ -1,4 +1,4 @@
-//! dnsmasq, BIND and unbound as processes, at the address of a cluster's first node.
+//! Runs dnsmasq, BIND or unbound at the address of a cluster's first node.
 
 use std::fs;
 use std::path::PathBuf;
@@ -8,20 +8,21 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::Cluster;
 
-/// A program that answers for the zone `test`, whose records have a TTL of a second.
+/// A DNS server process for the zone `test`, whose records have a TTL of one second.
 pub(crate) struct DnsServer {
     program: &'static str,
     pub(crate) host: String,
     dir: PathBuf,
     process: Option<Child>,
-    /// More of BIND's `options`.
+    /// Extra text for BIND's `options` block.
     pub(crate) options: String,
-    /// The end of the configuration of BIND or unbound.
+    /// Extra statements appended to the configuration of BIND or unbound.
     pub(crate) statements: String,
 }
 
 impl DnsServer {
-    /// Panics if `program` is not installed, or without root.
+    /// Prepares a server without starting it. Panics if `program` is not installed or the user is
+    /// not root.
     pub(crate) fn new(program: &'static str, cluster: &Cluster) -> DnsServer {
         let version = Command::new(program)
             .arg(if program == "unbound" { "-V" } else { "-v" })
@@ -36,7 +37,7 @@ impl DnsServer {
         let host = cluster.nodes[0].host.clone();
         let dir = cluster.path().join("dns");
         fs::create_dir(&dir).unwrap();
-        // BIND listens only at addresses that an interface has by name.
+        // BIND only listens on addresses that are explicitly assigned to an interface.
         let has_address = program != "named" || address_of_loopback("add", &host);
         assert!(has_address, "cannot add {host} to the loopback interface");
         DnsServer {
@@ -59,7 +60,8 @@ impl DnsServer {
                  --listen-address={host} --addn-hosts={dir}/hosts"
             ),
             "unbound" => {
-                // A caching resolver for the zone's file. It refuses other names, and asks nobody.
+                // A caching resolver backed by the zone file. It refuses other names and queries no
+                // other server.
                 let settings = format!(
                     r#"auth-zone: name: test zonefile: zone for-downstream: no for-upstream: yes fallback-enabled: no
                     server: interface: {host} directory: "{dir}" username: "" chroot: "" pidfile: "" use-syslog: no do-ip6: no
@@ -87,7 +89,7 @@ impl DnsServer {
         self.process = Some(command.spawn().unwrap());
     }
 
-    /// Has `app.test` lead to these addresses from now on.
+    /// Makes `app.test` resolve to `addresses`.
     pub(crate) fn set(&self, addresses: &[String], serial: u32) {
         let hosts: String = addresses
             .iter()
@@ -101,7 +103,7 @@ impl DnsServer {
         self.set_records(&records, serial);
     }
 
-    /// Gives BIND or unbound these lines of a zone file.
+    /// Replaces the records in the zone file of BIND or unbound, and reloads the server.
     pub(crate) fn set_records(&self, records: &str, serial: u32) {
         let zone = format!(
             "$TTL 1\n@ SOA ns root {serial} 60 60 60 1\n@ NS ns\nns A {}\n{records}",

@@ -1,4 +1,4 @@
-//! `externalAuth` with the real oauth2-proxy, set up as docs/external-auth.md prints it.
+//! Tests `externalAuth` with the real oauth2-proxy, set up as in docs/external-auth.md.
 
 use std::process::Stdio;
 
@@ -12,7 +12,7 @@ use crate::policies::blocks;
 
 const PAGE: &str = include_str!("../../docs/external-auth.md");
 
-/// A node with the manual's resources, and everything that they refer to.
+/// A node with the manual's resources, and the services that they refer to.
 struct Site {
     cluster: Cluster,
     issuer: String,
@@ -21,7 +21,8 @@ struct Site {
 }
 
 impl Site {
-    /// Starts the site. `flags` follow the manual's command, and the wiki responds with the value of `header`.
+    /// Starts the site. `flags` are appended to the manual's command, and the wiki backend echoes
+    /// the value of `header`.
     async fn start(listener: &str, flags: &str, header: &'static str) -> Site {
         let cluster = Cluster::start_single(listener).await;
         let site = cluster.nodes[0].proxy("");
@@ -119,7 +120,7 @@ async fn the_example_requires_a_login_for_every_path() {
             (&json!(url), &json!("wiki: Some(\"ada@example.com\")"))
         );
     }
-    // A browser with a session sees no form.
+    // A browser that already has a session sees no login form.
     assert_eq!(
         (&visits[0]["forms"][0], &visits[1]["forms"]),
         (&json!("login"), &json!([])),
@@ -129,7 +130,7 @@ async fn the_example_requires_a_login_for_every_path() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs oauth2-proxy and oidc-provider"]
-async fn oauth2_proxy_judges_the_routed_request_and_sees_bearer_tokens() {
+async fn oauth2_proxy_checks_the_routed_request_and_sees_bearer_tokens() {
     let flags = "--redirect-url=/oauth2/callback --skip-auth-route=^/public --email-domain=* \
                  --skip-jwt-bearer-tokens --extra-jwt-issuers=\"$ISSUER=orders\"";
     let site = Site::start(

@@ -1,4 +1,4 @@
-//! From nothing to a running cluster.
+//! Tests the steps from an empty directory to a running cluster.
 
 use crate::harness::Cluster;
 
@@ -60,7 +60,7 @@ async fn a_node_without_a_configuration_is_restored_with_the_token_of_its_regist
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash, curl, ip and unshare"]
-async fn init_leads_to_three_nodes_with_https() {
+async fn init_creates_three_nodes_with_https() {
     let script = r#"
         raftgate init --nodes 3 --tls --dir "it's here"; . "it's here/client.env"
         raftgate check it*/node?.toml
@@ -89,7 +89,7 @@ async fn init_leads_to_three_nodes_with_https() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash"]
-async fn check_judges_files_without_a_node() {
+async fn check_validates_files_without_a_node() {
     let cluster = Cluster::prepare_light();
     cluster.write(
         "good.yaml",
@@ -153,7 +153,7 @@ async fn check_judges_files_without_a_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash"]
-async fn another_working_directory_forms_no_second_cluster() {
+async fn a_different_working_directory_does_not_form_a_second_cluster() {
     let mut cluster = Cluster::start_single("").await;
     cluster.nodes[0].stop();
     let [empty, existing] =
@@ -177,7 +177,7 @@ async fn another_working_directory_forms_no_second_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash"]
-async fn a_node_that_joins_at_an_admin_address_learns_the_right_one() {
+async fn joining_at_an_admin_address_reports_the_peer_address() {
     let cluster = Cluster::start_single("").await;
     let member = &cluster.nodes[0].host;
     let own = &cluster.nodes[1].host;
@@ -197,7 +197,7 @@ async fn a_node_that_joins_at_an_admin_address_learns_the_right_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash, curl, ip and unshare"]
-async fn the_ipv6_wildcard_leaves_ipv4_only_to_a_listener_that_has_it() {
+async fn the_ipv6_wildcard_also_serves_ipv4_unless_another_listener_does() {
     let script = r#"
         raftgate init
         printf '[[listener]]\nname = "%s"\naddress = "%s"\n' six [::]:8000 four 0.0.0.0:8000 both [::]:8001 >>node1.toml

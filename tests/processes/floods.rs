@@ -1,5 +1,5 @@
-//! Floods of calls at the leader's admin API: they cost neither its leadership nor unbounded memory. And the flood of lines that a dead
-//! peer would make in the log.
+//! Checks that floods of admin API calls cause neither an election nor unbounded memory use, and
+//! that a dead peer does not flood the log.
 
 use std::fs;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use crate::certificates::builder;
 use crate::harness::{Cluster, Load, eventually};
 
-/// Services that lists and transactions are about.
+/// The number of services used by the list calls and transactions.
 const SERVICES: usize = 3000;
 
 fn put(name: usize, note_bytes: usize) -> Value {
@@ -39,7 +39,7 @@ async fn fill(cluster: &Cluster, index: usize) {
     }
 }
 
-/// Elections that the machine is not to blame for, as all nodes count them.
+/// Returns the number of elections not caused by CPU starvation, summed over all nodes.
 async fn elections(cluster: &Cluster) -> u64 {
     let mut count = 0;
     for node in &cluster.nodes {
@@ -60,14 +60,14 @@ async fn elections(cluster: &Cluster) -> u64 {
     count
 }
 
-/// What came of a flood, by status; nothing for a call without an answer.
+/// The responses to a flood. Calls that got no response are not counted.
 #[derive(Debug, Default)]
-struct Answers {
+struct Responses {
     statuses: Vec<StatusCode>,
     without_retry_after: usize,
 }
 
-impl Answers {
+impl Responses {
     fn count(&self, wanted: StatusCode) -> usize {
         self.statuses
             .iter()
@@ -76,8 +76,8 @@ impl Answers {
     }
 }
 
-/// Makes `calls` for each of `RAFTGATE_FLOOD_ROUNDS`, `at_once` of them at any time.
-async fn flood(url: &str, method: Method, body: &str, at_once: usize, calls: usize) -> Answers {
+/// Makes `calls` calls per round of `RAFTGATE_FLOOD_ROUNDS`, with `concurrency` of them in flight.
+async fn flood(url: &str, method: Method, body: &str, concurrency: usize, calls: usize) -> Responses {
     let total = calls
         * std::env::var("RAFTGATE_FLOOD_ROUNDS")
             .map_or(1, |rounds| rounds.parse().expect("a number of rounds"));
@@ -88,44 +88,44 @@ async fn flood(url: &str, method: Method, body: &str, at_once: usize, calls: usi
     let made = Arc::new(AtomicUsize::new(0));
     let body = bytes::Bytes::copy_from_slice(body.as_bytes());
     let mut callers = JoinSet::new();
-    for _ in 0..at_once {
+    for _ in 0..concurrency {
         let client = client.clone();
         let made = Arc::clone(&made);
         let url = url.to_owned();
         let method = method.clone();
         let body = body.clone();
         callers.spawn(async move {
-            let mut answers = Answers::default();
+            let mut responses = Responses::default();
             while made.fetch_add(1, Ordering::Relaxed) < total {
                 let request = client
                     .request(method.clone(), &url)
                     .header("content-type", "application/json")
                     .body(body.clone());
-                let Ok(answer) = request.send().await else {
+                let Ok(response) = request.send().await else {
                     continue;
                 };
-                let is_refused = answer.status() == StatusCode::SERVICE_UNAVAILABLE;
-                answers.without_retry_after +=
-                    usize::from(is_refused && !answer.headers().contains_key("retry-after"));
-                answers.statuses.push(answer.status());
-                // The whole answer, or the node has not written it.
-                let _ = answer.bytes().await;
+                let is_refused = response.status() == StatusCode::SERVICE_UNAVAILABLE;
+                responses.without_retry_after +=
+                    usize::from(is_refused && !response.headers().contains_key("retry-after"));
+                responses.statuses.push(response.status());
+                // Read the body, so that the node has to write all of it.
+                let _ = response.bytes().await;
             }
-            answers
+            responses
         });
     }
-    let mut all = Answers::default();
-    while let Some(answers) = callers.join_next().await {
-        let answers = answers.unwrap();
-        all.statuses.extend(answers.statuses);
-        all.without_retry_after += answers.without_retry_after;
+    let mut all = Responses::default();
+    while let Some(responses) = callers.join_next().await {
+        let responses = responses.unwrap();
+        all.statuses.extend(responses.statuses);
+        all.without_retry_after += responses.without_retry_after;
     }
     all
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "large input: .ci/run runs it"]
-async fn floods_of_calls_at_the_leader_cost_it_no_leadership() {
+async fn floods_of_calls_to_the_leader_cause_no_election() {
     let cluster = Cluster::start_with(Load::Alone).await;
     let leader = cluster.leader(0).await;
     fill(&cluster, leader).await;
@@ -141,7 +141,7 @@ async fn floods_of_calls_at_the_leader_cost_it_no_leadership() {
     )
     .await;
     assert!(lists.count(StatusCode::OK) > 0, "{lists:?}");
-    // Each has faults all over.
+    // Every operation in this transaction is invalid.
     let wrong: Vec<Value> =
         (0..1000).map(|name| json!({"op": "put", "kind": "Service", "name": format!("s{name}"), "spec": {"x": 1}})).collect();
     let wrong = json!({"operations": wrong}).to_string();
@@ -157,16 +157,16 @@ async fn floods_of_calls_at_the_leader_cost_it_no_leadership() {
         refused.count(StatusCode::UNPROCESSABLE_ENTITY) > 0,
         "{refused:?}"
     );
-    // What the scheduling monitor calls the machine's fault is counted apart.
+    // Elections that the scheduling monitor attributes to CPU starvation are not counted.
     assert_eq!(
         elections(&cluster).await,
         before,
-        "elections; the leader's log:\n{}",
+        "an election took place; the leader's log:\n{}",
         node.log()
     );
 }
 
-/// The most memory that a process has held, in MiB.
+/// Returns the peak resident memory of a process, in MiB.
 fn memory_peak_mib(pid: u32) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status
@@ -176,10 +176,10 @@ fn memory_peak_mib(pid: u32) -> u64 {
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() / 1024
 }
 
-/// More bodies at once than a node takes: 59 MB.
+/// Sends 59 MB of bodies concurrently, which is more than a node accepts.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "large input: .ci/run runs it"]
-async fn large_transactions_in_great_number_are_served_or_refused_early_in_bounded_memory() {
+async fn many_large_transactions_are_served_or_refused_in_bounded_memory() {
     const PEAK_MIB_MAX: u64 = 500;
     let cluster = Cluster::start_with(Load::Alone).await;
     let leader = cluster.leader(0).await;
@@ -192,7 +192,7 @@ async fn large_transactions_in_great_number_are_served_or_refused_early_in_bound
         body.len()
     );
     let node = &cluster.nodes[leader];
-    let answers = flood(
+    let responses = flood(
         &node.admin("/v1/transactions"),
         Method::POST,
         &body,
@@ -200,20 +200,20 @@ async fn large_transactions_in_great_number_are_served_or_refused_early_in_bound
         600,
     )
     .await;
-    let served = answers.count(StatusCode::OK);
-    let refused = answers.count(StatusCode::SERVICE_UNAVAILABLE);
+    let served = responses.count(StatusCode::OK);
+    let refused = responses.count(StatusCode::SERVICE_UNAVAILABLE);
     let peak = memory_peak_mib(node.pid());
     eprintln!(
         "{served} served, {refused} refused, {} in all; peak {peak} MiB",
-        answers.statuses.len()
+        responses.statuses.len()
     );
-    assert!(served > 0, "{:?}", answers.statuses);
-    assert_eq!(answers.without_retry_after, 0);
+    assert!(served > 0, "{:?}", responses.statuses);
+    assert_eq!(responses.without_retry_after, 0);
     assert!(peak < PEAK_MIB_MAX, "the node held {peak} MiB");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_peer_is_told_once_and_once_more_when_it_is_back() {
+async fn a_dead_peer_is_logged_once_and_again_when_it_recovers() {
     let mut cluster = Cluster::start().await;
     let leader = cluster.leader(0).await;
     let dead = (leader + 1) % 3;
@@ -226,11 +226,11 @@ async fn a_dead_peer_is_told_once_and_once_more_when_it_is_back() {
             .count()
     };
     let warned = lines(&cluster, " WARN ");
-    eventually("it is told", || async {
+    eventually("the dead peer is logged", || async {
         (lines(&cluster, "peer unreachable") > 0).then_some(())
     })
     .await;
-    // Appends to it fail as often as heartbeats do.
+    // Each write causes another failed append to the dead peer.
     for number in 0..100 {
         cluster
             .put(
@@ -253,18 +253,18 @@ async fn a_dead_peer_is_told_once_and_once_more_when_it_is_back() {
         cluster.nodes[leader].log()
     );
     cluster.nodes[dead].start();
-    eventually("it is back", || async {
+    eventually("the peer's recovery is logged", || async {
         (lines(&cluster, "peer reachable again") == 1).then_some(())
     })
     .await;
 }
 
 #[tokio::test]
-async fn idle_clients_leave_the_node_its_files() {
+async fn idle_clients_do_not_exhaust_file_descriptors() {
     const FILES: usize = 512;
     let mut cluster = Cluster::prepare();
     for node in &mut cluster.nodes {
-        // As many as the system lets it have at all, and half of them at first.
+        // Set the hard limit on open files to `FILES`, and the soft limit to half of that.
         let limits = format!(
             "ulimit -Sn {} && ulimit -Hn {FILES} && exec \"$0\" \"$@\"",
             FILES / 2
@@ -294,8 +294,8 @@ async fn idle_clients_leave_the_node_its_files() {
         })?;
         counted.parse::<u64>().ok().filter(|count| *count >= 100)
     };
-    eventually("clients that are refused", refused).await;
-    // The log makes new files as it grows.
+    eventually("excess clients are refused", refused).await;
+    // The Raft log opens new files as it grows.
     fill(&cluster, leader).await;
     cluster.wait_ready(leader).await;
     assert!(
@@ -304,14 +304,14 @@ async fn idle_clients_leave_the_node_its_files() {
         cluster.nodes[leader].log()
     );
     drop(idle);
-    eventually("an answer of the proxy", || async {
-        let answer = cluster
+    eventually("the proxy responds", || async {
+        let response = cluster
             .client
             .get(format!("http://{address}/"))
             .send()
             .await
             .ok()?;
-        (answer.status() == StatusCode::NOT_FOUND).then_some(())
+        (response.status() == StatusCode::NOT_FOUND).then_some(())
     })
     .await;
 }

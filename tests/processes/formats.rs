@@ -1,11 +1,19 @@
-//! What earlier versions stored.
+//! Checks that data stored by earlier versions can still be read.
 //!
-//! `tests/fixtures/format-N.tar.gz` was made by the first program that wrote data format N. Each holds a data directory of a cluster of one node
-//! (two snapshots, one of them with a staged upload, and the log after them), a backup, the sealing key, and what that program showed of both. The
-//! resources are of every kind and field that there was. `tests/fixtures/level-N.tar.gz` has the same of a later feature level, with what that
-//! level brought: registered endpoints and a key of the cluster's own (7), registries and their instances (8), policies and
-//! consumers (9), rate limits (10), DNS with TLS and a key (11), TLS and query parameters for tokens and
-//! exempt preflights (12), priorities and options of health checks and registries (13).
+//! `tests/fixtures/format-N.tar.gz` was created by the first version that wrote data format N. Each
+//! archive contains the data directory of a single-node cluster (two snapshots, one with a staged
+//! upload, and the log after them), a backup, the sealing key, and the API output of that version.
+//! The resources cover every kind and field that existed at the time.
+//!
+//! `tests/fixtures/level-N.tar.gz` is the same for a later feature level, and covers its additions:
+//!
+//! - 7: registered endpoints and the cluster's own key
+//! - 8: registries and their instances
+//! - 9: policies and consumers
+//! - 10: rate limits
+//! - 11: DNS with TLS and a key
+//! - 12: TLS and query parameters for tokens, and exempt preflights
+//! - 13: priorities, and options for health checks and registries
 
 use std::fs;
 use std::io::Read as _;
@@ -46,7 +54,7 @@ fn extract(archive: &Path, directory: &Path) {
     }
 }
 
-/// A cluster whose first node has the fixture's files, and what the program that made them showed.
+/// Unpacks a fixture into the first node of a new cluster. Also returns the expected API output.
 fn unpack(fixture: &str) -> (Cluster, Value) {
     let cluster = Cluster::prepare_light();
     let node = &cluster.nodes[0];
@@ -65,7 +73,7 @@ fn unpack(fixture: &str) -> (Cluster, Value) {
     (cluster, serde_json::from_slice(&expected).unwrap())
 }
 
-/// Starts the node and compares all that it shows of the resources, at every revision.
+/// Starts the node and compares its resources, and the digest of every revision, with `expected`.
 async fn check(cluster: &mut Cluster, expected: &Value) {
     cluster.nodes[0].start();
     cluster.wait_ready(0).await;
@@ -85,12 +93,12 @@ async fn check(cluster: &mut Cluster, expected: &Value) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_data_directory_of_format_1_opens_whole() {
+async fn a_data_directory_of_format_1_opens_with_all_data() {
     let (mut cluster, expected) = unpack("format-1.tar.gz");
     check(&mut cluster, &expected).await;
     let status = cluster.get(0, "/v1/cluster").await.unwrap();
     assert_eq!(status["stateDigest"], expected["state"], "{status}");
-    // It goes on from there, and what it writes opens again.
+    // The node accepts new writes and can read them after a restart.
     let revision = cluster
         .put(0, "/v1/routes/next", &route("/next", "orders"))
         .await;
@@ -108,7 +116,7 @@ async fn a_data_directory_of_format_1_opens_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_of_format_1_is_restored_whole() {
+async fn a_backup_of_format_1_is_restored_with_all_data() {
     let (mut cluster, expected) = unpack("format-1.tar.gz");
     let node = &cluster.nodes[0];
     fs::remove_dir_all(node.data_dir()).unwrap();
@@ -125,7 +133,7 @@ async fn a_backup_of_format_1_is_restored_whole() {
         String::from_utf8_lossy(&restored.stderr)
     );
     check(&mut cluster, &expected).await;
-    // The private key in it can still be opened.
+    // The private key in the backup can still be decrypted.
     let table = cluster.get(0, "/v1/table").await.unwrap();
     assert!(
         table["notCompiled"]
@@ -177,11 +185,11 @@ async fn a_data_directory_of_level_8_opens_with_the_endpoints_of_registries() {
         "{status}"
     );
     let endpoints = async |service: &str| {
-        let answer = cluster
+        let response = cluster
             .get(0, &format!("/v1/services/{service}/endpoints"))
             .await
             .unwrap();
-        let endpoints = answer["endpoints"].as_array().unwrap().iter();
+        let endpoints = response["endpoints"].as_array().unwrap().iter();
         endpoints
             .map(|endpoint| format!("{} {}", endpoint["address"], endpoint["weight"]))
             .collect::<Vec<_>>()
@@ -215,8 +223,8 @@ async fn a_data_directory_of_level_9_opens_with_policies_and_credentials() {
     check(&mut cluster, &expected).await;
     let status = cluster.get(0, "/v1/cluster").await.unwrap();
     assert_eq!(status["stateDigest"], expected["state"], "{status}");
-    // Both were stored as hashes.
-    let ask = async |path: &str, key: &str| {
+    // The API key and the password were both stored as hashes.
+    let status_of = async |path: &str, key: &str| {
         let request = cluster
             .client
             .get(cluster.nodes[0].proxy(path))
@@ -229,15 +237,15 @@ async fn a_data_directory_of_level_9_opens_with_policies_and_credentials() {
             .status()
             .as_u16()
     };
-    // There is no backend: whoever passes gets 502.
+    // There is no backend, so a request that passes gets 502.
     assert_eq!(
         [
-            ask("/partner-api", "8SxLpGq4kWn0ZbHyEvUc").await,
-            ask("/partner-api", "8SxLpGq4kWn0ZbHyEvUd").await
+            status_of("/partner-api", "8SxLpGq4kWn0ZbHyEvUc").await,
+            status_of("/partner-api", "8SxLpGq4kWn0ZbHyEvUd").await
         ],
         [502, 401]
     );
-    assert_eq!(ask("/staging", "").await, 502);
+    assert_eq!(status_of("/staging", "").await, 502);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -248,7 +256,7 @@ async fn a_data_directory_of_level_10_opens_with_its_rate_limit() {
         cluster.get(0, "/v1/cluster").await.unwrap()["stateDigest"],
         expected["state"]
     );
-    // The service has no endpoints: whoever passes gets 503.
+    // The service has no endpoints, so a request that passes gets 503.
     for status in [503, 503, 429] {
         assert_eq!(
             cluster

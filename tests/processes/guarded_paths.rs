@@ -1,4 +1,5 @@
-//! Other spellings of a guarded path, with real servers that accept them.
+//! Checks that alternative spellings of a guarded path cannot bypass its policy, using real servers
+//! that accept them.
 
 use std::process::Stdio;
 
@@ -10,7 +11,7 @@ use tokio::net::TcpStream;
 use crate::counterparts::{Running, free_address, node_packages};
 use crate::harness::{Cluster, bare, eventually};
 
-/// Sends a path exactly as written, which HTTP clients do not.
+/// Sends a path exactly as written. HTTP clients would normalize it.
 async fn get(address: &str, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect(address).await.ok()?;
     stream
@@ -31,7 +32,7 @@ async fn cluster_with_pages() -> Cluster {
     cluster
 }
 
-/// Checks that no spelling reaches the protected page. `known` is one that `server` accepts.
+/// Checks that no spelling reaches the protected page. `known` is a spelling that `server` accepts.
 async fn check(cluster: &Cluster, server: &str, known: &str) {
     let direct = eventually("the server listens", || get(server, known)).await;
     assert!(direct.contains("protected page"), "{direct}");

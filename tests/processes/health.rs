@@ -1,4 +1,4 @@
-//! What a node tells of endpoints that get no requests.
+//! Tests health checks, and how a node reports endpoints that receive no requests.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::harness::{Backend, Cluster, eventually, route};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_endpoint_that_gets_no_requests_is_told_everywhere() {
+async fn an_excluded_endpoint_is_reported_everywhere() {
     let mut cluster = Cluster::prepare_light();
     cluster.prepare_single("health", "");
     cluster.nodes[0].start();
@@ -29,9 +29,9 @@ async fn an_endpoint_that_gets_no_requests_is_told_everywhere() {
         .await;
 
     let endpoint = eventually("the dead endpoint is unhealthy", || async {
-        let answer = cluster.get(0, "/v1/services/orders/endpoints").await?;
-        assert_eq!(answer["endpoints"][0]["healthy"], true, "{answer}");
-        let endpoint = answer["endpoints"][1].clone();
+        let response = cluster.get(0, "/v1/services/orders/endpoints").await?;
+        assert_eq!(response["endpoints"][0]["healthy"], true, "{response}");
+        let endpoint = response["endpoints"][1].clone();
         (endpoint["exclusion"] == "unhealthy").then_some(endpoint)
     });
     let endpoint = endpoint.await;
@@ -87,7 +87,7 @@ async fn an_endpoint_that_gets_no_requests_is_told_everywhere() {
     );
 
     let _back = Backend::start_at(&dead, "back").await;
-    eventually("nobody complains any more", || async {
+    eventually("the warning disappears", || async {
         let text = cluster
             .client
             .get(cluster.nodes[0].admin("/readyz"))
@@ -104,7 +104,7 @@ async fn an_endpoint_that_gets_no_requests_is_told_everywhere() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash"]
-async fn a_check_that_ends_while_the_node_stands_still_does_not_count() {
+async fn a_check_that_times_out_while_the_node_is_paused_does_not_count() {
     let cluster = Cluster::start_single("").await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let active = json!({"interval": "3s", "timeout": "3s", "unhealthyAfter": 1});

@@ -1,4 +1,5 @@
-//! HTTPS by certificates of the table: from the configuration and one write to the handshake at another node.
+//! Tests HTTPS with certificates from the routing table, from the write on one node to the
+//! handshake on another.
 
 use std::fs;
 use std::path::PathBuf;
@@ -20,14 +21,14 @@ use crate::harness::{Backend, Cluster, Node, eventually, route};
 use crate::listeners::{configure, wait_for_log, wait_for_reloads};
 use crate::secrets::new_key;
 
-/// A client that knows the authority, and a certificate's document for this host.
-fn made(host: &str) -> (Arc<ClientConfig>, Value) {
-    let (client, certificate, _) = made_with_ca(host);
+/// Returns a client that trusts a new CA, and a `Certificate` spec for `host` signed by that CA.
+fn new_certificate(host: &str) -> (Arc<ClientConfig>, Value) {
+    let (client, certificate, _) = new_certificate_with_ca(host);
     (client, certificate)
 }
 
-/// The same, and the authority in PEM.
-fn made_with_ca(host: &str) -> (Arc<ClientConfig>, Value, String) {
+/// Works like `new_certificate`, and also returns the CA certificate in PEM.
+fn new_certificate_with_ca(host: &str) -> (Arc<ClientConfig>, Value, String) {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
@@ -50,7 +51,8 @@ fn made_with_ca(host: &str) -> (Arc<ClientConfig>, Value, String) {
     )
 }
 
-/// The answer of the node at a port to a GET at `host`; `None` where there is none.
+/// Sends a GET for `host` over TLS to a port of `node`. Returns the raw response, or `None` on any
+/// error.
 async fn get(
     node: &Node,
     port: u16,
@@ -67,12 +69,12 @@ async fn get(
         .ok()?;
     let request = format!("GET / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.ok()?;
-    Some(answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.ok()?;
+    Some(response)
 }
 
-/// A cluster whose nodes can seal, at the level that takes certificates.
+/// Starts a cluster with a sealing key, and waits until its feature level supports certificates.
 async fn with_key(environment: &[(&'static str, PathBuf)]) -> Cluster {
     let mut cluster = Cluster::prepare();
     let key = cluster.path().join("key");
@@ -94,8 +96,9 @@ async fn with_key(environment: &[(&'static str, PathBuf)]) -> Cluster {
     cluster
 }
 
-/// An authority for clients in PEM, and `client` with a certificate of it.
-fn known(client: &ClientConfig) -> (String, Arc<ClientConfig>) {
+/// Creates a CA for clients. Returns it in PEM, and a copy of `client` with a certificate signed by
+/// it.
+fn with_client_certificate(client: &ClientConfig) -> (String, Arc<ClientConfig>) {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
@@ -107,16 +110,16 @@ fn known(client: &ClientConfig) -> (String, Arc<ClientConfig>) {
     let mut client = client.clone();
     let shown = CertifiedKey::new(vec![certificate.der().clone()], key);
     client.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(shown));
-    // A session of before would be another client's.
+    // A resumed session would carry another client's identity.
     client.resumption = Resumption::disabled();
     (authority.pem(), Arc::new(client))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn listeners_take_up_tls_and_change_it_at_sighup() {
+async fn sighup_enables_and_changes_tls_on_listeners() {
     let cluster = with_key(&[]).await;
     let backend = Backend::start("secure").await;
-    let (client, certificate) = made("shop.example");
+    let (client, certificate) = new_certificate("shop.example");
     cluster.put(0, "/v1/services/s", &backend.service()).await;
     cluster.put(0, "/v1/certificates/shop", &certificate).await;
     cluster
@@ -124,12 +127,12 @@ async fn listeners_take_up_tls_and_change_it_at_sighup() {
         .await;
     let node = &cluster.nodes[0];
     let is_served = async |port, client: &Arc<ClientConfig>| {
-        let answer = get(node, port, client, "shop.example").await;
-        answer.is_some_and(|answer| answer.starts_with("HTTP/1.1 200 OK\r\n"))
+        let response = get(node, port, client, "shop.example").await;
+        response.is_some_and(|response| response.starts_with("HTTP/1.1 200 OK\r\n"))
     };
     assert!(!is_served(8081, &client).await);
 
-    // One that spoke clear text, and one that comes.
+    // Enable TLS on an existing plaintext listener, and add a new TLS listener.
     configure(
         &cluster,
         "",
@@ -146,14 +149,14 @@ async fn listeners_take_up_tls_and_change_it_at_sighup() {
             .get(node.proxy("/"))
             .send()
             .await
-            .is_ok_and(|answer| answer.status() == StatusCode::BAD_REQUEST)
+            .is_ok_and(|response| response.status() == StatusCode::BAD_REQUEST)
     );
 
-    // Clients are asked who they are, and the authority who vouches for them is another one then, in the same file.
+    // Require client certificates, then replace the client CA in the same file.
     let file = cluster.path().join("clients.pem");
-    let (first, by_first) = known(&client);
-    let (second, by_second) = known(&client);
-    let asking = format!("tls = {{ client_ca = \"{}\" }}", file.display());
+    let (first, by_first) = with_client_certificate(&client);
+    let (second, by_second) = with_client_certificate(&client);
+    let mutual_tls = format!("tls = {{ client_ca = \"{}\" }}", file.display());
     for (count, authority, expected) in [
         (2, first, [false, true, false]),
         (3, second, [false, false, true]),
@@ -162,7 +165,7 @@ async fn listeners_take_up_tls_and_change_it_at_sighup() {
         configure(
             &cluster,
             "",
-            &[("public", 8081, ""), ("second", 8082, &asking)],
+            &[("public", 8081, ""), ("second", 8082, &mutual_tls)],
         );
         wait_for_reloads(&cluster, "applied", count).await;
         let served = [
@@ -183,13 +186,13 @@ async fn listeners_take_up_tls_and_change_it_at_sighup() {
         StatusCode::OK
     );
 
-    // What cannot be loaded changes nothing, and the first listener stays as it was too.
+    // Invalid TLS settings change nothing, not even the first listener.
     for (count, (settings, words)) in [
         (
             "tls = { cipher_suites = [\"RC4\"] }",
             "`listener[1].tls.cipher_suites`",
         ),
-        (&asking, "`listener[1].tls.client_ca`"),
+        (&mutual_tls, "`listener[1].tls.client_ca`"),
     ]
     .into_iter()
     .enumerate()
@@ -207,13 +210,13 @@ async fn listeners_take_up_tls_and_change_it_at_sighup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_ca_of_a_bundle_counts_however_its_files_were_joined() {
+async fn every_ca_in_a_bundle_is_trusted_however_the_files_were_joined() {
     let cluster = with_key(&[]).await;
     let node = &cluster.nodes[0];
     let backend = Backend::start("secure").await;
-    let (client, certificate, server_ca) = made_with_ca("shop.example");
-    let (first, by_first) = known(&client);
-    let (second, by_second) = known(&client);
+    let (client, certificate, server_ca) = new_certificate_with_ca("shop.example");
+    let (first, by_first) = with_client_certificate(&client);
+    let (second, by_second) = with_client_certificate(&client);
     cluster.put(0, "/v1/services/s", &backend.service()).await;
     cluster.put(0, "/v1/certificates/shop", &certificate).await;
     let mut inner = route("/", "s");
@@ -224,7 +227,7 @@ async fn every_ca_of_a_bundle_counts_however_its_files_were_joined() {
     cluster.put(0, "/v1/routes/outer", &outer).await;
 
     let file = cluster.path().join("clients.pem");
-    let asking = format!("tls = {{ client_ca = {file:?} }}");
+    let mutual_tls = format!("tls = {{ client_ca = {file:?} }}");
     let joins: [fn(&str, &str) -> String; 2] = [
         |one, other| format!("{}{other}", one.trim_end()),
         |one, other| format!("\u{feff}{one}\u{feff}{other}").replace('\n', "\r\n"),
@@ -236,7 +239,7 @@ async fn every_ca_of_a_bundle_counts_however_its_files_were_joined() {
             "",
             &[
                 ("public", 8081, ""),
-                ("clients", 8082, &asking),
+                ("clients", 8082, &mutual_tls),
                 ("inner", 8083, "tls = true"),
             ],
         );
@@ -250,7 +253,7 @@ async fn every_ca_of_a_bundle_counts_however_its_files_were_joined() {
                 "join {count}: {response:?}"
             );
         }
-        // The node is its own backend over TLS.
+        // The node acts as its own TLS backend.
         for (bundle, status) in [
             (join(&server_ca, &first), 200),
             (join(&first, &second), 502),
@@ -272,9 +275,9 @@ async fn every_ca_of_a_bundle_counts_however_its_files_were_joined() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_written_at_one_node_answers_at_all() {
+async fn a_certificate_written_on_one_node_is_served_by_all() {
     let cluster = with_key(&[("RAFTGATE_LISTENER__0__TLS", "true".into())]).await;
-    // Its proxy may come after its control plane.
+    // The node's proxy may become ready after its control plane.
     let ready = eventually("the third node serves", || cluster.get(2, "/readyz")).await;
     let warning = ready["warnings"][0].as_str().unwrap_or_default();
     assert!(
@@ -283,7 +286,7 @@ async fn a_certificate_written_at_one_node_answers_at_all() {
     );
 
     let backend = Backend::start("secure").await;
-    let (client, certificate) = made("shop.example");
+    let (client, certificate) = new_certificate("shop.example");
     assert_eq!(
         get(&cluster.nodes[2], 8081, &client, "shop.example").await,
         None
@@ -293,12 +296,12 @@ async fn a_certificate_written_at_one_node_answers_at_all() {
     let revision = cluster.put(1, "/v1/certificates/shop", &certificate).await;
     cluster.wait_agreement(&[0, 1, 2], revision).await;
     for node in &cluster.nodes {
-        let answer = get(node, 8081, &client, "shop.example")
+        let response = get(node, 8081, &client, "shop.example")
             .await
-            .expect("an answer over TLS");
+            .expect("a response over TLS");
         assert!(
-            answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("secure"),
-            "{answer}"
+            response.starts_with("HTTP/1.1 200 OK\r\n") && response.ends_with("secure"),
+            "{response}"
         );
         assert_eq!(get(node, 8081, &client, "other.example").await, None);
     }
@@ -307,7 +310,7 @@ async fn a_certificate_written_at_one_node_answers_at_all() {
 }
 
 #[test]
-fn settings_of_tls_that_cannot_be_loaded_are_named() {
+fn the_startup_error_names_invalid_tls_settings() {
     let cluster = Cluster::prepare();
     let config = fs::read_to_string(cluster.nodes[0].config_file()).unwrap();
     let cut = cluster.path().join("cut.pem");

@@ -1,4 +1,5 @@
-//! Token issuers that behave like real ones: private CAs, redirects, unusual keys, large tokens.
+//! Tests token issuers that behave like real ones, with private CAs, redirects, unusual keys and
+//! large tokens.
 
 use std::fs;
 use std::sync::Arc;
@@ -151,7 +152,7 @@ async fn serve(acceptor: &TlsAcceptor, stream: TcpStream) -> std::io::Result<()>
     stream.shutdown().await
 }
 
-/// Starts a node with an access log, and a route to a backend that responds with its target.
+/// Starts a node with an access log, and a route to a backend that echoes the request target.
 async fn gateway() -> (Cluster, Backend) {
     let mut cluster = Cluster::prepare_light();
     cluster.prepare_single(

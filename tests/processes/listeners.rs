@@ -1,4 +1,4 @@
-//! SIGHUP: listeners come, change and go while requests are under way.
+//! Tests adding, changing and removing listeners with SIGHUP while requests are in flight.
 
 use std::fs;
 use std::io::{ErrorKind, Read as _};
@@ -14,13 +14,13 @@ use tokio::task::JoinHandle;
 
 use crate::frames::{self, Wire};
 use crate::harness::{
-    Backend, Cluster, Node, Traffic, eventually, expect_body, route, wait_for_answers,
+    Backend, Cluster, Node, Traffic, eventually, expect_body, route, wait_for_responses,
 };
 
 /// The node under test.
 const NODE: usize = 0;
 
-/// Writes the node's configuration with these listeners, and asks it to read that.
+/// Writes the node's configuration with these listeners, and sends SIGHUP.
 pub(crate) fn configure(cluster: &Cluster, rest: &str, listeners: &[(&str, u16, &str)]) {
     let node = &cluster.nodes[NODE];
     let text = fs::read_to_string(node.config_file()).unwrap();
@@ -33,14 +33,14 @@ pub(crate) fn configure(cluster: &Cluster, rest: &str, listeners: &[(&str, u16, 
         )
     };
     let listeners: String = listeners.iter().map(listener).collect();
-    // Whole or not at all: the node may be reading.
+    // Replace the file atomically, because the node may be reading it.
     let file = node.dir.join("node.toml.new");
     fs::write(&file, format!("{before}{listeners}")).unwrap();
     fs::rename(file, node.config_file()).unwrap();
     node.signal(Signal::HUP);
 }
 
-/// Waits until the node has taken, or refused, so many configurations.
+/// Waits until the node has counted `count` reloads with the given `result`.
 pub(crate) async fn wait_for_reloads(cluster: &Cluster, result: &str, count: u32) {
     let line = format!("raftgate_config_reloads_total{{result=\"{result}\"}} {count}");
     eventually(
@@ -61,7 +61,7 @@ pub(crate) async fn wait_for_reloads(cluster: &Cluster, result: &str, count: u32
     .await;
 }
 
-/// Waits until the node's log has these words.
+/// Waits until the node's log contains `words`.
 pub(crate) async fn wait_for_log(cluster: &Cluster, words: &str) {
     eventually(&format!("{words:?} in the log"), || async {
         cluster.nodes[NODE].log().contains(words).then_some(())
@@ -69,12 +69,13 @@ pub(crate) async fn wait_for_log(cluster: &Cluster, words: &str) {
     .await;
 }
 
-/// A GET on the client's one connection: status, and whether the answer names the revision and ends the connection.
-async fn ask(client: &Client, url: &str) -> Option<(StatusCode, bool, bool)> {
-    let answer = client.get(url).send().await.ok()?;
-    let has = |name| answer.headers().contains_key(name);
-    let found = (answer.status(), has("raftgate-revision"), has("connection"));
-    answer.bytes().await.ok()?;
+/// Sends a GET on the client's single connection. Returns the status, and whether the response has
+/// a revision header and closes the connection.
+async fn probe(client: &Client, url: &str) -> Option<(StatusCode, bool, bool)> {
+    let response = client.get(url).send().await.ok()?;
+    let has = |name| response.headers().contains_key(name);
+    let found = (response.status(), has("raftgate-revision"), has("connection"));
+    response.bytes().await.ok()?;
     Some(found)
 }
 
@@ -83,7 +84,7 @@ fn one_connection() -> Client {
 }
 
 #[tokio::test]
-async fn listeners_come_change_and_go_without_a_lost_request() {
+async fn listeners_are_added_changed_and_removed_without_losing_a_request() {
     let cluster = Cluster::start().await;
     let backend = Backend::start("one").await;
     cluster
@@ -99,27 +100,28 @@ async fn listeners_come_change_and_go_without_a_lost_request() {
     let open = one_connection();
     let fresh = one_connection();
     assert_eq!(
-        ask(&open, &first).await,
+        probe(&open, &first).await,
         Some((StatusCode::OK, true, false))
     );
 
-    // One comes, and another changes: an open connection is answered as it was, and ends; new ones are answered by the new options.
+    // Add one listener and change another. An open connection gets one more response with the old
+    // options and then closes. New connections use the new options.
     let both = [
         ("public", 8081, "debug_headers = false"),
         ("second", 8082, "debug_headers = true"),
     ];
     configure(&cluster, "heartbeat = \"60ms\"\n", &both);
     wait_for_reloads(&cluster, "applied", 1).await;
-    assert_eq!(ask(&open, &first).await, Some((StatusCode::OK, true, true)));
+    assert_eq!(probe(&open, &first).await, Some((StatusCode::OK, true, true)));
     assert_eq!(
-        ask(&open, &first).await,
+        probe(&open, &first).await,
         Some((StatusCode::OK, false, false))
     );
     assert_eq!(
-        ask(&fresh, &second).await,
+        probe(&fresh, &second).await,
         Some((StatusCode::OK, true, false))
     );
-    wait_for_answers(&traffic, 20).await;
+    wait_for_responses(&traffic, 20).await;
     let addresses: Value = serde_json::from_str(
         &fs::read_to_string(cluster.nodes[NODE].data_dir().join("addresses.json")).unwrap(),
     )
@@ -128,28 +130,28 @@ async fn listeners_come_change_and_go_without_a_lost_request() {
         addresses["listeners"],
         json!({"public": format!("{host}:8081"), "second": format!("{host}:8082")})
     );
-    let question = json!({"method": "GET", "url": "http://a.example/", "listener": "second"});
-    let (status, answer) = cluster
-        .call(NODE, reqwest::Method::POST, "/v1/explain", &question)
+    let request = json!({"method": "GET", "url": "http://a.example/", "listener": "second"});
+    let (status, response) = cluster
+        .call(NODE, reqwest::Method::POST, "/v1/explain", &request)
         .await
         .unwrap();
     assert_eq!(
-        (status, &answer["request"]["listener"]),
+        (status, &response["request"]["listener"]),
         (StatusCode::OK, &json!("second")),
-        "{answer}"
+        "{response}"
     );
-    // What only a restart changes is named.
+    // The log names the settings that need a restart.
     wait_for_log(&cluster, "cluster.heartbeat").await;
 
-    // The same again changes nothing: the connection goes on.
+    // Reloading the same listeners keeps the connection open.
     configure(&cluster, "", &both);
     wait_for_reloads(&cluster, "applied", 2).await;
     assert_eq!(
-        ask(&fresh, &second).await,
+        probe(&fresh, &second).await,
         Some((StatusCode::OK, true, false))
     );
 
-    // One goes.
+    // Remove a listener.
     let (good, failures) = traffic.into_iter().next().unwrap().finish().await;
     assert!(good > 0 && failures.is_empty(), "{failures:?}");
     configure(&cluster, "", &both[1..]);
@@ -161,37 +163,37 @@ async fn listeners_come_change_and_go_without_a_lost_request() {
         "the port is still open"
     );
     assert_eq!(
-        ask(&fresh, &second).await,
+        probe(&fresh, &second).await,
         Some((StatusCode::OK, true, false))
     );
-    // And comes back on the same port.
+    // Add the listener back on the same port.
     configure(&cluster, "", &both);
     wait_for_reloads(&cluster, "applied", 4).await;
     assert_eq!(
-        ask(&one_connection(), &first).await,
+        probe(&one_connection(), &first).await,
         Some((StatusCode::OK, false, false))
     );
 }
 
-/// A backend that answers once it may, with a route for everything to it.
-struct Slow {
-    /// Told when a request came.
-    came: Arc<Notify>,
-    /// A permit lets a request be answered.
-    go: Arc<Semaphore>,
+/// A backend that delays each response until the test releases it, with a catch-all route.
+struct SlowBackend {
+    /// Notified when a request arrives.
+    arrived: Arc<Notify>,
+    /// Each permit releases one response.
+    release: Arc<Semaphore>,
     serving: JoinHandle<()>,
 }
 
-impl Slow {
-    async fn behind(cluster: &Cluster) -> Slow {
-        let came = Arc::new(Notify::new());
-        let go = Arc::new(Semaphore::new(0));
+impl SlowBackend {
+    async fn behind(cluster: &Cluster) -> SlowBackend {
+        let arrived = Arc::new(Notify::new());
+        let release = Arc::new(Semaphore::new(0));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let told = Arc::clone(&came);
-        let wait = Arc::clone(&go);
+        let notify = Arc::clone(&arrived);
+        let wait = Arc::clone(&release);
         let slow = move || async move {
-            told.notify_one();
+            notify.notify_one();
             let _ = wait.acquire().await;
             "slow"
         };
@@ -210,24 +212,24 @@ impl Slow {
         cluster
             .put(NODE, "/v1/routes/slow?wait=live", &route("/", "slow"))
             .await;
-        Slow { came, go, serving }
+        SlowBackend { arrived, release, serving }
     }
 }
 
 #[tokio::test]
-async fn a_listener_that_goes_finishes_what_is_under_way() {
+async fn a_removed_listener_finishes_requests_in_flight() {
     let cluster = Cluster::start().await;
-    let Slow { came, go, serving } = Slow::behind(&cluster).await;
+    let SlowBackend { arrived, release, serving } = SlowBackend::behind(&cluster).await;
     let url = cluster.nodes[NODE].proxy("/");
-    let asking = tokio::spawn(async move {
-        let answer = one_connection().get(url).send().await.unwrap();
-        let is_last = answer
+    let client_task = tokio::spawn(async move {
+        let response = one_connection().get(url).send().await.unwrap();
+        let is_last = response
             .headers()
             .get("connection")
             .is_some_and(|value| value == "close");
-        (is_last, answer.text().await.unwrap())
+        (is_last, response.text().await.unwrap())
     });
-    came.notified().await;
+    arrived.notified().await;
     configure(&cluster, "", &[("second", 8082, "")]);
     wait_for_reloads(&cluster, "applied", 1).await;
     assert!(
@@ -235,13 +237,13 @@ async fn a_listener_that_goes_finishes_what_is_under_way() {
             .await
             .is_err()
     );
-    go.add_permits(1);
-    assert_eq!(asking.await.unwrap(), (true, "slow".to_owned()));
+    release.add_permits(1);
+    assert_eq!(client_task.await.unwrap(), (true, "slow".to_owned()));
     serving.abort();
 }
 
 #[tokio::test]
-async fn a_configuration_with_a_fault_changes_nothing() {
+async fn an_invalid_configuration_changes_nothing() {
     let mut cluster = Cluster::start().await;
     let backend = Backend::start("one").await;
     cluster
@@ -260,7 +262,7 @@ async fn a_configuration_with_a_fault_changes_nothing() {
             8082,
             "listener[0].idle_timeout",
         ),
-        // The first can be bound, and the second not.
+        // The first listener can be bound, but the second cannot.
         (
             "[[listener]]\nname = \"third\"\naddress = \"HOST:8083\"",
             8082,
@@ -275,7 +277,7 @@ async fn a_configuration_with_a_fault_changes_nothing() {
         wait_for_reloads(&cluster, "refused", count as u32 + 1).await;
         wait_for_log(&cluster, words).await;
         assert_eq!(
-            ask(&open, &url).await,
+            probe(&open, &url).await,
             Some((StatusCode::OK, true, false)),
             "{options}"
         );
@@ -285,7 +287,7 @@ async fn a_configuration_with_a_fault_changes_nothing() {
                 .is_err()
         );
     }
-    // The process has not become another one meanwhile, and stops in order.
+    // The original process is still running, and shuts down cleanly.
     assert_eq!(cluster.nodes[NODE].stop(), Some(0));
 }
 
@@ -296,7 +298,7 @@ async fn a_node_without_a_table_reserves_its_ports_and_refuses_connections() {
     let connect =
         |port: u16| std::net::TcpStream::connect((&*host, port)).map_err(|error| error.kind());
     let is_refused = |port| matches!(connect(port), Err(ErrorKind::ConnectionRefused));
-    // Alone it cannot form the cluster.
+    // A single node cannot form the cluster.
     cluster.nodes[NODE].start();
     wait_for_log(&cluster, "no table yet").await;
     assert!(is_refused(8081));
@@ -323,7 +325,7 @@ async fn a_node_without_a_table_reserves_its_ports_and_refuses_connections() {
     assert!([8081, 8082, 8083].into_iter().all(is_refused));
     drop(std::net::TcpListener::bind((&*host, 8083)).unwrap());
 
-    // Another node that wants one of these ports does not start.
+    // A second node configured with one of these ports fails to start.
     let other = cluster.path().join("other.toml");
     let text = fs::read_to_string(cluster.nodes[NODE].config_file()).unwrap();
     let text = text.replace(
@@ -341,7 +343,7 @@ async fn a_node_without_a_table_reserves_its_ports_and_refuses_connections() {
         "{message}"
     );
 
-    // With a cluster there is a table, which may be empty.
+    // Once the cluster has formed, the node has a table, even if it is empty.
     cluster.nodes[NODE + 1..].iter_mut().for_each(Node::start);
     for port in [8081, 8082] {
         let url = format!("http://{host}:{port}/");
@@ -355,21 +357,21 @@ async fn a_node_without_a_table_reserves_its_ports_and_refuses_connections() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_told_to_stop_says_so_on_connections_of_http2_and_answers_what_is_under_way()
+async fn a_stopping_node_sends_goaway_and_finishes_requests_in_flight()
 {
     let mut cluster = Cluster::start().await;
-    let Slow { came, go, serving } = Slow::behind(&cluster).await;
+    let SlowBackend { arrived, release, serving } = SlowBackend::behind(&cluster).await;
     let proxy = format!("{}:8081", cluster.nodes[NODE].host)
         .parse()
         .unwrap();
-    let asking = tokio::task::spawn_blocking(move || {
+    let client_task = tokio::task::spawn_blocking(move || {
         let mut wire = Wire::open(proxy);
         wire.send(&frames::get(1, "/"));
         let goaway = std::iter::from_fn(|| wire.frame()).find(|frame| frame.kind == frames::GOAWAY);
-        // The answer comes after it is told.
-        go.add_permits(1);
+        // Release the response only after GOAWAY has arrived.
+        release.add_permits(1);
         let outcome = wire.outcome(1);
-        // The connection ends, and not by this side's patience.
+        // The server must close the connection before the client's read times out.
         while wire.frame().is_some() {}
         (
             goaway.map(|frame| frame.number(4)),
@@ -377,9 +379,9 @@ async fn a_node_that_is_told_to_stop_says_so_on_connections_of_http2_and_answers
             matches!(wire.stream.read(&mut [0]), Ok(0)),
         )
     });
-    came.notified().await;
+    arrived.notified().await;
     cluster.nodes[NODE].signal(Signal::TERM);
-    let (code, outcome, is_at_end) = asking.await.unwrap();
+    let (code, outcome, is_at_end) = client_task.await.unwrap();
     assert_eq!(
         (code, outcome, is_at_end),
         (Some(0), frames::Outcome::Status(200), true)

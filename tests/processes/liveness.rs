@@ -1,4 +1,4 @@
-//! `wait=live`, minimal revisions, and what a paused follower does to them.
+//! Tests `wait=live` and minimum revisions, including with a paused follower.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use crate::harness::{Backend, Cluster, route};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_that_waits_is_served_everywhere_when_it_is_answered() {
+async fn a_write_with_wait_live_is_served_by_all_nodes_when_it_returns() {
     let backend = Backend::start("backend").await;
     let cluster = Cluster::start().await;
     cluster
@@ -25,11 +25,11 @@ async fn a_write_that_waits_is_served_everywhere_when_it_is_answered() {
         assert_eq!(body["live"], true, "{body}");
         assert_eq!(body["members"].as_array().map(Vec::len), Some(3), "{body}");
         for node in &cluster.nodes {
-            let answer = cluster.client.get(node.proxy(&path)).send().await.unwrap();
+            let response = cluster.client.get(node.proxy(&path)).send().await.unwrap();
             assert_eq!(
-                answer.status(),
+                response.status(),
                 StatusCode::OK,
-                "node {} right after the answer",
+                "node {} right after the write returned",
                 node.id
             );
         }
@@ -37,17 +37,17 @@ async fn a_write_that_waits_is_served_everywhere_when_it_is_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_is_served_by_the_node_that_answered_it() {
+async fn a_write_is_served_by_the_node_that_acknowledged_it() {
     let backend = Backend::start("backend").await;
     let cluster = Cluster::start().await;
     cluster
         .put(0, "/v1/services/backend", &backend.service())
         .await;
-    // Each node in turn: the leader, and followers that forward the write.
+    // Use each node in turn, to cover both the leader and followers that forward the write.
     for number in 0..60 {
         let path = format!("/own/{number}");
         let name = format!("/v1/routes/r{number}");
-        let asked = || {
+        let request = || {
             cluster
                 .client
                 .get(cluster.nodes[number % 3].proxy(&path))
@@ -57,7 +57,7 @@ async fn a_write_is_served_by_the_node_that_answered_it() {
             .put(number % 3, &name, &route(&path, "backend"))
             .await;
         assert_eq!(
-            asked().await.unwrap().status(),
+            request().await.unwrap().status(),
             StatusCode::OK,
             "route {number} right after its PUT"
         );
@@ -67,7 +67,7 @@ async fn a_write_is_served_by_the_node_that_answered_it() {
             .unwrap();
         assert_eq!((status, body.get("live")), (StatusCode::OK, None), "{body}");
         assert_eq!(
-            asked().await.unwrap().status(),
+            request().await.unwrap().status(),
             StatusCode::NOT_FOUND,
             "route {number} right after its DELETE"
         );
@@ -80,8 +80,8 @@ async fn a_paused_follower_is_listed_as_not_live_after_a_second() {
     let leader = cluster.leader(0).await;
     let paused = (leader + 1) % 3;
     cluster.nodes[paused].signal(Signal::STOP);
-    let asked = Instant::now();
-    let answer = cluster
+    let sent_at = Instant::now();
+    let response = cluster
         .call(
             leader,
             Method::PUT,
@@ -89,12 +89,13 @@ async fn a_paused_follower_is_listed_as_not_live_after_a_second() {
             &route("/r", "none"),
         )
         .await;
-    let took = asked.elapsed();
+    let took = sent_at.elapsed();
     cluster.nodes[paused].signal(Signal::CONT);
-    let (status, body) = answer.unwrap();
+    let (status, body) = response.unwrap();
     assert_eq!(status, StatusCode::CREATED, "{body}");
     assert_eq!(body["live"], false, "{body}");
-    // Its silence counts from its last answer, which may be one poll (100 ms) older than the pause.
+    // The timeout counts from the follower's last response, which may be one poll (100 ms) before
+    // the pause.
     assert!(
         took >= Duration::from_millis(900) && took < Duration::from_secs(3),
         "it took {took:?}"
@@ -104,7 +105,7 @@ async fn a_paused_follower_is_listed_as_not_live_after_a_second() {
         assert_eq!(member["live"], !is_paused, "{body}");
         assert_eq!(member["reason"].is_string(), is_paused, "{body}");
     }
-    // It was only slow: it catches up, and then a write is live everywhere.
+    // The resumed follower catches up, and the next write is live everywhere.
     cluster
         .wait_agreement(&[0, 1, 2], body["revision"].as_u64().unwrap())
         .await;
@@ -121,7 +122,7 @@ async fn a_paused_follower_is_listed_as_not_live_after_a_second() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_minimal_revision_is_waited_for_at_any_node() {
+async fn every_node_waits_for_a_minimum_revision() {
     let cluster = Cluster::start().await;
     for number in 0..20 {
         let revision = cluster
@@ -133,15 +134,15 @@ async fn a_minimal_revision_is_waited_for_at_any_node() {
             .await;
         let reader = (number + 1) % 3;
         let url = cluster.nodes[reader].admin("/v1/table?consistency=local");
-        let answer = cluster
+        let response = cluster
             .client
             .get(url)
             .header("raftgate-min-revision", revision.to_string())
             .send()
             .await
             .unwrap();
-        assert_eq!(answer.status(), StatusCode::OK);
-        let served: u64 = answer.headers()["raftgate-revision"]
+        assert_eq!(response.status(), StatusCode::OK);
+        let served: u64 = response.headers()["raftgate-revision"]
             .to_str()
             .unwrap()
             .parse()
@@ -180,13 +181,13 @@ async fn a_graceful_stop_hands_over_and_exits_with_zero() {
         cluster.nodes[leader].log()
     );
     let other = (leader + 1) % 3;
-    let asked = Instant::now();
+    let sent_at = Instant::now();
     cluster
         .put(other, "/v1/routes/r2", &route("/r2", "none"))
         .await;
     assert!(
-        asked.elapsed() < Duration::from_secs(1),
+        sent_at.elapsed() < Duration::from_secs(1),
         "{:?}",
-        asked.elapsed()
+        sent_at.elapsed()
     );
 }

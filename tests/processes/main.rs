@@ -1,10 +1,11 @@
-//! Real processes: three nodes of the built program on loopback, killed, paused and restarted, judged from outside over HTTP.
+//! Black-box tests that run real nodes on loopback, kill, pause and restart them, and check them
+//! over HTTP.
 
 #![expect(
     clippy::unwrap_used,
-    reason = "in a test an unexpected answer is a failure"
+    reason = "an unexpected result should fail the test"
 )]
-#![expect(clippy::print_stderr, reason = "a crash test says what it measured")]
+#![expect(clippy::print_stderr, reason = "crash tests print their measurements")]
 
 mod admin_guards;
 mod atomicity;

@@ -1,4 +1,5 @@
-//! Machines come and go: joining, replacing a lost disk, a rolling restart, all under writes and traffic.
+//! Tests membership changes under writes and traffic: joining, replacing a lost disk, and a rolling
+//! restart.
 
 use std::fs;
 use std::time::Instant;
@@ -9,7 +10,7 @@ use crate::writer::{
 };
 
 /// Runs a command that must succeed.
-async fn done(cluster: &Cluster, index: usize, arguments: &str) -> String {
+async fn run_ok(cluster: &Cluster, index: usize, arguments: &str) -> String {
     let (code, text) = cluster.command(index, arguments).await;
     assert_eq!(code, Some(0), "{arguments}: {text}");
     text
@@ -40,7 +41,7 @@ fn start_traffic(cluster: &Cluster, indexes: &[usize]) -> Vec<Traffic> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lost_disk_is_replaced_by_a_new_node_while_writes_go_on() {
+async fn a_lost_disk_is_replaced_by_a_new_node_while_writes_continue() {
     let (mut cluster, _backend) = with_backend(Load::Busy).await;
     let lost = cluster.leader(0).await;
     let rest: Vec<usize> = (0..3).filter(|&index| index != lost).collect();
@@ -55,20 +56,20 @@ async fn a_lost_disk_is_replaced_by_a_new_node_while_writes_go_on() {
     fs::remove_dir_all(cluster.nodes[lost].data_dir()).unwrap();
     wait_for_phase(&traffic, &writer).await;
 
-    // Under its old id it must not come back, and its message has the steps.
+    // The node must not rejoin under its old ID, and its error message explains the steps to take.
     let (code, text) = Node::start_and_fail(&cluster.nodes[lost].config_file());
     assert_eq!(code, Some(1), "{text}");
     assert!(
         text.contains("remove it first") && text.contains("--join"),
         "{text}"
     );
-    let removed = done(&cluster, rest[0], &format!("cluster remove {}", lost + 1)).await;
+    let removed = run_ok(&cluster, rest[0], &format!("cluster remove {}", lost + 1)).await;
     assert!(removed.contains("never used again"), "{removed}");
     let new = cluster.join(rest[1]);
     cluster.wait_ready(new).await;
-    done(&cluster, new, "cluster promote 4").await;
+    run_ok(&cluster, new, "cluster promote 4").await;
     let (revision, _) = cluster.table(rest[0]).await.unwrap();
-    eventually("the new node serves what the others do", || async {
+    eventually("the new node serves the current revision", || async {
         cluster
             .table(new)
             .await
@@ -76,7 +77,7 @@ async fn a_lost_disk_is_replaced_by_a_new_node_while_writes_go_on() {
             .map(|_| ())
     })
     .await;
-    let status = done(&cluster, rest[0], "cluster status").await;
+    let status = run_ok(&cluster, rest[0], "cluster status").await;
     let voters = status
         .lines()
         .skip(1)
@@ -84,7 +85,7 @@ async fn a_lost_disk_is_replaced_by_a_new_node_while_writes_go_on() {
         .count();
     assert_eq!(voters, 3, "{status}");
 
-    // The new one counts: the other two are not needed both any more.
+    // The new node counts towards the quorum, so one of the other two may fail.
     let more = start_traffic(&cluster, &[new]);
     tokio::join!(wait_for_phase(&traffic, &writer), wait_for_traffic(&more));
     let acknowledged = writer.finish().await;
@@ -108,7 +109,7 @@ async fn a_rolling_restart_fails_no_request_and_loses_no_write() {
     let (mut cluster, _backend) = with_backend(Load::Busy).await;
     let mut gaps = Vec::new();
     for _ in 0..3 {
-        // Leadership is handed over each time.
+        // Always stop the leader, so that it hands over leadership.
         let index = cluster.leader(0).await;
         let rest: Vec<usize> = (0..3).filter(|&other| other != index).collect();
         let traffic = start_traffic(&cluster, &rest);
@@ -143,7 +144,7 @@ async fn a_rolling_restart_fails_no_request_and_loses_no_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_moves_on_request_and_a_removed_node_says_so() {
+async fn leadership_moves_on_request_and_a_removed_node_reports_its_removal() {
     let (mut cluster, _backend) = with_backend(Load::Busy).await;
     let writer = Writer::start_idempotent(admin_bases(&cluster));
     writer.wait_for(20).await;
@@ -152,7 +153,7 @@ async fn leadership_moves_on_request_and_a_removed_node_says_so() {
         let leader = cluster.leader(0).await;
         let next = (leader + 1) % 3;
         let started = Instant::now();
-        let moved = done(&cluster, leader, &format!("cluster transfer {}", next + 1)).await;
+        let moved = run_ok(&cluster, leader, &format!("cluster transfer {}", next + 1)).await;
         assert!(moved.contains("leads"), "{moved}");
         eventually("the new leader is seen", || async {
             (cluster.leader(leader).await == next).then_some(())
@@ -184,25 +185,25 @@ async fn leadership_moves_on_request_and_a_removed_node_says_so() {
             *acknowledged.revisions.iter().max().unwrap(),
         )
         .await;
-    done(&cluster, 0, "cluster remove 4").await;
-    eventually("the removed node says so", || async {
-        let answer = cluster
+    run_ok(&cluster, 0, "cluster remove 4").await;
+    eventually("the removed node reports its removal", || async {
+        let response = cluster
             .client
             .get(cluster.nodes[new].admin("/readyz/control"))
             .send()
             .await
             .ok()?;
-        let text = answer.text().await.ok()?;
+        let text = response.text().await.ok()?;
         text.contains("node 4 was removed from the cluster")
             .then_some(())
     })
     .await;
-    // It goes on serving what it had.
+    // The removed node keeps serving its last table.
     let traffic = start_traffic(&cluster, &[new]);
     wait_for_traffic(&traffic).await;
     no_failures(traffic).await;
     assert_eq!(cluster.nodes[new].stop(), Some(0));
-    // Started again it has no table, and says so to whoever checks its port.
+    // After a restart the node has no table, so it refuses connections and fails port checks.
     cluster.nodes[new].start();
     eventually("the removed node starts", || async {
         cluster.nodes[new]

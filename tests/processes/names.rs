@@ -1,6 +1,6 @@
-//! Endpoints that are given by name, with real DNS servers.
+//! Tests endpoints that are given by host name, with real DNS servers.
 //!
-//! The tests need root, to give a node a DNS server of its own.
+//! The tests need root, to give a node its own DNS server.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,13 +12,13 @@ use serde_json::json;
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::dns_server::DnsServer;
-use crate::harness::{Backend, Cluster, Traffic, eventually, expect_body, route, wait_for_answers};
+use crate::harness::{Backend, Cluster, Traffic, eventually, expect_body, route, wait_for_responses};
 
-/// Endpoints whose names nobody answers for.
+/// The number of endpoints whose names never resolve.
 const DEAD: usize = 12;
 
-/// Starts the first node alone, in a mount namespace whose `resolv.conf` names port 53 of the node's own address
-/// after the lines `before`.
+/// Starts only the first node, in a mount namespace with its own `resolv.conf`. That file contains
+/// the lines `before`, then the node's own address as a name server.
 async fn start_with_dns(cluster: &mut Cluster, before: &str) {
     cluster.prepare_single("names", "");
     let node = &mut cluster.nodes[0];
@@ -37,9 +37,9 @@ async fn start_with_dns(cluster: &mut Cluster, before: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs unshare and root"]
-async fn names_that_no_dns_server_answers_for_cost_other_services_nothing() {
+async fn unresolvable_names_do_not_affect_other_services() {
     let mut cluster = Cluster::prepare_light();
-    // It takes questions and never answers.
+    // This DNS server receives queries but never responds.
     let server = UdpSocket::bind((cluster.nodes[0].host.as_str(), 53))
         .expect("only root may listen on port 53");
     start_with_dns(&mut cluster, "").await;
@@ -69,17 +69,17 @@ async fn names_that_no_dns_server_answers_for_cost_other_services_nothing() {
         .await;
     cluster.wait_agreement(&[0], revision).await;
 
-    let ask = |path: &str| {
+    let status_of = |path: &str| {
         let request = cluster.client.get(cluster.nodes[0].proxy(path));
         async move { request.send().await.unwrap().status().as_u16() }
     };
-    let failed = join_all((0..2 * DEAD).map(|_| ask("/dead"))).await;
+    let failed = join_all((0..2 * DEAD).map(|_| status_of("/dead"))).await;
     assert!(failed.iter().all(|status| *status == 504), "{failed:?}");
-    // Each request opens a connection of its own, for which the name is looked up.
-    let answers = join_all((0..8).map(|_| ask("/good"))).await;
-    assert_eq!(answers, [200; 8]);
+    // Each request opens its own connection, which needs a name lookup.
+    let statuses = join_all((0..8).map(|_| status_of("/good"))).await;
+    assert_eq!(statuses, [200; 8]);
     server.set_nonblocking(true).unwrap();
-    eventually("the names were asked for", || async {
+    eventually("the names were queried", || async {
         server.recv(&mut [0; 512]).ok()
     })
     .await;
@@ -97,7 +97,8 @@ async fn a_name_is_followed_under_traffic_with_bind() {
     a_name_is_followed_under_traffic("named").await;
 }
 
-/// A socket whose queue of connections is full: the system drops packets of further ones, as if the host were gone.
+/// Opens a listener with a full backlog. The kernel drops further connection attempts, as if the
+/// host were down.
 fn silent_socket(address: &str) -> Vec<Socket> {
     let address = SockAddr::from(address.parse::<SocketAddr>().unwrap());
     let new = || Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
@@ -108,7 +109,7 @@ fn silent_socket(address: &str) -> Vec<Socket> {
     for _ in 0..3 {
         let client = new();
         client.set_nonblocking(true).unwrap();
-        // It is under way, or never will be.
+        // The connection only has to fill the backlog, so its result does not matter.
         let _ = client.connect(&address);
         sockets.push(client);
     }
@@ -157,7 +158,7 @@ async fn a_name_is_followed_under_traffic(program: &'static str) {
             .await
             .unwrap()
     };
-    let answered_by = |expected: &'static str| {
+    let served_by = |expected: &'static str| {
         let body = &body;
         eventually("the name's new addresses are used", move || async move {
             join_all((0..8).map(|_| body()))
@@ -172,14 +173,14 @@ async fn a_name_is_followed_under_traffic(program: &'static str) {
     })
     .await;
 
-    // It moves, and no request fails.
+    // The name moves to a new address without a failed request.
     let traffic = Traffic::start(url.clone(), |status, _, body| match (status, body) {
         (StatusCode::OK, "old" | "new") => Ok(()),
         other => Err(format!("{other:?}")),
     });
-    wait_for_answers(std::slice::from_ref(&traffic), 20).await;
+    wait_for_responses(std::slice::from_ref(&traffic), 20).await;
     server.set(&[host(11)], 2);
-    answered_by("new").await;
+    served_by("new").await;
     assert_eq!(traffic.finish().await.1, [""; 0]);
     drop(old);
 
@@ -199,7 +200,8 @@ async fn a_name_is_followed_under_traffic(program: &'static str) {
     eventually("the silent address was tried", log).await;
     assert_eq!(traffic.finish().await.1, [""; 0]);
 
-    // The last addresses stay while no server answers, and one that comes back is believed.
+    // The last addresses stay in use while the DNS server is down, and are updated when it
+    // recovers.
     let traffic = Traffic::start(url.clone(), |status, _, _| {
         if status == StatusCode::OK {
             Ok(())
@@ -216,7 +218,7 @@ async fn a_name_is_followed_under_traffic(program: &'static str) {
     }
     server.set(&numbers.clone().map(host).collect::<Vec<_>>(), 4);
     server.start();
-    eventually("the server is asked again", || async {
+    eventually("the DNS server is queried again", || async {
         (body().await != "new").then_some(())
     })
     .await;

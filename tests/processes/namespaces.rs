@@ -1,7 +1,9 @@
-//! Three nodes on addresses that are not loopback, each in a network namespace of its own, and none of them `insecure`.
+//! Tests three nodes on non-loopback addresses, each in its own network namespace and without the
+//! `insecure` option.
 //!
-//! It needs root and `ip`, and says so where it has neither. Everything hangs on a namespace that plays the switch, so that nothing of the
-//! machine's own network is touched; where the test ends, however, the namespaces go.
+//! The test needs root and `ip`, and fails with a message if either is missing. The nodes are
+//! connected through a namespace that acts as a switch, so the machine's own network is untouched.
+//! The namespaces are removed however the test ends.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +14,7 @@ use tempfile::TempDir;
 use crate::certificates::{Authority, replace, settings};
 use crate::harness::{Node, bare, eventually};
 
-/// Names of namespaces that are removed at the end.
+/// The names of network namespaces, which are removed on drop.
 struct Namespaces(Vec<String>);
 
 fn ip(arguments: &str) -> Result<(), String> {
@@ -20,16 +22,16 @@ fn ip(arguments: &str) -> Result<(), String> {
         .args(arguments.split(' '))
         .output()
         .map_err(|error| format!("ip: {error}"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     if output.status.success() {
         Ok(())
     } else {
-        Err(format!("ip {arguments}: {}", said.trim()))
+        Err(format!("ip {arguments}: {}", stderr.trim()))
     }
 }
 
 impl Namespaces {
-    /// A switch at 10.78.0.254, and nodes 1 to `count` at 10.78.0.N.
+    /// Creates a switch at 10.78.0.254, and nodes 1 to `count` at 10.78.0.N.
     fn create(count: usize) -> Result<Namespaces, String> {
         if !rustix::process::geteuid().is_root() {
             return Err("this user is not root".to_owned());
@@ -70,7 +72,7 @@ impl Namespaces {
         Ok(name.to_owned())
     }
 
-    /// What a program runs behind to be in a namespace; 0 is the switch.
+    /// Returns the command prefix that runs a program in a namespace. Number 0 is the switch.
     fn wrapper(&self, number: usize) -> Vec<String> {
         vec![
             "nsenter".to_owned(),
@@ -118,7 +120,7 @@ fn prepare(
     node
 }
 
-/// The command line from the switch, as the caller that `authority` knows.
+/// Runs the command line in the switch's namespace, with a client certificate from `authority`.
 fn call(
     namespaces: &Namespaces,
     authority: &Authority,
@@ -144,7 +146,7 @@ fn call(
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ip and root"]
 async fn nodes_on_a_real_network_need_certificates_and_nothing_else() {
-    // Before the nodes, so that it goes after them.
+    // Create the namespaces first, so that they are dropped after the nodes.
     let namespaces = Namespaces::create(4).unwrap();
     let directory = TempDir::with_prefix("raftgate-").unwrap();
     let path = |name: &str| -> PathBuf { directory.path().join(name) };
@@ -186,7 +188,8 @@ async fn nodes_on_a_real_network_need_certificates_and_nothing_else() {
         "{status}"
     );
 
-    // It knows the cluster's CA, its address is right, and its certificate is of another CA.
+    // This node trusts the cluster's CA and has a valid address, but another CA signed its
+    // certificate.
     let place = format!("join = \"{}:7081\"", host(1));
     let mut stranger = prepare(
         directory.path(),
@@ -209,7 +212,7 @@ async fn nodes_on_a_real_network_need_certificates_and_nothing_else() {
         Some(())
     })
     .await;
-    eventually("the stranger says why", || async {
+    eventually("the stranger logs the failure", || async {
         stranger.log().contains("peer not reached").then_some(())
     })
     .await;

@@ -1,4 +1,4 @@
-//! Logs, spans and stops, as an operator meets them.
+//! Tests logs, spans and shutdown from an operator's point of view.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
-use crate::harness::{Cluster, PATIENCE};
+use crate::harness::{Cluster, WAIT_TIMEOUT};
 
 const ACCESS_LOG: &str = "[access_log]\npath = \"$DIR/access.log\"\n";
 
@@ -43,7 +43,7 @@ async fn the_access_log_is_reopened_and_names_the_client() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash, curl, ip and unshare"]
-async fn a_full_disk_has_whole_lines_and_the_rest_is_counted() {
+async fn a_full_disk_keeps_whole_lines_and_counts_the_dropped_ones() {
     let script = r#"
         mkdir small; mount -t tmpfs -o size=8k none small; raftgate init
         RAFTGATE_ACCESS_LOG__PATH=small/log raftgate serve --config node1.toml &
@@ -116,7 +116,7 @@ async fn a_refused_response_has_its_cause_in_header_and_logs() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash and script"]
-async fn no_color_holds_for_a_node_on_a_terminal() {
+async fn no_color_applies_to_a_node_on_a_terminal() {
     let cluster = Cluster::prepare_light();
     let serve =
         "on_terminal 'raftgate serve --config node1/node.toml --stop-with-stdin </dev/null'";
@@ -126,7 +126,8 @@ async fn no_color_holds_for_a_node_on_a_terminal() {
         .await;
 }
 
-/// Rejects spans of unknown methods. Like real ones it accepts messages of up to 4 MiB.
+/// A mock collector that rejects spans with unknown methods. Like a real one, it accepts messages
+/// of up to 4 MiB.
 struct Collector(mpsc::UnboundedSender<Request<ExportTraceServiceRequest>>);
 
 #[tonic::async_trait]
@@ -138,7 +139,7 @@ impl TraceService for Collector {
         let spans = &request.get_ref().resource_spans[0].scope_spans[0].spans;
         let rejected_spans = spans.iter().filter(|span| span.name == "HTTP").count() as i64;
         self.0.send(request).unwrap();
-        // A slow collector, so that the spans of a burst pile up.
+        // Respond slowly, so that the spans of a burst pile up.
         tokio::time::sleep(Duration::from_millis(if rejected_spans > 0 {
             2000
         } else {
@@ -201,7 +202,7 @@ async fn spans_follow_the_conventions_and_only_accepted_ones_count() {
             &["404"],
         )
         .await;
-    let request = tokio::time::timeout(PATIENCE, requests.recv())
+    let request = tokio::time::timeout(WAIT_TIMEOUT, requests.recv())
         .await
         .unwrap()
         .unwrap();

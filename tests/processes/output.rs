@@ -1,4 +1,5 @@
-//! Output that nobody reads: a node serves and stops without it, and what somebody reads is whole.
+//! Checks that a node serves and stops even if its output is not read, and that it writes only
+//! whole lines.
 
 use std::fs;
 use std::io::Write as _;
@@ -11,9 +12,9 @@ use serde_json::Value;
 use tokio::process::Child;
 use tokio::time::timeout;
 
-use crate::harness::{Cluster, PATIENCE, bare, eventually};
+use crate::harness::{Cluster, WAIT_TIMEOUT, bare, eventually};
 
-/// A node that forms a cluster alone and writes all it can, to pipes.
+/// Starts a single-node cluster that writes trace logs and an access log to pipes.
 fn start(cluster: &Cluster) -> Child {
     let node = &cluster.nodes[0];
     let config = format!(
@@ -70,18 +71,18 @@ fn check_whole(output: &Output) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_serves_and_stops_while_nobody_reads_what_it_writes() {
+async fn a_node_serves_and_stops_while_its_output_is_not_read() {
     let cluster = Cluster::prepare();
     let mut child = start(&cluster);
     cluster.wait_ready(0).await;
     let url = cluster.nodes[0].proxy("/nothing");
-    eventually("output that is dropped", || async {
-        let answers = join_all((0..512).map(|_| cluster.client.get(&url).send())).await;
+    eventually("output is dropped", || async {
+        let responses = join_all((0..512).map(|_| cluster.client.get(&url).send())).await;
         assert!(
-            answers
+            responses
                 .iter()
-                .all(|answer| answer.as_ref().is_ok_and(|answer| answer.status() == 404)),
-            "{answers:?}"
+                .all(|response| response.as_ref().is_ok_and(|response| response.status() == 404)),
+            "{responses:?}"
         );
         let log = counted(&cluster, "raftgate_log_dropped_total").await?;
         let entries = counted(&cluster, "raftgate_access_log_dropped_total").await?;
@@ -94,10 +95,10 @@ async fn a_node_serves_and_stops_while_nobody_reads_what_it_writes() {
         .expect("it stops without a reader")
         .unwrap();
     assert_eq!(status.code(), Some(0));
-    // What stood in the pipes all the while.
+    // The output buffered in the pipes consists of whole lines.
     check_whole(&child.wait_with_output().await.unwrap());
 
-    // With a reader nothing is missing to the end.
+    // With a reader, the output is complete up to the last line.
     let child = start(&cluster);
     let pid = child.id().unwrap();
     let reading = tokio::spawn(child.wait_with_output());
@@ -114,7 +115,7 @@ async fn a_node_serves_and_stops_while_nobody_reads_what_it_writes() {
         Signal::TERM,
     )
     .unwrap();
-    let output = timeout(PATIENCE, reading).await.unwrap().unwrap().unwrap();
+    let output = timeout(WAIT_TIMEOUT, reading).await.unwrap().unwrap().unwrap();
     assert_eq!(output.status.code(), Some(0));
     check_whole(&output);
     assert!(
@@ -129,11 +130,11 @@ async fn a_node_serves_and_stops_while_nobody_reads_what_it_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_demo_stops_and_tidies_up_while_nobody_reads_what_it_prints() {
+async fn the_demo_stops_and_cleans_up_while_its_output_is_not_read() {
     let cluster = Cluster::prepare();
     let (reader, mut full) = std::io::pipe().unwrap();
     let stdout = full.try_clone().unwrap();
-    // It fills the pipe and waits, until the reader is gone.
+    // This thread fills the pipe and blocks until the reader is dropped.
     let filling = std::thread::spawn(move || full.write_all(&[b'\n'; 4 << 20]));
     let mut command = tokio::process::Command::from(bare(&cluster.nodes[0].program));
     command
@@ -158,7 +159,7 @@ async fn a_demo_stops_and_tidies_up_while_nobody_reads_what_it_prints() {
     })
     .await;
     terminate(&child);
-    let status = timeout(PATIENCE, child.wait())
+    let status = timeout(WAIT_TIMEOUT, child.wait())
         .await
         .expect("it stops without a reader")
         .unwrap();

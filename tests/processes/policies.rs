@@ -1,4 +1,5 @@
-//! The examples of docs/policies.md as a user would try them, and what log and metrics say of it.
+//! Runs the examples in docs/policies.md as a user would, and checks the resulting logs and
+//! metrics.
 
 use std::fs;
 use std::process::Command;
@@ -11,7 +12,7 @@ use crate::harness::{Backend, Cluster, bare, eventually, route};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/policies.md");
 
-/// Blocks of one language, in order.
+/// Returns the code blocks of one language in a Markdown page, in order.
 pub(crate) fn blocks<'p>(page: &'p str, language: &str) -> Vec<&'p str> {
     let begin = format!("```{language}\n");
     page.split(&begin)
@@ -22,7 +23,7 @@ pub(crate) fn blocks<'p>(page: &'p str, language: &str) -> Vec<&'p str> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
-async fn the_examples_of_the_manual_let_in_whom_they_say() {
+async fn the_examples_of_the_manual_return_the_documented_statuses() {
     let page = fs::read_to_string(PAGE).unwrap() + include_str!("../../docs/rate-limits.md");
     let mut cluster = Cluster::prepare_light();
     let log = cluster.path().join("access.log");
@@ -36,7 +37,7 @@ async fn the_examples_of_the_manual_let_in_whom_they_say() {
     let resources = blocks(&page, "yaml")
         .join("\n---\n")
         .replace("127.0.0.1:9001", &backend.address);
-    // With the issuer's keys at hand nobody is asked for them.
+    // Add inline keys, so that the node does not fetch them from the issuer.
     let keys = format!(
         "      keys: {{keys: [{{kty: OKP, crv: Ed25519, x: {}}}]}}\n",
         "A".repeat(43)
@@ -50,7 +51,7 @@ async fn the_examples_of_the_manual_let_in_whom_they_say() {
     let (code, text) = cluster.command(0, &apply).await;
     assert_eq!(code, Some(0), "{text}");
     assert!(!text.contains("warning"), "{text}");
-    // Secrets are kept as hashes, and the same file changes nothing.
+    // Applying the same file again changes nothing, although secrets are stored as hashes.
     let (_, text) = cluster.command(0, &apply).await;
     assert!(
         text.contains("nothing changed") || text.contains("unchanged"),
@@ -63,7 +64,7 @@ async fn the_examples_of_the_manual_let_in_whom_they_say() {
     let server = server.trim_start_matches("http://").trim_end_matches('/');
     let mut tried = 0;
     for block in blocks(&page, "sh") {
-        // Variables hold from one line to the next, as in a user's shell.
+        // Run each block as one script, so that variables persist as in a user's shell.
         let mut script = format!(
             "set -e; raftgate() {{ {} --server {server} \"$@\"; }}\n",
             env!("CARGO_BIN_EXE_raftgate")
@@ -109,7 +110,7 @@ async fn the_examples_of_the_manual_let_in_whom_they_say() {
     }
     assert!(tried >= 14, "{tried} requests");
 
-    // Who was refused by what, and never a secret.
+    // Logs and metrics name the refused consumer and the policy, but never a secret.
     let entries = || fs::read_to_string(&log).unwrap();
     eventually("the log is written", || async {
         (entries().lines().count() >= tried).then_some(())
@@ -163,7 +164,7 @@ async fn the_examples_of_the_manual_let_in_whom_they_say() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs oidc-provider"]
-async fn tokens_of_a_real_provider_pass_while_it_changes_keys_and_while_it_is_away() {
+async fn tokens_of_a_real_provider_pass_during_key_rotation_and_an_outage() {
     let mut cluster = Cluster::prepare_light();
     let keys = |name: &str| cluster.path().join(name);
     let first = keys("first.json");
@@ -187,11 +188,11 @@ async fn tokens_of_a_real_provider_pass_while_it_changes_keys_and_while_it_is_aw
             .basic_auth("shop", Some("secret"))
             .body(form);
         let request = request.header("content-type", "application/x-www-form-urlencoded");
-        let answer: Value = request.send().await.unwrap().json().await.unwrap();
-        answer["access_token"].as_str().unwrap().to_owned()
+        let response: Value = request.send().await.unwrap().json().await.unwrap();
+        response["access_token"].as_str().unwrap().to_owned()
     };
     let url = cluster.nodes[0].proxy("/");
-    let ask = async |token: &str| {
+    let status_of = async |token: &str| {
         client
             .get(&url)
             .bearer_auth(token)
@@ -204,37 +205,37 @@ async fn tokens_of_a_real_provider_pass_while_it_changes_keys_and_while_it_is_aw
     let reader = token("orders:read").await;
     let writer = token("orders:write").await;
     assert_eq!(
-        [ask(&reader).await, ask(&writer).await, ask("x.y.z").await],
+        [status_of(&reader).await, status_of(&writer).await, status_of("x.y.z").await],
         [200, 403, 401]
     );
 
-    // The same provider with another key.
+    // Restart the provider with a different key.
     let port = issuer.rsplit(':').next().unwrap().parse().unwrap();
     drop(running);
     let (running, again) = provider(&second, port, None);
     assert_eq!(again, issuer);
     let rotated = token("orders:read").await;
     assert_eq!(
-        ask(&rotated).await,
+        status_of(&rotated).await,
         200,
-        "the first request with a new key has it fetched"
+        "the first request with a new key triggers a fetch"
     );
 
     drop(running);
-    assert_eq!(ask(&rotated).await, 200);
+    assert_eq!(status_of(&rotated).await, 200);
     cluster.nodes[0].kill();
     cluster.nodes[0].start();
     cluster.wait_ready(0).await;
-    eventually("keys are there without the provider", || async {
-        (ask(&rotated).await == 200).then_some(())
+    eventually("the keys are available without the provider", || async {
+        (status_of(&rotated).await == 200).then_some(())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs htpasswd"]
-async fn users_of_htpasswd_are_taken() {
-    let made = String::from_utf8(
+async fn htpasswd_entries_are_accepted() {
+    let bcrypt = String::from_utf8(
         bare("htpasswd")
             .args(["-nbB", "ada", "engine"])
             .output()
@@ -255,15 +256,15 @@ async fn users_of_htpasswd_are_taken() {
     cluster.nodes[0].start();
     cluster.wait_ready(0).await;
     let consumer = |hash: &str| json!({"passwords": [{"username": "ada", "hash": hash}]});
-    let (status, answer) = cluster
+    let (status, response) = cluster
         .call(0, Method::PUT, "/v1/consumers/ada", &consumer(&md5))
         .await
         .unwrap();
     assert!(
-        status == 422 && answer.to_string().contains("MD5"),
-        "{answer}"
+        status == 422 && response.to_string().contains("MD5"),
+        "{response}"
     );
-    cluster.put(0, "/v1/consumers/ada", &consumer(&made)).await;
+    cluster.put(0, "/v1/consumers/ada", &consumer(&bcrypt)).await;
     cluster
         .put(
             0,
@@ -279,7 +280,7 @@ async fn users_of_htpasswd_are_taken() {
     cluster.put(0, "/v1/services/s", &backend.service()).await;
     let route = json!({"rules": [{"backendRefs": [{"name": "s"}]}, {"matches": [{"path": {"value": "/open"}}], "backendRefs": [{"name": "s"}], "filters": rule["filters"]}]});
     cluster.put(0, "/v1/routes/r", &route).await;
-    let ask = async |path: &str, password: &str| {
+    let status_of = async |path: &str, password: &str| {
         let request = cluster
             .client
             .get(cluster.nodes[0].proxy(path))
@@ -288,9 +289,9 @@ async fn users_of_htpasswd_are_taken() {
     };
     assert_eq!(
         [
-            ask("/", "engine").await,
-            ask("/", "other").await,
-            ask("/open", "other").await
+            status_of("/", "engine").await,
+            status_of("/", "other").await,
+            status_of("/open", "other").await
         ],
         [200, 401, 200]
     );

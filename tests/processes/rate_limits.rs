@@ -1,4 +1,4 @@
-//! One rate limit over three nodes.
+//! Tests a rate limit that is shared by three nodes.
 
 use reqwest::Method;
 use serde_json::json;
@@ -22,7 +22,7 @@ async fn wait_for_verdict(cluster: &Cluster, index: usize, verdict: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_limit_is_the_clusters_and_persists_across_a_restart() {
+async fn a_limit_is_cluster_wide_and_persists_across_a_restart() {
     let mut cluster = Cluster::start().await;
     let backend = Backend::start("in").await;
     cluster.put(0, "/v1/services/s", &backend.service()).await;
@@ -72,7 +72,7 @@ async fn a_limit_is_the_clusters_and_persists_across_a_restart() {
         assert_eq!(get(cluster.nodes[index].proxy("/")).await.status(), 429);
     }
 
-    // A parameter that the path lacks.
+    // Counting by a path parameter that the route lacks causes a warning.
     cluster
         .put(
             0,

@@ -1,4 +1,4 @@
-//! The majority is gone: a survivor begins a new cluster with everything that it had.
+//! Tests recovery after losing the majority: a survivor starts a new cluster with all of its data.
 
 use std::fs;
 use std::io::Write as _;
@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::harness::{Load, Node, Traffic, bare, eventually, expect_body, route};
 use crate::writer::{Writer, admin_bases, check_nothing_lost, wait_for_traffic, with_backend};
 
-/// Runs `raftgate recover` on a node's files; `typed` is what a person answers.
+/// Runs `raftgate recover` on a node's files, with `typed` as standard input.
 fn recover(node: &Node, arguments: &[&str], typed: &str) -> (Option<i32>, String) {
     let mut command = bare(env!("CARGO_BIN_EXE_raftgate"));
     command
@@ -26,7 +26,7 @@ fn recover(node: &Node, arguments: &[&str], typed: &str) -> (Option<i32>, String
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    // It may end without reading.
+    // The command may exit without reading its input.
     let _ = child.stdin.take().unwrap().write_all(typed.as_bytes());
     let output = child.wait_with_output().unwrap();
     (
@@ -45,7 +45,7 @@ fn member_ids(status: &Value) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lone_survivor_goes_on_as_a_new_cluster_with_everything_acknowledged() {
+async fn a_lone_survivor_becomes_a_new_cluster_with_all_acknowledged_writes() {
     let (mut cluster, _backend) = with_backend(Load::Busy).await;
     let writer = Writer::start(admin_bases(&cluster));
     writer.wait_for(50).await;
@@ -64,10 +64,10 @@ async fn a_lone_survivor_goes_on_as_a_new_cluster_with_everything_acknowledged()
     assert_eq!(code, Some(1), "{text}");
     assert!(
         text.contains("another process uses it"),
-        "a node that runs is no survivor: {text}"
+        "a running node must not be recovered: {text}"
     );
 
-    // One member's disk turns up again later; the other's is gone for good.
+    // One member's disk reappears later, and the other's is lost permanently.
     for index in [survivor, returning, lost] {
         cluster.nodes[index].kill();
     }
@@ -115,7 +115,7 @@ async fn a_lone_survivor_goes_on_as_a_new_cluster_with_everything_acknowledged()
         .put(survivor, "/v1/routes/after", &route("/after", "backend"))
         .await;
     assert_eq!(after, revision + 1);
-    // It is acknowledged before it is published.
+    // A write can be acknowledged before it is published.
     cluster.wait_agreement(&[survivor], after).await;
     let traffic = [Traffic::start(
         cluster.nodes[survivor].proxy("/after"),
@@ -123,7 +123,7 @@ async fn a_lone_survivor_goes_on_as_a_new_cluster_with_everything_acknowledged()
     )];
     wait_for_traffic(&traffic).await;
 
-    // An old member comes back, and neither takes part nor disturbs.
+    // An old member restarts. It must neither join nor disrupt the new cluster.
     fs::rename(&aside, &data).unwrap();
     cluster.nodes[returning].start();
     eventually("the old member is refused", || async {
@@ -156,7 +156,7 @@ async fn a_lone_survivor_goes_on_as_a_new_cluster_with_everything_acknowledged()
     assert_eq!(control.status(), StatusCode::SERVICE_UNAVAILABLE);
     assert_eq!(cluster.nodes[returning].stop(), Some(0));
 
-    // Other nodes join anew.
+    // New nodes can join the recovered cluster.
     let new = cluster.join(survivor);
     cluster.wait_ready(new).await;
     let id = cluster.get(new, "/v1/cluster").await.unwrap()["nodeId"]
@@ -180,7 +180,7 @@ async fn a_lone_survivor_goes_on_as_a_new_cluster_with_everything_acknowledged()
     }
 }
 
-/// A file system of its own, until it is dropped.
+/// A tmpfs mount that is unmounted on drop.
 struct Mount(PathBuf);
 
 impl Mount {
@@ -193,11 +193,11 @@ impl Mount {
             .arg(&path)
             .output();
         let output = output.map_err(|error| format!("mount: {error}"))?;
-        let said = String::from_utf8_lossy(&output.stderr);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         if output.status.success() {
             Ok(Mount(path))
         } else {
-            Err(said.trim().to_owned())
+            Err(stderr.trim().to_owned())
         }
     }
 }
@@ -208,10 +208,11 @@ impl Drop for Mount {
     }
 }
 
-/// As volumes of containers are, and the directories that systemd makes for a service.
+/// These cases match container volumes, and the state directories that systemd creates for a
+/// service.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs mount and root"]
-async fn a_mount_point_and_a_directory_in_somebody_elses_are_recovered_where_they_are() {
+async fn a_mount_point_and_a_directory_with_a_read_only_parent_are_recovered_in_place() {
     const NOBODY: u32 = 65_534;
     let (mut cluster, _backend) = with_backend(Load::Busy).await;
     let (revision, _) = cluster.wait_agreement(&[0, 1, 2], 1).await;
@@ -242,7 +243,7 @@ async fn a_mount_point_and_a_directory_in_somebody_elses_are_recovered_where_the
         "{text}"
     );
 
-    // The other one as a user who may write into the directory and not beside it.
+    // Recover the second node as a user who can write to the data directory but not to its parent.
     let changed = Command::new("chown")
         .args(["-R", &NOBODY.to_string()])
         .arg(&owned)

@@ -1,4 +1,4 @@
-//! Services that register their own endpoints.
+//! Tests services that register their own endpoints.
 
 use std::fs;
 use std::time::Duration;
@@ -8,15 +8,15 @@ use reqwest::{Method, StatusCode};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::harness::{Backend, Cluster, Load, Traffic, eventually, route, wait_for_answers};
+use crate::harness::{Backend, Cluster, Load, Traffic, eventually, route, wait_for_responses};
 
 const PATH: &str = "/v1/services/orders/endpoints";
 
-/// The addresses that a node has for the service.
+/// Returns the service's endpoint addresses, as one node reports them.
 async fn addresses(cluster: &Cluster, index: usize) -> Option<Vec<String>> {
-    let answer = cluster.get(index, PATH).await?;
+    let response = cluster.get(index, PATH).await?;
     Some(
-        answer["endpoints"]
+        response["endpoints"]
             .as_array()?
             .iter()
             .map(|endpoint| endpoint["address"].as_str().unwrap().to_owned())
@@ -47,13 +47,13 @@ async fn registered_endpoints_are_served_everywhere_until_they_stop_renewing() {
             .await
             .unwrap()
     };
-    let (status, answer) = register(1, "a", json!({"address": one.address, "ttl": "5s"})).await;
+    let (status, response) = register(1, "a", json!({"address": one.address, "ttl": "5s"})).await;
     assert_eq!(
-        (status, &answer["changed"], &answer["confirmed"]),
+        (status, &response["changed"], &response["confirmed"]),
         (StatusCode::CREATED, &json!(true), &json!(true)),
-        "{answer}"
+        "{response}"
     );
-    // The node that answered serves it, and the others do in a moment.
+    // The node that acknowledged the endpoint serves it immediately, and the others soon after.
     let body = async |index: usize| {
         cluster
             .client
@@ -67,30 +67,30 @@ async fn registered_endpoints_are_served_everywhere_until_they_stop_renewing() {
     };
     assert_eq!(body(1).await, "one");
     for index in 0..3 {
-        eventually("it is served", || async {
+        eventually("the endpoint is served", || async {
             (body(index).await == "one").then_some(())
         })
         .await;
     }
-    // It is no configuration, and the nodes agree on it.
+    // A registration does not create a configuration revision.
     assert_eq!(
         cluster.get(2, "/v1/cluster").await.unwrap()["revision"],
         revision
     );
-    let (status, answer) = register(2, "a", json!({"address": one.address, "ttl": "5000ms"})).await;
+    let (status, response) = register(2, "a", json!({"address": one.address, "ttl": "5000ms"})).await;
     assert_eq!(
-        (status, &answer["changed"]),
+        (status, &response["changed"]),
         (StatusCode::OK, &json!(false)),
-        "{answer}"
+        "{response}"
     );
 
-    // One moves to another address and one drains, under traffic, while the leader dies.
+    // Under traffic, register a second endpoint and drain the first.
     let url = cluster.nodes[1].proxy("/");
     let traffic = Traffic::start(url, |status, _, body| match (status, body) {
         (StatusCode::OK, "one" | "two") => Ok(()),
         other => Err(format!("{other:?}")),
     });
-    wait_for_answers(std::slice::from_ref(&traffic), 20).await;
+    wait_for_responses(std::slice::from_ref(&traffic), 20).await;
     register(1, "b", json!({"address": two.address, "ttl": "1h"})).await;
     register(
         1,
@@ -113,9 +113,9 @@ async fn registered_endpoints_are_served_everywhere_until_they_stop_renewing() {
             .all(|pair| pair[0] == pair[1])
             .then_some(())
     };
-    eventually("all nodes have the same", digests).await;
+    eventually("all nodes have the same state digest", digests).await;
     let leader = cluster.leader(1).await;
-    // The one that stops renewing goes, and the other stays.
+    // The endpoint that stops renewing expires, and the other stays.
     eventually("the lease ends", || async {
         (addresses(&cluster, 1).await? == [two.address.clone()]).then_some(())
     })
@@ -125,7 +125,7 @@ async fn registered_endpoints_are_served_everywhere_until_they_stop_renewing() {
         cluster.nodes[leader].kill();
         cluster.nodes[leader].start();
         cluster.wait_ready(leader).await;
-        eventually("it is there after a restart", || async {
+        eventually("the endpoint is present after a restart", || async {
             (addresses(&cluster, leader).await? == [two.address.clone()]).then_some(())
         })
         .await;
@@ -155,7 +155,7 @@ async fn registered_endpoints_are_served_everywhere_until_they_stop_renewing() {
             .unwrap(),
         "one"
     );
-    // A service that is made anew begins without them.
+    // A recreated service starts without registered endpoints.
     cluster.command(1, "delete service orders").await;
     cluster
         .put(1, "/v1/services/orders", &json!({"endpoints": []}))
@@ -176,7 +176,7 @@ async fn a_registration_that_waits_is_served_by_all_nodes() {
         .await;
     let path = format!("{PATH}/a?wait=live");
     let body = json!({"address": backend.address});
-    let is_taken = || async {
+    let is_accepted = || async {
         cluster
             .call(0, Method::PUT, &path, &body)
             .await?
@@ -184,7 +184,7 @@ async fn a_registration_that_waits_is_served_by_all_nodes() {
             .is_success()
             .then_some(())
     };
-    eventually("the feature level is there", is_taken).await;
+    eventually("the feature level allows registrations", is_accepted).await;
     for (turn, (method, expected)) in [(Method::DELETE, 503), (Method::PUT, 200)]
         .into_iter()
         .cycle()
@@ -216,7 +216,7 @@ async fn a_registration_that_waits_is_served_by_all_nodes() {
         )
         .await;
 
-    // A node that does not respond is named, and does not hold up the others.
+    // An unresponsive node is reported, and does not delay the others.
     let leader = cluster.leader(0).await;
     let paused = &cluster.nodes[(leader + 1) % 3];
     paused.signal(Signal::STOP);
@@ -236,7 +236,7 @@ async fn a_registration_that_waits_is_served_by_all_nodes() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs node and python3"]
-async fn the_examples_of_the_manual_register_and_leave() {
+async fn the_examples_of_the_manual_register_and_deregister() {
     let page =
         fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/registration.md")).unwrap();
     let mut cluster = Cluster::prepare_light();
@@ -282,7 +282,7 @@ async fn the_examples_of_the_manual_register_and_leave() {
     );
 
     let count = || async {
-        let answer = cluster
+        let response = cluster
             .client
             .get(url(PATH))
             .bearer_auth("s")
@@ -290,7 +290,7 @@ async fn the_examples_of_the_manual_register_and_leave() {
             .await
             .ok()?;
         Some(
-            answer.json::<Value>().await.ok()?["endpoints"]
+            response.json::<Value>().await.ok()?["endpoints"]
                 .as_array()?
                 .len(),
         )
@@ -306,7 +306,7 @@ async fn the_examples_of_the_manual_register_and_leave() {
         let file = cluster.path().join(language);
         fs::write(&file, program).unwrap();
         let mut command = std::process::Command::new(interpreter);
-        // The first address answers nothing: the next one is tried.
+        // The first address refuses connections, so the example must try the next one.
         command
             .arg(&file)
             .env("GATEWAY", format!("http://127.0.0.1:1,{}", url("")))
@@ -325,13 +325,13 @@ async fn the_examples_of_the_manual_register_and_leave() {
         assert_eq!(
             count().await,
             Some(0),
-            "{language}: it is gone before the process ends"
+            "{language}: the endpoint must be removed before the process exits"
         );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn renewals_need_no_quorum_and_no_lease_ends_early_because_of_it() {
+async fn renewals_need_no_quorum_and_leases_survive_its_loss() {
     let mut cluster = Cluster::start_with(Load::Light).await;
     cluster
         .put(0, "/v1/services/orders", &json!({"endpoints": []}))
@@ -345,7 +345,7 @@ async fn renewals_need_no_quorum_and_no_lease_ends_early_because_of_it() {
         request.json(&body).send().await.unwrap().status()
     };
     let is_registered = async |cluster: &Cluster| register(cluster, "a").await.is_success();
-    eventually("the feature level is there", || async {
+    eventually("the feature level allows registrations", || async {
         is_registered(&cluster).await.then_some(())
     })
     .await;
@@ -369,7 +369,7 @@ async fn renewals_need_no_quorum_and_no_lease_ends_early_because_of_it() {
         (cluster.get(0, "/v1/cluster").await?["quorum"] == json!(false)).then_some(())
     })
     .await;
-    // Longer than the endpoint's time.
+    // Keep renewing for longer than the endpoint's TTL.
     for _ in 0..6 {
         assert_eq!(register(&cluster, "a").await, StatusCode::OK);
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -389,7 +389,7 @@ async fn renewals_need_no_quorum_and_no_lease_ends_early_because_of_it() {
     .await;
     let present = addresses(&cluster, 1).await.unwrap();
     assert_eq!(present, ["127.0.0.1:1"], "log index {index}");
-    // Nobody renews it any more.
+    // Without further renewals, the lease expires.
     eventually("the lease ends", || async {
         addresses(&cluster, 1).await?.is_empty().then_some(())
     })

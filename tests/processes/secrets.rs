@@ -1,4 +1,4 @@
-//! Private keys: in plain text on the way to a node, and nowhere after that.
+//! Checks that private keys exist in plain text only on their way to a node.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,18 +12,18 @@ use serde_json::{Value, json};
 
 use crate::harness::{Cluster, Node, eventually};
 
-/// Certificates that make a configuration larger than one transaction.
+/// The number of padded certificates that make a configuration larger than one transaction.
 const PADS: usize = 75;
 
-/// A certificate for one host, its key, and what would give the key away.
-struct Made {
+/// A certificate and key for one host, with byte patterns that would reveal a leak of the key.
+struct TestCertificate {
     spec: Value,
     chain_line: String,
-    /// Pieces of the key, in base64 and as bytes.
+    /// Fragments of the key, in base64 and as raw bytes.
     traces: Vec<Vec<u8>>,
 }
 
-fn made(host: &str) -> Made {
+fn new_certificate(host: &str) -> TestCertificate {
     let key = KeyPair::generate().unwrap();
     let chain = CertificateParams::new(vec![host.to_owned()])
         .unwrap()
@@ -35,7 +35,7 @@ fn made(host: &str) -> Made {
         .lines()
         .filter(|line| line.len() > 30 && !line.starts_with('-'))
         .map(|line| line.as_bytes().to_vec());
-    // The private scalar, which the certificate does not hold.
+    // Extract the private scalar, which does not appear in the certificate.
     let der = STANDARD
         .decode(
             pem.lines()
@@ -45,7 +45,7 @@ fn made(host: &str) -> Made {
         .unwrap();
     let traces = lines.take(1).chain([der[36..68].to_vec()]).collect();
     let chain_line = chain.lines().nth(3).unwrap().to_owned();
-    Made {
+    TestCertificate {
         spec: json!({"certificate": chain, "privateKey": pem}),
         chain_line,
         traces,
@@ -66,14 +66,15 @@ fn files(dir: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-fn holds(path: &Path, what: &[u8]) -> bool {
-    // A file may be gone by now: the node goes on.
-    fs::read(path).is_ok_and(|bytes| memchr::memmem::find(&bytes, what).is_some())
+fn file_contains(path: &Path, needle: &[u8]) -> bool {
+    // The running node may have deleted the file.
+    fs::read(path).is_ok_and(|bytes| memchr::memmem::find(&bytes, needle).is_some())
 }
 
-/// A certificate with so much text before its chain that some seventy of them are more than one transaction.
-fn padded(number: usize, made: &Made, letter: &str) -> (String, Value) {
-    let mut spec = made.spec.clone();
+/// Pads a certificate with text before its chain, so that about seventy of them exceed one
+/// transaction.
+fn padded(number: usize, certificate: &TestCertificate, letter: &str) -> (String, Value) {
+    let mut spec = certificate.spec.clone();
     spec["certificate"] = json!(format!(
         "{}\n{}",
         letter.repeat(62_000),
@@ -82,7 +83,8 @@ fn padded(number: usize, made: &Made, letter: &str) -> (String, Value) {
     (format!("pad-{number}"), spec)
 }
 
-/// Every revision that history holds, before and after, in one file among those of node 1.
+/// Saves every revision in the history, with its old and new values, to a file in node 1's
+/// directory.
 async fn save_history(cluster: &Cluster) -> PathBuf {
     let list = cluster.get(0, "/v1/revisions?limit=1000").await.unwrap();
     let revisions = list["items"].as_array().unwrap();
@@ -122,7 +124,7 @@ async fn save_backup(cluster: &Cluster) -> PathBuf {
     path
 }
 
-/// Makes a sealing key, as an operator would; a second time the file is left alone.
+/// Creates a sealing key as an operator would, and checks that a second run does not overwrite it.
 pub(crate) async fn new_key(path: &Path) {
     let run = || {
         tokio::process::Command::new(env!("CARGO_BIN_EXE_raftgate"))
@@ -164,14 +166,14 @@ async fn no_byte_of_a_private_key_stays_on_any_disk() {
     })
     .await;
 
-    // By each way in, at any node that has the key; the last one is staged.
-    let certificates = ["one.example", "two.example", "three.example"].map(made);
+    // Write a certificate through each API, on nodes that have the key. The last write is staged.
+    let certificates = ["one.example", "two.example", "three.example"].map(new_certificate);
     cluster
         .put(0, "/v1/certificates/one", &certificates[0].spec)
         .await;
     let operation =
         json!({"op": "put", "kind": "Certificate", "name": "two", "spec": certificates[1].spec});
-    let (status, answer) = cluster
+    let (status, response) = cluster
         .call(
             1,
             Method::POST,
@@ -180,21 +182,21 @@ async fn no_byte_of_a_private_key_stays_on_any_disk() {
         )
         .await
         .unwrap();
-    assert_eq!(status, StatusCode::OK, "{answer}");
+    assert_eq!(status, StatusCode::OK, "{response}");
     let three = json!({"kind": "Certificate", "name": "three", "spec": certificates[2].spec});
     let pads = (0..PADS).map(|number| padded(number, &certificates[2], "a"));
     let pads = pads.map(|(name, spec)| json!({"kind": "Certificate", "name": name, "spec": spec}));
     let items: Vec<Value> = std::iter::once(three).chain(pads).collect();
-    let (status, answer) = cluster
+    let (status, response) = cluster
         .call(0, Method::PUT, "/v1/config", &json!({"items": items}))
         .await
         .unwrap();
     assert_eq!(
-        (status, &answer["operations"]["put"]),
+        (status, &response["operations"]["put"]),
         (StatusCode::OK, &json!(PADS + 1)),
-        "{answer}"
+        "{response}"
     );
-    let revision = answer["revision"].as_u64().unwrap();
+    let revision = response["revision"].as_u64().unwrap();
     cluster.wait_agreement(&[0, 1, 2], revision).await;
     for number in 0.. {
         assert!(number < 2 * PADS, "no snapshot was made");
@@ -211,7 +213,7 @@ async fn no_byte_of_a_private_key_stays_on_any_disk() {
         }
     }
 
-    // The command line takes what it shows for what it is.
+    // Applying the redacted output of the command line changes nothing.
     for (name, certificate) in ["one", "two", "three"].iter().zip(&certificates) {
         let (code, yaml) = cluster
             .command(1, &format!("get certificate {name} -o yaml"))
@@ -242,7 +244,7 @@ async fn no_byte_of_a_private_key_stays_on_any_disk() {
         "{text}"
     );
 
-    // The node with another key keeps all of it, and says why it serves none.
+    // The node with a different key stores all certificates, and reports why it serves none.
     let good = cluster.get(1, "/v1/table").await.unwrap();
     assert_eq!(
         (&good["certificates"], &good["notCompiledCount"]),
@@ -278,7 +280,8 @@ async fn no_byte_of_a_private_key_stays_on_any_disk() {
         .count();
     assert_eq!(expiry, PADS + 3, "{metrics}");
 
-    // History and backup, as the API gives them, are searched like what stands on the disks.
+    // Save the history and a backup from the API, so that they are searched along with the data
+    // files.
     let read = [save_history(&cluster).await, save_backup(&cluster).await];
 
     let stopped: Vec<_> = cluster.nodes.iter_mut().map(Node::stop).collect();
@@ -290,7 +293,7 @@ async fn no_byte_of_a_private_key_stays_on_any_disk() {
         .for_each(|node| files(&node.dir, &mut found));
     for (index, certificate) in certificates.iter().enumerate() {
         for trace in &certificate.traces {
-            let leak = found.iter().find(|path| holds(path, trace));
+            let leak = found.iter().find(|path| file_contains(path, trace));
             assert_eq!(
                 leak,
                 None,
@@ -298,10 +301,10 @@ async fn no_byte_of_a_private_key_stays_on_any_disk() {
                 String::from_utf8_lossy(trace)
             );
         }
-        // What is no secret is found: the files are read as they should be, snapshots too.
+        // As a control, the search must find the public chain, including in snapshots.
         let chain = certificate.chain_line.as_bytes();
         assert!(
-            found.iter().any(|path| holds(path, chain)),
+            found.iter().any(|path| file_contains(path, chain)),
             "certificate {index}"
         );
         let is_snapshot = |path: &&PathBuf| {
@@ -312,21 +315,21 @@ async fn no_byte_of_a_private_key_stays_on_any_disk() {
             found
                 .iter()
                 .filter(is_snapshot)
-                .any(|path| holds(path, chain)),
+                .any(|path| file_contains(path, chain)),
             "certificate {index} is in no snapshot"
         );
         let json = serde_json::to_vec(&certificate.chain_line).unwrap();
         assert!(
-            holds(&read[0], &json[1..json.len() - 1]),
+            file_contains(&read[0], &json[1..json.len() - 1]),
             "certificate {index} is not in history"
         );
         assert!(
-            holds(&read[1], chain),
+            file_contains(&read[1], chain),
             "certificate {index} is not in the backup"
         );
     }
 
-    // From the disk they come alive again; a key file that is gone is told at once.
+    // The certificates load again after a restart, and a missing key file is reported at startup.
     cluster.nodes[0].start();
     eventually("the certificates after a restart", || async {
         (cluster.get(0, "/v1/table").await?["certificates"] == json!(PADS + 3)).then_some(())
@@ -347,7 +350,7 @@ async fn no_byte_of_a_private_key_stays_on_any_disk() {
     );
 }
 
-/// Waits until the nodes serve every certificate that they know, and know one.
+/// Waits until each node serves exactly one certificate and reports no compile errors.
 async fn served(cluster: &Cluster, indexes: &[usize]) {
     for &index in indexes {
         eventually("the certificate is served", || async {
@@ -359,22 +362,22 @@ async fn served(cluster: &Cluster, indexes: &[usize]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_without_a_key_file_make_a_key_and_share_it() {
+async fn members_without_a_key_file_generate_a_key_and_share_it() {
     let mut cluster = Cluster::start().await;
-    let made = made("shop.example");
+    let certificate = new_certificate("shop.example");
     let path = "/v1/certificates/shop";
-    eventually("a private key is taken", || async {
-        let (status, answer) = cluster.call(1, Method::PUT, path, &made.spec).await?;
+    eventually("a private key is accepted", || async {
+        let (status, response) = cluster.call(1, Method::PUT, path, &certificate.spec).await?;
         assert!(
-            status.is_success() || answer.to_string().contains("no key to encrypt it with"),
-            "{answer}"
+            status.is_success() || response.to_string().contains("no key to encrypt it with"),
+            "{response}"
         );
         status.is_success().then_some(())
     })
     .await;
     served(&cluster, &[0, 1, 2]).await;
 
-    // Who comes later gets the key, and so does a cluster that is made of a backup.
+    // A node that joins later gets the key, and so does a cluster restored from a backup.
     let joined = cluster.join(0);
     served(&cluster, &[joined]).await;
     let backup = cluster.path().join("all.backup");
@@ -409,7 +412,7 @@ async fn members_without_a_key_file_make_a_key_and_share_it() {
         .for_each(|node| files(&node.data_dir(), &mut paths));
     let holders: Vec<_> = paths
         .iter()
-        .filter(|path| traces.iter().any(|trace| holds(path, trace)))
+        .filter(|path| traces.iter().any(|trace| file_contains(path, trace)))
         .collect();
     assert!(
         holders.len() == 4

@@ -1,4 +1,4 @@
-//! Clusters whose nodes speak TLS, with certificates made by `raftgate certs`.
+//! Tests clusters whose nodes use TLS, with certificates from `raftgate certs`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ impl Cluster {
         self.nodes[index].dir.join("tls")
     }
 
-    /// Files of three nodes that speak TLS, and a client that they know.
+    /// Prepares the files of three TLS nodes, and a client that they trust.
     fn prepare_secured() -> (Cluster, Authority) {
         let mut cluster = Cluster::prepare();
         let authority = Authority::create(cluster.path().join("certs"));
@@ -40,24 +40,24 @@ impl Cluster {
         (cluster, authority)
     }
 
-    /// Does something with a node's files, and waits until it has taken them for its peers and its callers. The first node has to notice
-    /// the change by itself; the others get SIGHUP.
+    /// Applies `change` to a node's TLS files, and waits until the node uses them for both peers
+    /// and the admin API. The first node must detect the change itself, and the others get SIGHUP.
     async fn renew(&self, index: usize, change: impl FnOnce(PathBuf)) {
         let node = &self.nodes[index];
-        let taken = |section: &str| {
+        let reloads = |section: &str| {
             let log = node.log();
             let lines = log
                 .lines()
                 .filter(|line| line.contains("changed certificates are used"));
             lines.filter(|line| line.contains(section)).count()
         };
-        let before = ["cluster.tls", "admin.tls"].map(taken);
+        let before = ["cluster.tls", "admin.tls"].map(reloads);
         change(self.tls_dir(index));
         if index > 0 {
             node.signal(Signal::HUP);
         }
-        eventually("changed certificates are taken", || async {
-            let now = ["cluster.tls", "admin.tls"].map(taken);
+        eventually("the changed certificates are loaded", || async {
+            let now = ["cluster.tls", "admin.tls"].map(reloads);
             (now[0] > before[0] && now[1] > before[1]).then_some(())
         })
         .await;
@@ -65,7 +65,7 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_over_tls_takes_a_new_ca_while_it_runs() {
+async fn a_running_tls_cluster_rotates_its_ca() {
     let (mut cluster, authority) = Cluster::prepare_secured();
     cluster.nodes.iter_mut().for_each(Node::start);
     for index in 0..3 {
@@ -86,7 +86,7 @@ async fn a_cluster_over_tls_takes_a_new_ca_while_it_runs() {
         json!(format!("https://{}:9081", cluster.nodes[0].host))
     );
 
-    // Whoever shows nothing is asked for something, and clear text gets no answer.
+    // A client without credentials gets 401, and a plaintext request gets no response.
     let table = cluster.nodes[0].admin("/v1/table");
     assert_eq!(
         authority
@@ -111,10 +111,11 @@ async fn a_cluster_over_tls_takes_a_new_ca_while_it_runs() {
     );
     assert!(
         clear.get(&table).send().await.is_err(),
-        "a CA that this client does not know"
+        "the client must not trust an unknown CA"
     );
 
-    // The new CA beside the old, new certificates, the new CA alone: each on one node after the other.
+    // Rotate node by node in three steps: trust both CAs, install new certificates, drop the old
+    // CA.
     let next = Authority::create(cluster.path().join("next"));
     for index in 0..3 {
         cluster
@@ -145,10 +146,10 @@ async fn a_cluster_over_tls_takes_a_new_ca_while_it_runs() {
     }
     assert!(
         authority.client(true).get(&table).send().await.is_err(),
-        "the old CA counts no more"
+        "the old CA is no longer trusted"
     );
 
-    // Connections that stood go on, so what is new shows where nodes meet again.
+    // Existing connections stay open, so restart each node to exercise the new certificates.
     for index in 0..3 {
         assert_eq!(cluster.nodes[index].stop(), Some(0));
         cluster.nodes[index].start();
@@ -176,7 +177,7 @@ async fn a_cluster_over_tls_takes_a_new_ca_while_it_runs() {
 }
 
 #[tokio::test]
-async fn files_that_do_not_fit_are_refused_with_key_and_file() {
+async fn invalid_tls_files_are_refused_with_the_setting_and_file_name() {
     let (cluster, authority) = Cluster::prepare_secured();
     let tls = cluster.tls_dir(0);
     let good = |name: &str| fs::read_to_string(tls.join(name)).unwrap();

@@ -1,11 +1,12 @@
-//! Shell scripts as a user types them, with the built program as `raftgate`.
+//! Runs shell scripts as a user would type them, with the built program as `raftgate`.
 
 use std::path::Path;
 use std::process::Stdio;
 
 use crate::harness::{Cluster, bare};
 
-/// `on_terminal COMMAND` runs it in a pseudo-terminal; `soon COMMAND` repeats it until it succeeds. Background jobs end with the script.
+/// Shell helpers for every script. `on_terminal COMMAND` runs a command in a pseudo-terminal, and
+/// `soon COMMAND` retries it until it succeeds. Background jobs are killed when the script ends.
 const PRELUDE: &str = r#"
 exec 2>&1
 trap 'kill $(jobs -p) 2>/dev/null; wait' EXIT
@@ -13,7 +14,8 @@ on_terminal() { script -qec "$*" /dev/null; }
 soon() { for _ in $(seq 600); do "$@" >/dev/null 2>&1 && return; sleep 0.05; done; echo "never: $*"; exit 99; }
 "#;
 
-/// Runs `script` in the cluster's directory, behind `wrapper`, with the first node as its server. Gives exit code and output.
+/// Runs `script` under `wrapper` in the cluster's directory, with the first node as its server.
+/// Returns the exit code and output.
 async fn run(cluster: &Cluster, wrapper: &[&str], script: &str) -> (Option<i32>, String) {
     let programs = Path::new(env!("CARGO_BIN_EXE_raftgate")).parent().unwrap();
     let mut command = tokio::process::Command::from(bare("timeout"));
@@ -33,20 +35,21 @@ async fn run(cluster: &Cluster, wrapper: &[&str], script: &str) -> (Option<i32>,
         .env("PROXY", cluster.nodes[0].proxy(""))
         .env("no_proxy", "*");
     let output = command.stdin(Stdio::null()).output().await.unwrap();
-    // A script may ignore the failure of a command, but not its absence.
+    // A script may ignore a failing command, but a missing command is always an error.
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(!text.contains(": command not found"), "{script}\n{text}");
     (output.status.code(), text)
 }
 
-/// The output must have each of `parts`, and lack those that begin with `!`.
-fn judge(script: &str, (found, text): (Option<i32>, String), code: i32, parts: &[&str]) {
+/// Checks the exit code, and that the output contains each of `parts`. A part that starts with `!`
+/// must be absent.
+fn check_output(script: &str, (found, text): (Option<i32>, String), code: i32, parts: &[&str]) {
     assert_eq!(found, Some(code), "{script}\n{text}");
     for part in parts {
-        let holds = part
+        let is_met = part
             .strip_prefix('!')
             .map_or_else(|| text.contains(part), |absent| !text.contains(absent));
-        assert!(holds, "{script}\nexpected: {part}\n{text}");
+        assert!(is_met, "{script}\nexpected: {part}\n{text}");
     }
     assert!(
         text.is_empty() || text.ends_with('\n'),
@@ -55,7 +58,7 @@ fn judge(script: &str, (found, text): (Option<i32>, String), code: i32, parts: &
 }
 
 impl Cluster {
-    /// A running cluster of one node; `rest` follows its listener in the configuration.
+    /// Starts a single-node cluster. `rest` is appended to the configuration after the listener.
     pub(crate) async fn start_single(rest: &str) -> Cluster {
         let mut cluster = Cluster::prepare_light();
         cluster.prepare_single(
@@ -74,10 +77,11 @@ impl Cluster {
     }
 
     pub(crate) async fn expect(&self, script: &str, code: i32, parts: &[&str]) {
-        judge(script, run(self, &[], script).await, code, parts);
+        check_output(script, run(self, &[], script).await, code, parts);
     }
 
-    /// The same with its own network and mounts, where the default ports are free. Each command must succeed.
+    /// Works like `expect`, in new network and mount namespaces so that the default ports are free.
+    /// Every command must succeed.
     pub(crate) async fn expect_isolated(&self, script: &str, parts: &[&str]) {
         let wrapper = ["unshare", "--map-root-user", "--net", "--mount"];
         let begin = "unset RAFTGATE_SERVER; ip link set lo up";
@@ -89,6 +93,6 @@ impl Cluster {
         );
         let script =
             format!("{begin}; trap 'echo \"failed: $BASH_COMMAND\"; exit 1' ERR\n{script}");
-        judge(&script, run(self, &wrapper, &script).await, 0, parts);
+        check_output(&script, run(self, &wrapper, &script).await, 0, parts);
     }
 }

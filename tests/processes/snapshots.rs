@@ -1,4 +1,5 @@
-//! A node that was away for so long that the log is gone: it gets a snapshot, and proxies with what it has meanwhile.
+//! Tests a node that was down until the log entries it needs were purged. It receives a snapshot,
+//! and serves its old table in the meantime.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -6,11 +7,12 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use crate::harness::{
-    Cluster, Load, PATIENCE, Traffic, eventually, expect_body, large_transaction,
+    Cluster, Load, WAIT_TIMEOUT, Traffic, eventually, expect_body, large_transaction,
 };
 use crate::writer::{wait_for_traffic, with_backend};
 
-/// The names of a node's snapshot files with this suffix: `tmp` while one arrives, `snapshot` once it is complete.
+/// Returns the names of a node's snapshot files with this suffix: `tmp` while a snapshot is being
+/// received, and `snapshot` once it is complete.
 fn snapshot_files(cluster: &Cluster, index: usize, suffix: &str) -> BTreeSet<OsString> {
     let files = fs::read_dir(cluster.nodes[index].data_dir().join("snapshots"))
         .into_iter()
@@ -22,16 +24,17 @@ fn snapshot_files(cluster: &Cluster, index: usize, suffix: &str) -> BTreeSet<OsS
         .collect()
 }
 
-async fn index_of(cluster: &Cluster, node: usize, what: &str) -> u64 {
+async fn index_of(cluster: &Cluster, node: usize, field: &str) -> u64 {
     cluster
         .get(node, "/v1/cluster")
         .await
-        .expect("the cluster's status")[what]
+        .expect("the cluster's status")[field]
         .as_u64()
         .unwrap()
 }
 
-/// Changes of 500 kB, until the leader's log no longer has what the node lacks.
+/// Writes 500 kB transactions until the leader has purged its log past `index`. Returns the last
+/// revision.
 async fn write_past(cluster: &Cluster, leader: usize, index: u64) -> u64 {
     let mut number = 0;
     loop {
@@ -44,45 +47,46 @@ async fn write_past(cluster: &Cluster, leader: usize, index: u64) -> u64 {
     }
 }
 
-/// Leaves `away` dead with a part of a snapshot. Gives the last index of its log, and the revision that it lacks.
-async fn kill_during_transfer(cluster: &mut Cluster, leader: usize, away: usize) -> (u64, u64) {
-    // The transfer is short, and may be over before a busy machine lets the test see it.
+/// Kills `lagging` in the middle of a snapshot transfer. Returns the last index of its log, and the
+/// revision that it lacks.
+async fn kill_during_transfer(cluster: &mut Cluster, leader: usize, lagging: usize) -> (u64, u64) {
+    // Retry, because on a busy machine the short transfer may finish before the test sees it.
     for _ in 0..5 {
-        let had = index_of(cluster, away, "lastLogIndex").await;
-        cluster.nodes[away].kill();
-        let revision = write_past(cluster, leader, had).await;
-        let complete = snapshot_files(cluster, away, "snapshot");
-        cluster.nodes[away].start();
+        let last_index = index_of(cluster, lagging, "lastLogIndex").await;
+        cluster.nodes[lagging].kill();
+        let revision = write_past(cluster, leader, last_index).await;
+        let complete = snapshot_files(cluster, lagging, "snapshot");
+        cluster.nodes[lagging].start();
         let start = Instant::now();
-        while snapshot_files(cluster, away, "tmp").is_empty()
-            && snapshot_files(cluster, away, "snapshot") == complete
+        while snapshot_files(cluster, lagging, "tmp").is_empty()
+            && snapshot_files(cluster, lagging, "snapshot") == complete
         {
-            assert!(start.elapsed() < PATIENCE, "no snapshot arrives");
+            assert!(start.elapsed() < WAIT_TIMEOUT, "no snapshot arrives");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        cluster.nodes[away].kill();
-        if snapshot_files(cluster, away, "snapshot") == complete {
-            return (had, revision);
+        cluster.nodes[lagging].kill();
+        if snapshot_files(cluster, lagging, "snapshot") == complete {
+            return (last_index, revision);
         }
-        cluster.nodes[away].start();
+        cluster.nodes[lagging].start();
         cluster.wait_agreement(&[0, 1, 2], revision).await;
     }
     panic!("every transfer was complete before the node was killed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_killed_while_a_snapshot_arrives_gets_it_anew_and_proxies_all_the_while() {
+async fn a_node_killed_during_a_snapshot_transfer_receives_it_again_and_keeps_serving() {
     let (mut cluster, _backend) = with_backend(Load::Busy).await;
     let leader = cluster.leader(0).await;
-    let away = (leader + 1) % 3;
-    // What is committed is written down within moments; the node shall serve it before it hears of anything later.
+    let lagging = (leader + 1) % 3;
+    // Let the node persist its commit index, so that it can serve that state right after a restart.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let (had, revision) = kill_during_transfer(&mut cluster, leader, away).await;
-    assert!(index_of(&cluster, leader, "purgedIndex").await > had);
+    let (last_index, revision) = kill_during_transfer(&mut cluster, leader, lagging).await;
+    assert!(index_of(&cluster, leader, "purgedIndex").await > last_index);
 
-    cluster.nodes[away].start();
-    let url = cluster.nodes[away].proxy("/steady");
-    eventually("it proxies", || async {
+    cluster.nodes[lagging].start();
+    let url = cluster.nodes[lagging].proxy("/steady");
+    eventually("the restarted node proxies", || async {
         cluster
             .client
             .get(&url)
@@ -97,16 +101,16 @@ async fn a_node_that_is_killed_while_a_snapshot_arrives_gets_it_anew_and_proxies
     cluster.wait_agreement(&[0, 1, 2], revision).await;
     wait_for_traffic(&traffic).await;
     assert!(
-        index_of(&cluster, away, "snapshotIndex").await > had,
-        "it can only have come by a snapshot"
+        index_of(&cluster, lagging, "snapshotIndex").await > last_index,
+        "the node must have caught up through a snapshot"
     );
-    eventually("nothing is left of the broken one", || async {
-        snapshot_files(&cluster, away, "tmp")
+    eventually("the partial snapshot is deleted", || async {
+        snapshot_files(&cluster, lagging, "tmp")
             .is_empty()
             .then_some(())
     })
     .await;
-    // It counts again: with the leader gone, its vote is needed.
+    // The node is a full voter again: without the leader, its vote is needed for a quorum.
     let [traffic] = traffic;
     let (good, failures) = traffic.finish().await;
     assert!(
@@ -118,13 +122,13 @@ async fn a_node_that_is_killed_while_a_snapshot_arrives_gets_it_anew_and_proxies
     cluster.nodes[leader].kill();
     let revision = cluster
         .put(
-            away,
+            lagging,
             "/v1/routes/after",
             &crate::harness::route("/after", "backend"),
         )
         .await;
     let other = (0..3)
-        .find(|&index| index != leader && index != away)
+        .find(|&index| index != leader && index != lagging)
         .unwrap();
-    cluster.wait_agreement(&[away, other], revision).await;
+    cluster.wait_agreement(&[lagging, other], revision).await;
 }

@@ -1,4 +1,4 @@
-//! What refuses to start, and what it says: the message names the thing and the fix.
+//! Tests startup failures. Each message must name the cause and the fix.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ fn rewrite(path: &Path, from: &str, to: &str) {
     fs::write(path, text.replace(from, to)).unwrap();
 }
 
-/// The node exits with 1 and its message has all of `words`.
+/// Asserts that the node exits with code 1 and that its message contains all `words`.
 fn check_refusal(cluster: &Cluster, index: usize, words: &[&str]) {
     let (code, message) = Node::start_and_fail(&cluster.nodes[index].config_file());
     assert_eq!(code, Some(1), "{message}");
@@ -83,7 +83,7 @@ async fn an_open_address_is_refused_without_protection() {
     }
 }
 
-/// A cluster with some content whose nodes are all stopped.
+/// Creates a cluster with some routes, and stops all its nodes.
 async fn stopped_cluster() -> Cluster {
     let mut cluster = Cluster::start().await;
     for number in 0..20 {
@@ -123,7 +123,7 @@ async fn a_foreign_data_directory_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_process_on_one_data_directory_is_refused() {
     let cluster = Cluster::start().await;
-    // Other addresses, so that it is the directory that stops it.
+    // Use different ports, so that only the data directory conflicts.
     let host = cluster.nodes[0].host.clone();
     let second = cluster.path().join("second.toml");
     let text = fs::read_to_string(cluster.nodes[0].config_file()).unwrap();
@@ -157,7 +157,7 @@ fn files_under(dir: &Path) -> Vec<PathBuf> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_log_is_refused_and_says_how_to_replace_the_member() {
     let cluster = stopped_cluster().await;
-    // The log's file becomes empty: the damage that sled opens without a word.
+    // Truncate the log file, which sled would open without an error.
     let data = cluster.nodes[0].data_dir();
     let logs: Vec<PathBuf> = files_under(&data)
         .into_iter()
@@ -172,7 +172,7 @@ async fn a_damaged_log_is_refused_and_says_how_to_replace_the_member() {
         .unwrap();
     check_refusal(&cluster, 0, &["log", "remove"]);
 
-    // Noise all over another node's.
+    // Corrupt every byte of another node's log.
     let data = cluster.nodes[1].data_dir();
     let log = files_under(&data)
         .into_iter()
@@ -187,13 +187,14 @@ async fn a_damaged_log_is_refused_and_says_how_to_replace_the_member() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_snapshot_is_refused_and_says_how_to_replace_the_member() {
     let mut cluster = Cluster::start().await;
-    // Large documents, until the log has grown enough for a snapshot.
+    // Write large documents until the log is big enough for a snapshot.
     for number in 0..9 {
         cluster
             .commit(number % 3, &large_transaction(8, number))
             .await;
     }
-    // The index is 0 until the first snapshot is complete; a start deletes one that is not.
+    // The index is 0 until the first snapshot is complete. An incomplete one would be deleted at
+    // startup.
     let snapshot_index = || async {
         cluster.get(0, "/v1/cluster").await?["snapshotIndex"]
             .as_u64()

@@ -1,4 +1,4 @@
-//! Request targets as curl sends them.
+//! Tests request targets as curl sends them.
 
 use axum::Router;
 use http::Uri;
@@ -23,7 +23,7 @@ async fn unescaped_characters_reach_the_backend_escaped_over_both_protocols() {
         .replace('"', "%22")
         .replace('<', "%3C")
         .replace('>', "%3E");
-    // curl uses the Huffman code only where it is shorter.
+    // curl uses Huffman coding only if it shortens the value.
     let letters = "a".repeat(200);
     for (target, expected) in [
         (

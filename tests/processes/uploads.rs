@@ -1,4 +1,5 @@
-//! A configuration larger than one transaction: live as a whole or not at all, whoever dies meanwhile.
+//! Checks that a configuration larger than one transaction goes live atomically, even if a node
+//! dies during the upload.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -7,12 +8,12 @@ use std::time::Duration;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use crate::harness::{Backend, Cluster, Load, Traffic, route, wait_for_answers};
+use crate::harness::{Backend, Cluster, Load, Traffic, route, wait_for_responses};
 
-/// More than one transaction takes.
+/// A number of routes that does not fit into one transaction.
 const ROUTES: usize = 12_000;
 
-/// All routes to one service.
+/// Builds a configuration in which all routes go to `service`.
 fn configuration(services: &[Value], service: &str) -> Value {
     let routes =
         (0..ROUTES).map(|n| json!({"kind": "Route", "name": format!("r{n}"), "spec": route(&format!("/r{n}"), service)}));
@@ -21,25 +22,25 @@ fn configuration(services: &[Value], service: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "large input: .ci/run runs it"]
-async fn a_large_configuration_is_live_as_a_whole_though_the_leader_dies() {
+async fn a_large_configuration_goes_live_atomically_although_the_leader_dies() {
     let a = Backend::start("a").await;
     let b = Backend::start("b").await;
     let mut cluster = Cluster::start_with(Load::Alone).await;
     let services = [("a", &a), ("b", &b)]
         .map(|(name, backend)| json!({"kind": "Service", "name": name, "spec": backend.service()}));
     let configurations = ["a", "b"].map(|service| (service, configuration(&services, service)));
-    let (status, made) = cluster
+    let (status, created) = cluster
         .call(0, Method::PUT, "/v1/config?wait=live", &configurations[0].1)
         .await
         .unwrap();
     assert_eq!(
-        (status, &made["operations"]["put"]),
+        (status, &created["operations"]["put"]),
         (StatusCode::OK, &json!(ROUTES + 2)),
-        "{made}"
+        "{created}"
     );
-    assert_eq!(made["revision"], json!(1));
+    assert_eq!(created["revision"], json!(1));
 
-    // What the first and the last route answered, by revision.
+    // The response bodies of the first and the last route, by revision.
     let seen: Arc<Mutex<BTreeMap<u64, Vec<String>>>> = Arc::default();
     let leader = cluster.leader(0).await;
     let first = (leader + 1) % 3;
@@ -69,9 +70,9 @@ async fn a_large_configuration_is_live_as_a_whole_though_the_leader_dies() {
         )
     })
     .collect();
-    wait_for_answers(&traffic, 1).await;
+    wait_for_responses(&traffic, 1).await;
 
-    // The leader dies while the next one is on its way; sent again, it becomes live.
+    // Kill the leader during the next upload. Sending it again makes it live.
     let url = cluster.nodes[first].admin("/v1/config?prune=true");
     let request = cluster
         .client
@@ -81,14 +82,14 @@ async fn a_large_configuration_is_live_as_a_whole_though_the_leader_dies() {
     let sent = tokio::spawn(request.send());
     tokio::time::sleep(Duration::from_millis(400)).await;
     cluster.nodes[leader].kill();
-    let answer = sent.await.unwrap().unwrap();
-    let status = answer.status();
-    let told: Value = answer.json().await.unwrap();
+    let response = sent.await.unwrap().unwrap();
+    let status = response.status();
+    let first_result: Value = response.json().await.unwrap();
     let is_known = status == StatusCode::OK
         || ["notApplied", "unknown"]
             .iter()
-            .any(|outcome| told["outcome"] == *outcome);
-    assert!(is_known, "{status} {told}");
+            .any(|outcome| first_result["outcome"] == *outcome);
+    assert!(is_known, "{status} {first_result}");
     let (status, again) = cluster
         .call(
             second,
@@ -101,17 +102,17 @@ async fn a_large_configuration_is_live_as_a_whole_though_the_leader_dies() {
     assert_eq!(
         (status, &again["revision"]),
         (StatusCode::OK, &json!(2)),
-        "{told} and then {again}"
+        "{first_result} and then {again}"
     );
     cluster.wait_agreement(&[first, second], 2).await;
-    wait_for_answers(&traffic, 3).await;
+    wait_for_responses(&traffic, 3).await;
     cluster.nodes[leader].start();
     cluster.wait_agreement(&[0, 1, 2], 2).await;
     for traffic in traffic {
         let (good, failures) = traffic.finish().await;
         assert!(
             failures.is_empty(),
-            "{} beside {good} good ones: {failures:?}",
+            "{} failures and {good} successes: {failures:?}",
             failures.len()
         );
     }
@@ -119,7 +120,7 @@ async fn a_large_configuration_is_live_as_a_whole_though_the_leader_dies() {
     assert_eq!(seen.keys().collect::<Vec<_>>(), [&1, &2]);
     for (revision, service) in [(1, "a"), (2, "b")] {
         assert!(
-            seen[&revision].iter().all(|answer| answer == service),
+            seen[&revision].iter().all(|response| response == service),
             "{revision}: {:?}",
             seen[&revision]
         );

@@ -1,4 +1,4 @@
-//! Nodes of this version and of the next one in one cluster.
+//! Tests a cluster that mixes nodes of this version and the next.
 
 use std::path::{Path, PathBuf};
 
@@ -8,10 +8,10 @@ use serde_json::json;
 
 use crate::harness::{Cluster, eventually, route};
 
-/// The feature level that the next version brings.
+/// The feature level that the next version introduces.
 const NEXT_LEVEL: u32 = FEATURE_LEVEL_MAX + 1;
 
-/// Returns the program of the next version, which `.ci/run` builds next to this one.
+/// Returns the executable of the next version, which `.ci/run` builds next to the current one.
 fn next_version() -> PathBuf {
     let next = PathBuf::from(env!("CARGO_BIN_EXE_raftgate")).with_file_name("raftgate-next");
     assert!(
@@ -22,21 +22,21 @@ fn next_version() -> PathBuf {
     next
 }
 
-/// Stops a node and starts it again as another version.
+/// Stops a node and restarts it as another version.
 async fn upgrade(cluster: &mut Cluster, index: usize, program: &Path) {
     assert_eq!(cluster.nodes[index].stop(), Some(0));
     start_as(cluster, index, program);
     cluster.wait_ready(index).await;
 }
 
-/// Starts a node, which does not run, as another version.
+/// Starts a stopped node as another version.
 fn start_as(cluster: &mut Cluster, index: usize, program: &Path) {
     cluster.nodes[index].program = program.to_owned();
     cluster.nodes[index].start();
 }
 
-/// All nodes have one State digest at one revision.
-async fn one_state(cluster: &Cluster) {
+/// Waits until all nodes have the same state digest at the same log index.
+async fn wait_for_same_state(cluster: &Cluster) {
     eventually("one State digest", || async {
         let mut digests = Vec::new();
         for index in 0..3 {
@@ -57,7 +57,7 @@ async fn one_state(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs raftgate-next"]
-async fn two_versions_agree_until_all_know_the_next_level() {
+async fn two_versions_agree_until_all_support_the_next_level() {
     let next = next_version();
     let mut cluster = Cluster::start().await;
     for number in 0..30 {
@@ -81,9 +81,10 @@ async fn two_versions_agree_until_all_know_the_next_level() {
             )
             .await;
     }
-    one_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
 
-    // The new command is refused at a node that knows it, until the cluster is raised; and it cannot be while some do not know it.
+    // Even an upgraded node refuses the new command until the feature level is raised, which
+    // requires all members to support it.
     let note = json!({"text": "hello"});
     let (status, problem) = cluster
         .call(new, Method::PUT, "/v1/note", &note)
@@ -115,7 +116,7 @@ async fn two_versions_agree_until_all_know_the_next_level() {
             && text.contains(&format!("knows feature levels up to {FEATURE_LEVEL_MAX}")),
         "{text}"
     );
-    one_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
 
     for index in (0..3).filter(|&index| index != new) {
         upgrade(&mut cluster, index, &next).await;
@@ -127,41 +128,42 @@ async fn two_versions_agree_until_all_know_the_next_level() {
         code == Some(0) && text.contains(&format!("feature level {NEXT_LEVEL}")),
         "{text}"
     );
-    let (status, answer) = cluster
+    let (status, response) = cluster
         .call(old, Method::PUT, "/v1/note", &note)
         .await
         .unwrap();
-    assert_eq!(status, StatusCode::OK, "{answer}");
-    one_state(&cluster).await;
+    assert_eq!(status, StatusCode::OK, "{response}");
+    wait_for_same_state(&cluster).await;
     let status = cluster.get(new, "/v1/cluster").await.unwrap();
     assert_eq!(
         (&status["note"], &status["featureLevel"]),
         (&json!("hello"), &json!(NEXT_LEVEL))
     );
 
-    // There is no way back to a version that does not know the level: it says so, serves what it has, and votes no more.
+    // A downgraded node that does not support the level reports this, serves its last table, and
+    // stops voting.
     assert_eq!(cluster.nodes[old].stop(), Some(0));
     start_as(&mut cluster, old, Path::new(env!("CARGO_BIN_EXE_raftgate")));
-    eventually("the old version says why it cannot follow", || async {
+    eventually("the old version reports why it cannot follow", || async {
         let control = cluster.client.get(cluster.nodes[old].admin("/readyz/control")).send().await.ok();
-        let told = match control {
-            Some(answer) => answer.text().await.ok()?,
+        let message = match control {
+            Some(response) => response.text().await.ok()?,
             None => cluster.nodes[old].log(),
         };
         let refusal = format!(
             "the cluster is at feature level {NEXT_LEVEL}, this version knows up to {FEATURE_LEVEL_MAX}: run a later version"
         );
-        told.contains(&refusal).then_some(())
+        message.contains(&refusal).then_some(())
     })
     .await;
     cluster.nodes[old].kill();
     start_as(&mut cluster, old, &next);
     cluster.wait_ready(old).await;
-    one_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_cluster_serves_the_kinds_of_the_level_that_all_its_members_know() {
+async fn a_new_cluster_serves_the_kinds_of_the_highest_common_level() {
     let cluster = Cluster::start().await;
     let calls = json!({"rules": [{"matches": [{"method": {"service": "shop.Orders"}}], "backendRefs": [{"name": "none"}]}]});
     eventually("the highest feature level", || async {
@@ -173,14 +175,14 @@ async fn a_new_cluster_serves_the_kinds_of_the_level_that_all_its_members_know()
     cluster.wait_agreement(&[0, 1, 2], revision).await;
     let (code, text) = cluster.command(2, "get grpcroutes").await;
     assert!(code == Some(0) && text.contains("calls"), "{text}");
-    let answer = cluster
+    let response = cluster
         .client
         .post(cluster.nodes[0].proxy("/shop.Orders/Get"))
         .header("content-type", "application/grpc");
-    let answer = answer.send().await.unwrap();
+    let response = response.send().await.unwrap();
     assert_eq!(
-        (answer.status(), &answer.headers()["grpc-status"]),
+        (response.status(), &response.headers()["grpc-status"]),
         (StatusCode::OK, &"14".parse().unwrap())
     );
-    one_state(&cluster).await;
+    wait_for_same_state(&cluster).await;
 }

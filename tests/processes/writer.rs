@@ -1,4 +1,5 @@
-//! Changes that go on while something happens to the cluster, and what was acknowledged of them.
+//! Writes continuously while a test disrupts the cluster, and records which writes were
+//! acknowledged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,12 +13,12 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use crate::certificates::builder;
-use crate::harness::{Backend, Cluster, Load, Traffic, eventually, route, wait_for_answers};
+use crate::harness::{Backend, Cluster, Load, Traffic, eventually, route, wait_for_responses};
 
-/// No two changes of one process are the same.
+/// A counter that makes every write in this process unique.
 static NUMBERS: AtomicU64 = AtomicU64::new(1);
 
-/// 50 changes a second, each to a random node: what was acknowledged, and when.
+/// A task that sends 50 writes per second, each to a random node, and records the acknowledgements.
 pub(crate) struct Writer {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
@@ -26,7 +27,7 @@ pub(crate) struct Writer {
 
 #[derive(Default)]
 pub(crate) struct Acknowledged {
-    /// Route name -> the path that its acknowledged change gave it.
+    /// The path of each acknowledged route, by route name.
     pub(crate) routes: BTreeMap<String, String>,
     pub(crate) revisions: Vec<u64>,
     pub(crate) times: Vec<Instant>,
@@ -35,7 +36,8 @@ pub(crate) struct Acknowledged {
 }
 
 impl Acknowledged {
-    /// The longest time without an acknowledgement that ends in the two seconds after `moment`.
+    /// Returns the longest gap between acknowledgements that ends within two seconds after
+    /// `moment`.
     pub(crate) fn longest_gap_after(&self, moment: Instant) -> Duration {
         let ends = |time: &Instant| *time > moment && *time < moment + Duration::from_secs(2);
         let gaps = self
@@ -43,20 +45,22 @@ impl Acknowledged {
             .windows(2)
             .filter(|pair| ends(&pair[1]))
             .map(|pair| pair[1].duration_since(pair[0].max(moment)));
-        gaps.max().expect("writes go on within two seconds")
+        gaps.max().expect("writes resume within two seconds")
     }
 }
 
-/// Writes in flight at one node. A slow machine then gets fewer writes, and not a queue that grows until they time out.
+/// The maximum number of writes in flight per node. A slow machine then gets fewer writes, instead
+/// of a queue that grows until they time out.
 const IN_FLIGHT_MAX: usize = 8;
 
 impl Writer {
-    /// Writes to the admin API at `bases` until it is stopped.
+    /// Starts writing to the admin APIs at `bases`.
     pub(crate) fn start(bases: Vec<String>) -> Writer {
         Writer::start_with(bases, false)
     }
 
-    /// The same with an idempotency key for each write, so that a node may send one again whose outcome it does not know.
+    /// Works like `start`, with an idempotency key on each write, so that a node may retry a write
+    /// whose outcome is unknown.
     pub(crate) fn start_idempotent(bases: Vec<String>) -> Writer {
         Writer::start_with(bases, true)
     }
@@ -67,7 +71,8 @@ impl Writer {
         let stopped = Arc::clone(&stop);
         let counted = Arc::clone(&count);
         let task = tokio::spawn(async move {
-            // A client of its own for each node, and short deadlines: a dead node must not hold up the others' writes.
+            // Use short timeouts and a limit per node, so that a dead node does not delay other
+            // writes.
             let client = builder(&ClientFiles::default())
                 .timeout(Duration::from_secs(10))
                 .build()
@@ -97,18 +102,18 @@ impl Writer {
                     if is_idempotent {
                         request = request.header("idempotency-key", &name);
                     }
-                    let answer = request.send().await;
+                    let response = request.send().await;
                     drop(slot);
-                    let outcome = match answer {
-                        Ok(answer) => {
-                            let status = answer.status();
+                    let outcome = match response {
+                        Ok(response) => {
+                            let status = response.status();
                             counted.fetch_add(u64::from(status.is_success()), Ordering::Relaxed);
                             (
                                 Some(status),
-                                answer.json::<Value>().await.unwrap_or(Value::Null),
+                                response.json::<Value>().await.unwrap_or(Value::Null),
                             )
                         }
-                        // Refused by the kernel: nobody listens there, nothing was sent.
+                        // The connection failed, so the request was never sent.
                         Err(error) if error.is_connect() => (
                             Some(StatusCode::SERVICE_UNAVAILABLE),
                             json!({"outcome": "notApplied"}),
@@ -133,7 +138,7 @@ impl Writer {
                     Some(_) if body["outcome"] == "unknown" => acknowledged.unknown += 1,
                     None => acknowledged.unknown += 1,
                     Some(status) => {
-                        panic!("a failed write must say what became of it: {status} {body}")
+                        panic!("a failed write must report its outcome: {status} {body}")
                     }
                 }
             }
@@ -147,7 +152,7 @@ impl Writer {
         }
     }
 
-    /// Waits until `more` further writes are acknowledged.
+    /// Waits until `more` additional writes are acknowledged.
     pub(crate) async fn wait_for(&self, more: u64) {
         let acknowledged = self.acknowledged.load(Ordering::Relaxed) + more;
         let enough =
@@ -161,7 +166,8 @@ impl Writer {
     }
 }
 
-/// Every acknowledged change is there, at every node of `indexes`, and every acknowledged revision was given once.
+/// Checks that every node in `indexes` has every acknowledged write, and that no revision was
+/// acknowledged twice.
 pub(crate) async fn check_nothing_lost(
     cluster: &Cluster,
     indexes: &[usize],
@@ -222,12 +228,12 @@ pub(crate) fn admin_bases(cluster: &Cluster) -> Vec<String> {
     cluster.nodes.iter().map(|node| node.admin("")).collect()
 }
 
-/// Good responses at each node, and acknowledged writes, before a phase of a test may end.
+/// The number of good responses per node that a test phase waits for.
 const PHASE_RESPONSES: u64 = 50;
 const PHASE_WRITES: u64 = 20;
 
 pub(crate) async fn wait_for_traffic(traffic: &[Traffic]) {
-    wait_for_answers(traffic, PHASE_RESPONSES).await;
+    wait_for_responses(traffic, PHASE_RESPONSES).await;
 }
 
 /// Waits until requests and writes have both succeeded for a while.

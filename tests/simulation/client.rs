@@ -1,4 +1,4 @@
-//! A client of one node: it writes and reads as its seed says, one operation after the other.
+//! A simulated client of one node. It sends reads and writes one at a time, chosen by its seed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,21 +14,21 @@ use raftgate::raft::{Node, ProposeError};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::node::Place;
-use crate::record::{Asked, Seen, now};
+use crate::node::NodeContext;
+use crate::record::{Request, Response, now};
 
-/// Routes that the clients fight over.
+/// The number of routes that the clients compete for.
 pub(crate) const KEYS: u64 = 6;
 const PAUSE_MS: std::ops::Range<u64> = 1..110;
 const DEADLINE_MS: std::ops::Range<u64> = 300..2_500;
-/// Some writes are large, so that the log grows and snapshots are made.
+/// The padding of large writes, which make the log grow and trigger snapshots.
 const LARGE_BYTES: usize = 3_000;
 
 pub(crate) fn key(number: u64) -> ResourceKey {
     ResourceKey::new(Kind::Route, Name::new(&format!("r{number}")).unwrap())
 }
 
-/// A route for the path of its key; the backend's name is the tag.
+/// Builds the route for a key. The backend's name is the tag that identifies the write.
 fn spec(number: u64, tag: &str, filler: usize) -> Bytes {
     let description = "x".repeat(filler);
     let path = json!({"type": "PathPrefix", "value": format!("/r{number}")});
@@ -38,7 +38,7 @@ fn spec(number: u64, tag: &str, filler: usize) -> Bytes {
     canonical(&json!({"rules": [rule]})).unwrap()
 }
 
-/// The tag in a route that a client has written.
+/// Returns the tag of a route that a client has written.
 pub(crate) fn tag_of(spec: &Bytes) -> String {
     let spec: serde_json::Value = serde_json::from_slice(spec).unwrap();
     spec["rules"][0]["backendRefs"][0]["name"]
@@ -53,27 +53,27 @@ fn revision_of(state: &State, number: u64) -> Revision {
         .map_or(Revision::ZERO, |resource: &Arc<Resource>| resource.revision)
 }
 
-pub(crate) async fn run(place: Arc<Place>, node: Node, start: u64, number: u64) {
+pub(crate) async fn run(context: Arc<NodeContext>, node: Node, start: u64, number: u64) {
     let mut random =
-        fastrand::Rng::with_seed(place.seed ^ (place.id << 32) ^ (start << 16) ^ (number << 8));
+        fastrand::Rng::with_seed(context.seed ^ (context.id << 32) ^ (start << 16) ^ (number << 8));
     let mut count = 0;
     loop {
         sleep(Duration::from_millis(random.u64(PAUSE_MS))).await;
-        if place.quiet.load(Ordering::Relaxed) {
+        if context.quiet.load(Ordering::Relaxed) {
             return;
         }
         count += 1;
         let deadline = Instant::now() + Duration::from_millis(random.u64(DEADLINE_MS));
-        let tag = format!("t{}-{start}-{number}-{count}", place.id);
+        let tag = format!("t{}-{start}-{number}-{count}", context.id);
         let first = random.u64(..KEYS);
         match random.u8(..10) {
-            0..3 => read(&place, &node, deadline).await,
+            0..3 => read(&context, &node, deadline).await,
             3 => {
                 let operation = Operation::Delete { key: key(first) };
                 write(
-                    &place,
+                    &context,
                     &node,
-                    Asked::Delete { key: first },
+                    Request::Delete { key: first },
                     vec![operation],
                     None,
                     deadline,
@@ -85,9 +85,9 @@ pub(crate) async fn run(place: Arc<Place>, node: Node, start: u64, number: u64) 
                 let keys = vec![first, second];
                 let operations = put(&keys, &tag, 0);
                 write(
-                    &place,
+                    &context,
                     &node,
-                    Asked::Put {
+                    Request::Put {
                         keys,
                         tag,
                         at: None,
@@ -101,12 +101,12 @@ pub(crate) async fn run(place: Arc<Place>, node: Node, start: u64, number: u64) 
             5 => {
                 let keys = vec![first];
                 let operations = put(&keys, &tag, 0);
-                // From a State that may be old: then it is refused.
+                // The local state may be stale, in which case the write is refused.
                 let at = Some(revision_of(&node.state(), first));
                 write(
-                    &place,
+                    &context,
                     &node,
-                    Asked::Put { keys, tag, at },
+                    Request::Put { keys, tag, at },
                     operations,
                     None,
                     deadline,
@@ -117,9 +117,9 @@ pub(crate) async fn run(place: Arc<Place>, node: Node, start: u64, number: u64) 
                 let keys = vec![first];
                 let operations = put(&keys, &tag, LARGE_BYTES);
                 write(
-                    &place,
+                    &context,
                     &node,
-                    Asked::Put {
+                    Request::Put {
                         keys,
                         tag,
                         at: None,
@@ -138,9 +138,9 @@ pub(crate) async fn run(place: Arc<Place>, node: Node, start: u64, number: u64) 
                     request_sha256: [7; 32],
                 });
                 write(
-                    &place,
+                    &context,
                     &node,
-                    Asked::Put {
+                    Request::Put {
                         keys,
                         tag,
                         at: None,
@@ -168,25 +168,25 @@ fn put(keys: &[u64], tag: &str, filler: usize) -> Vec<Operation> {
         .collect()
 }
 
-async fn read(place: &Place, node: &Node, deadline: Instant) {
-    let attempt = place.record.begin(place.id, Asked::Read);
-    let seen = match node.read(deadline).await {
-        Ok(state) => Seen::State(Box::new(state)),
-        Err(_) => Seen::NotApplied,
+async fn read(context: &NodeContext, node: &Node, deadline: Instant) {
+    let attempt = context.record.begin(context.id, Request::Read);
+    let response = match node.read(deadline).await {
+        Ok(state) => Response::State(Box::new(state)),
+        Err(_) => Response::NotApplied,
     };
-    place.record.end(place.id, attempt, seen);
+    context.record.end(context.id, attempt, response);
 }
 
 async fn write(
-    place: &Place,
+    context: &NodeContext,
     node: &Node,
-    asked: Asked,
+    request: Request,
     operations: Vec<Operation>,
     idempotency: Option<IdempotencyKey>,
     deadline: Instant,
 ) {
-    let preconditions = match &asked {
-        Asked::Put {
+    let preconditions = match &request {
+        Request::Put {
             keys,
             at: Some(revision),
             ..
@@ -208,34 +208,34 @@ async fn write(
         actor: "simulation".to_owned(),
         body,
     };
-    let attempt = place.record.begin(place.id, asked);
-    let mut seen = propose(node, command.clone(), deadline).await;
-    // With an idempotency key a client may ask again, and has one effect and one answer.
+    let attempt = context.record.begin(context.id, request);
+    let mut response = propose(node, command.clone(), deadline).await;
+    // With an idempotency key, a client may retry and still gets one effect and one result.
     for _ in 0..retries {
-        if !matches!(seen, Seen::Unknown) {
+        if !matches!(response, Response::Unknown) {
             break;
         }
-        seen = match propose(
+        response = match propose(
             node,
             command.clone(),
             Instant::now() + Duration::from_secs(2),
         )
         .await
         {
-            // The first try may still come.
-            Seen::NotApplied => Seen::Unknown,
-            seen => seen,
+            // The first attempt may still be applied.
+            Response::NotApplied => Response::Unknown,
+            response => response,
         };
     }
-    place.record.end(place.id, attempt, seen);
+    context.record.end(context.id, attempt, response);
 }
 
-async fn propose(node: &Node, command: Command, deadline: Instant) -> Seen {
+async fn propose(node: &Node, command: Command, deadline: Instant) -> Response {
     match node.propose(command, deadline).await {
-        Ok(Outcome::Applied { revision, .. }) => Seen::Applied(revision),
-        Ok(Outcome::Refused { revision, .. }) => Seen::Refused(revision),
-        Err(ProposeError::Unknown { .. }) => Seen::Unknown,
-        Err(ProposeError::NotApplied { .. }) => Seen::NotApplied,
+        Ok(Outcome::Applied { revision, .. }) => Response::Applied(revision),
+        Ok(Outcome::Refused { revision, .. }) => Response::Refused(revision),
+        Err(ProposeError::Unknown { .. }) => Response::Unknown,
+        Err(ProposeError::NotApplied { .. }) => Response::NotApplied,
         Err(error @ ProposeError::TooLarge { .. }) => panic!("{error}"),
     }
 }

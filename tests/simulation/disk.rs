@@ -1,4 +1,5 @@
-//! The log's file: applied batches show at once, and a crash forgets some or all of those that no sync has covered.
+//! A simulated log file. Applied batches are visible immediately, and a crash loses some or all
+//! unsynced batches.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,15 +17,15 @@ use crate::record::Record;
 const SYNC_MICROS: std::ops::Range<u64> = 200..4_000;
 const SLOW_SYNC_MICROS: std::ops::Range<u64> = 20_000..300_000;
 
-/// Whether a sync is one.
+/// Whether a sync really makes data durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Honesty {
     Honest,
-    /// A crash forgets synced batches too: what a flush without a sync is.
+    /// A crash loses synced batches too, as if the log were flushed but never synced.
     Forgetful,
 }
 
-/// One node's disk. It outlives the node's crashes.
+/// The disk of one node. It survives the node's crashes.
 #[derive(Debug, Clone)]
 pub(crate) struct Disk {
     node: u64,
@@ -37,7 +38,7 @@ pub(crate) struct Disk {
 struct Content {
     durable: BTreeMap<Key, Vec<u8>>,
     visible: BTreeMap<Key, Vec<u8>>,
-    /// Applied and not covered by a sync, oldest first.
+    /// The batches that are applied but not yet synced, oldest first.
     unsynced: Vec<Batch>,
     slow: bool,
     random: fastrand::Rng,
@@ -66,12 +67,12 @@ impl Disk {
         self.content.lock().unwrap()
     }
 
-    /// Takes effect with the next sync.
+    /// Makes syncs slow or fast, starting with the next sync.
     pub(crate) fn set_slow(&self, slow: bool) {
         self.content().slow = slow;
     }
 
-    /// The power goes: of what was not synced, the first so many batches are there.
+    /// Simulates a power cut, which keeps only a random prefix of the unsynced batches.
     pub(crate) fn crash(&self) {
         let mut content = self.content();
         let count = content.unsynced.len();
@@ -111,7 +112,7 @@ impl LogFile for Disk {
     }
 
     fn sync(&self) -> BoxFuture<'_, io::Result<()>> {
-        let (covered, takes) = {
+        let (covered, delay) = {
             let mut content = self.content();
             let micros = if content.slow {
                 SLOW_SYNC_MICROS
@@ -124,7 +125,7 @@ impl LogFile for Disk {
             )
         };
         async move {
-            tokio::time::sleep(takes).await;
+            tokio::time::sleep(delay).await;
             if self.honesty == Honesty::Honest {
                 let mut content = self.content();
                 let batches: Vec<Batch> = content.unsynced.drain(..covered).collect();

@@ -1,4 +1,5 @@
-//! The judgement: State's own history, replayed revision by revision, must explain everything that the clients saw.
+//! Checks a run. The state's history, replayed revision by revision, must explain everything that
+//! the clients observed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,16 +10,16 @@ use raftgate::model::{NodeId, Revision, State};
 use raftgate::table::{RequestView, Snapshot};
 
 use crate::client::{KEYS, key, tag_of};
-use crate::node::Place;
-use crate::record::{Asked, Attempt, Record, Seen};
+use crate::node::NodeContext;
+use crate::record::{Request, Attempt, Record, Response};
 
 type Content = BTreeMap<u64, (Revision, String)>;
 
-pub(crate) fn judge(record: &Record, places: &BTreeMap<NodeId, Arc<Place>>) -> Result<(), String> {
-    let mut broken = record.all_broken();
-    let running: Vec<_> = places
+pub(crate) fn judge(record: &Record, contexts: &BTreeMap<NodeId, Arc<NodeContext>>) -> Result<(), String> {
+    let mut violations = record.violations();
+    let running: Vec<_> = contexts
         .values()
-        .filter_map(|place| place.running.lock().unwrap().clone())
+        .filter_map(|context| context.running.lock().unwrap().clone())
         .collect();
     let state = running
         .first()
@@ -27,33 +28,33 @@ pub(crate) fn judge(record: &Record, places: &BTreeMap<NodeId, Arc<Place>>) -> R
     for (node, live) in &running {
         let own = node.state();
         if own.state_digest() != state.state_digest() {
-            broken.push(format!(
-                "I4: node {} ends with another State",
+            violations.push(format!(
+                "I4: node {} ends with a different state",
                 node.node_id()
             ));
         }
-        broken.extend(
+        violations.extend(
             table_differs(&live.load(), &own)
-                .map(|what| format!("I5: node {}: {what}", node.node_id())),
+                .map(|problem| format!("I5: node {}: {problem}", node.node_id())),
         );
     }
     let contents = replay(&state)?;
     let attempts = record.attempts();
-    broken.extend(
+    violations.extend(
         attempts
             .iter()
             .filter_map(|attempt| unexplained(attempt, &contents, state.revision())),
     );
-    broken.extend(effects(&attempts, &state));
-    broken.extend(out_of_order(&attempts));
-    if broken.is_empty() {
+    violations.extend(effects(&attempts, &state));
+    violations.extend(out_of_order(&attempts));
+    if violations.is_empty() {
         Ok(())
     } else {
-        Err(broken.join("; "))
+        Err(violations.join("; "))
     }
 }
 
-/// What each revision held.
+/// Replays the history, and returns the routes at each revision.
 fn replay(state: &State) -> Result<BTreeMap<Revision, Content>, String> {
     let mut content = Content::new();
     let mut contents = BTreeMap::from([(Revision::ZERO, content.clone())]);
@@ -88,23 +89,23 @@ fn content_of(state: &State) -> Content {
     (0..KEYS).filter_map(of).collect()
 }
 
-/// Whether an answer is one that the history does not have.
+/// Returns a violation if the history cannot explain the attempt's response.
 fn unexplained(
     attempt: &Attempt,
     contents: &BTreeMap<Revision, Content>,
     last: Revision,
 ) -> Option<String> {
-    match (&attempt.asked, &attempt.seen) {
-        (Asked::Read, Seen::State(state)) => {
+    match (&attempt.request, &attempt.response) {
+        (Request::Read, Response::State(state)) => {
             let expected = contents.get(&state.revision());
             (expected != Some(&content_of(state))).then(|| {
                 format!(
-                    "I2: a read saw revision {} as it never was",
+                    "I2: a read of revision {} does not match the history",
                     state.revision()
                 )
             })
         }
-        (Asked::Put { keys, tag, at }, Seen::Applied(revision)) => {
+        (Request::Put { keys, tag, at }, Response::Applied(revision)) => {
             let Some(content) = contents.get(revision) else {
                 return Some(format!(
                     "I1: {tag} was acknowledged at {revision}, history ends at {last}"
@@ -125,7 +126,7 @@ fn unexplained(
             at.filter(|at| *at != before)
                 .map(|at| format!("I2: {tag} was applied at {revision} on {before}, not on {at}"))
         }
-        (Asked::Put { keys, tag, at }, Seen::Refused(revision)) => {
+        (Request::Put { keys, tag, at }, Response::Refused(revision)) => {
             let present = contents
                 .get(revision)?
                 .get(&keys[0])
@@ -135,21 +136,21 @@ fn unexplained(
                 format!("I2: {tag} was refused at {revision}, where its condition {at:?} holds")
             })
         }
-        (Asked::Delete { key }, Seen::Applied(revision)) => {
+        (Request::Delete { key }, Response::Applied(revision)) => {
             let gone = contents
                 .get(revision)
                 .is_some_and(|content| !content.contains_key(key));
-            (!gone).then(|| format!("I1: r{key} was removed at {revision}, and is there"))
+            (!gone).then(|| format!("I1: r{key} was removed at {revision}, but still exists"))
         }
-        (Asked::Delete { key }, Seen::Refused(revision)) => {
+        (Request::Delete { key }, Response::Refused(revision)) => {
             let there = contents.get(revision)?.contains_key(key);
-            there.then(|| format!("I2: removing r{key} was refused at {revision}, where it is"))
+            there.then(|| format!("I2: removing r{key} was refused at {revision}, although it exists"))
         }
         _ => None,
     }
 }
 
-/// What certainly did not happen is nowhere; what happened, happened once (I9).
+/// Checks that failed writes had no effect, and that no write took effect twice (I9).
 fn effects(attempts: &[Attempt], state: &State) -> Vec<String> {
     let mut made: BTreeMap<String, BTreeSet<Revision>> = BTreeMap::new();
     for entry in state.history() {
@@ -163,31 +164,31 @@ fn effects(attempts: &[Attempt], state: &State) -> Vec<String> {
                 .insert(entry.revision);
         }
     }
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     for attempt in attempts {
-        let Asked::Put { tag, .. } = &attempt.asked else {
+        let Request::Put { tag, .. } = &attempt.request else {
             continue;
         };
         let revisions = made.get(tag).cloned().unwrap_or_default();
         if revisions.len() > 1 {
-            broken.push(format!("I9: {tag} took effect at {revisions:?}"));
+            violations.push(format!("I9: {tag} took effect at {revisions:?}"));
         }
-        if matches!(attempt.seen, Seen::NotApplied | Seen::Refused(_)) && !revisions.is_empty() {
-            broken.push(format!(
-                "{tag} was answered {:?}, and is at {revisions:?}",
-                attempt.seen
+        if matches!(attempt.response, Response::NotApplied | Response::Refused(_)) && !revisions.is_empty() {
+            violations.push(format!(
+                "{tag} got the response {:?}, but took effect at {revisions:?}",
+                attempt.response
             ));
         }
     }
-    broken
+    violations
 }
 
-/// Whatever began after an answer came stands at the same revision or a later one.
+/// Checks that an operation never sees an older revision than one that completed before it started.
 fn out_of_order(attempts: &[Attempt]) -> Vec<String> {
-    let revision_of = |attempt: &Attempt| match &attempt.seen {
-        Seen::Applied(revision) | Seen::Refused(revision) => Some(*revision),
-        Seen::State(state) => Some(state.revision()),
-        Seen::Unknown | Seen::NotApplied => None,
+    let revision_of = |attempt: &Attempt| match &attempt.response {
+        Response::Applied(revision) | Response::Refused(revision) => Some(*revision),
+        Response::State(state) => Some(state.revision()),
+        Response::Unknown | Response::NotApplied => None,
     };
     let mut ends: Vec<(Duration, Revision)> = attempts
         .iter()
@@ -199,7 +200,7 @@ fn out_of_order(attempts: &[Attempt]) -> Vec<String> {
         highest = highest.max(*revision);
         *revision = highest;
     }
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     for attempt in attempts {
         let Some(revision) = revision_of(attempt) else {
             continue;
@@ -209,16 +210,16 @@ fn out_of_order(attempts: &[Attempt]) -> Vec<String> {
             continue;
         };
         if revision < known {
-            broken.push(format!(
-                "I2: {:?} began when {known} was known, and was answered at {revision}",
-                attempt.asked
+            violations.push(format!(
+                "I2: {:?} started after {known} was observed, but got a response at {revision}",
+                attempt.request
             ));
         }
     }
-    broken
+    violations
 }
 
-/// Whether the published table sends a key's path elsewhere than State says.
+/// Returns a violation if the published table routes a key's path differently from the state.
 fn table_differs(table: &Arc<Snapshot>, state: &State) -> Option<String> {
     let headers = HeaderMap::new();
     let expected = content_of(state);

@@ -1,31 +1,35 @@
-//! Three nodes under a simulated network, clock and disk: agreement, store, state machine, forwarding and publisher as they run in
-//! production, with nothing left to chance but a seed.
+//! Runs three nodes on a simulated network, clock and disk. Consensus, storage, the state machine,
+//! forwarding and the publisher run as in production, and a seed is the only source of randomness.
 //!
-//! What is real: [`raftgate::raft::Node`] with openraft and gRPC over HTTP/2, the log store and its writer, snapshots, State, the
-//! publisher and its table. What is simulated: TCP and time (turmoil; one thread, each node a runtime of its own), and the log's file,
-//! which stands in for sled and forgets at a crash what was not synced ([`disk`]). The small files and the snapshots stand in a
-//! temporary directory: they are written and synced in one step of the simulation.
+//! The real parts are [`raftgate::raft::Node`] with openraft and gRPC over HTTP/2, the log store
+//! and its writer, snapshots, the state, and the publisher with its table. TCP and time are
+//! simulated by turmoil, which uses one thread and one runtime per node. A simulated log file
+//! replaces sled, and loses unsynced data in a crash ([`disk`]). Metadata files and snapshots are
+//! real files in a temporary directory, written and synced within one simulation step.
 //!
-//! A seed gives faults (crashes of one to all nodes, partitions, slow disks, slow links: [`plan`]) and clients at every node
-//! ([`client`]); [`judge`] replays the history of State against everything that they saw. Two runs of one seed give one trace, which a
-//! test holds: openraft's random numbers come from fastrand's generator of the thread, and the system's own (tokio's order of waking,
-//! the keys of hash maps) from a generator that mad-turmoil puts in the place of `getrandom`. That one belongs to the whole process, so
-//! that seeds run side by side in processes of their own ([`work`]).
+//! A seed determines the faults ([`plan`]: crashes of any number of nodes, partitions, slow disks
+//! and slow links) and the clients of every node ([`client`]). [`judge`] then checks everything
+//! that the clients observed against the state's history.
+//!
+//! Two runs of one seed produce the same trace, and a test checks this. openraft's random numbers
+//! come from fastrand's thread-local generator. System randomness (Tokio's wake order, hash map
+//! keys) comes from a generator that mad-turmoil substitutes for `getrandom`. That generator is
+//! global to the process, so parallel seeds run in separate processes ([`work`]).
 //!
 //! ```sh
-//! cargo test --test simulation                                        # 8 seeds; .ci/long runs 400
-//! RAFTGATE_SIMULATION_SEEDS=0..5000 cargo test --test simulation      # more
-//! RAFTGATE_SIMULATION_SEEDS=17..18 cargo test --test simulation       # one again
+//! cargo test --test simulation                                    # 8 seeds; .ci/long runs 400
+//! RAFTGATE_SIMULATION_SEEDS=0..5000 cargo test --test simulation  # more seeds
+//! RAFTGATE_SIMULATION_SEEDS=17..18 cargo test --test simulation   # replay one seed
 //! ```
 
 #![expect(
     clippy::unwrap_used,
-    reason = "in a test an unexpected answer is a failure"
+    reason = "an unexpected result should fail the test"
 )]
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "a test harness of its own"
+    reason = "this is a custom test harness"
 )]
 
 mod client;
@@ -47,11 +51,12 @@ use self::work::{Work, run_all};
 
 const SEEDS: Range<u64> = 0..8;
 const SEEDS_VARIABLE: &str = "RAFTGATE_SIMULATION_SEEDS";
-/// Exit statuses: what libtest gives where a test failed, and clap where nobody understands the arguments.
+/// The exit status that libtest uses for a failed test.
 const FAILED: u8 = 101;
-const ASKED_WRONGLY: u8 = 2;
+/// The exit status that clap uses for invalid arguments.
+const USAGE_ERROR: u8 = 2;
 
-/// What was asked for; an error where it is no range, or an empty one.
+/// Returns the configured seeds, or an error if the variable is not a non-empty range.
 fn seeds() -> Result<Range<u64>, String> {
     let Some(text) = std::env::var_os(SEEDS_VARIABLE) else {
         return Ok(SEEDS);
@@ -61,37 +66,37 @@ fn seeds() -> Result<Range<u64>, String> {
     range
         .filter(|range: &Range<u64>| !range.is_empty())
         .ok_or_else(|| {
-            format!("{SEEDS_VARIABLE} is a range such as 0..5000 with a seed in it, found {text:?}")
+            format!("{SEEDS_VARIABLE} must be a non-empty range such as 0..5000, found {text:?}")
         })
 }
 
-/// What a test binary is asked by people and by cargo.
+/// The libtest arguments that users and cargo pass to a test binary.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Only checks whose name contains one of these.
+    /// Run only the tests whose name contains one of these filters.
     filters: Vec<String>,
-    /// Name the checks and run none.
+    /// List the tests instead of running them.
     #[arg(long)]
     list: bool,
-    /// A filter is a whole name.
+    /// Match filters against the whole name.
     #[arg(long)]
     exact: bool,
-    /// No check whose name contains this.
+    /// Skip the tests whose name contains this filter.
     #[arg(long, value_name = "FILTER")]
     skip: Vec<String>,
-    /// Only checks that are ignored: there are none.
+    /// Run only ignored tests. There are none.
     #[arg(long)]
     ignored: bool,
-    /// Changes nothing: no check is ignored.
+    /// Has no effect, because no test is ignored.
     #[arg(long)]
     include_ignored: bool,
-    /// Changes nothing: output is never captured.
+    /// Has no effect, because output is never captured.
     #[arg(long, visible_alias = "no-capture")]
     nocapture: bool,
-    /// A list without its count.
+    /// The format of the list. `terse` omits the count.
     #[arg(long, value_parser = ["pretty", "terse"], default_value = "pretty")]
     format: String,
-    /// Changes nothing: checks run one after the other, each on all processors.
+    /// Has no effect. Tests run one at a time, and each uses all processors.
     #[arg(long, value_name = "COUNT")]
     test_threads: Option<usize>,
 }
@@ -111,24 +116,25 @@ impl Arguments {
     }
 }
 
-/// What is checked, by name.
+/// The tests, by name.
 const CHECKS: [(&str, fn()); 3] = [
     (
-        "every_seed_keeps_what_was_promised",
-        every_seed_keeps_what_was_promised,
+        "every_seed_preserves_the_invariants",
+        every_seed_preserves_the_invariants,
     ),
     (
-        "a_seed_gives_the_same_trace_again",
-        a_seed_gives_the_same_trace_again,
+        "a_seed_reproduces_its_trace",
+        a_seed_reproduces_its_trace,
     ),
     (
-        "a_disk_that_forgets_what_it_synced_is_found",
-        a_disk_that_forgets_what_it_synced_is_found,
+        "a_disk_that_loses_synced_data_is_detected",
+        a_disk_that_loses_synced_data_is_detected,
     ),
 ];
 
-/// Answers as a test binary does: status 0 where all chosen checks passed, 101 where one failed, 2 where it was asked wrongly. libtest is of
-/// no use here: it waits by a clock, and this process has none but the simulation's.
+/// Behaves like a libtest binary: exits with 0 if all selected tests pass, 101 if one fails, and 2
+/// on invalid arguments. libtest itself cannot be used, because it waits on a clock and this
+/// process has only the simulated one.
 fn main() -> ExitCode {
     if work::serve() {
         return ExitCode::SUCCESS;
@@ -145,9 +151,9 @@ fn main() -> ExitCode {
         }
         return ExitCode::SUCCESS;
     }
-    if let Err(wrong) = seeds() {
-        eprintln!("error: {wrong}");
-        return ExitCode::from(ASKED_WRONGLY);
+    if let Err(error) = seeds() {
+        eprintln!("error: {error}");
+        return ExitCode::from(USAGE_ERROR);
     }
     println!("running {} tests", chosen.len());
     let mut failed = 0;
@@ -158,8 +164,8 @@ fn main() -> ExitCode {
     }
     let word = if failed == 0 { "ok" } else { "FAILED" };
     let passed = chosen.len() - failed;
-    let left_out = CHECKS.len() - chosen.len();
-    println!("test result: {word}. {passed} passed; {failed} failed; {left_out} filtered out");
+    let filtered_out = CHECKS.len() - chosen.len();
+    println!("test result: {word}. {passed} passed; {failed} failed; {filtered_out} filtered out");
     if failed == 0 {
         ExitCode::SUCCESS
     } else {
@@ -167,7 +173,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn every_seed_keeps_what_was_promised() {
+fn every_seed_preserves_the_invariants() {
     let seeds = seeds().unwrap();
     let count = seeds.end - seeds.start;
     let (failed, report) = run_all(&Work {
@@ -183,7 +189,7 @@ fn every_seed_keeps_what_was_promised() {
         );
     }
     assert!(failed.is_empty(), "{} seeds failed", failed.len());
-    // A simulation in which little happens shows little.
+    // The run proves little unless enough operations succeeded.
     assert!(
         report.acknowledged > 50 * count && report.reads > 20 * count,
         "{report:?}"
@@ -201,10 +207,10 @@ fn every_seed_keeps_what_was_promised() {
     }
 }
 
-fn a_seed_gives_the_same_trace_again() {
+fn a_seed_reproduces_its_trace() {
     let directory = tempfile::tempdir().unwrap();
     let seeds = seeds().unwrap();
-    // One for every hundred.
+    // Check one seed per hundred.
     for seed in seeds.clone().take(seeds.count().div_ceil(100)) {
         let [first, second] = ["first", "second"].map(|name| {
             let path = directory.path().join(name);
@@ -244,7 +250,7 @@ fn a_seed_gives_the_same_trace_again() {
     }
 }
 
-fn a_disk_that_forgets_what_it_synced_is_found() {
+fn a_disk_that_loses_synced_data_is_detected() {
     let finds = |seed| {
         !run_all(&Work {
             seeds: seed..seed + 2,
@@ -254,5 +260,5 @@ fn a_disk_that_forgets_what_it_synced_is_found() {
         .0
         .is_empty()
     };
-    assert!((0..20).step_by(2).any(finds), "no seed has found it");
+    assert!((0..20).step_by(2).any(finds), "no seed detected the data loss");
 }

@@ -1,4 +1,5 @@
-//! One node: it starts from its disk, serves its peers, publishes its table, and has two clients.
+//! A simulated node. It starts from its disk, serves its peers, publishes its table and runs two
+//! clients.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -23,15 +24,15 @@ use crate::disk::Disk;
 use crate::record::Record;
 
 const PEER_PORT: u16 = 7081;
-/// Snapshots come often.
+/// The log size that triggers a snapshot. It is small so that snapshots are frequent.
 const SNAPSHOT_LOG_BYTES: u64 = 24 * 1024;
 const CLIENTS: u64 = 2;
-/// How long a start waits for a proof that its table is up to date.
+/// The time that a starting node waits for confirmation that its state is up to date.
 const COLD_START_WAIT: Duration = Duration::from_secs(1);
 
-/// What stays when the node goes.
+/// The data of a node that survives its crashes.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct NodeContext {
     pub(crate) id: NodeId,
     pub(crate) members: BTreeMap<NodeId, String>,
     pub(crate) directory: PathBuf,
@@ -39,9 +40,9 @@ pub(crate) struct Place {
     pub(crate) record: Record,
     pub(crate) seed: u64,
     pub(crate) starts: AtomicU64,
-    /// The node that runs there.
+    /// The running node, or `None` while it is down.
     pub(crate) running: std::sync::Mutex<Option<(Node, Arc<Live>)>>,
-    /// No more operations.
+    /// A flag that tells the clients to stop.
     pub(crate) quiet: Arc<std::sync::atomic::AtomicBool>,
 }
 
@@ -53,10 +54,10 @@ pub(crate) fn address(id: NodeId) -> String {
     format!("{}:{PEER_PORT}", host(id))
 }
 
-/// Runs until the host crashes.
-pub(crate) async fn run(place: Arc<Place>) -> turmoil::Result {
-    let start = place.starts.fetch_add(1, Ordering::Relaxed);
-    place.record.note(place.id, format_args!("start {start}"));
+/// Runs the node until its host crashes.
+pub(crate) async fn run(context: Arc<NodeContext>) -> turmoil::Result {
+    let start = context.starts.fetch_add(1, Ordering::Relaxed);
+    context.record.note(context.id, format_args!("start {start}"));
     let listener = TcpListener::bind(("0.0.0.0", PEER_PORT)).await?;
     let incoming = stream::unfold(listener, |listener| async move {
         let accepted = listener
@@ -72,34 +73,34 @@ pub(crate) async fn run(place: Arc<Place>) -> turmoil::Result {
     });
     let metrics = Metrics::new();
     let options = StoreOptions {
-        dir: place.directory.clone(),
-        node_id: Some(place.id),
+        dir: context.directory.clone(),
+        node_id: Some(context.id),
         cluster_name: "simulation".to_owned(),
         feature_level_max: FEATURE_LEVEL_MAX,
         metrics: metrics.clone(),
     };
     let simulated = Simulated {
-        file: Arc::new(place.disk.clone()),
+        file: Arc::new(context.disk.clone()),
         snapshot_log_bytes: SNAPSHOT_LOG_BYTES,
     };
     let opened = store::open_simulated(options, simulated)?;
     let live = Arc::new(Live::new());
     let node = Node::start(NodeOptions {
-        node_id: Some(place.id),
+        node_id: Some(context.id),
         cluster_name: "simulation".to_owned(),
-        initial_members: place.members.clone(),
+        initial_members: context.members.clone(),
         join: None,
-        peer_address: address(place.id),
+        peer_address: address(context.id),
         settings: RaftSettings::default(),
         opened,
-        admin_address: format!("{}:9081", host(place.id)),
+        admin_address: format!("{}:9081", host(context.id)),
         published: live.published(),
         transport,
         scheduling_gap: SchedulingGap::default(),
         metrics: metrics.clone(),
     })
     .await?;
-    *place.running.lock().unwrap() = Some((node.clone(), Arc::clone(&live)));
+    *context.running.lock().unwrap() = Some((node.clone(), Arc::clone(&live)));
 
     let (begin, may_begin) = oneshot::channel();
     tokio::spawn(Publisher::follow(
@@ -108,18 +109,18 @@ pub(crate) async fn run(place: Arc<Place>) -> turmoil::Result {
         Arc::clone(&live),
         metrics.clone(),
     ));
-    tokio::spawn(follow_applied(Arc::clone(&place), node.clone(), metrics));
-    tokio::spawn(follow_published(Arc::clone(&place), Arc::clone(&live)));
+    tokio::spawn(follow_applied(Arc::clone(&context), node.clone(), metrics));
+    tokio::spawn(follow_published(Arc::clone(&context), Arc::clone(&live)));
     for number in 0..CLIENTS {
-        tokio::spawn(client::run(Arc::clone(&place), node.clone(), start, number));
+        tokio::spawn(client::run(Arc::clone(&context), node.clone(), start, number));
     }
     up_to_date(&node).await;
-    // The publisher ends only with this host.
+    // Sending cannot fail, because the publisher runs as long as this host.
     begin.send(()).ok();
     std::future::pending().await
 }
 
-/// Done once a linearizable read has shown everything that was acknowledged, or without a quorum after a while.
+/// Waits until a linearizable read succeeds, or for [`COLD_START_WAIT`] if there is no quorum.
 async fn up_to_date(node: &Node) {
     let deadline = Instant::now() + COLD_START_WAIT;
     while Instant::now() < deadline && node.read(deadline).await.is_err() {
@@ -127,8 +128,9 @@ async fn up_to_date(node: &Node) {
     }
 }
 
-/// State never goes back within a process, and never differs at one revision.
-async fn follow_applied(place: Arc<Place>, node: Node, metrics: Metrics) {
+/// Checks that the applied revision never decreases within a process, and that each revision has
+/// the same digest on all nodes.
+async fn follow_applied(context: Arc<NodeContext>, node: Node, metrics: Metrics) {
     let mut applied = node.applied();
     let mut last = Revision::ZERO;
     let mut snapshots = 0;
@@ -141,22 +143,22 @@ async fn follow_applied(place: Arc<Place>, node: Node, metrics: Metrics) {
                 applied.state.digest(),
             )
         };
-        place.record.note(
-            place.id,
+        context.record.note(
+            context.id,
             format_args!("applied {log_id:?}: revision {revision}"),
         );
-        place.record.digest(place.id, revision, digest);
+        context.record.digest(context.id, revision, digest);
         if revision < last {
-            place.record.broken(format!(
+            context.record.broken(format!(
                 "I3: node {} went from revision {last} back to {revision}",
-                place.id
+                context.id
             ));
         }
         last = revision;
         let installed = metrics.raft_snapshots_installed.get();
         if installed > snapshots {
             snapshots = installed;
-            place.record.snapshot();
+            context.record.snapshot();
         }
         if applied.changed().await.is_err() {
             return;
@@ -164,22 +166,22 @@ async fn follow_applied(place: Arc<Place>, node: Node, metrics: Metrics) {
     }
 }
 
-/// So does the table.
-async fn follow_published(place: Arc<Place>, live: Arc<Live>) {
+/// Checks that the published revision never decreases, and that its digest matches on all nodes.
+async fn follow_published(context: Arc<NodeContext>, live: Arc<Live>) {
     let mut published = live.published();
     let mut last = Revision::ZERO;
     while published.changed().await.is_ok() {
         let published = *published.borrow_and_update();
-        place
+        context
             .record
-            .note(place.id, format_args!("published {}", published.revision));
-        place
+            .note(context.id, format_args!("published {}", published.revision));
+        context
             .record
-            .digest(place.id, published.revision, published.digest);
+            .digest(context.id, published.revision, published.digest);
         if published.revision < last {
-            place.record.broken(format!(
+            context.record.broken(format!(
                 "I3: node {} published {last}, then {}",
-                place.id, published.revision
+                context.id, published.revision
             ));
         }
         last = published.revision;

@@ -1,42 +1,43 @@
-//! The faults of a seed.
+//! Generates the fault schedule for a seed.
 
 use std::time::Duration;
 
 use raftgate::model::NodeId;
 
-/// How long faults come. After it everything is healed.
+/// The length of the fault phase. All faults are healed afterwards.
 pub(crate) const LENGTH: Duration = Duration::from_secs(7);
 
-/// A fault, or its end.
+/// The start or end of a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Act {
+pub(crate) enum Event {
     Crash(NodeId),
     Start(NodeId),
-    /// Nothing arrives in this direction.
+    /// Drops all messages from the first node to the second.
     Cut(NodeId, NodeId),
-    Mend(NodeId, NodeId),
+    Repair(NodeId, NodeId),
     SlowDisk(NodeId),
     FastDisk(NodeId),
-    /// Messages between two nodes take up to so many milliseconds.
+    /// Sets the maximum latency between two nodes, in milliseconds.
     Latency(NodeId, NodeId, u64),
 }
 
-/// Between two nodes while nothing is wrong.
+/// The maximum latency of a healthy link.
 pub(crate) const LATENCY_MS: u64 = 2;
 
-/// What happens when, in order.
-pub(crate) fn make(random: &mut fastrand::Rng, nodes: &[NodeId]) -> Vec<(Duration, Act)> {
-    let mut acts = Vec::new();
+/// Returns the events and their times, in chronological order.
+pub(crate) fn make(random: &mut fastrand::Rng, nodes: &[NodeId]) -> Vec<(Duration, Event)> {
+    let mut events = Vec::new();
     let mut nodes = nodes.to_vec();
     if random.u8(..3) == 0 {
-        // Away for so long that the others purge what it lacks: it must take a snapshot. No other fault brings it back.
-        let away = nodes.remove(random.usize(..nodes.len()));
+        // Keep one node down until the others purge the entries it lacks, so that it needs a
+        // snapshot. No other fault restarts it.
+        let offline = nodes.remove(random.usize(..nodes.len()));
         both(
-            &mut acts,
+            &mut events,
             Duration::from_millis(random.u64(250..450)),
             LENGTH,
-            Act::Crash(away),
-            Act::Start(away),
+            Event::Crash(offline),
+            Event::Start(offline),
         );
     }
     let mut at = Duration::from_millis(random.u64(500..2_000));
@@ -50,41 +51,41 @@ pub(crate) fn make(random: &mut fastrand::Rng, nodes: &[NodeId]) -> Vec<(Duratio
             0..4 => {
                 let count = [1, 1, 2, nodes.len()][random.usize(..4)];
                 for &id in &order[..count] {
-                    acts.push((at, Act::Crash(id)));
-                    acts.push((
+                    events.push((at, Event::Crash(id)));
+                    events.push((
                         end + Duration::from_millis(random.u64(..200)),
-                        Act::Start(id),
+                        Event::Start(id),
                     ));
                 }
             }
             4 => both(
-                &mut acts,
+                &mut events,
                 at,
                 end,
-                Act::Cut(one, other),
-                Act::Mend(one, other),
+                Event::Cut(one, other),
+                Event::Repair(one, other),
             ),
             5 | 6 => {
                 for &id in &order[1..] {
-                    both(&mut acts, at, end, Act::Cut(one, id), Act::Mend(one, id));
-                    both(&mut acts, at, end, Act::Cut(id, one), Act::Mend(id, one));
+                    both(&mut events, at, end, Event::Cut(one, id), Event::Repair(one, id));
+                    both(&mut events, at, end, Event::Cut(id, one), Event::Repair(id, one));
                 }
             }
             7 => both(
-                &mut acts,
+                &mut events,
                 at,
                 end,
-                Act::Latency(one, other, random.u64(20..300)),
-                Act::Latency(one, other, LATENCY_MS),
+                Event::Latency(one, other, random.u64(20..300)),
+                Event::Latency(one, other, LATENCY_MS),
             ),
-            _ => both(&mut acts, at, end, Act::SlowDisk(one), Act::FastDisk(one)),
+            _ => both(&mut events, at, end, Event::SlowDisk(one), Event::FastDisk(one)),
         }
         at += Duration::from_millis(random.u64(200..1_800));
     }
-    acts.sort_by_key(|(at, _)| *at);
-    acts
+    events.sort_by_key(|(at, _)| *at);
+    events
 }
 
-fn both(acts: &mut Vec<(Duration, Act)>, at: Duration, end: Duration, fault: Act, heal: Act) {
-    acts.extend([(at, fault), (end, heal)]);
+fn both(events: &mut Vec<(Duration, Event)>, at: Duration, end: Duration, fault: Event, heal: Event) {
+    events.extend([(at, fault), (end, heal)]);
 }

@@ -1,4 +1,4 @@
-//! What happened: a trace to compare, and what clients saw, to judge.
+//! Records a run: a trace for comparing runs, and the clients' operations for checking invariants.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -6,19 +6,19 @@ use std::time::Duration;
 
 use raftgate::model::{Digest, Revision, State};
 
-/// A client's operation. It is open until `end`; one that a crash cut off stays open.
+/// One client operation. `end` is `None` while it is in flight, or if a crash interrupted it.
 #[derive(Debug, Clone)]
 pub(crate) struct Attempt {
-    pub(crate) asked: Asked,
+    pub(crate) request: Request,
     pub(crate) begin: Duration,
     pub(crate) end: Option<Duration>,
-    pub(crate) seen: Seen,
+    pub(crate) response: Response,
 }
 
-/// What was asked for.
+/// The operation that a client requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Asked {
-    /// Gives each key the tag; where `at` is given, only if the first key stands at that revision.
+pub(crate) enum Request {
+    /// Writes the tag to each key. If `at` is set, the first key must be at that revision.
     Put {
         keys: Vec<u64>,
         tag: String,
@@ -30,22 +30,22 @@ pub(crate) enum Asked {
     Read,
 }
 
-/// What came back.
+/// The result that a client observed.
 #[derive(Debug, Clone)]
-pub(crate) enum Seen {
-    /// Nothing, or that nobody knows.
+pub(crate) enum Response {
+    /// No response arrived, or the outcome is unknown.
     Unknown,
-    /// Applied, at this revision.
+    /// The write was applied at this revision.
     Applied(Revision),
-    /// Refused by State, at this revision.
+    /// The state machine refused the write at this revision.
     Refused(Revision),
-    /// Certainly not applied.
+    /// The operation definitely had no effect.
     NotApplied,
-    /// The State that was read.
+    /// The state that a read returned.
     State(Box<State>),
 }
 
-/// Shared by everything in one run.
+/// The record of one run, shared by all nodes and clients.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Record {
     inner: Arc<Mutex<Inner>>,
@@ -65,37 +65,38 @@ impl Record {
         self.inner.lock().unwrap()
     }
 
-    pub(crate) fn note(&self, node: u64, what: impl std::fmt::Display) {
-        let line = format!("{} {node} {what}", now().as_millis());
+    pub(crate) fn note(&self, node: u64, message: impl std::fmt::Display) {
+        let line = format!("{} {node} {message}", now().as_millis());
         self.inner().trace.push(line);
     }
 
-    pub(crate) fn begin(&self, node: u64, asked: Asked) -> usize {
-        self.note(node, format_args!("ask {asked:?}"));
+    pub(crate) fn begin(&self, node: u64, request: Request) -> usize {
+        self.note(node, format_args!("ask {request:?}"));
         let mut inner = self.inner();
         inner.attempts.push(Attempt {
-            asked,
+            request,
             begin: now(),
             end: None,
-            seen: Seen::Unknown,
+            response: Response::Unknown,
         });
         inner.attempts.len() - 1
     }
 
-    pub(crate) fn end(&self, node: u64, attempt: usize, seen: Seen) {
-        match &seen {
-            Seen::State(state) => self.note(
+    pub(crate) fn end(&self, node: u64, attempt: usize, response: Response) {
+        match &response {
+            Response::State(state) => self.note(
                 node,
                 format_args!("answer {attempt}: state {}", state.revision()),
             ),
-            seen => self.note(node, format_args!("answer {attempt}: {seen:?}")),
+            response => self.note(node, format_args!("answer {attempt}: {response:?}")),
         }
         let attempt = &mut self.inner().attempts[attempt];
         attempt.end = Some(now());
-        attempt.seen = seen;
+        attempt.response = response;
     }
 
-    /// A node holds or serves `revision` with this digest.
+    /// Records a node's digest for `revision`, and a violation if another digest was recorded
+    /// earlier.
     pub(crate) fn digest(&self, node: u64, revision: Revision, digest: Digest) {
         let mut inner = self.inner();
         let (known, holder) = *inner.digests.entry(revision).or_insert((digest, node));
@@ -106,9 +107,9 @@ impl Record {
         }
     }
 
-    /// Something that must never be.
-    pub(crate) fn broken(&self, what: String) {
-        self.inner().broken.push(what);
+    /// Records an invariant violation.
+    pub(crate) fn broken(&self, message: String) {
+        self.inner().broken.push(message);
     }
 
     pub(crate) fn snapshot(&self) {
@@ -123,7 +124,7 @@ impl Record {
         self.inner().attempts.clone()
     }
 
-    pub(crate) fn all_broken(&self) -> Vec<String> {
+    pub(crate) fn violations(&self) -> Vec<String> {
         self.inner().broken.clone()
     }
 
@@ -132,7 +133,7 @@ impl Record {
     }
 }
 
-/// The simulation's time.
+/// Returns the simulated time.
 pub(crate) fn now() -> Duration {
     turmoil::sim_elapsed().unwrap_or_default()
 }

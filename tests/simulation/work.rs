@@ -1,4 +1,4 @@
-//! Seeds run in processes of their own, as many at once as there are processors.
+//! Runs seeds in child processes, one process per processor.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
@@ -16,23 +16,24 @@ use crate::world::{self, Report};
 
 const WORK_VARIABLE: &str = "RAFTGATE_SIMULATION_WORK";
 
-/// What to run.
+/// A range of seeds to run, and their settings.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Work {
     pub(crate) seeds: Range<u64>,
     pub(crate) honesty: Honesty,
-    /// Where the trace of the last seed is written.
+    /// The file to which the trace of the last seed is written.
     pub(crate) trace: Option<PathBuf>,
 }
 
-/// What a seed gave.
+/// The result of one seed.
 #[derive(Debug, Serialize, Deserialize)]
 struct Finished {
     seed: u64,
     ended: Result<Report, String>,
 }
 
-/// Runs all; the seeds that failed and why, and what the others did together.
+/// Runs all seeds. Returns the failed seeds with their reasons, and the combined report of the
+/// others.
 pub(crate) fn run_all(work: &Work) -> (BTreeMap<u64, String>, Report) {
     let count = thread::available_parallelism().map_or(1, usize::from) as u64;
     let all = work.seeds.end - work.seeds.start;
@@ -80,7 +81,7 @@ fn start(work: &Work) -> Child {
         .unwrap()
 }
 
-/// Runs what this process was started for; false where it was started for something else.
+/// Runs the work assigned to this process. Returns false if it was not started as a worker.
 pub(crate) fn serve() -> bool {
     let Ok(work) = std::env::var(WORK_VARIABLE) else {
         return false;
@@ -89,7 +90,7 @@ pub(crate) fn serve() -> bool {
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(0));
     for seed in work.seeds {
         *mad_turmoil::rand::get_rng() = StdRng::seed_from_u64(seed);
-        // A new thread has no keys for its hash maps yet.
+        // Use a new thread, so that its hash map keys come from the reseeded generator.
         let ended = thread::spawn(move || world::run(seed, work.honesty)).join();
         let ended = ended.unwrap_or_else(|_| Err("it panicked".to_owned()));
         let ended = ended.map(|ended| {

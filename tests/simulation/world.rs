@@ -1,4 +1,5 @@
-//! One run: three hosts, the faults of the seed, then peace, and the judgement.
+//! One simulation run: starts three hosts, injects the seed's faults, heals them and checks the
+//! result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -12,16 +13,16 @@ use turmoil::{Builder, Sim};
 
 use crate::disk::{Disk, Honesty};
 use crate::judge;
-use crate::node::{self, Place};
-use crate::plan::{self, Act};
-use crate::record::{Record, Seen};
+use crate::node::{self, NodeContext};
+use crate::plan::{self, Event};
+use crate::record::{Record, Response};
 
 const NODES: [NodeId; 3] = [1, 2, 3];
 const TICK: Duration = Duration::from_millis(1);
-/// How long the cluster may take to be whole again once everything is healed.
+/// The time that the cluster may take to converge after all faults are healed.
 const RECOVERY_MAX: Duration = Duration::from_secs(15);
 
-/// What a run did.
+/// The statistics of a run.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) acknowledged: u64,
@@ -31,9 +32,9 @@ pub(crate) struct Report {
     pub(crate) crashes: u64,
     pub(crate) partitions: u64,
     pub(crate) slow_disks: u64,
-    /// Batches that a crash took.
+    /// The number of batches lost in crashes.
     pub(crate) lost_batches: u64,
-    /// Snapshots that a node took over from another.
+    /// The number of snapshots installed from another node.
     pub(crate) snapshots: u64,
     pub(crate) longest_recovery: Duration,
 }
@@ -58,9 +59,9 @@ pub(crate) struct Ended {
     pub(crate) report: Report,
 }
 
-/// Runs a seed; `Err` says what was broken.
+/// Runs one seed. An error describes the violated invariants.
 pub(crate) fn run(seed: u64, honesty: Honesty) -> Result<Ended, String> {
-    // openraft's and our own randomness.
+    // Seed the generator that openraft and raftgate use.
     fastrand::seed(seed);
     let mut random = fastrand::Rng::with_seed(seed);
     let directory = tempfile::Builder::new()
@@ -79,9 +80,9 @@ pub(crate) fn run(seed: u64, honesty: Honesty) -> Result<Ended, String> {
         .tcp_capacity(1 << 16)
         .rng_seed(seed)
         .build();
-    let mut places = BTreeMap::new();
+    let mut contexts = BTreeMap::new();
     for id in NODES {
-        let place = Arc::new(Place {
+        let context = Arc::new(NodeContext {
             id,
             members: members.clone(),
             directory: directory.path().join(node::host(id)),
@@ -92,12 +93,12 @@ pub(crate) fn run(seed: u64, honesty: Honesty) -> Result<Ended, String> {
             running: std::sync::Mutex::default(),
             quiet: Arc::clone(&quiet),
         });
-        places.insert(id, Arc::clone(&place));
-        sim.host(node::host(id), move || node::run(Arc::clone(&place)));
+        contexts.insert(id, Arc::clone(&context));
+        sim.host(node::host(id), move || node::run(Arc::clone(&context)));
     }
     let mut world = World {
         sim,
-        places,
+        contexts,
         record,
         down: BTreeSet::new(),
         report: Report::default(),
@@ -105,11 +106,11 @@ pub(crate) fn run(seed: u64, honesty: Honesty) -> Result<Ended, String> {
     world.inject(plan::make(&mut random, &NODES))?;
     quiet.store(true, Ordering::Relaxed);
     world.recover()?;
-    judge::judge(&world.record, &world.places)?;
+    judge::judge(&world.record, &world.contexts)?;
     Ok(world.end())
 }
 
-/// Where the small files and snapshots stand: in memory where there is such a place.
+/// Returns the directory for metadata files and snapshots, in memory if possible.
 fn scratch() -> PathBuf {
     let memory = Path::new("/dev/shm");
     if memory.is_dir() {
@@ -121,7 +122,7 @@ fn scratch() -> PathBuf {
 
 struct World<'a> {
     sim: Sim<'a>,
-    places: BTreeMap<NodeId, Arc<Place>>,
+    contexts: BTreeMap<NodeId, Arc<NodeContext>>,
     record: Record,
     down: BTreeSet<NodeId>,
     report: Report,
@@ -135,12 +136,12 @@ impl World<'_> {
             .map_err(|error| format!("a node ended: {error}"))
     }
 
-    fn inject(&mut self, acts: Vec<(Duration, Act)>) -> Result<(), String> {
-        for (at, act) in acts {
+    fn inject(&mut self, events: Vec<(Duration, Event)>) -> Result<(), String> {
+        for (at, event) in events {
             while self.sim.elapsed() < at {
                 self.step()?;
             }
-            self.act(&act);
+            self.apply(&event);
         }
         while self.sim.elapsed() < plan::LENGTH {
             self.step()?;
@@ -148,32 +149,32 @@ impl World<'_> {
         Ok(())
     }
 
-    fn act(&mut self, act: &Act) {
-        match *act {
-            Act::Crash(id) => {
+    fn apply(&mut self, event: &Event) {
+        match *event {
+            Event::Crash(id) => {
                 if self.down.insert(id) {
                     self.report.crashes += 1;
-                    *self.places[&id].running.lock().unwrap() = None;
+                    *self.contexts[&id].running.lock().unwrap() = None;
                     self.sim.crash(node::host(id));
-                    self.places[&id].disk.crash();
+                    self.contexts[&id].disk.crash();
                 }
             }
-            Act::Start(id) => {
+            Event::Start(id) => {
                 if self.down.remove(&id) {
                     self.sim.bounce(node::host(id));
                 }
             }
-            Act::Cut(from, to) => {
+            Event::Cut(from, to) => {
                 self.report.partitions += 1;
                 self.sim.partition_oneway(node::host(from), node::host(to));
             }
-            Act::Mend(from, to) => self.sim.repair_oneway(node::host(from), node::host(to)),
-            Act::SlowDisk(id) => {
+            Event::Repair(from, to) => self.sim.repair_oneway(node::host(from), node::host(to)),
+            Event::SlowDisk(id) => {
                 self.report.slow_disks += 1;
-                self.places[&id].disk.set_slow(true);
+                self.contexts[&id].disk.set_slow(true);
             }
-            Act::FastDisk(id) => self.places[&id].disk.set_slow(false),
-            Act::Latency(one, other, millis) => {
+            Event::FastDisk(id) => self.contexts[&id].disk.set_slow(false),
+            Event::Latency(one, other, millis) => {
                 let most = Duration::from_millis(millis);
                 self.sim
                     .set_link_max_message_latency(node::host(one), node::host(other), most);
@@ -181,21 +182,21 @@ impl World<'_> {
         }
     }
 
-    /// Heals everything and waits until all nodes have, and serve, one and the same State under one leader.
+    /// Heals all faults, and waits until all nodes serve the same state under one leader.
     fn recover(&mut self) -> Result<(), String> {
         for id in NODES {
             for other in NODES.into_iter().filter(|&other| other != id) {
-                self.act(&Act::Mend(id, other));
-                self.act(&Act::Latency(id, other, plan::LATENCY_MS));
+                self.apply(&Event::Repair(id, other));
+                self.apply(&Event::Latency(id, other, plan::LATENCY_MS));
             }
-            self.act(&Act::FastDisk(id));
-            self.act(&Act::Start(id));
+            self.apply(&Event::FastDisk(id));
+            self.apply(&Event::Start(id));
         }
         let healed = self.sim.elapsed();
-        while !self.is_whole() {
+        while !self.has_converged() {
             if self.sim.elapsed() > healed + RECOVERY_MAX {
                 return Err(format!(
-                    "I8: not whole {RECOVERY_MAX:?} after everything was healed: {}",
+                    "I8: not converged {RECOVERY_MAX:?} after all faults were healed: {}",
                     self.describe()
                 ));
             }
@@ -205,11 +206,11 @@ impl World<'_> {
         Ok(())
     }
 
-    fn is_whole(&self) -> bool {
+    fn has_converged(&self) -> bool {
         let mut seen = BTreeSet::new();
         let mut leaders = BTreeSet::new();
-        for place in self.places.values() {
-            let running = place.running.lock().unwrap();
+        for context in self.contexts.values() {
+            let running = context.running.lock().unwrap();
             let Some((node, live)) = &*running else {
                 return false;
             };
@@ -235,10 +236,10 @@ impl World<'_> {
     }
 
     fn describe(&self) -> String {
-        let describe = |place: &Arc<Place>| {
-            let running = place.running.lock().unwrap();
+        let describe = |context: &Arc<NodeContext>| {
+            let running = context.running.lock().unwrap();
             let Some((node, live)) = &*running else {
-                return format!("node {} does not run", place.id);
+                return format!("node {} does not run", context.id);
             };
             let status = node.status();
             let applied = node.applied().borrow().clone();
@@ -249,10 +250,10 @@ impl World<'_> {
             let failed = node.storage_failed().borrow().clone();
             format!(
                 "node {}: leader {leader:?}, {log_id:?}, revision {revision}, table {table}, storage {failed:?}",
-                place.id
+                context.id
             )
         };
-        self.places
+        self.contexts
             .values()
             .map(describe)
             .collect::<Vec<_>>()
@@ -261,19 +262,19 @@ impl World<'_> {
 
     fn end(mut self) -> Ended {
         for attempt in self.record.attempts() {
-            let count = match attempt.seen {
-                Seen::Applied(_) => &mut self.report.acknowledged,
-                Seen::State(_) => &mut self.report.reads,
-                Seen::Unknown => &mut self.report.unknown,
-                Seen::NotApplied => &mut self.report.not_applied,
-                Seen::Refused(_) => continue,
+            let count = match attempt.response {
+                Response::Applied(_) => &mut self.report.acknowledged,
+                Response::State(_) => &mut self.report.reads,
+                Response::Unknown => &mut self.report.unknown,
+                Response::NotApplied => &mut self.report.not_applied,
+                Response::Refused(_) => continue,
             };
             *count += 1;
         }
         self.report.lost_batches = self
-            .places
+            .contexts
             .values()
-            .map(|place| place.disk.lost_batches())
+            .map(|context| context.disk.lost_batches())
             .sum();
         self.report.snapshots = self.record.snapshots();
         Ended {

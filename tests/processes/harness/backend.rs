@@ -1,27 +1,27 @@
-//! Backends in the test's process.
+//! HTTP backends that run in the test process.
 
 use axum::Router;
 use axum::extract::State;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-/// Stops listening when it is dropped.
+/// An HTTP backend that stops listening when it is dropped.
 pub(crate) struct Backend {
     pub(crate) address: String,
     task: JoinHandle<()>,
 }
 
 impl Backend {
-    /// One that answers every request with its name.
+    /// Starts a backend that responds to every request with `name`.
     pub(crate) async fn start(name: &'static str) -> Backend {
         Backend::start_at("127.0.0.1:0", name).await
     }
 
     pub(crate) async fn start_at(address: &str, name: impl Into<String>) -> Backend {
-        let answer = |State(name): State<String>| async move { name };
+        let respond = |State(name): State<String>| async move { name };
         Backend::serve(
             address,
-            Router::new().fallback(answer).with_state(name.into()),
+            Router::new().fallback(respond).with_state(name.into()),
         )
         .await
     }

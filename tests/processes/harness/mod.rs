@@ -1,7 +1,7 @@
 //! Starts nodes as processes and talks to them as a client would.
 //!
-//! Each cluster gets three loopback addresses of its own (127.x.y.1-3), so that its ports are fixed: a node that is restarted comes
-//! back where it was, and clusters of parallel tests do not meet.
+//! Each cluster gets its own loopback addresses (127.x.y.1-3), so it can use fixed ports. A
+//! restarted node keeps its address, and clusters of parallel tests do not collide.
 
 mod backend;
 mod node;
@@ -23,18 +23,18 @@ use tempfile::TempDir;
 
 pub(crate) use self::backend::Backend;
 pub(crate) use self::node::{Node, bare};
-pub(crate) use self::traffic::{Traffic, expect_body, wait_for_answers};
+pub(crate) use self::traffic::{Traffic, expect_body, wait_for_responses};
 pub(crate) use self::turn::{Load, Turn};
 use crate::certificates::builder;
 
-/// How long a condition may take to come true before a test gives up on it.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+/// The time that a test waits for a condition before it fails.
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 static CLUSTERS: AtomicUsize = AtomicUsize::new(0);
 
-/// Waits until `condition` gives something, or fails with `what`.
+/// Polls `condition` until it returns a value. Panics with `description` on timeout.
 pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
-    what: &str,
+    description: &str,
     mut condition: impl FnMut() -> F,
 ) -> T {
     let start = Instant::now();
@@ -43,10 +43,10 @@ pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
             return value;
         }
         assert!(
-            start.elapsed() < PATIENCE,
-            "not within {PATIENCE:?}: {what}"
+            start.elapsed() < WAIT_TIMEOUT,
+            "not within {WAIT_TIMEOUT:?}: {description}"
         );
-        // Each check costs the nodes time too, so a long wait checks less often.
+        // Each check adds load to the nodes, so a long wait polls less often.
         tokio::time::sleep(
             (start.elapsed() / 20).clamp(Duration::from_millis(10), Duration::from_millis(100)),
         )
@@ -58,18 +58,20 @@ pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) client: Client,
-    /// Set for the command line.
+    /// The environment variables for command-line calls.
     pub(crate) environment: Vec<(&'static str, PathBuf)>,
     directory: TempDir,
     _turn: Arc<Turn>,
-    /// Keeps the hosts for this cluster.
+    /// A listener that reserves the subnet for this cluster.
     _claim: TcpListener,
 }
 
-/// A subnet of loopback that no other cluster has, in this process or in another that runs the same tests, for as long as the listener stands.
+/// Reserves a loopback subnet that no other cluster uses, even in another test process. The
+/// reservation lasts until the returned listener is dropped.
 fn claim_subnet() -> (String, TcpListener) {
     for _ in 0..16_384 {
-        // 127.(64-127).(0-255).n: by process and by cluster, so that there are few tries.
+        // Derive 127.(64-127).(0-255) from the process ID and a counter, so that collisions are
+        // rare.
         let number = std::process::id() as usize * 16 + CLUSTERS.fetch_add(1, Ordering::Relaxed);
         let subnet = format!("127.{}.{}", 64 + (number >> 8) % 64, number % 256);
         if let Ok(claim) = TcpListener::bind(format!("{subnet}.254:7080")) {
@@ -80,9 +82,9 @@ fn claim_subnet() -> (String, TcpListener) {
 }
 
 impl Cluster {
-    /// Writes the files of three nodes and starts none.
+    /// Writes the configuration of three nodes, without starting them.
     pub(crate) fn prepare() -> Cluster {
-        // What clients in this process speak TLS with; another test may have said so already.
+        // Install the crypto provider for TLS clients. This fails if another test already did.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let turn = Turn::take(Load::Cluster);
         let (subnet, claim) = claim_subnet();
@@ -121,13 +123,14 @@ impl Cluster {
         }
     }
 
-    /// The same for a test that runs one node, or nodes that are idle.
+    /// Works like `prepare`, for a test that runs only one node or idle nodes.
     pub(crate) fn prepare_light() -> Cluster {
         let _turn = Turn::take(Load::Light);
         Cluster::prepare()
     }
 
-    /// Makes the first node a cluster of its own, called `name`. `rest` follows in its configuration.
+    /// Configures the first node as a single-node cluster called `name`. `rest` is appended to its
+    /// configuration.
     pub(crate) fn prepare_single(&self, name: &str, rest: &str) {
         let node = &self.nodes[0];
         let config = format!(
@@ -140,7 +143,8 @@ impl Cluster {
         fs::write(node.config_file(), config).unwrap();
     }
 
-    /// Starts an empty node without an id that asks the node at `index` to be let in.
+    /// Starts an empty node without an ID that joins through the node at `index`. Returns the new
+    /// node's index.
     pub(crate) fn join(&mut self, index: usize) -> usize {
         let number = self.nodes.len() + 1;
         let host = self.host(number);
@@ -160,7 +164,7 @@ impl Cluster {
         number - 1
     }
 
-    /// What the command line says to `arguments` at the node: exit code, standard output and error.
+    /// Runs the command line against a node, and returns its exit code and combined output.
     pub(crate) async fn command(&self, index: usize, arguments: &str) -> (Option<i32>, String) {
         let server = self.nodes[index].admin("");
         let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_raftgate"));
@@ -174,7 +178,7 @@ impl Cluster {
         (output.status.code(), String::from_utf8(text).unwrap())
     }
 
-    /// Three nodes that have a leader.
+    /// Starts three nodes and waits for a leader.
     pub(crate) async fn start() -> Cluster {
         let mut cluster = Cluster::prepare();
         cluster.nodes.iter_mut().for_each(Node::start);
@@ -184,13 +188,13 @@ impl Cluster {
         cluster
     }
 
-    /// The same for a test that takes more or less of the machine than most.
+    /// Works like `start`, for a test with a heavier or lighter load than usual.
     pub(crate) async fn start_with(load: Load) -> Cluster {
         let _turn = Turn::take(load);
         Cluster::start().await
     }
 
-    /// An address in the cluster's own subnet.
+    /// Returns an address in the cluster's subnet.
     pub(crate) fn host(&self, number: usize) -> String {
         format!(
             "{}.{number}",
@@ -202,10 +206,10 @@ impl Cluster {
         self.directory.path()
     }
 
-    /// Waits until the control plane of the node answers linearizable reads.
+    /// Waits until the node's control plane can serve linearizable reads.
     pub(crate) async fn wait_ready(&self, index: usize) {
         let url = self.nodes[index].admin("/readyz/control");
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let reasons = match self.client.get(&url).send().await {
                 Ok(response) if response.status() == StatusCode::OK => return,
@@ -222,30 +226,30 @@ impl Cluster {
         }
     }
 
-    /// The index of the node that leads, as `asked` sees it.
-    pub(crate) async fn leader(&self, asked: usize) -> usize {
+    /// Returns the index of the leader, according to the node at `index`.
+    pub(crate) async fn leader(&self, index: usize) -> usize {
         eventually("a leader", || async {
-            let status = self.get(asked, "/v1/cluster?consistency=local").await?;
+            let status = self.get(index, "/v1/cluster?consistency=local").await?;
             status["leader"].as_u64().map(|id| id as usize - 1)
         })
         .await
     }
 
-    /// A GET that gives the body of a 200.
+    /// Sends a GET to the admin API, and returns the body if the status is 200.
     pub(crate) async fn get(&self, index: usize, path: &str) -> Option<Value> {
-        let answer = self
+        let response = self
             .client
             .get(self.nodes[index].admin(path))
             .send()
             .await
             .ok()?;
-        if answer.status() != StatusCode::OK {
+        if response.status() != StatusCode::OK {
             return None;
         }
-        answer.json().await.ok()
+        response.json().await.ok()
     }
 
-    /// A call to the admin API: status and body. `None` where no answer came.
+    /// Calls the admin API and returns the status and body, or `None` if no response arrives.
     pub(crate) async fn call(
         &self,
         index: usize,
@@ -257,22 +261,22 @@ impl Cluster {
             .client
             .request(method, self.nodes[index].admin(path))
             .json(body);
-        let answer = request.send().await.ok()?;
-        let status = answer.status();
-        Some((status, answer.json().await.unwrap_or(Value::Null)))
+        let response = request.send().await.ok()?;
+        let status = response.status();
+        Some((status, response.json().await.unwrap_or(Value::Null)))
     }
 
-    /// A PUT that must succeed; gives the revision.
+    /// Sends a PUT that must succeed, and returns the revision.
     pub(crate) async fn put(&self, index: usize, path: &str, spec: &Value) -> u64 {
         let (status, body) = self
             .call(index, Method::PUT, path, spec)
             .await
-            .expect("an answer");
+            .expect("a response");
         assert!(status.is_success(), "PUT {path}: {status} {body}");
         body["revision"].as_u64().unwrap()
     }
 
-    /// A transaction that must succeed; gives the revision.
+    /// Commits a transaction that must succeed, and returns the revision.
     pub(crate) async fn commit(&self, index: usize, transaction: &Value) -> u64 {
         let (status, body) = self
             .call(index, Method::POST, "/v1/transactions", transaction)
@@ -282,7 +286,7 @@ impl Cluster {
         body["revision"].as_u64().unwrap()
     }
 
-    /// `/v1/table`'s revision and digest.
+    /// Returns the revision and digest from `/v1/table`.
     pub(crate) async fn table(&self, index: usize) -> Option<(u64, String)> {
         let table = self.get(index, "/v1/table").await?;
         Some((
@@ -291,7 +295,8 @@ impl Cluster {
         ))
     }
 
-    /// Waits until all nodes in `indexes` serve the same revision, at least `revision`, with the same digest.
+    /// Waits until all nodes in `indexes` serve the same digest at the same revision, which must be
+    /// at least `revision`.
     pub(crate) async fn wait_agreement(&self, indexes: &[usize], revision: u64) -> (u64, String) {
         eventually("all nodes serve one revision with one digest", || async {
             let mut tables = Vec::new();
@@ -305,7 +310,8 @@ impl Cluster {
     }
 }
 
-/// A transaction of `routes` routes to `backend`, of 62 kB each: many bytes that are cheap to validate. Each `variant` changes all of them.
+/// Builds a transaction that is large but cheap to validate: `routes` routes to `backend`, of 62 kB
+/// each. A different `variant` changes every route.
 pub(crate) fn large_transaction(routes: usize, variant: usize) -> Value {
     let path = |route: usize, n: usize| format!("/{variant}/{route}/{n}/{}", "x".repeat(1000));
     let rule = |route: usize, first: usize| {
@@ -320,7 +326,7 @@ pub(crate) fn large_transaction(routes: usize, variant: usize) -> Value {
     json!({"operations": operations.collect::<Vec<_>>()})
 }
 
-/// The spec of a route for `path` to `service`.
+/// Returns the spec of a route from the prefix `path` to `service`.
 pub(crate) fn route(path: &str, service: &str) -> Value {
     json!({"rules": [{"matches": [{"path": {"type": "PathPrefix", "value": path}}], "backendRefs": [{"name": service}]}]})
 }

@@ -1,4 +1,4 @@
-//! A node as a process.
+//! Runs a node as a child process.
 
 use std::fs;
 use std::io::Read as _;
@@ -8,20 +8,20 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::PATIENCE;
+use super::WAIT_TIMEOUT;
 
-/// One node: its files, its addresses, and its process while it runs.
+/// A node with its files, its addresses and, while it runs, its process.
 pub(crate) struct Node {
     pub(crate) id: usize,
     pub(crate) host: String,
     pub(crate) dir: PathBuf,
-    /// The program that it runs.
+    /// The path of the executable.
     pub(crate) program: PathBuf,
-    /// Set for the process.
+    /// The environment variables for the process.
     pub(crate) environment: Vec<(&'static str, PathBuf)>,
-    /// What the program runs behind; empty: nothing.
+    /// A command that wraps the executable, such as `unshare`. Empty for none.
     pub(crate) wrapper: Vec<String>,
-    /// What the admin API speaks.
+    /// The URL scheme of the admin API.
     pub(crate) scheme: &'static str,
     process: Option<Child>,
 }
@@ -73,14 +73,14 @@ impl Node {
         self.process = Some(child);
     }
 
-    /// Runs a node that is expected to refuse to start; gives its exit code and what it said.
+    /// Runs a node that is expected to fail at startup, and returns its exit code and error output.
     pub(crate) fn start_and_fail(config: &Path) -> (Option<i32>, String) {
         let mut child = serve(Path::new(env!("CARGO_BIN_EXE_raftgate")), &[], config)
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let status = loop {
             if let Some(status) = child.try_wait().unwrap() {
                 break status;
@@ -111,19 +111,19 @@ impl Node {
         kill_process(Pid::from_child(process), signal).unwrap();
     }
 
-    /// kill -9, and waits for the process to be gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub(crate) fn kill(&mut self) {
         self.signal(Signal::KILL);
         self.process.take().unwrap().wait().unwrap();
     }
 
-    /// SIGTERM; gives the exit code.
+    /// Sends SIGTERM and returns the exit code.
     pub(crate) fn stop(&mut self) -> Option<i32> {
         self.signal(Signal::TERM);
         self.exit_code()
     }
 
-    /// Waits until the process has ended after a signal.
+    /// Waits for the process to exit, and returns its exit code.
     pub(crate) fn exit_code(&mut self) -> Option<i32> {
         self.process.take().unwrap().wait().unwrap().code()
     }
@@ -136,14 +136,15 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if let Some(mut process) = self.process.take() {
-            // A stopped process does not die of SIGKILL's milder kin; this one always works.
+            // Use SIGKILL, because a paused process does not handle other signals.
             let _ = process.kill();
             let _ = process.wait();
         }
     }
 }
 
-/// The program, without the settings of whoever runs the tests: variables of this prefix are keys of a node's configuration.
+/// Builds a command without the caller's `RAFTGATE_*` variables, which would override the node's
+/// configuration.
 pub(crate) fn bare(program: impl AsRef<Path>) -> Command {
     let mut command = Command::new(program.as_ref());
     let own = std::env::vars_os()

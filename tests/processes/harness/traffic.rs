@@ -1,4 +1,4 @@
-//! Requests through a node while a test runs.
+//! Sends background traffic through a node while a test runs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use super::eventually;
 use crate::certificates::builder;
 
-/// GETs in a loop, on connections that are kept alive, until it is stopped.
+/// A task that sends requests in a loop over keep-alive connections until it is stopped.
 pub(crate) struct Traffic {
     stop: Arc<AtomicBool>,
     pub(crate) good: Arc<AtomicU64>,
@@ -19,29 +19,30 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
-    /// Sends to `url`; `judge` says what is wrong with an answer (status, revision header, body).
+    /// Starts sending GET requests to `url`. `check` validates each response's status, revision
+    /// header and body.
     pub(crate) fn start(
         url: String,
-        judge: impl Fn(StatusCode, Option<u64>, &str) -> Result<(), String> + Send + 'static,
+        check: impl Fn(StatusCode, Option<u64>, &str) -> Result<(), String> + Send + 'static,
     ) -> Traffic {
-        Traffic::start_paced(url, Duration::from_millis(5), judge)
+        Traffic::start_paced(url, Duration::from_millis(5), check)
     }
 
-    /// The same with this pause after each request.
+    /// Works like `start`, with the given pause after each request.
     pub(crate) fn start_paced(
         url: String,
         pause: Duration,
-        judge: impl Fn(StatusCode, Option<u64>, &str) -> Result<(), String> + Send + 'static,
+        check: impl Fn(StatusCode, Option<u64>, &str) -> Result<(), String> + Send + 'static,
     ) -> Traffic {
-        Traffic::start_with(Method::GET, url, pause, judge)
+        Traffic::start_with(Method::GET, url, pause, check)
     }
 
-    /// Starts requests with another method than GET.
+    /// Works like `start_paced`, with the given method.
     pub(crate) fn start_with(
         method: Method,
         url: String,
         pause: Duration,
-        judge: impl Fn(StatusCode, Option<u64>, &str) -> Result<(), String> + Send + 'static,
+        check: impl Fn(StatusCode, Option<u64>, &str) -> Result<(), String> + Send + 'static,
     ) -> Traffic {
         let stop = Arc::new(AtomicBool::new(false));
         let good = Arc::new(AtomicU64::new(0));
@@ -56,7 +57,7 @@ impl Traffic {
             while !stopped.load(Ordering::Relaxed) {
                 match one_request(client.request(method.clone(), &url))
                     .await
-                    .and_then(|(status, revision, body)| judge(status, revision, &body))
+                    .and_then(|(status, revision, body)| check(status, revision, &body))
                 {
                     Ok(()) => _ = counted.fetch_add(1, Ordering::Relaxed),
                     Err(failure) => failures.push(failure),
@@ -68,7 +69,7 @@ impl Traffic {
         Traffic { stop, good, task }
     }
 
-    /// Good answers and failures.
+    /// Stops the traffic, and returns the number of good responses and the failures.
     pub(crate) async fn finish(self) -> (u64, Vec<String>) {
         self.stop.store(true, Ordering::Relaxed);
         let failures = self.task.await.unwrap();
@@ -76,8 +77,8 @@ impl Traffic {
     }
 }
 
-/// Waits until each of `traffic` has had more than `answers` further good answers.
-pub(crate) async fn wait_for_answers(traffic: &[Traffic], answers: u64) {
+/// Waits until each task in `traffic` has received more than `count` additional good responses.
+pub(crate) async fn wait_for_responses(traffic: &[Traffic], count: u64) {
     let counts = || {
         traffic
             .iter()
@@ -85,31 +86,31 @@ pub(crate) async fn wait_for_answers(traffic: &[Traffic], answers: u64) {
             .collect::<Vec<_>>()
     };
     let before = counts();
-    eventually("enough good answers at every node", || async {
+    eventually("enough good responses at every node", || async {
         counts()
             .iter()
             .zip(&before)
-            .all(|(now, before)| now - before > answers)
+            .all(|(now, before)| now - before > count)
             .then_some(())
     })
     .await;
 }
 
 async fn one_request(request: RequestBuilder) -> Result<(StatusCode, Option<u64>, String), String> {
-    let answer = request.send().await.map_err(|error| format!("{error:?}"))?;
-    let status = answer.status();
-    let revision = answer
+    let response = request.send().await.map_err(|error| format!("{error:?}"))?;
+    let status = response.status();
+    let revision = response
         .headers()
         .get("raftgate-revision")
         .and_then(|value| value.to_str().ok()?.parse().ok());
-    let body = answer
+    let body = response
         .text()
         .await
         .map_err(|error| format!("body: {error:?}"))?;
     Ok((status, revision, body))
 }
 
-/// Only a 200 with this body is good.
+/// Returns a check that accepts only a 200 response with the `expected` body.
 pub(crate) fn expect_body(
     expected: &'static str,
 ) -> impl Fn(StatusCode, Option<u64>, &str) -> Result<(), String> + Send + 'static {

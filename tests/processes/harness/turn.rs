@@ -1,17 +1,18 @@
-//! Limits the tests that run nodes at one time: these miss deadlines if too many share the machine.
+//! Limits how many tests run nodes concurrently, because nodes miss deadlines on an overloaded
+//! machine.
 
 use std::cell::RefCell;
 use std::sync::{Arc, Condvar, Mutex, Weak};
 
-/// Eighths of the machine.
+/// The share of the machine that a test needs, in eighths.
 #[derive(Clone, Copy)]
 pub(crate) enum Load {
     /// One node, or nodes that are idle most of the time.
     Light = 1,
     Cluster = 2,
-    /// Nodes that get writes and requests all the time.
+    /// Nodes under constant writes and requests.
     Busy = 3,
-    /// A flood, or a test that a delay would fail. One light test may run next to it.
+    /// A flood or a timing-sensitive test. Only one light test may run alongside it.
     Alone = 7,
 }
 
@@ -21,11 +22,11 @@ static USED: Mutex<usize> = Mutex::new(0);
 static RELEASED: Condvar = Condvar::new();
 
 thread_local! {
-    /// What the test on this thread has, if it has a cluster.
+    /// The turn held by the test on this thread, if it has a cluster.
     static OWN_TURN: RefCell<Weak<Turn>> = const { RefCell::new(Weak::new()) };
 }
 
-/// A test's turn to have clusters. All of its clusters share it.
+/// A test's permit to run clusters. All clusters of one test share it.
 pub(crate) struct Turn(Load);
 
 impl Turn {

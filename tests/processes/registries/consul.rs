@@ -1,4 +1,5 @@
-//! Consul: snapshots, tokens and TLS, datacenters, many services; and a node that reads it without a quorum.
+//! Tests Consul snapshots, tokens, TLS, datacenters and many services, and a node that queries
+//! Consul without a quorum.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -12,7 +13,7 @@ use crate::harness::{Backend, Cluster, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, needs consul"]
-async fn a_node_without_a_leader_asks_the_registry_itself() {
+async fn a_node_without_a_leader_queries_the_registry_itself() {
     let (mut scenario, first) =
         Scenario::start(Kind::Consul, 1, json!({"guard": {"hold": "0s"}})).await;
     let second = Backend::start("second").await;
@@ -30,9 +31,9 @@ async fn a_node_without_a_leader_asks_the_registry_itself() {
         "local"
     );
 
-    // With a leader the cluster's endpoints count again, and there is no gap.
+    // Once there is a leader, the node switches back to the cluster's endpoints without a gap.
     scenario.cluster.nodes[other].start();
-    eventually("the cluster's endpoints count", || async {
+    eventually("the cluster's endpoints are used", || async {
         assert!(scenario.weights(last).await?.contains_key(&second.address));
         (scenario.cluster.get(last, "/v1/table").await?["endpointsFrom"] == "cluster").then_some(())
     })
@@ -78,7 +79,7 @@ async fn instances_without_a_port_or_address_and_with_ipv6_are_read() {
     scenario.finish().await;
 }
 
-/// An agent accepts 200 connections of one client.
+/// A Consul agent accepts only 200 connections per client.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs consul"]
 async fn more_services_than_consul_accepts_connections() {
@@ -141,7 +142,7 @@ async fn a_restored_snapshot_is_followed() {
             )
             .await;
         eprintln!(
-            "a restored snapshot is at all nodes after {:.1?}",
+            "a restored snapshot reached all nodes after {:.1?}",
             scenario.wait_for([&first]).await
         );
     }
@@ -151,7 +152,7 @@ async fn a_restored_snapshot_is_followed() {
 /// Consul, not raftgate, decides between the two addresses of an instance in another datacenter.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, needs consul"]
-async fn another_datacenter_is_reached_at_the_address_that_consul_gives() {
+async fn another_datacenter_is_reached_at_the_address_that_consul_returns() {
     let mut scenario = Scenario::prepare(Kind::Consul, 1).await;
     let at_lan = Backend::start("lan").await;
     let at_wan = Backend::start("wan").await;
@@ -187,11 +188,11 @@ async fn another_datacenter_is_reached_at_the_address_that_consul_gives() {
     scenario.finish().await;
 }
 
-/// Any change ends the waiting query of a service without instances.
+/// In Consul, any catalog change ends the blocking query of a service without instances.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, needs consul"]
-async fn changes_of_other_services_cause_one_query_a_second_at_most() {
-    // One node, because each new leader reads everything again.
+async fn changes_of_other_services_cause_at_most_one_query_per_second() {
+    // Use a single node, because each new leader would read everything again.
     let cluster = Cluster::start_single("").await;
     let mut registry = Registry::new(Kind::Consul, 1, &cluster);
     registry.arguments.push("-log-level=debug".into());

@@ -1,4 +1,4 @@
-//! Deploys under steady POST traffic, with default settings. No request may fail.
+//! Tests deploys under steady POST traffic, with default settings. No request may fail.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -59,7 +59,7 @@ struct Deployment {
 
 impl Deployment {
     async fn start(kind: Option<Kind>, count: usize) -> Deployment {
-        // The grace period is a deadline for the nodes.
+        // Run alone, because the nodes must react within the grace period.
         let _turn = Turn::take(Load::Alone);
         let mut scenario = Scenario::prepare(kind.unwrap_or(Kind::Etcd), 1).await;
         scenario.method = Method::POST;
@@ -109,7 +109,7 @@ impl Deployment {
         .await;
     }
 
-    /// Starts instances, and waits until all nodes know them.
+    /// Starts instances, and waits until all nodes list them.
     async fn add(&mut self, count: usize) {
         for _ in 0..count {
             let instance = Instance::start().await;
@@ -152,7 +152,7 @@ impl Deployment {
 
 async fn deploys_fail_no_request(kind: Option<Kind>) {
     let mut deployment = Deployment::start(kind, 3).await;
-    // Rolling, with and without a spare instance.
+    // Rolling deploys, with and without a spare instance.
     for _ in 0..3 {
         deployment.add(1).await;
         deployment.remove(1).await;
@@ -162,11 +162,11 @@ async fn deploys_fail_no_request(kind: Option<Kind>) {
         deployment.add(1).await;
     }
     deployment.settle().await;
-    // Blue/green.
+    // A blue/green deploy.
     deployment.add(3).await;
     deployment.remove(3).await;
     deployment.settle().await;
-    // From 10 instances to 2.
+    // Scale up to 10 instances, then down to 2.
     deployment.add(7).await;
     deployment.remove(8).await;
     deployment.settle().await;
@@ -320,7 +320,7 @@ async fn a_service_changes_its_source_of_endpoints_without_a_failed_request() {
         .await;
     assert_eq!(body(1, "/c").await, "c");
 
-    // An empty list is a response too, so only a silent registry causes a warning.
+    // An empty list is a valid response, so only an unresponsive registry causes a warning.
     let warnings = async |name: &str, source: &str| {
         let spec = json!({"discovery": {"source": source}});
         cluster

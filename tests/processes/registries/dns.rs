@@ -1,4 +1,4 @@
-//! DNS as a registry: large responses, errors, TTLs, aliases and SRV records.
+//! Tests DNS as a registry: large responses, errors, TTLs, aliases and SRV records.
 
 use serde_json::json;
 
@@ -10,18 +10,18 @@ use crate::harness::{Backend, Cluster};
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, needs named and root"]
 async fn the_records_of_bind_are_followed() {
-    // A zone that cannot be loaded.
+    // This record keeps BIND from loading the zone.
     records_are_followed("named", "app A broken\n").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, needs unbound and root"]
 async fn the_records_of_unbound_are_followed() {
-    // A delegation to a server that it may not ask.
+    // This record delegates to a server that unbound may not query.
     records_are_followed("unbound", "app NS ns\n").await;
 }
 
-/// With the `failing` records the server responds with SERVFAIL.
+/// Runs the scenario against `program`. The `failing` records must make it respond with SERVFAIL.
 async fn records_are_followed(program: &'static str, failing: &str) {
     let mut scenario = Scenario::prepare(Kind::Dns, 1).await;
     let mut server = DnsServer::new(program, &scenario.cluster);
@@ -50,7 +50,7 @@ async fn records_are_followed(program: &'static str, failing: &str) {
     scenario.wait_for(&backends).await;
     scenario.start_traffic().await;
 
-    // A zone without the name gives NXDOMAIN.
+    // A zone without the name causes NXDOMAIN.
     for (serial, records, report) in [
         (3, failing, "Server Failure"),
         (4, "", "60 of its endpoints disappeared"),
@@ -61,7 +61,7 @@ async fn records_are_followed(program: &'static str, failing: &str) {
         scenario.wait_for_report(report).await;
         scenario.wait_for(&backends).await;
     }
-    // Each change is seen when the TTL of the records before it is over.
+    // Each change becomes visible when the TTL of the previous records expires.
     let changes = [
         ("app 1 CNAME a", 0),
         ("app 1 CNAME b", 1),
@@ -70,7 +70,7 @@ async fn records_are_followed(program: &'static str, failing: &str) {
         ("app 1 CNAME a", 0),
     ];
     for (serial, (alias, index)) in (5..).zip(changes) {
-        // BIND compares the time of the file.
+        // BIND reloads a zone only if the file's modification time has changed.
         pause(1).await;
         server.set_records(&format!("a 3600 A {a}\nb 3600 A {b}\n{alias}\n"), serial);
         let time = scenario

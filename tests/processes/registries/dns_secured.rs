@@ -1,4 +1,4 @@
-//! DNS over TLS and with a key, against BIND and unbound.
+//! Tests DNS over TLS and with a TSIG key, against BIND and unbound.
 
 use std::fs;
 
@@ -10,7 +10,8 @@ use crate::harness::{Cluster, eventually};
 
 const SECRET: &str = "c2VjcmV0IG9mIHRoaXMgdGVzdCwgMzIgYnl0ZXMuLi4=";
 
-/// A node whose service `s` follows SRV records, and a CA that has signed `node.pem` for the DNS server.
+/// Starts a node whose service `s` follows SRV records, and creates a CA that signs `node.pem` for
+/// the DNS server.
 async fn prepare() -> (Cluster, Authority) {
     let cluster = Cluster::start_single("").await;
     let authority = Authority::create(cluster.path().join("ca"));
@@ -57,7 +58,7 @@ fn serve(server: &mut DnsServer, port: u32) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash, ip, named and root"]
-async fn bind_is_asked_with_a_key_and_a_client_certificate() {
+async fn bind_is_queried_with_a_key_and_a_client_certificate() {
     let (cluster, authority) = prepare().await;
     let mut bind = DnsServer::new("named", &cluster);
     let host = &cluster.nodes[0].host;
@@ -123,7 +124,7 @@ async fn bind_is_asked_with_a_key_and_a_client_certificate() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash, unbound and root"]
-async fn unbound_is_asked_over_tls_past_a_server_that_is_down() {
+async fn unbound_is_queried_over_tls_while_the_first_server_is_down() {
     let (cluster, authority) = prepare().await;
     let mut unbound = DnsServer::new("unbound", &cluster);
     let host = &cluster.nodes[0].host;

@@ -1,4 +1,4 @@
-//! Counts the errors that the clients of registries have reported.
+//! Counts the errors reported by registry clients.
 
 use super::scenario::Scenario;
 

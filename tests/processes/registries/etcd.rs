@@ -1,4 +1,4 @@
-//! etcd: formats, compaction, backups, logins and TLS, thousands of keys.
+//! Tests etcd value formats, compaction, backups, logins, TLS and thousands of keys.
 
 use std::fs;
 use std::ops::Range;
@@ -15,7 +15,7 @@ use super::scenario::{Scenario, pause};
 use super::server::Kind;
 use crate::harness::Backend;
 
-/// Runs a script in which `etcdctl` finds the registry.
+/// Runs a script with `etcdctl` configured for the registry.
 async fn run(scenario: &Scenario, script: &str) {
     scenario
         .cluster
@@ -30,7 +30,7 @@ async fn run(scenario: &Scenario, script: &str) {
         .await;
 }
 
-/// Gives each of these instances an address with `port`, in one transaction.
+/// Registers the instances in `numbers` with `port`, in one transaction.
 async fn put_many(scenario: &Scenario, numbers: Range<usize>, port: u16, lease: u64) {
     let put = |number: usize| {
         let value = json!({"address": format!("127.1.{}.{}:{port}", number / 250, number % 250), "unused": "x".repeat(1000)});
@@ -233,7 +233,7 @@ async fn logins_that_expire_and_tls() {
     scenario.start_traffic().await;
     let errors = error_count(&scenario).await;
     pause(5).await;
-    // A further service begins with the token that has expired.
+    // A new service starts with the expired token.
     scenario
         .cluster
         .put(
@@ -253,7 +253,7 @@ async fn logins_that_expire_and_tls() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, needs etcd"]
-async fn five_thousand_keys_end_with_one_lease() {
+async fn five_thousand_keys_expire_with_one_lease() {
     let mut scenario = Scenario::prepare(Kind::Etcd, 1).await;
     scenario.registry.start().await;
     scenario.follow(json!({"guard": {"hold": "0s"}})).await;
@@ -275,7 +275,7 @@ async fn five_thousand_keys_end_with_one_lease() {
     scenario.finish().await;
 }
 
-/// One minute of a rolling restart that takes ten.
+/// Simulates the first minute of a ten-minute rolling restart.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, needs etcd"]
 async fn a_restart_of_ten_thousand_instances_keeps_the_log_small() {
@@ -327,6 +327,6 @@ async fn a_restart_of_ten_thousand_instances_keeps_the_log_small() {
             && (1.0..=400_000.0).contains(&bytes)
     );
     assert!(after.2 < before.2 * 2.0);
-    assert_eq!(after.3, before.3, "no revision is made");
+    assert_eq!(after.3, before.3, "no revision is created");
     scenario.finish().await;
 }

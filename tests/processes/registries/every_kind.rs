@@ -1,4 +1,4 @@
-//! What holds for several kinds of registry alike.
+//! Tests behaviour that is common to several kinds of registry.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use super::scenario::{Scenario, pause};
 use super::server::Kind;
 use crate::harness::Backend;
 
-/// A slow test of the function for each kind.
+/// Generates a slow test that calls the function `$test` for each kind of registry.
 macro_rules! for_kinds {
     ($test:ident: $($name:ident $kind:ident),+) => {
         mod $test {
@@ -29,7 +29,7 @@ for_kinds!(each_change_reaches_all_nodes: consul Consul, etcd Etcd, nacos Nacos,
 for_kinds!(faults_of_the_leader_lose_nothing: consul Consul, etcd Etcd, nacos Nacos, dns Dns);
 for_kinds!(an_outage_of_the_registry_fails_no_request: consul Consul, etcd Etcd, nacos Nacos, dns Dns);
 for_kinds!(any_member_of_the_registry_may_fail: consul Consul, etcd Etcd);
-for_kinds!(half_of_the_instances_vanish_at_once: consul Consul, nacos Nacos);
+for_kinds!(half_of_the_instances_vanish_together: consul Consul, nacos Nacos);
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs consul"]
@@ -61,7 +61,7 @@ async fn instances_are_followed(kind: Kind) {
         .await;
     let second = replace(&mut scenario, &first).await;
 
-    // It is gone, and comes back without its data: nothing is taken away.
+    // The registry goes down and restarts without its data. No endpoint may be removed.
     scenario.registry.kill_and_erase();
     scenario.wait_for_report("registry: orders: ").await;
     scenario.registry.start().await;
@@ -86,13 +86,13 @@ async fn instances_are_followed(kind: Kind) {
     scenario.finish().await;
 }
 
-/// A new instance comes, and then the only one of before goes.
+/// Adds a new instance, then removes the `old` one, which must be the only other instance.
 async fn replace(scenario: &mut Scenario, old: &Backend) -> Backend {
     let new = Backend::start("new").await;
     scenario.registry.add(&new).await;
     let time = scenario.wait_for([old, &new]).await;
     eprintln!(
-        "{:?}: a new instance is at all nodes after {time:.1?}",
+        "{:?}: a new instance reached all nodes after {time:.1?}",
         scenario.registry.kind
     );
     scenario.registry.remove(old).await;
@@ -103,7 +103,7 @@ async fn replace(scenario: &mut Scenario, old: &Backend) -> Backend {
 async fn each_change_reaches_all_nodes(kind: Kind) {
     let (mut scenario, _first) = Scenario::start(kind, 1, json!({"guard": {"hold": "0s"}})).await;
     let factor = if kind == Kind::Nacos { 100 } else { 1 };
-    // r-nacos delays each push by up to a second, so its times count from the push.
+    // r-nacos delays each push by up to a second, so its latency is measured from the push.
     let pushes = if kind == Kind::Nacos {
         Some(super::nacos::watch_pushes(&scenario).await)
     } else {
@@ -112,7 +112,7 @@ async fn each_change_reaches_all_nodes(kind: Kind) {
     let mut times = Vec::new();
     for _ in 0..10 {
         let backend = Backend::start("other").await;
-        // DNS cannot drain.
+        // DNS has no way to mark an instance as draining.
         for weight in [Some(1), Some(3), Some(0), None]
             .into_iter()
             .filter(|weight| (kind, *weight) != (Kind::Dns, Some(0)))
@@ -143,13 +143,14 @@ async fn each_change_reaches_all_nodes(kind: Kind) {
     scenario.finish().await;
 }
 
-/// Drops the packets between one node and the others until it is dropped. All connect from one address, so a group ID identifies the sender.
+/// A firewall rule that cuts one node off from its peers until dropped. All nodes connect from the
+/// same address, so the rule identifies the sender by its group ID.
 struct Partition(String);
 
 impl Partition {
     const FIRST_GROUP: usize = 61_000;
 
-    /// Restarts each node with a group ID of its own.
+    /// Restarts each node with its own group ID.
     async fn prepare(scenario: &mut Scenario) {
         for index in 0..3 {
             scenario.leave_out(index).await;
@@ -185,7 +186,7 @@ impl Drop for Partition {
     }
 }
 
-/// Adds and removes an instance for that long. It is gone in the end.
+/// Repeatedly adds and removes an instance for `seconds`, and leaves it removed.
 async fn flap(scenario: &mut Scenario, backend: &Backend, seconds: u64) {
     let start = Instant::now();
     while start.elapsed().as_secs() < seconds {
@@ -206,7 +207,7 @@ enum Fault {
 }
 
 async fn faults_of_the_leader_lose_nothing(kind: Kind) {
-    // The guard holds nothing but an empty list.
+    // With this setting, the guard holds instances only if the list becomes empty.
     let (mut scenario, first) =
         Scenario::start(kind, 1, json!({"guard": {"maxDropPercent": 100}})).await;
     let flapping = Backend::start("flapping").await;
@@ -279,7 +280,7 @@ async fn faults_of_the_leader_lose_nothing(kind: Kind) {
             }
             Fault::CutOff | Fault::Transferred => drop(partition),
         }
-        // The former leader brings no old set back.
+        // The former leader must not restore an outdated set.
         scenario.stays(3).await;
         scenario.take_back(leader).await;
         scenario.wait_for([&new]).await;
@@ -311,16 +312,16 @@ async fn an_outage_of_the_registry_fails_no_request(kind: Kind) {
     scenario.finish().await;
 }
 
-/// Each member is killed once, so the registry's leader is among them, and so is the member that is followed.
+/// Kills each member once, which covers both the registry's leader and the member being followed.
 async fn any_member_of_the_registry_may_fail(kind: Kind) {
     let (mut scenario, mut present) =
         Scenario::start(kind, 3, json!({"guard": {"hold": "0s"}})).await;
-    // The one that is followed at first. Frozen, it still accepts connections.
+    // Freeze the member that is followed first. It still accepts connections.
     scenario.registry.running[&0].signal(Signal::STOP);
     present = replace(&mut scenario, &present).await;
     scenario.registry.running[&0].signal(Signal::CONT);
     for member in 0..3 {
-        // Consul lets a member vote again once it was stable for ten seconds.
+        // Consul lets a member vote again after it has been stable for ten seconds.
         scenario
             .stays(if kind == Kind::Consul { 25 } else { 2 })
             .await;
@@ -331,7 +332,7 @@ async fn any_member_of_the_registry_may_fail(kind: Kind) {
     scenario.finish().await;
 }
 
-async fn half_of_the_instances_vanish_at_once(kind: Kind) {
+async fn half_of_the_instances_vanish_together(kind: Kind) {
     let (mut scenario, first) = Scenario::start(kind, 1, json!({"guard": {"hold": "8s"}})).await;
     let host = scenario.cluster.host(20);
     let mut staying = vec![first];
@@ -339,7 +340,7 @@ async fn half_of_the_instances_vanish_at_once(kind: Kind) {
         staying.push(Backend::start("staying").await);
         scenario.registry.add(staying.last().unwrap()).await;
     }
-    // No connection outlives such a backend.
+    // These backends close every connection, so none stays open after they are dropped.
     let router = Router::new().fallback(async || ([("connection", "close")], "vanished"));
     for is_alive in [true, false] {
         let mut alive = Vec::new();
@@ -362,7 +363,8 @@ async fn half_of_the_instances_vanish_at_once(kind: Kind) {
                 .await
                 .unwrap();
         } else {
-            // Nacos removes them one by one, so the nodes must not reach it in that time.
+            // Nacos removes instances one at a time, so disconnect the nodes from it in the
+            // meantime.
             scenario
                 .follow(json!({"addresses": [format!("http://{host}")]}))
                 .await;
@@ -381,7 +383,7 @@ async fn half_of_the_instances_vanish_at_once(kind: Kind) {
             assert_ne!(
                 client.get(&url).send().await.unwrap().text().await.unwrap(),
                 "vanished",
-                "they are only a reserve"
+                "held instances are only a reserve"
             );
         }
         if !is_alive {

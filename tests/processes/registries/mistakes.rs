@@ -1,4 +1,4 @@
-//! A `Discovery` or a service that is set up wrongly: the command line names the cause.
+//! Checks that the command line reports the cause if a `Discovery` or a service is misconfigured.
 
 use axum::Router;
 use axum::response::Html;
@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 use super::server::{Kind, Registry};
 use crate::harness::{Backend, Cluster, eventually};
 
-/// Follows `service` in a registry with this spec, until `command` prints `expected`.
+/// Follows `service` in a registry with this spec, and waits until `command` prints `expected`.
 async fn expect_cause(
     cluster: &Cluster,
     spec: Value,
@@ -32,7 +32,7 @@ async fn expect_cause(
     cluster.expect(&script, 0, &["!never:"]).await;
 }
 
-/// Responds to anything as an HTTP/1.1 server does to what it cannot read.
+/// Responds to every connection with 400, like an HTTP/1.1 server that receives gRPC.
 async fn refuse_all(listener: TcpListener) {
     while let Ok((mut stream, _)) = listener.accept().await {
         tokio::spawn(async move {
@@ -43,7 +43,7 @@ async fn refuse_all(listener: TcpListener) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wrong_address_is_named_with_the_service_and_leaves_no_metrics() {
+async fn a_wrong_address_is_reported_with_the_service_and_leaves_no_metrics() {
     let cluster = Cluster::start_single("").await;
     let host = cluster.host(9);
     let page = Router::new()
@@ -108,7 +108,7 @@ async fn a_wrong_address_is_named_with_the_service_and_leaves_no_metrics() {
             &[],
         )
         .await;
-    eventually("its metrics are gone", || async {
+    eventually("the registry's metrics are removed", || async {
         (!has_metrics().await).then_some(())
     })
     .await;
@@ -116,7 +116,7 @@ async fn a_wrong_address_is_named_with_the_service_and_leaves_no_metrics() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd"]
-async fn what_a_registry_lists_in_vain_is_named() {
+async fn settings_that_match_nothing_in_the_registry_are_reported() {
     let cluster = Cluster::start_single("").await;
     let mut registry = Registry::new(Kind::Etcd, 1, &cluster);
     registry.start().await;

@@ -1,6 +1,8 @@
-//! Endpoints from real service registries, under traffic, while the registry and the leader fail.
+//! Tests endpoints from real service registries under traffic, while the registry and the leader
+//! fail.
 //!
-//! The slow tests print how long changes took (`--nocapture`). `PROGRAM` names another build for the nodes.
+//! The slow tests print how long changes took (use `--nocapture`). Set `PROGRAM` to run the nodes
+//! from a different build.
 
 mod consul;
 mod deploys;

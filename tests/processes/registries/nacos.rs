@@ -1,4 +1,4 @@
-//! Nacos with a login and TLS, and services that register through its own SDK.
+//! Tests Nacos with a login and TLS, and services that register through its SDK.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -37,7 +37,7 @@ fn change(service: &Process, fields: &Value) {
     writeln!(service.0.stdin.as_ref().unwrap(), "{fields}").unwrap();
 }
 
-/// Puts a relay between the nodes and Nacos, which reports when the last push passed.
+/// Puts a relay between the nodes and Nacos. The returned receiver has the time of the last push.
 pub(super) async fn watch_pushes(scenario: &Scenario) -> watch::Receiver<Instant> {
     let host = scenario.cluster.host(30);
     let nacos = format!("{}:9848", scenario.registry.hosts[0]);
@@ -67,7 +67,7 @@ pub(super) async fn watch_pushes(scenario: &Scenario) -> watch::Receiver<Instant
     pushes
 }
 
-/// r-nacos has no TLS of its own: HAProxy adds it, at ports that are 10,000 higher.
+/// Starts HAProxy to add TLS, which r-nacos lacks. Its ports are 10,000 above those of Nacos.
 fn start_tls_proxy(scenario: &Scenario) -> Process {
     let host = &scenario.registry.hosts[0];
     let listen = |port, alpn| {
@@ -99,7 +99,7 @@ async fn services_that_register_through_the_sdk_are_followed() {
         .push(("RNACOS_ENABLE_OPEN_API_AUTH", "true"));
     scenario.registry.spawn();
     let log_in = || async {
-        // It limits the logins of a minute.
+        // r-nacos limits the number of logins per minute.
         pause(1).await;
         scenario
             .registry
@@ -134,12 +134,12 @@ async fn services_that_register_through_the_sdk_are_followed() {
         scenario.wait_for([&first, &second]).await;
         service.signal(signal);
         eprintln!(
-            "a service that got {signal:?} is out after {:.1?}",
+            "a service that got {signal:?} was removed after {:.1?}",
             scenario.wait_for([&first]).await
         );
     }
 
-    // The connection is cut without a word, and the registry changes in that time.
+    // The connection goes silent without closing, and the registry changes in the meantime.
     proxy.signal(Signal::STOP);
     let service = register(&scenario, &second);
     scenario.wait_for_report("registry: orders: ").await;
@@ -147,7 +147,7 @@ async fn services_that_register_through_the_sdk_are_followed() {
     let _proxy = start_tls_proxy(&scenario);
     scenario.wait_for([&first, &second]).await;
 
-    // r-nacos leaves an unhealthy instance out. If none is healthy, it lists all.
+    // r-nacos omits unhealthy instances, but lists all instances if none is healthy.
     change(&service, &json!({"healthy": false}));
     scenario.wait_for([&first]).await;
     change(&staying, &json!({"healthy": false}));

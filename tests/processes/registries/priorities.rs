@@ -1,4 +1,4 @@
-//! Backup endpoints, from a service's spec and from SRV records.
+//! Tests backup endpoints, from a service's spec and from SRV records.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use super::scenario::Scenario;
 use super::server::Kind;
 use crate::harness::{Backend, Cluster, eventually, route};
 
-/// Starts a backend that keeps no connection open, so that it is gone once it is dropped.
+/// Starts a backend that closes every connection, so that dropping it makes it unreachable.
 async fn backend(address: &str, name: &'static str) -> Backend {
     Backend::serve(
         address,

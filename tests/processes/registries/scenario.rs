@@ -1,4 +1,5 @@
-//! Three nodes whose service `orders` follows a registry, with requests through each of them.
+//! A test scenario with three nodes whose service `orders` follows a registry, and traffic through
+//! each node.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,13 +11,14 @@ use serde_json::{Value, json};
 
 use super::server::{Kind, Registry};
 use crate::certificates::Authority;
-use crate::harness::{Backend, Cluster, Traffic, eventually, route, wait_for_answers};
+use crate::harness::{Backend, Cluster, Traffic, eventually, route, wait_for_responses};
 
-/// By address.
+/// The endpoint weights, by address.
 pub(super) type Weights = BTreeMap<String, u64>;
 
-/// Longer than a waiting query of Consul, and than the longest TTL that is kept.
-const PATIENCE: Duration = Duration::from_secs(100);
+/// The timeout for changes to arrive. It exceeds Consul's blocking query time and the maximum DNS
+/// TTL.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(100);
 
 pub(super) async fn pause(seconds: u64) {
     tokio::time::sleep(Duration::from_secs(seconds)).await;
@@ -25,15 +27,15 @@ pub(super) async fn pause(seconds: u64) {
 pub(super) struct Scenario {
     pub(super) registry: Registry,
     pub(super) cluster: Cluster,
-    /// The nodes that are expected to know of changes.
+    /// The nodes that are expected to see changes.
     pub(super) nodes: Vec<usize>,
-    /// The method of the requests.
+    /// The HTTP method of the traffic.
     pub(super) method: Method,
     traffic: BTreeMap<usize, Traffic>,
 }
 
 impl Scenario {
-    /// Starts the nodes alone.
+    /// Starts the nodes, but not the registry.
     pub(super) async fn prepare(kind: Kind, members: usize) -> Scenario {
         let mut cluster = Cluster::prepare();
         for node in &mut cluster.nodes {
@@ -66,7 +68,7 @@ impl Scenario {
         }
     }
 
-    /// Starts everything, with one instance that responds with `first`.
+    /// Starts the nodes, the registry and traffic, with one instance that responds with `first`.
     pub(super) async fn start(kind: Kind, members: usize, fields: Value) -> (Scenario, Backend) {
         let mut scenario = Scenario::prepare(kind, members).await;
         let first = Backend::start("first").await;
@@ -78,7 +80,7 @@ impl Scenario {
         (scenario, first)
     }
 
-    /// Writes the `Discovery`, with these further fields.
+    /// Writes the `Discovery` resource, extended with `fields`.
     pub(super) async fn follow(&self, mut fields: Value) {
         let mut spec = self.registry.discovery();
         spec.as_object_mut()
@@ -89,7 +91,8 @@ impl Scenario {
             .await;
     }
 
-    /// Makes `tls/node.pem` and `tls/node-key.pem` for the registry; gives the `tls` of a `Discovery` that trusts them.
+    /// Creates `tls/node.pem` and `tls/node-key.pem` for the registry. Returns `Discovery` TLS
+    /// settings that trust them.
     pub(super) fn certify(&self) -> Value {
         let authority = Authority::create(self.cluster.path().join("ca"));
         let dir = self.cluster.path().join("tls");
@@ -98,9 +101,9 @@ impl Scenario {
         json!({"caCertificates": authority.ca()})
     }
 
-    /// Sends requests through the nodes, and waits for some responses of each.
+    /// Starts traffic through the nodes, and waits for a few responses from each.
     pub(super) async fn start_traffic(&mut self) {
-        let judge = |status, _, body: &str| {
+        let check = |status, _, body: &str| {
             if status == StatusCode::OK {
                 Ok(())
             } else {
@@ -113,10 +116,10 @@ impl Scenario {
                     self.method.clone(),
                     self.cluster.nodes[node].proxy("/"),
                     Duration::from_millis(25),
-                    judge,
+                    check,
                 )
             };
-            wait_for_answers(
+            wait_for_responses(
                 std::slice::from_ref(self.traffic.entry(node).or_insert_with(start)),
                 5,
             )
@@ -124,7 +127,7 @@ impl Scenario {
         }
     }
 
-    /// Sends further requests through each node, all of which must succeed.
+    /// Sends `count` more requests through each node, all of which must succeed.
     pub(super) async fn send(&self, count: usize) {
         for &node in &self.nodes {
             for _ in 0..count {
@@ -141,7 +144,7 @@ impl Scenario {
         }
     }
 
-    /// No request through the node has failed, and nothing more is expected of it.
+    /// Excludes a node from further checks, and asserts that none of its requests failed.
     pub(super) async fn leave_out(&mut self, node: usize) {
         self.nodes.retain(|other| *other != node);
         if let Some(traffic) = self.traffic.remove(&node) {
@@ -149,7 +152,7 @@ impl Scenario {
         }
     }
 
-    /// No request has failed so far.
+    /// Stops all traffic, and asserts that no request failed.
     pub(super) async fn stop_traffic(&mut self) {
         for (node, traffic) in std::mem::take(&mut self.traffic) {
             assert_eq!(traffic.finish().await.1, [""; 0], "node {node}");
@@ -163,7 +166,7 @@ impl Scenario {
         leader
     }
 
-    /// Expects changes and responses of the node again.
+    /// Includes a node in the checks and the traffic again.
     pub(super) async fn take_back(&mut self, node: usize) {
         self.cluster.wait_ready(node).await;
         self.nodes.push(node);
@@ -186,12 +189,12 @@ impl Scenario {
         assert_eq!(
             weights.len(),
             endpoints.len(),
-            "an endpoint is doubled: {response}"
+            "duplicate endpoint: {response}"
         );
         Some(weights)
     }
 
-    /// Gives the time until the endpoints of all nodes were as expected.
+    /// Waits until the endpoints of all nodes satisfy `is_expected`, and returns the elapsed time.
     pub(super) async fn wait_until(&self, is_expected: impl Fn(&Weights) -> bool) -> Duration {
         let start = Instant::now();
         for &node in &self.nodes {
@@ -201,7 +204,7 @@ impl Scenario {
                     break;
                 }
                 assert!(
-                    start.elapsed() < PATIENCE,
+                    start.elapsed() < CHANGE_TIMEOUT,
                     "node {node} has {weights:?}; {:?}",
                     self.status().await
                 );
@@ -211,7 +214,7 @@ impl Scenario {
         start.elapsed()
     }
 
-    /// Gives the time until all nodes had these endpoints and no others.
+    /// Waits until all nodes have exactly these endpoints, and returns the elapsed time.
     pub(super) async fn wait_for<'a>(
         &self,
         backends: impl IntoIterator<Item = &'a Backend>,
@@ -225,13 +228,14 @@ impl Scenario {
             .await
     }
 
-    /// Gives the time until all nodes used this endpoint and no other, apart from those that the guard holds, and the number of those.
-    /// `get discovery` must name them.
+    /// Waits until `backend` is the only endpoint on all nodes, apart from held ones, which
+    /// `get discovery` must report. Returns the elapsed time and the number of held endpoints.
     pub(super) async fn wait_for_all_but_held(&self, backend: &Backend) -> (Duration, usize) {
         let start = Instant::now();
         let mut held_count = 0;
         for &node in &self.nodes {
-            // Gives up before a blocking query ends or a subscription is repeated, which would hide a lost change.
+            // Time out before a blocking query ends or a subscription is renewed, because either
+            // would hide a lost change.
             held_count = eventually("the registry's set", || async {
                 let response = self
                     .cluster
@@ -256,7 +260,7 @@ impl Scenario {
         (time, held_count)
     }
 
-    /// Fails if the endpoints of a node change within that time.
+    /// Asserts that no node's endpoints change for `seconds`.
     pub(super) async fn stays(&self, seconds: u64) {
         let expected = self.weights(self.nodes[0]).await;
         let start = Instant::now();
@@ -279,7 +283,7 @@ impl Scenario {
 
     /// Waits until `raftgate get discovery` prints `text`.
     pub(super) async fn wait_for_report(&self, text: &str) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
         loop {
             let (_, output) = self.cluster.command(self.nodes[0], "get discovery").await;
             if output.contains(text) {
@@ -290,7 +294,7 @@ impl Scenario {
         }
     }
 
-    /// The value of the first series of the first node that begins with `name`.
+    /// Returns the value of the first node's first series that starts with `name`.
     pub(super) async fn metric(&self, name: &str) -> f64 {
         let text = self
             .cluster
@@ -308,7 +312,8 @@ impl Scenario {
             .expect(name)
     }
 
-    /// The nodes have equal digests at equal versions, and no request has failed.
+    /// Asserts that all nodes have the same endpoints digest at the same version, and that no
+    /// request failed.
     pub(super) async fn finish(mut self) {
         let digests = eventually("one version of the endpoints", || async {
             let mut versions = Vec::new();

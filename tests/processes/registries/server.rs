@@ -1,4 +1,4 @@
-//! Registries as processes, and the calls that change their instances.
+//! Runs registries as processes, and changes their instances.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,7 +12,7 @@ use reqwest::Method;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::harness::{Backend, Cluster, PATIENCE};
+use crate::harness::{Backend, Cluster, WAIT_TIMEOUT};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -23,7 +23,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// The `type` of its `Discovery`, its program, and its port.
+    /// Returns the registry's `Discovery` type, program name and port.
     fn facts(self) -> (&'static str, &'static str, u16) {
         match self {
             Kind::Consul => ("Consul", "consul", 8500),
@@ -33,7 +33,7 @@ impl Kind {
         }
     }
 
-    /// What the service `orders` is called there.
+    /// Returns the name of the service `orders` in this registry.
     pub(super) fn orders(self) -> &'static str {
         if self == Kind::Dns {
             "_orders._tcp.test"
@@ -43,7 +43,7 @@ impl Kind {
     }
 }
 
-/// Is killed when it is dropped.
+/// A child process that is killed on drop.
 pub(super) struct Process(pub(super) Child);
 
 impl Process {
@@ -59,20 +59,20 @@ impl Drop for Process {
     }
 }
 
-/// The members of one registry, each at an address of its own.
+/// The members of one registry, each at its own address.
 pub(super) struct Registry {
     pub(super) kind: Kind,
     pub(super) hosts: Vec<String>,
-    /// By the index of their host. The last one gets the test's calls.
+    /// The running members, by host index. The test's calls go to the last one.
     pub(super) running: BTreeMap<usize, Process>,
-    /// Further arguments and variables for the program.
+    /// Extra arguments for the program.
     pub(super) arguments: Vec<String>,
     pub(super) environment: Vec<(&'static str, &'static str)>,
-    /// Sent with the test's calls.
+    /// The bearer token for the test's calls.
     pub(super) token: Option<&'static str>,
     dir: PathBuf,
     client: reqwest::Client,
-    /// The weights by address that dnsmasq is started with.
+    /// The SRV weights, by address, that dnsmasq is started with.
     records: BTreeMap<String, u32>,
 }
 
@@ -91,7 +91,7 @@ impl Registry {
         }
     }
 
-    /// One member, which shares nothing with those of [`Registry::new`].
+    /// Creates a single-member registry that is independent of those from [`Registry::new`].
     pub(super) fn apart(kind: Kind, cluster: &Cluster) -> Registry {
         Registry {
             hosts: vec![cluster.host(21)],
@@ -104,7 +104,7 @@ impl Registry {
         format!("http://{}:{}", self.hosts[member], self.kind.facts().2)
     }
 
-    /// The spec of a `Discovery` for it.
+    /// Returns the spec of a `Discovery` for this registry.
     pub(super) fn discovery(&self) -> Value {
         let (name, _, port) = self.kind.facts();
         let addresses: Vec<String> = (0..self.hosts.len())
@@ -171,7 +171,7 @@ impl Registry {
         command
     }
 
-    /// Starts the members that do not run.
+    /// Starts the members that are not running.
     pub(super) fn spawn(&mut self) {
         self.running
             .retain(|_, process| process.0.try_wait().unwrap().is_none());
@@ -194,9 +194,10 @@ impl Registry {
         }
     }
 
-    /// The same, and waits until it can be written to. r-nacos sometimes fails at its start.
+    /// Starts the members and waits until the registry accepts writes. Members that exit are
+    /// restarted, because r-nacos sometimes fails at startup.
     pub(super) async fn start(&mut self) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         self.spawn();
         while self.kind != Kind::Dns && !self.try_set("probe", "127.0.0.1:1", Some(1)).await {
             assert!(
@@ -227,9 +228,10 @@ impl Registry {
         self.set("orders", &backend.address, None).await;
     }
 
-    /// Gives an instance a weight; 0 drains it, and `None` removes it. Waits for a registry that elects a leader.
+    /// Sets an instance's weight: 0 drains the instance, and `None` removes it. Retries while the
+    /// registry elects a leader.
     pub(super) async fn set(&mut self, service: &str, address: &str, weight: Option<u32>) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while !self.try_set(service, address, weight).await {
             assert!(
                 Instant::now() < deadline,
@@ -293,7 +295,7 @@ impl Registry {
         self.call(method, &path, &body).await.is_some()
     }
 
-    /// The response, if the call succeeded.
+    /// Calls the registry's API, and returns the response if the call succeeded.
     pub(super) async fn call(&self, method: Method, path: &str, body: &Value) -> Option<Value> {
         let mut request = self
             .client

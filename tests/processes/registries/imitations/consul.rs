@@ -1,4 +1,4 @@
-//! Consul 1.11 and later: streaming, ACL headers and rate limits.
+//! A mock of Consul 1.11 and later, with streaming, ACL headers and rate limits.
 
 use axum::Router;
 use axum::body::Body;
@@ -77,7 +77,8 @@ async fn respond(State(mut agent): State<watch::Receiver<Agent>>, uri: Uri) -> R
     response.body(reply.body.to_string().into()).unwrap()
 }
 
-/// Starts an agent with a filtered list of names, and returns the replies for `orders`.
+/// Starts an agent with a filtered list of names. Returns a sender that sets the replies for
+/// `orders`.
 async fn start(orders: Reply) -> (Scenario, watch::Sender<Agent>) {
     let scenario = Scenario::prepare(Kind::Consul, 1).await;
     let (agent, orders) = watch::channel(Agent::from(orders));
@@ -106,7 +107,7 @@ async fn streamed_changes_and_a_token_for_some_services_cause_no_error() {
     scenario
         .wait_for_report("the registry lists no instance")
         .await;
-    // The last index goes back, as after a restored snapshot.
+    // The last index is lower than the previous one, as after restoring a snapshot.
     for (index, port) in [(11, 1), (12, 2), (5, 3)] {
         agent.send_replace(listing(index, &[port]).into());
         wait_for_port(&scenario, port).await;

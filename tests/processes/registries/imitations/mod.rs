@@ -1,4 +1,4 @@
-//! Imitations of servers that no package registry has, written from their source code.
+//! Mocks of servers that are not available as packages, based on their source code.
 
 mod consul;
 mod nacos;

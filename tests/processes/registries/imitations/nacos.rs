@@ -1,4 +1,5 @@
-//! Nacos 2 in Java: connection setup, probes, resets, logins and refusals.
+//! A mock of the Java implementation of Nacos 2, with connection setup, probes, resets, logins and
+//! refusals.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -26,15 +27,15 @@ use crate::harness::eventually;
 
 #[derive(Default)]
 struct Nacos {
-    /// Of the only instance.
+    /// The port of the only instance.
     port: u16,
-    /// To the client, from the moment that its connection is registered.
+    /// The stream to the client, once its connection is registered.
     pushes: Option<mpsc::UnboundedSender<Result<Bytes, Infallible>>>,
-    /// What the client has sent on its stream.
+    /// The messages that the client has sent on its stream.
     replies: String,
-    /// Part of the only valid token.
+    /// The number in the only valid token. Changing it invalidates the old token.
     key: u32,
-    /// Error codes by service name. The list of names has the empty name.
+    /// The error codes to return, by service name. The empty name means the list of services.
     refusals: BTreeMap<&'static str, u16>,
     is_unhealthy: bool,
     is_protected: bool,
@@ -51,8 +52,8 @@ impl Nacos {
     }
 }
 
-/// Sends a request to the client until its stream shows `reply` once more. A single request could
-/// be lost, because the client may reconnect at any time.
+/// Repeats a push until the client sends another `reply`. A single push could be lost, because the
+/// client may reconnect at any time.
 async fn push(nacos: &Mutex<Nacos>, name: &str, reply: &str) {
     let before = nacos.lock().unwrap().replies.matches(reply).count();
     eventually(&format!("the client reacts to {name}"), || async {
@@ -131,7 +132,7 @@ async fn stream(State(nacos): State<Arc<Mutex<Nacos>>>, mut replies: Body) -> Bo
     Body::from_stream(UnboundedReceiverStream::new(sent))
 }
 
-/// Starts a server with one instance at port 1. It has only the login path of Nacos 2.
+/// Starts a server with one instance at port 1. It serves only the login path of Nacos 2.
 async fn start(scenario: &Scenario, member: usize) -> Arc<Mutex<Nacos>> {
     let nacos = Arc::new(Mutex::new(Nacos {
         port: 1,
