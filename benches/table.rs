@@ -1,16 +1,20 @@
-//! What a look-up and a change of the table cost, by number of routes.
+//! Measures the cost of routing table lookups and changes, by number of routes.
 //!
-//! `cargo bench --bench table` measures 1,000 and 100,000 routes; other numbers can be given: `cargo bench --bench table -- 1000000`.
-//! Shapes that have one size (a chain of prefixes, variants by header, wildcard hosts, regular expressions) come after them.
+//! `cargo bench --bench table` measures 1,000 and 100,000 routes. Other sizes can be passed as
+//! arguments: `cargo bench --bench table -- 1000000`. Shapes with a fixed size (a chain of
+//! prefixes, header variants, wildcard hosts, regular expressions) are measured last.
 //!
-//! Keys are uniformly random; the request's path is warm, the table is not. A look-up includes loading the snapshot from the live cell,
-//! host and method match, and taking the rule. A change is one route replaced by a transaction: applied to State, compiled, published;
-//! beside it the same of 10,000 routes in one transaction. Of look-ups, which are timed in batches, the least, the median and the 99th percentile are
-//! printed, of changes the median and the 99th percentile: on a machine that does other work too, the least is nearest to what one that does
-//! nothing else gives.
+//! Keys are uniformly random, so the request's path is in the CPU cache but the table is not. A
+//! lookup includes loading the live snapshot, matching host and method, and fetching the rule. A
+//! change replaces one route in a transaction, and includes applying, compiling and publishing it.
+//! A transaction that replaces 10,000 routes is measured too.
+//!
+//! Lookups are timed in batches, and reported as minimum, median and 99th percentile. On a busy
+//! machine, the minimum is closest to the result on an idle one. Changes are reported as median and
+//! 99th percentile.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its table")]
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot go on stops")]
+#![expect(clippy::unwrap_used, reason = "a benchmark should stop on any error")]
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -23,7 +27,7 @@ use raftgate::model::{
 };
 use raftgate::table::{Live, RequestView, Snapshot};
 
-/// That of the product.
+/// The same allocator as in the raftgate executable.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -38,25 +42,25 @@ const CHAIN_DEPTH: usize = 100;
 
 #[derive(Clone, Copy)]
 enum Shape {
-    /// All on one host.
+    /// Exact paths, all on one host.
     Exact,
     Prefix,
     Template,
     /// One host for each route.
     Hosts,
-    /// Each route one element deeper than the one before.
+    /// Nested prefixes, each one segment deeper than the previous one.
     Chain,
-    /// One path, told apart by a header.
+    /// Routes with the same path that differ by a header.
     Headers,
     /// One wildcard host for each route.
     Wildcards,
-    /// One expression for each route, each with elements of its own before it.
+    /// One regular expression for each route, each with its own literal prefix.
     Expressions,
 }
 
-/// Those of any size.
+/// The shapes that are measured at every size.
 const SHAPES: [Shape; 4] = [Shape::Exact, Shape::Prefix, Shape::Template, Shape::Hosts];
-/// Those that are worst at one size.
+/// The worst-case shapes, each with its fixed size.
 const WORST: [(Shape, usize); 4] = [
     (Shape::Chain, CHAIN_DEPTH),
     (Shape::Headers, 1_000),
@@ -64,7 +68,7 @@ const WORST: [(Shape, usize); 4] = [
     (Shape::Expressions, 10_000),
 ];
 
-/// What a request says to reach a route.
+/// The parts of a request that select a route.
 struct Target {
     host: String,
     path: String,
@@ -115,7 +119,7 @@ impl Shape {
             _ => HOST.to_owned(),
         };
         let path = match self {
-            // As deep as the chain, whatever the route: every prefix of it is a candidate.
+            // Always use the full depth, so that every prefix in the chain is a candidate.
             Shape::Chain => "/x".repeat(CHAIN_DEPTH),
             _ => format!("/svc-{index}/v1/items"),
         };
@@ -189,7 +193,7 @@ fn changes_of_many(live: &Live, state: &mut State, size: usize, shape: Shape) ->
     changes(live, state, size, shape, LARGE_OPERATIONS, LARGE_CHANGES)
 }
 
-/// Seconds for one look-up, batch by batch.
+/// Returns the seconds per lookup for each batch, sorted.
 fn look_ups(live: &Live, size: usize, shape: Shape) -> Vec<f64> {
     let mut rng = fastrand::Rng::with_seed(1);
     let batch = |rng: &mut fastrand::Rng| {
@@ -222,7 +226,8 @@ fn look_ups(live: &Live, size: usize, shape: Shape) -> Vec<f64> {
     sorted((0..BATCHES).map(|_| batch(&mut rng)).collect())
 }
 
-/// Seconds from a transaction of `operations` to the published snapshot, `count` times.
+/// Runs `count` transactions of `operations` each, and returns the seconds until each was
+/// published, sorted.
 fn changes(
     live: &Live,
     state: &mut State,
@@ -294,9 +299,11 @@ fn percentile(times: &[f64], percent: usize) -> f64 {
     times[(times.len() - 1) * percent / 100]
 }
 
-/// Resident memory of this process; 0 where the system does not tell.
-/// What the building of a table needs and gives back stays with the allocator, and the next one uses it: so the first ones do not count, and of
-/// the others each takes no more of the system than it holds.
+/// Estimates the memory of one table from the growth of resident memory, or returns 0 if that is
+/// unavailable.
+///
+/// The allocator keeps and reuses the temporary memory of a build. So the first builds are not
+/// counted, and each later one adds only the memory that its table retains.
 fn bytes_of_a_table(state: &State) -> usize {
     let build = || Snapshot::build(state);
     let _first = [build(), build()];

@@ -1,4 +1,4 @@
-//! The client that does nothing wrong.
+//! A well-behaved client that measures latency during an attack.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,46 +12,46 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// An answer that takes longer has failed.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The time after which a request counts as failed.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Sender = SendRequest<Empty<Bytes>>;
 
-/// How often is asked, and over what.
+/// The request rate and connection usage of a client.
 #[derive(Clone, Copy)]
-pub(super) struct Rhythm {
+pub(super) struct Schedule {
     address: SocketAddr,
     length: Duration,
     connections: u32,
     rate: u32,
-    is_kept: bool,
+    is_keep_alive: bool,
 }
 
-impl Rhythm {
-    /// Over a few connections that stay open.
-    pub(super) fn kept(address: SocketAddr, length: Duration) -> Rhythm {
-        Rhythm {
+impl Schedule {
+    /// Creates a schedule that reuses a few keep-alive connections.
+    pub(super) fn kept(address: SocketAddr, length: Duration) -> Schedule {
+        Schedule {
             address,
             length,
             connections: 4,
             rate: 100,
-            is_kept: true,
+            is_keep_alive: true,
         }
     }
 
-    /// Over a new connection each time.
-    pub(super) fn new(address: SocketAddr, length: Duration) -> Rhythm {
-        Rhythm {
+    /// Creates a schedule that opens a new connection for each request.
+    pub(super) fn new(address: SocketAddr, length: Duration) -> Schedule {
+        Schedule {
             address,
             length,
             connections: 4,
             rate: 20,
-            is_kept: false,
+            is_keep_alive: false,
         }
     }
 }
 
-/// What became of the requests of one rhythm.
+/// The latencies and failures of one schedule.
 #[derive(Default)]
 pub(super) struct Report {
     times: Vec<Duration>,
@@ -59,11 +59,11 @@ pub(super) struct Report {
 }
 
 impl Report {
-    pub(super) fn asked(&self) -> usize {
+    pub(super) fn sent(&self) -> usize {
         self.times.len() + self.failed
     }
 
-    /// A quantile of the answers that were good, in microseconds.
+    /// Returns a latency quantile of the successful requests, in microseconds.
     pub(super) fn micros(&self, share: f64) -> u128 {
         let place = (self.times.len() as f64 * share) as usize;
         self.times
@@ -72,18 +72,18 @@ impl Report {
     }
 }
 
-/// Asks in both rhythms at once.
-pub(super) async fn ask(rhythms: [Rhythm; 2]) -> [Report; 2] {
-    let [kept, new] = rhythms.map(|rhythm| tokio::spawn(follow(rhythm)));
+/// Runs both schedules concurrently.
+pub(super) async fn run(schedules: [Schedule; 2]) -> [Report; 2] {
+    let [kept, new] = schedules.map(|schedule| tokio::spawn(follow(schedule)));
     [kept.await.unwrap(), new.await.unwrap()]
 }
 
-async fn follow(rhythm: Rhythm) -> Report {
+async fn follow(schedule: Schedule) -> Report {
     let mut tasks = JoinSet::new();
-    let period = Duration::from_secs(1) * rhythm.connections / rhythm.rate;
-    for number in 0..rhythm.connections {
-        let first = Instant::now() + period * number / rhythm.connections;
-        tasks.spawn(one_by_one(rhythm, first, period));
+    let period = Duration::from_secs(1) * schedule.connections / schedule.rate;
+    for number in 0..schedule.connections {
+        let first = Instant::now() + period * number / schedule.connections;
+        tasks.spawn(one_by_one(schedule, first, period));
     }
     let mut whole = Report::default();
     for report in tasks.join_all().await {
@@ -94,14 +94,14 @@ async fn follow(rhythm: Rhythm) -> Report {
     whole
 }
 
-async fn one_by_one(rhythm: Rhythm, first: Instant, period: Duration) -> Report {
+async fn one_by_one(schedule: Schedule, first: Instant, period: Duration) -> Report {
     let mut report = Report::default();
     let mut sender = None;
     let mut due = first;
-    while due < first + rhythm.length {
+    while due < first + schedule.length {
         sleep_until(due).await;
-        let kept = sender.take().filter(|_| rhythm.is_kept);
-        match timeout(PATIENCE, once(rhythm.address, kept)).await {
+        let kept = sender.take().filter(|_| schedule.is_keep_alive);
+        match timeout(REQUEST_TIMEOUT, once(schedule.address, kept)).await {
             Ok(Some(used)) => {
                 report.times.push(due.elapsed());
                 sender = Some(used);
@@ -113,7 +113,7 @@ async fn one_by_one(rhythm: Rhythm, first: Instant, period: Duration) -> Report 
     report
 }
 
-/// One request; gives the connection back where the answer was good.
+/// Sends one request, and returns the connection if the response was successful.
 async fn once(address: SocketAddr, kept: Option<Sender>) -> Option<Sender> {
     let mut sender = match kept {
         Some(kept) => kept,
@@ -130,8 +130,8 @@ async fn once(address: SocketAddr, kept: Option<Sender>) -> Option<Sender> {
         .header("host", "bench.example.com")
         .body(Empty::new())
         .ok()?;
-    let answer = sender.send_request(request).await.ok()?;
-    let is_good = answer.status().is_success();
-    answer.into_body().collect().await.ok()?;
+    let response = sender.send_request(request).await.ok()?;
+    let is_good = response.status().is_success();
+    response.into_body().collect().await.ok()?;
     is_good.then_some(sender)
 }

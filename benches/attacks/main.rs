@@ -1,17 +1,23 @@
-//! One node under attack, and beside it HAProxy: `cargo bench --bench attacks`.
+//! Compares one node with HAProxy under attack: `cargo bench --bench attacks`.
 //!
-//! Slow clients by slowhttptest (heads, bodies, ranges, reading) and floods of HTTP/2 frames, each for a while against one target at a time.
-//! Meanwhile a well-behaved client asks 100 times a second over connections that stay open and 20 times a second over new ones, open loop:
-//! its time counts from the moment at which a request was due. Told are its median, its 99th percentile and what failed, and the target's
-//! memory (PSS) before, at most, and ten seconds after. The target has core 0 and one worker, everything else core 1.
+//! The attacks are slow clients from slowhttptest (headers, bodies, ranges, reading) and floods of
+//! HTTP/2 frames. Each runs against one target at a time. Meanwhile, a well-behaved client sends
+//! 100 requests per second over keep-alive connections and 20 over new ones. It is open-loop, so
+//! latency is measured from the time at which a request was due.
 //!
-//! `-- NAME ...` runs these attacks alone. `-- idle [COUNT]` measures what a connection costs that stands idle after one request, over that
-//! many (default 10,000; `ulimit -n` must allow twice as many files as that).
+//! The output shows the client's median and 99th percentile latency, its failures, and the target's
+//! memory (PSS) before the attack, at its peak, and ten seconds after it. The target runs one
+//! worker on core 0, and everything else runs on core 1.
 //!
-//! Environment: `SECONDS_PER_ATTACK` (default 60). Needs slowhttptest, and HAProxy for its side (Debian: slowhttptest, haproxy).
+//! `-- NAME ...` runs only the named attacks. `-- idle [COUNT]` measures the memory of a connection
+//! that is idle after one request, averaged over `COUNT` connections (default 10,000; `ulimit -n`
+//! must be at least twice that).
+//!
+//! `SECONDS_PER_ATTACK` sets the length of each attack (default 60). The benchmark needs
+//! slowhttptest, and HAProxy for the comparison (Debian packages: slowhttptest, haproxy).
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its table")]
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot go on stops")]
+#![expect(clippy::unwrap_used, reason = "a benchmark should stop on any error")]
 
 mod client;
 mod floods;
@@ -26,25 +32,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use client::{Report, Rhythm};
+use client::{Report, Schedule};
 use floods::FLOODS;
 use slow::SLOW;
 use targets::Target;
 
-/// How long a target is left alone before its memory is read again.
+/// The time that a target rests after an attack before its memory is read again.
 const RECOVERY: Duration = Duration::from_secs(10);
 
-/// What an attack is run with.
+/// The parameters and shared state of a running attack.
 #[derive(Clone)]
 struct Attack {
     address: std::net::SocketAddr,
     length: Duration,
     stop: Arc<AtomicBool>,
-    /// Connections that the attack opened.
+    /// The number of connections that the attack opened.
     connections: Arc<AtomicU64>,
 }
 
-fn print_head() {
+fn print_header() {
     println!(
         "{:<18} {:<9} {:>9} {:>9} {:>9} {:>9} {:>13} {:>22} {:>8}",
         "attack",
@@ -60,7 +66,7 @@ fn print_head() {
 }
 
 fn print_row(name: &str, target: &Target, [kept, new]: [Report; 2], memory: [u64; 3], opened: u64) {
-    let [before, most, then] = memory.map(|kib| kib as f64 / 1024.0);
+    let [before, peak, after] = memory.map(|kib| kib as f64 / 1024.0);
     println!(
         "{name:<18} {:<9} {:>9} {:>9} {:>9} {:>9} {:>13} {:>22} {opened:>8}{}",
         target.name,
@@ -71,21 +77,21 @@ fn print_row(name: &str, target: &Target, [kept, new]: [Report; 2], memory: [u64
         format!(
             "{} of {}",
             kept.failed + new.failed,
-            kept.asked() + new.asked()
+            kept.sent() + new.sent()
         ),
-        format!("{before:.1} {most:.1} {then:.1}"),
+        format!("{before:.1} {peak:.1} {after:.1}"),
         if target.is_alive() { "" } else { "  DEAD" }
     );
 }
 
-/// The most memory that the target had until it is told to stop.
+/// Samples the target's memory until `stop` is set, and returns the peak.
 async fn watch_memory(target: Arc<Target>, stop: Arc<AtomicBool>) -> u64 {
-    let mut most = target.memory();
+    let mut peak = target.memory();
     while !stop.load(Ordering::Relaxed) {
         tokio::time::sleep(Duration::from_millis(500)).await;
-        most = most.max(target.memory());
+        peak = peak.max(target.memory());
     }
-    most
+    peak
 }
 
 async fn attack(name: &str, target: &Arc<Target>, length: Duration) {
@@ -106,9 +112,9 @@ async fn attack(name: &str, target: &Arc<Target>, length: Duration) {
         (_, Some(flood)) => Some(flood.start(&attack)),
         (None, None) => None,
     };
-    let reports = client::ask([
-        Rhythm::kept(target.address, length),
-        Rhythm::new(target.address, length),
+    let reports = client::run([
+        Schedule::kept(target.address, length),
+        Schedule::new(target.address, length),
     ])
     .await;
     stop.store(true, Ordering::Relaxed);
@@ -117,13 +123,13 @@ async fn attack(name: &str, target: &Arc<Target>, length: Duration) {
             .await
             .unwrap();
     }
-    let most = memory.await.unwrap();
+    let peak = memory.await.unwrap();
     tokio::time::sleep(RECOVERY).await;
     print_row(
         name,
         target,
         reports,
-        [before, most, target.memory()],
+        [before, peak, target.memory()],
         attack.connections.load(Ordering::Relaxed),
     );
 }
@@ -169,7 +175,7 @@ async fn main() {
         println!("slowhttptest is not installed (Debian package slowhttptest)");
         return;
     }
-    print_head();
+    print_header();
     for name in known.into_iter().filter(|name| is_chosen(name)) {
         for target in &targets {
             attack(name, target, Duration::from_secs(seconds)).await;

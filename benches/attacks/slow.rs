@@ -1,4 +1,4 @@
-//! Slow clients, by slowhttptest.
+//! Slow-client attacks, run by slowhttptest.
 
 use std::process::{Command, Stdio};
 use std::sync::atomic::Ordering;
@@ -6,18 +6,18 @@ use std::thread::JoinHandle;
 
 use crate::Attack;
 
-/// Connections of one attack, opened this fast.
+/// The number of connections per attack.
 const CONNECTIONS: u64 = 2_000;
-const CONNECTIONS_A_SECOND: u64 = 500;
+const CONNECTIONS_PER_SECOND: u64 = 500;
 
-/// One way of being slow.
+/// One kind of slow-client attack.
 pub(super) struct Slow {
     pub(super) name: &'static str,
     path: &'static str,
     arguments: &'static [&'static str],
 }
 
-/// All of them.
+/// All slow-client attacks.
 pub(super) const SLOW: [Slow; 4] = [
     Slow {
         name: "slow-head",
@@ -43,7 +43,7 @@ pub(super) const SLOW: [Slow; 4] = [
     },
 ];
 
-/// Whether there is the program that makes them.
+/// Returns true if slowhttptest is installed.
 pub(super) fn is_installed() -> bool {
     Command::new("slowhttptest")
         .arg("-h")
@@ -60,7 +60,7 @@ impl Slow {
             "-c",
             &CONNECTIONS.to_string(),
             "-r",
-            &CONNECTIONS_A_SECOND.to_string(),
+            &CONNECTIONS_PER_SECOND.to_string(),
         ]);
         command.args([
             "-l",

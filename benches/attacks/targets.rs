@@ -1,4 +1,5 @@
-//! What is attacked: one node of raftgate, and HAProxy where it is installed, before the same backend.
+//! Starts the targets: one raftgate node and, if installed, HAProxy. Both proxy to the same
+//! backend.
 
 use std::convert::Infallible;
 use std::fs;
@@ -19,10 +20,10 @@ use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-/// Bytes of `/large`.
+/// The size of the `/large` response, in bytes.
 const LARGE: usize = 8 << 20;
 
-/// A proxy that runs, on core 0.
+/// A running proxy, pinned to core 0.
 pub(super) struct Target {
     pub(super) name: &'static str,
     pub(super) address: SocketAddr,
@@ -31,7 +32,7 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// KiB that the process has for itself, shared pages by their share.
+    /// Returns the process's proportional set size (PSS), in KiB.
     pub(super) fn memory(&self) -> u64 {
         let path = format!("/proc/{}/smaps_rollup", self.process.lock().unwrap().id());
         let text = fs::read_to_string(path).unwrap_or_default();
@@ -59,7 +60,7 @@ impl Drop for Target {
     }
 }
 
-/// Puts all threads of a process on one core.
+/// Pins all threads of a process to one core.
 pub(super) fn pin(process: u32, core: usize) {
     let mut cores = CpuSet::new();
     cores.set(core);
@@ -70,12 +71,12 @@ pub(super) fn pin(process: u32, core: usize) {
             .to_string_lossy()
             .parse()
             .unwrap();
-        // A thread may have ended meanwhile.
+        // A thread may have exited in the meantime.
         let _ = sched_setaffinity(Pid::from_raw(thread), &cores);
     }
 }
 
-/// The backend and all targets, ready.
+/// Starts the backend and all targets, and waits until they are ready.
 pub(super) async fn start() -> (JoinHandle<()>, Vec<Arc<Target>>) {
     let (address, backend) = backend().await;
     let mut targets = vec![Arc::new(raftgate(address).await)];
@@ -91,7 +92,7 @@ pub(super) async fn start() -> (JoinHandle<()>, Vec<Arc<Target>>) {
     (backend, targets)
 }
 
-/// Answers `/large` with many bytes and everything else with 1 KiB.
+/// Starts a backend that responds with 8 MiB for `/large` and 1 KiB for other paths.
 async fn backend() -> (SocketAddr, JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -99,7 +100,7 @@ async fn backend() -> (SocketAddr, JoinHandle<()>) {
     let large = Bytes::from(vec![b'x'; LARGE]);
     let accepting = tokio::spawn(async move {
         loop {
-            // A flood may take all of this process's files.
+            // A flood may exhaust this process's file descriptors.
             let Ok((stream, _)) = listener.accept().await else {
                 continue;
             };
@@ -112,7 +113,7 @@ async fn backend() -> (SocketAddr, JoinHandle<()>) {
                     small.clone()
                 };
                 async move {
-                    // What comes is read, as slowly as it comes.
+                    // Read the whole request body, however slowly it arrives.
                     let mut incoming = request.into_body();
                     while let Some(Ok(_)) = incoming.frame().await {}
                     Ok::<_, Infallible>(Response::new(Full::new(body)))
@@ -144,7 +145,7 @@ fn spawn(command: &mut Command, directory: &Path) -> std::io::Result<Child> {
 }
 
 async fn eventually<T, F: Future<Output = Option<T>>>(
-    what: &str,
+    description: &str,
     mut condition: impl FnMut() -> F,
 ) -> T {
     let deadline = Instant::now() + Duration::from_secs(30);
@@ -152,7 +153,7 @@ async fn eventually<T, F: Future<Output = Option<T>>>(
         if let Some(value) = condition().await {
             return value;
         }
-        assert!(Instant::now() < deadline, "not within 30 s: {what}");
+        assert!(Instant::now() < deadline, "not within 30 s: {description}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -208,11 +209,12 @@ async fn put(admin: SocketAddr, path: &str, spec: &Value) -> Option<()> {
         .send_request(request)
         .await
         .ok()
-        .filter(|answer| answer.status().is_success())
+        .filter(|response| response.status().is_success())
         .map(|_| ())
 }
 
-/// With the bounds that a listener has by default.
+/// Starts HAProxy with limits like a raftgate listener's defaults, or returns `None` if it is not
+/// installed.
 async fn haproxy(backend: SocketAddr) -> Option<Target> {
     let program = ["haproxy", "/usr/sbin/haproxy"].into_iter();
     let program = program.into_iter().find(|program| {
@@ -223,7 +225,7 @@ async fn haproxy(backend: SocketAddr) -> Option<Target> {
             .is_ok()
     })?;
     let directory = directory("haproxy");
-    // A port that was free a moment ago.
+    // Find a free port by binding and releasing it.
     let address = std::net::TcpListener::bind("127.0.0.1:0")
         .unwrap()
         .local_addr()

@@ -1,10 +1,14 @@
-//! `-- changes ROUTES...`: what proxied requests see of changes, with that many routes in the table.
+//! `-- changes ROUTES...`: measures how configuration changes affect proxied requests, for each
+//! table size.
 //!
-//! The first node runs alone on core 0; the other nodes, the backend and the load on core 1. Requests come open loop at a fixed rate over
-//! connections that stay open, each to a random route; their time counts from the moment at which they were due. Rounds without changes
-//! alternate with rounds of 500 changes a second (`CHANGES_A_SECOND`), sent to all nodes in turn, each of which replaces a random route. Then the changes go on for ten
-//! minutes; the node's memory is told before the first round, before these minutes and after each. The share of its core that the node uses without
-//! changes says how much of its capacity the traffic takes.
+//! The first node runs alone on core 0. The other nodes, the backend and the load generator run on
+//! core 1. Requests go to random routes over keep-alive connections. They are open-loop at a fixed
+//! rate, so latency is measured from the time at which a request was due.
+//!
+//! Rounds without changes alternate with rounds of 500 changes per second (`CHANGES_A_SECOND`).
+//! Each change replaces a random route, and changes go to all nodes in turn. The changes then
+//! continue for ten minutes. The node's memory is reported before the rounds, after them, and after
+//! each minute. Its CPU usage without changes shows how much of its capacity the traffic needs.
 
 use std::convert::Infallible;
 use std::fs;
@@ -29,30 +33,30 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use super::nodes::{Raftgate, cpu_time_of};
 
 pub(super) const HOST: &str = "bench.example.com";
-const REQUESTS_A_SECOND: u64 = 2_000;
+const REQUESTS_PER_SECOND: u64 = 2_000;
 pub(super) const CONNECTIONS: u64 = 32;
-/// Changes under way at once.
+/// The maximum number of changes in flight.
 const CHANGES_MAX: usize = 256;
-/// Routes in one piece of the body that fills the table.
+/// The number of routes per chunk of the request body that fills the table.
 const LOAD_ITEMS: usize = 1_000;
-/// The node that is measured.
+/// The index of the measured node.
 pub(super) const MEASURED: usize = 0;
 
-/// What a round gave.
+/// The results of one round.
 struct Round {
     times: Vec<Duration>,
     failed: u64,
     changes: u64,
-    /// Of the measured node.
+    /// The CPU time used by the measured node.
     cpu: Duration,
 }
 
-/// How long rounds are, and what they are of.
+/// The number, length and change rate of the rounds.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Plan {
     pub(crate) rounds: u64,
     pub(crate) length: Duration,
-    /// How long changes go on after the rounds, while memory is looked at.
+    /// The time that changes continue after the rounds, while memory is sampled.
     pub(crate) changing: Duration,
     pub(crate) changes_a_second: u64,
 }
@@ -87,16 +91,16 @@ async fn measure_size(size: usize, plan: Plan) {
     fill(&raftgate, size, backend).await;
     pin(std::process::id(), 1);
     (0..3).for_each(|index| pin(raftgate.processes.id(index), usize::from(index != MEASURED)));
-    let mut still = Vec::new();
+    let mut quiet = Vec::new();
     let mut busy = Vec::new();
     let before = memory(&raftgate);
     for _ in 0..rounds {
-        still.push(round(&raftgate, size, length, 0).await);
+        quiet.push(round(&raftgate, size, length, 0).await);
         busy.push(round(&raftgate, size, length, changes_a_second).await);
     }
-    print(size, "no changes", still, length);
+    print(size, "no changes", quiet, length);
     print(size, "changes", busy, length);
-    let mut told = vec![before, memory(&raftgate)];
+    let mut samples = vec![before, memory(&raftgate)];
     if changing.is_zero() {
         return;
     }
@@ -105,26 +109,26 @@ async fn measure_size(size: usize, plan: Plan) {
         minutes.tick().await;
         loop {
             minutes.tick().await;
-            told.push(memory(&raftgate));
+            samples.push(memory(&raftgate));
         }
     };
     let long = tokio::select! {
         long = round(&raftgate, size, changing, changes_a_second) => long,
-        () = watched => unreachable!("it goes on for ever"),
+        () = watched => unreachable!("the sampling loop never ends"),
     };
     print(size, "changes, on", vec![long], changing);
-    let first = told[1];
+    let first = samples[1];
     let last = memory(&raftgate);
-    let told: Vec<u64> = told.into_iter().map(|kibibytes| kibibytes >> 10).collect();
+    let samples: Vec<u64> = samples.into_iter().map(|kibibytes| kibibytes >> 10).collect();
     println!(
-        "{size:>9} memory of the node, MiB: {told:?} at first, after the rounds and then by the minute; {} after {} s, {:+.1} % since the rounds",
+        "{size:>9} memory of the node, MiB: {samples:?} at first, after the rounds and then by the minute; {} after {} s, {:+.1} % since the rounds",
         last >> 10,
         changing.as_secs(),
         (last as f64 / first as f64 - 1.0) * 100.0
     );
 }
 
-/// Answers every request with 1 KiB.
+/// Starts a backend that responds to every request with 1 KiB.
 pub(super) async fn backend() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -135,8 +139,8 @@ pub(super) async fn backend() -> SocketAddr {
             stream.set_nodelay(true).unwrap();
             let body = body.clone();
             let serve = service_fn(move |_| {
-                let answer = Response::new(Full::new(body.clone()));
-                async move { Ok::<_, Infallible>(answer) }
+                let response = Response::new(Full::new(body.clone()));
+                async move { Ok::<_, Infallible>(response) }
             });
             tokio::spawn(
                 hyper::server::conn::http1::Builder::new()
@@ -156,7 +160,8 @@ async fn fill(raftgate: &Raftgate, size: usize, backend: SocketAddr) {
     put_configuration(raftgate, size, [1, 1], backend).await;
 }
 
-/// Sends the whole configuration in one call, and waits until it is live everywhere. `weights` are that of the first route and of the others.
+/// Sends the whole configuration in one call, and waits until it is live on all nodes. `weights`
+/// are the backend weights of the first route and of all others.
 pub(super) async fn put_configuration(
     raftgate: &Raftgate,
     size: usize,
@@ -181,14 +186,14 @@ pub(super) async fn put_configuration(
         .client
         .put(raftgate.admin(MEASURED, "/v1/config?wait=live"))
         .header("content-type", "application/json");
-    let answer = request
+    let response = request
         .header("raftgate-timeout", "30s")
         .body(body)
         .send()
         .await
         .unwrap();
-    let status = answer.status();
-    let body: Value = answer.json().await.unwrap();
+    let status = response.status();
+    let body: Value = response.json().await.unwrap();
     assert!(
         status.is_success() && body["live"] == true,
         "{status} {body}"
@@ -196,7 +201,7 @@ pub(super) async fn put_configuration(
     body
 }
 
-/// Puts all threads of a process on one core.
+/// Pins all threads of a process to one core.
 pub(super) fn pin(process: u32, core: usize) {
     let mut cores = CpuSet::new();
     cores.set(core);
@@ -207,12 +212,12 @@ pub(super) fn pin(process: u32, core: usize) {
             .to_string_lossy()
             .parse()
             .unwrap();
-        // A thread may have ended meanwhile.
+        // A thread may have exited in the meantime.
         let _ = sched_setaffinity(Pid::from_raw(thread), &cores);
     }
 }
 
-/// KiB that the node's process has for itself, shared pages by their share.
+/// Returns the measured node's proportional set size (PSS), in KiB.
 pub(super) fn memory(raftgate: &Raftgate) -> u64 {
     let path = format!("/proc/{}/smaps_rollup", raftgate.processes.id(MEASURED));
     let text = fs::read_to_string(path).unwrap();
@@ -239,7 +244,7 @@ async fn round(
     let cpu_before = cpu_time_of(raftgate.processes.id(MEASURED));
     let mut clients = JoinSet::new();
     for client in 0..CONNECTIONS {
-        let period = Duration::from_secs(1) * CONNECTIONS as u32 / REQUESTS_A_SECOND as u32;
+        let period = Duration::from_secs(1) * CONNECTIONS as u32 / REQUESTS_PER_SECOND as u32;
         let first = Instant::now() + period * client as u32 / CONNECTIONS as u32;
         clients.spawn(requests(
             raftgate.proxy(MEASURED),
@@ -268,15 +273,17 @@ async fn round(
     }
 }
 
-/// When one connection asks.
+/// The request schedule of one connection.
 pub(super) struct Pace {
     pub(super) first: Instant,
-    /// Zero: as soon as the last is answered.
+    /// The interval between requests. Zero sends each request as soon as the previous one
+    /// completes.
     pub(super) period: Duration,
     pub(super) length: Duration,
 }
 
-/// One connection's requests, and how long after they were due each was answered.
+/// Sends requests over one connection, and returns their latencies, measured from when each was
+/// due.
 pub(super) async fn requests(
     address: String,
     size: usize,
@@ -302,8 +309,8 @@ pub(super) async fn requests(
             .body(Empty::<Bytes>::new())
             .unwrap();
         let is_good = match sender.send_request(request).await {
-            Ok(answer) => {
-                answer.status().is_success() && answer.into_body().collect().await.is_ok()
+            Ok(response) => {
+                response.status().is_success() && response.into_body().collect().await.is_ok()
             }
             Err(_) => false,
         };
@@ -321,7 +328,7 @@ pub(super) async fn requests(
     times
 }
 
-/// Changes routes until told to stop; answers how many were acknowledged.
+/// Changes routes until `stop` is set, and returns the number of acknowledged changes.
 pub(super) async fn change(
     raftgate: Arc<Raftgate>,
     size: usize,
@@ -357,7 +364,7 @@ pub(super) async fn change(
     number as u64
 }
 
-fn print(size: usize, what: &str, rounds: Vec<Round>, length: Duration) {
+fn print(size: usize, label: &str, rounds: Vec<Round>, length: Duration) {
     let seconds = length.as_secs_f64() * rounds.len() as f64;
     let (failed, changes) = rounds.iter().fold((0, 0), |(failed, changes), round| {
         (failed + round.failed, changes + round.changes)
@@ -375,7 +382,7 @@ fn print(size: usize, what: &str, rounds: Vec<Round>, length: Duration) {
     let cpu: Duration = rounds.iter().map(|round| round.cpu).sum();
     let requests: usize = rounds.iter().map(|round| round.times.len()).sum();
     println!(
-        "{size:>9} {what:<14} {requests:>9} {failed:>7} {:>9.0} {:>9.0} {:>9.0} {:>11.0} {:>7.1}",
+        "{size:>9} {label:<14} {requests:>9} {failed:>7} {:>9.0} {:>9.0} {:>9.0} {:>11.0} {:>7.1}",
         of(0.5),
         of(0.99),
         of(0.999),

@@ -1,8 +1,10 @@
-//! `-- endpoints`: what clients see when one of three endpoints fails, beside HAProxy with its usual checks.
+//! `-- endpoints`: measures the effect on clients when one of three endpoints fails, compared with
+//! HAProxy and its usual health checks.
 //!
-//! Three nodes and three HAProxies get [`RATE`] requests a second each, by turns. After two seconds an endpoint is killed, frozen, answers
-//! 500, or is cut off from the network. Both have the same timeouts, retries and interval of checks. All of it runs in a network namespace of
-//! its own, so it needs root, iproute2 and nftables.
+//! Three nodes and three HAProxy instances, in separate runs, each receive [`RATE`] requests per
+//! second. After two seconds, an endpoint is killed, frozen, made to respond with 500, or cut off
+//! from the network. Both proxies use the same timeouts, retries and check interval. The benchmark
+//! runs in its own network namespace, so it needs root, iproute2 and nftables.
 
 use std::fs;
 use std::path::PathBuf;
@@ -22,13 +24,13 @@ use tokio::task::JoinSet;
 
 use crate::nodes::{Raftgate, directory};
 
-/// Requests a second to each proxy.
+/// The number of requests per second to each proxy.
 const RATE: u64 = 100;
 const BEFORE: Duration = Duration::from_secs(2);
 const AFTER: Duration = Duration::from_secs(10);
 const SLOW: Duration = Duration::from_millis(100);
 const BACKENDS: [&str; 3] = ["127.210.0.1:8000", "127.210.0.2:8000", "127.210.0.3:8000"];
-/// Set for the process that has its own network.
+/// The variable that marks the process running inside the network namespace.
 const INSIDE: &str = "BENCH_HAS_NAMESPACE";
 
 #[derive(Debug, Clone, Copy)]
@@ -39,11 +41,11 @@ enum Fault {
     CutOff,
 }
 
-/// Serves as an endpoint until it is killed: `POST /fail` makes it answer 500 from then on.
+/// Serves as an endpoint until the process is killed. After `POST /fail`, it responds with 500.
 pub(crate) async fn serve(address: &str) {
     let fails = Arc::new(AtomicBool::new(false));
     let switch = Arc::clone(&fails);
-    let answer = move || async move {
+    let respond = move || async move {
         if fails.load(Ordering::Relaxed) {
             StatusCode::INTERNAL_SERVER_ERROR
         } else {
@@ -56,7 +58,7 @@ pub(crate) async fn serve(address: &str) {
         listener,
         Router::new()
             .route("/fail", post(fail))
-            .fallback(get(answer)),
+            .fallback(get(respond)),
     )
     .await
     .unwrap();
@@ -74,7 +76,7 @@ pub(crate) async fn measure() {
             .env(INSIDE, "1");
         assert!(
             command.status().unwrap().success(),
-            "it needs root, and `unshare`, `ip` and `nft`"
+            "this benchmark needs root, `unshare`, `ip` and `nft`"
         );
         return;
     }
@@ -110,7 +112,7 @@ async fn measure_fault(fault: Fault, is_haproxy: bool) {
             .get(url)
             .send()
             .await
-            .is_ok_and(|answer| answer.status().is_success())
+            .is_ok_and(|response| response.status().is_success())
         {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -141,7 +143,7 @@ async fn measure_fault(fault: Fault, is_haproxy: bool) {
                 .get(url)
                 .send()
                 .await
-                .is_ok_and(|answer| answer.status().is_success());
+                .is_ok_and(|response| response.status().is_success());
             let time = begun.elapsed();
             failed.fetch_add(u64::from(!is_good), Ordering::Relaxed);
             slow.fetch_add(u64::from(time > SLOW), Ordering::Relaxed);
@@ -202,7 +204,7 @@ fn nft(rule: &str) {
     );
 }
 
-/// What ends with the measurement.
+/// The proxy processes of one measurement, which stop on drop.
 enum Proxies {
     Nodes(#[expect(dead_code, reason = "held")] Box<Raftgate>),
     Haproxies(Vec<Child>, PathBuf),

@@ -1,8 +1,12 @@
-//! The time without an acknowledged write after the leader was killed. Writes come open loop, one every 5 ms, at the two others in turn; a
-//! trial's gap is the longest time between two acknowledgements, or from the kill to the first, in the three seconds after it.
+//! `-- failover`: measures how long no write is acknowledged after the leader is killed.
 //!
-//! raftgate is measured with its default timing, and with heartbeats of 20 ms and elections of 60 to 100 ms.
-//! etcd is measured with its default timing and with heartbeats of 50 ms and elections of 300 ms, near to what raftgate has by default.
+//! Writes are open-loop, one every 5 ms, spread over the two followers. A trial's gap is the
+//! longest time between two acknowledgements, or between the kill and the first one, in the three
+//! seconds after the kill.
+//!
+//! raftgate is measured with its default timing, and with 20 ms heartbeats and a 60 to 100 ms
+//! election timeout. etcd is measured with its default timing, and with 50 ms heartbeats and a 300
+//! ms election timeout, which is close to raftgate's default.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,18 +22,18 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 const BEFORE: Duration = Duration::from_millis(500);
 const AFTER: Duration = Duration::from_secs(3);
 
-/// Less than a busy machine holds.
+/// Timing settings that are too tight for a busy machine.
 const TIGHTER: [(&str, &str); 3] = [
     ("RAFTGATE_CLUSTER__HEARTBEAT", "20ms"),
     ("RAFTGATE_CLUSTER__ELECTION_TIMEOUT_MIN", "60ms"),
     ("RAFTGATE_CLUSTER__ELECTION_TIMEOUT_MAX", "100ms"),
 ];
 
-/// What can be written to and killed.
+/// A cluster under test, which accepts writes and whose nodes can be killed.
 trait Target: Send + Sync + 'static {
-    /// The node that leads.
+    /// Returns the index of the leader.
     fn leader(&self) -> impl Future<Output = Option<usize>> + Send;
-    /// Whether a write at a node was acknowledged.
+    /// Sends a write to a node, and returns true if it was acknowledged.
     fn write(&self, node: usize, key: u64) -> impl Future<Output = bool> + Send;
     fn kill(&self, node: usize);
     fn restart(&self, node: usize);
@@ -38,7 +42,7 @@ trait Target: Send + Sync + 'static {
 impl Target for Raftgate {
     async fn leader(&self) -> Option<usize> {
         for index in 0..3 {
-            let Ok(answer) = self
+            let Ok(response) = self
                 .client
                 .get(self.admin(index, "/v1/cluster"))
                 .send()
@@ -46,7 +50,7 @@ impl Target for Raftgate {
             else {
                 continue;
             };
-            let status: Value = answer.json().await.ok()?;
+            let status: Value = response.json().await.ok()?;
             if let Some(leader) = status["leader"].as_u64() {
                 return Some(leader as usize - 1);
             }
@@ -56,13 +60,13 @@ impl Target for Raftgate {
 
     async fn write(&self, node: usize, key: u64) -> bool {
         let url = self.admin(node, &format!("/v1/routes/k{}", key % 1000));
-        let answer = self
+        let response = self
             .client
             .put(url)
             .json(&document(&format!("/{key}")))
             .send()
             .await;
-        answer.is_ok_and(|answer| answer.status().is_success())
+        response.is_ok_and(|response| response.status().is_success())
     }
 
     fn kill(&self, node: usize) {
@@ -96,7 +100,7 @@ impl Target for Etcd {
     }
 }
 
-/// Writes at `nodes` until it is stopped; the times of the acknowledgements.
+/// A task that writes until it is stopped, and records the time of each acknowledgement.
 struct Writes {
     stop: Arc<AtomicBool>,
     task: tokio::task::JoinHandle<Vec<Instant>>,
@@ -130,7 +134,7 @@ impl Writes {
     }
 }
 
-/// The longest time without an acknowledgement from `moment` on.
+/// Returns the longest time without an acknowledgement after `moment`.
 fn gap(times: &[Instant], moment: Instant) -> Duration {
     let before = times
         .iter()
@@ -142,7 +146,7 @@ fn gap(times: &[Instant], moment: Instant) -> Duration {
     let after: Vec<Instant> = before
         .chain(times.iter().copied().filter(|time| *time > moment))
         .collect();
-    assert!(after.len() > 10, "no write was acknowledged after it");
+    assert!(after.len() > 10, "too few writes were acknowledged after the fault");
     after
         .windows(2)
         .map(|pair| pair[1] - pair[0])
@@ -156,21 +160,21 @@ async fn leader<T: Target>(target: &T) -> usize {
         if let Some(leader) = target.leader().await {
             return leader;
         }
-        assert!(Instant::now() < deadline, "nobody leads");
+        assert!(Instant::now() < deadline, "there is no leader");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-/// Waits until a node takes writes again.
-async fn back<T: Target>(target: &T, node: usize) {
+/// Waits until a node accepts writes again.
+async fn wait_for_recovery<T: Target>(target: &T, node: usize) {
     let deadline = Instant::now() + Duration::from_secs(30);
     while !target.write(node, fastrand::u64(..)).await {
-        assert!(Instant::now() < deadline, "node {node} does not come back");
+        assert!(Instant::now() < deadline, "node {node} does not recover");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
-async fn kill_leaders<T: Target>(what: &str, target: Arc<T>, trials: u64) {
+async fn kill_leaders<T: Target>(label: &str, target: Arc<T>, trials: u64) {
     let mut gaps = Vec::new();
     for _ in 0..trials {
         let leader = leader(&*target).await;
@@ -181,12 +185,12 @@ async fn kill_leaders<T: Target>(what: &str, target: Arc<T>, trials: u64) {
         tokio::time::sleep(AFTER).await;
         gaps.push(gap(&writes.finish().await, killed));
         target.restart(leader);
-        back(&*target, leader).await;
+        wait_for_recovery(&*target, leader).await;
     }
-    print_times(what, gaps);
+    print_times(label, gaps);
 }
 
-/// Leadership that moves on request: how long the call takes, and the gap in writes at all nodes.
+/// Measures leadership transfers: the duration of the call, and the gap in writes across all nodes.
 async fn transfer(target: Arc<Raftgate>, trials: u64) {
     let mut calls = Vec::new();
     let mut gaps = Vec::new();
@@ -196,7 +200,7 @@ async fn transfer(target: Arc<Raftgate>, trials: u64) {
         tokio::time::sleep(BEFORE).await;
         let started = Instant::now();
         let body = json!({"id": (leader + 1) % 3 + 1});
-        let answer = target
+        let response = target
             .client
             .post(target.admin(leader, "/v1/cluster/leader"))
             .json(&body)
@@ -205,9 +209,9 @@ async fn transfer(target: Arc<Raftgate>, trials: u64) {
             .unwrap();
         calls.push(started.elapsed());
         assert!(
-            answer.status().is_success(),
+            response.status().is_success(),
             "{}",
-            answer.text().await.unwrap()
+            response.text().await.unwrap()
         );
         tokio::time::sleep(BEFORE).await;
         gaps.push(gap(&writes.finish().await, started));
@@ -216,14 +220,14 @@ async fn transfer(target: Arc<Raftgate>, trials: u64) {
     print_times("raftgate leader transfer, write gap", gaps);
 }
 
-/// All of it.
+/// Runs all failover measurements.
 pub(crate) async fn measure(trials: u64) {
     let raftgate = Arc::new(Raftgate::start(&[]).await);
     transfer(Arc::clone(&raftgate), trials).await;
     kill_leaders("raftgate leader killed, write gap", raftgate, trials).await;
     let tighter = Arc::new(Raftgate::start(&TIGHTER).await);
     kill_leaders("raftgate, 20 and 60-100 ms, write gap", tighter, trials).await;
-    for (what, arguments) in [
+    for (label, arguments) in [
         ("etcd, default timing", &[][..]),
         (
             "etcd, 50 and 300 ms",
@@ -231,7 +235,7 @@ pub(crate) async fn measure(trials: u64) {
         ),
     ] {
         match Etcd::start(arguments).await {
-            Some(etcd) => kill_leaders(&format!("{what}, write gap"), Arc::new(etcd), trials).await,
+            Some(etcd) => kill_leaders(&format!("{label}, write gap"), Arc::new(etcd), trials).await,
             None => println!(
                 "etcd is not installed (Debian package etcd-server): only raftgate is measured"
             ),

@@ -1,24 +1,43 @@
-//! Agreement, measured: `cargo bench --bench cluster`.
+//! Benchmarks a three-node cluster: `cargo bench --bench cluster`.
 //!
-//! Three nodes of the built program as processes on loopback, each with its data on the disk under the target directory and real
-//! syncs. Measured: committed writes a second and their latency with 1, 16 and 64 clients; linearizable reads with 64 clients; the
-//! time from a write's answer to the change being live on all three nodes, idle and at 500 changes a second, from the nodes' own
-//! monotonic stamps of publication. If etcd is installed (Debian package `etcd-server`), three members of it are measured in the same
-//! run, in rounds that alternate with ours: its puts carry a value as long as our document, its reads are linearizable. Both clients
-//! speak HTTP/2 over one connection a node. The CPU time is that of the three nodes together an operation, without the client's.
+//! The nodes run as processes on loopback, with their data under the target directory and real
+//! syncs. The default run measures:
 //!
-//! `-- failover` measures instead how long no write is acknowledged after kill -9 of the leader, and how long leadership takes to move on
-//! request. `-- changes 10000 1000000` measures what proxied requests see of 500 changes a second with that many routes, and the memory of
-//! the node before and after ten minutes of them. `-- scale 1000000` measures what a configuration of that size takes: to be sent in one call and be live
-//! everywhere, to be sent again with one change, to be read; the start of a node from its disk; and a learner that gets it as a snapshot.
-//! `-- soak 10` runs for ten minutes at 70 % of saturation while routes change. `-- endpoints` measures what clients see when a backend fails,
-//! beside HAProxy. `-- registry` measures how long a change in Consul takes to reach all nodes, beside Traefik.
+//! - committed writes per second and their latency, with 1, 16 and 64 clients
+//! - linearizable reads, with 64 clients
+//! - the time from a write's response until the change is live on all nodes, both idle and at 500
+//!   changes per second, using the nodes' own monotonic publication timestamps
 //!
-//! Environment: `ROUNDS` (default 3), `SECONDS_PER_ROUND` (default 5), `TRIALS` of the failover (default 20), `SECONDS_OF_CHANGES` after the rounds, while memory
-//! is looked at (default 600), `CHANGES` in the registry (default 60), `CHANGES_A_SECOND` (default 500), `PROGRAM` (another build for the nodes).
+//! If etcd is installed (Debian package `etcd-server`), three etcd members are measured in
+//! alternating rounds. Their values are as long as raftgate's documents, and their reads are
+//! linearizable. Both clients use one HTTP/2 connection per node. CPU time is per operation, summed
+//! over the three nodes, and excludes the client.
+//!
+//! Other modes:
+//!
+//! - `-- failover`: the gap in writes after `kill -9` of the leader, and the duration of a
+//!   leadership transfer.
+//! - `-- changes 10000 1000000`: the effect of 500 changes per second on proxied requests with that
+//!   many routes, and the node's memory before and after ten minutes of changes.
+//! - `-- scale 1000000`: the time to apply a configuration of that size on all nodes, to send it
+//!   again with one change, to read it, to restart a node from disk, and to send it to a learner as
+//!   a snapshot.
+//! - `-- soak 10`: ten minutes at 70 % of saturation while routes change.
+//! - `-- endpoints`: the effect of a failing backend on clients, compared with HAProxy.
+//! - `-- registry`: the time for a change in Consul to reach all nodes, compared with Traefik.
+//!
+//! | Variable | Default | Meaning |
+//! |---|---|---|
+//! | `ROUNDS` | 3 | The number of rounds |
+//! | `SECONDS_PER_ROUND` | 5 | The length of a round |
+//! | `TRIALS` | 20 | The number of failover trials |
+//! | `SECONDS_OF_CHANGES` | 600 | The time that memory is sampled after the rounds |
+//! | `CHANGES` | 60 | The number of changes in the registry |
+//! | `CHANGES_A_SECOND` | 500 | The change rate of `-- changes` |
+//! | `PROGRAM` | this build | The executable that the nodes run |
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its table")]
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot go on stops")]
+#![expect(clippy::unwrap_used, reason = "a benchmark should stop on any error")]
 
 mod changes;
 mod endpoints;
@@ -50,17 +69,17 @@ fn document(path: &str) -> Value {
     json!({"hostnames": ["bench.example.com"], "rules": [{"matches": [{"path": {"type": "PathPrefix", "value": path}}], "backendRefs": [{"name": "backend"}]}]})
 }
 
-/// What one round of a load gave.
+/// The results of one round of load.
 #[derive(Clone)]
 struct Round {
     rate: f64,
     p50: Duration,
     p99: Duration,
-    /// CPU time of all nodes together an operation.
+    /// The CPU time per operation, summed over all nodes.
     cpu: Duration,
 }
 
-/// `clients` tasks call `operation(client, sequence)` one after another for `length`.
+/// Runs `clients` tasks that each call `operation(client, sequence)` in a loop for `length`.
 async fn load<F, O>(processes: &Processes, clients: usize, length: Duration, operation: F) -> Round
 where
     F: Fn(usize, u64) -> O + Send + Sync + 'static,
@@ -98,7 +117,7 @@ where
     }
 }
 
-fn print_rounds(what: &str, mut rounds: Vec<Round>) -> f64 {
+fn print_rounds(label: &str, mut rounds: Vec<Round>) -> f64 {
     rounds.sort_by(|a, b| a.rate.total_cmp(&b.rate));
     let median = &rounds[rounds.len() / 2];
     let low = rounds[0].rate;
@@ -110,17 +129,17 @@ fn print_rounds(what: &str, mut rounds: Vec<Round>) -> f64 {
         cpu,
     } = median;
     println!(
-        "{what:<39} {rate:>6.0}/s ({low:.0}-{high:.0})   p50 {p50:>8.2?}   p99 {p99:>8.2?}   CPU {:>4} us",
+        "{label:<39} {rate:>6.0}/s ({low:.0}-{high:.0})   p50 {p50:>8.2?}   p99 {p99:>8.2?}   CPU {:>4} us",
         cpu.as_micros()
     );
     median.rate
 }
 
-fn print_times(what: &str, mut times: Vec<Duration>) {
+fn print_times(label: &str, mut times: Vec<Duration>) {
     times.sort();
     let at = |share: usize| times[(times.len() - 1) * share / 100];
     println!(
-        "{what:<39} p50 {:>9.2?}   p99 {:>9.2?}   max {:>9.2?}   ({} writes)",
+        "{label:<39} p50 {:>9.2?}   p99 {:>9.2?}   max {:>9.2?}   ({} writes)",
         at(50),
         at(99),
         at(100),
@@ -155,7 +174,7 @@ async fn measure_writes(
             let write = move |client: usize, _| {
                 let target = Arc::clone(&target);
                 async move {
-                    // A path that was never written before, so that no write is a repetition that changes nothing.
+                    // Use a new path each time, so that no write is a no-op.
                     let path = format!("/{}", fastrand::u64(..));
                     target.write(client % 3, &next_key(), &path).await;
                 }
@@ -203,10 +222,10 @@ async fn measure_reads(
     report("linearizable reads, 64 clients", ours, theirs);
 }
 
-fn report(what: &str, ours: Vec<Round>, theirs: Vec<Round>) {
-    let our_rate = print_rounds(&format!("raftgate {what}"), ours);
+fn report(label: &str, ours: Vec<Round>, theirs: Vec<Round>) {
+    let our_rate = print_rounds(&format!("raftgate {label}"), ours);
     if !theirs.is_empty() {
-        let their_rate = print_rounds(&format!("etcd     {what}"), theirs);
+        let their_rate = print_rounds(&format!("etcd     {label}"), theirs);
         println!(
             "{:<39} {:>8.2}",
             "         ratio to etcd",
@@ -215,15 +234,16 @@ fn report(what: &str, ours: Vec<Round>, theirs: Vec<Round>) {
     }
 }
 
-/// From a write's answer to its being live on all three nodes: zero where it was live before the answer came.
+/// Measures the time from a write's response until it is live on all nodes. The time is zero if the
+/// write was live before the response arrived.
 async fn measure_live(raftgate: &Arc<Raftgate>) {
     let mut idle = Vec::new();
     for number in 0..300 {
         let revision = raftgate
             .put(number % 3, "live", &format!("/live/{}", fastrand::u64(..)))
             .await;
-        let answered = monotonic_nanos();
-        idle.push((raftgate.live_at(revision).await, answered));
+        let responded_at = monotonic_nanos();
+        idle.push((raftgate.live_at(revision).await, responded_at));
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     print_times(
@@ -246,16 +266,17 @@ async fn measure_live(raftgate: &Arc<Raftgate>) {
                 .await;
             (revision, monotonic_nanos())
         });
-        // The stamps are kept for the last few thousand publications; only a sample is asked for, after the load.
+        // Nodes keep the timestamps of the last few thousand publications, so a sample of them can
+        // be queried after the load.
     }
     let mut busy = Vec::new();
-    for (revision, answered) in tasks
+    for (revision, responded_at) in tasks
         .join_all()
         .await
         .into_iter()
         .filter(|_| fastrand::u8(..) < 64)
     {
-        busy.push((raftgate.live_at(revision).await, answered));
+        busy.push((raftgate.live_at(revision).await, responded_at));
     }
     print_times(
         "answered to live, 500 changes/s",
@@ -263,13 +284,13 @@ async fn measure_live(raftgate: &Arc<Raftgate>) {
     );
 }
 
-fn difference((live, answered): (u128, u128)) -> Duration {
-    Duration::from_nanos(live.saturating_sub(answered) as u64)
+fn difference((live, responded_at): (u128, u128)) -> Duration {
+    Duration::from_nanos(live.saturating_sub(responded_at) as u64)
 }
 
 #[tokio::main]
 async fn main() {
-    // What clients speak TLS with; none is asked to.
+    // The clients need a crypto provider, although they do not use TLS here.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let rounds = setting("ROUNDS", 3);
     let length = Duration::from_secs(setting("SECONDS_PER_ROUND", 5));

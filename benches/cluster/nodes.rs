@@ -1,4 +1,4 @@
-//! Three nodes of raftgate and three members of etcd, as processes.
+//! Runs three raftgate nodes or three etcd members as processes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,9 +22,9 @@ use tonic_prost::ProstCodec;
 
 use crate::document;
 
-/// Processes that end with the benchmark, and their directory.
+/// A group of processes and their directory, which are cleaned up on drop.
 pub(crate) struct Processes {
-    /// What started them, to start them again.
+    /// The commands that started the processes, kept for restarts.
     commands: Mutex<Vec<Command>>,
     children: Mutex<Vec<Child>>,
     pub(crate) directory: PathBuf,
@@ -43,25 +43,25 @@ impl Processes {
         }
     }
 
-    /// kill -9.
+    /// Kills a process with SIGKILL.
     pub(crate) fn kill(&self, index: usize) {
         let mut children = self.children.lock().unwrap();
         children[index].kill().unwrap();
         children[index].wait().unwrap();
     }
 
-    /// Starts one that was killed.
+    /// Restarts a process that was killed.
     pub(crate) fn restart(&self, index: usize) {
         self.children.lock().unwrap()[index] =
             self.commands.lock().unwrap()[index].spawn().unwrap();
     }
 
-    /// The process's id.
+    /// Returns the process ID.
     pub(crate) fn id(&self, index: usize) -> u32 {
         self.children.lock().unwrap()[index].id()
     }
 
-    /// CPU time that the processes have used.
+    /// Returns the CPU time used by all processes.
     pub(crate) fn cpu_time(&self) -> Duration {
         self.children
             .lock()
@@ -71,16 +71,17 @@ impl Processes {
             .sum()
     }
 
-    /// CPU time that one process has used.
+    /// Returns the CPU time used by the process at `index`.
     pub(crate) fn cpu_time_of(&self, index: usize) -> Duration {
         cpu_time_of(self.children.lock().unwrap()[index].id())
     }
 }
 
-/// CPU time that a process has used.
+/// Returns the CPU time used by the process with this ID.
 pub(crate) fn cpu_time_of(process: u32) -> Duration {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
-    // After the name, which stands in brackets: user and system time are the 12th and 13th field, in hundredths of a second.
+    // User and system time are the 12th and 13th fields after the parenthesized name, in hundredths
+    // of a second.
     let fields = stat.rsplit_once(')').unwrap().1.split_whitespace();
     let ticks: u64 = fields
         .skip(11)
@@ -111,7 +112,7 @@ pub(crate) fn log_file(directory: &Path, name: &str) -> fs::File {
     fs::File::create(directory.join(format!("{name}.log"))).unwrap()
 }
 
-/// What starts a node.
+/// Writes a node's configuration, and returns the command that starts the node.
 fn command(directory: &Path, index: usize, host: &str, node: &str, cluster: &str) -> Command {
     let config = directory.join(format!("node{}.toml", index + 1));
     let data = directory.join(format!("node{}", index + 1));
@@ -137,13 +138,13 @@ pub(crate) struct Raftgate {
     subnet: String,
     hosts: Vec<String>,
     pub(crate) client: Client,
-    /// For what is measured: HTTP/2, one connection a node.
+    /// One HTTP/2 connection per node, used for the measured calls.
     connections: Vec<Mutex<SendRequest<Full<Bytes>>>>,
     pub(crate) processes: Processes,
 }
 
 impl Raftgate {
-    /// Nodes with these settings in their environment beside the defaults.
+    /// Starts three nodes with `settings` added to their environment.
     pub(crate) async fn start(settings: &[(&str, &str)]) -> Raftgate {
         let directory = directory("raftgate");
         let subnet = format!("127.200.{}", std::process::id() % 256);
@@ -188,7 +189,7 @@ impl Raftgate {
         raftgate
     }
 
-    /// Starts one more node, which joins as a learner. Gives its index.
+    /// Starts another node, which joins as a learner, and returns its index.
     pub(crate) fn join(&mut self) -> usize {
         let index = self.hosts.len();
         let host = format!("{}.{}", self.subnet, index + 1);
@@ -216,7 +217,7 @@ impl Raftgate {
         sender
     }
 
-    /// The connection to a node, or a new one if the node has closed that because it was idle.
+    /// Returns the connection to a node, reconnecting if the node closed it as idle.
     async fn connection(&self, index: usize) -> SendRequest<Full<Bytes>> {
         let present = self.connections[index].lock().unwrap().clone();
         if !present.is_closed() {
@@ -227,7 +228,7 @@ impl Raftgate {
         new
     }
 
-    /// One call; its answer must be good.
+    /// Calls the admin API, asserts that the call succeeded, and returns the body.
     pub(crate) async fn call(
         &self,
         index: usize,
@@ -240,14 +241,14 @@ impl Raftgate {
             .uri(self.admin(index, path))
             .header("content-type", "application/json");
         let request = request.body(Full::from(body)).unwrap();
-        let answer = self
+        let response = self
             .connection(index)
             .await
             .send_request(request)
             .await
             .unwrap();
-        let status = answer.status();
-        let body = answer.into_body().collect().await.unwrap().to_bytes();
+        let status = response.status();
+        let body = response.into_body().collect().await.unwrap().to_bytes();
         assert!(status.is_success(), "{status} {body:?}");
         body
     }
@@ -260,7 +261,7 @@ impl Raftgate {
             .get(&url)
             .send()
             .await
-            .is_ok_and(|answer| answer.status().is_success())
+            .is_ok_and(|response| response.status().is_success())
         {
             assert!(
                 Instant::now() < deadline,
@@ -275,12 +276,12 @@ impl Raftgate {
         format!("http://{}:9081{path}", self.hosts[index])
     }
 
-    /// Where the node's proxy listens.
+    /// Returns the address of a node's proxy listener.
     pub(crate) fn proxy(&self, index: usize) -> String {
         format!("{}:8081", self.hosts[index])
     }
 
-    /// Writes a route; the answer as it came.
+    /// Writes a route, and returns the raw response body.
     pub(crate) async fn write(&self, index: usize, name: &str, path: &str) -> Bytes {
         self.call(
             index,
@@ -296,7 +297,8 @@ impl Raftgate {
         body["revision"].as_u64().unwrap()
     }
 
-    /// When each node published `revision` or a later one first, by the machine's monotonic clock.
+    /// Returns the monotonic time, in nanoseconds, by which all nodes had published at least
+    /// `revision`.
     pub(crate) async fn live_at(&self, revision: u64) -> u128 {
         let mut latest = 0;
         for index in 0..3 {
@@ -304,14 +306,14 @@ impl Raftgate {
                 index,
                 &format!("/v1/table/publications?fromRevision={revision}"),
             );
-            let answer = self
+            let response = self
                 .client
                 .get(url)
                 .header("raftgate-min-revision", revision.to_string())
                 .send()
                 .await
                 .unwrap();
-            let body: Value = answer.json().await.unwrap();
+            let body: Value = response.json().await.unwrap();
             let stamp = body["publications"][0]["monotonicNanos"].as_u64();
             latest = latest.max(u128::from(
                 stamp.unwrap_or_else(|| panic!("no stamp of {revision}: {body}")),
@@ -336,7 +338,7 @@ struct EtcdRange {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct EtcdAnswer {}
+struct EtcdEmpty {}
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct EtcdHeader {
@@ -359,7 +361,7 @@ pub(crate) struct Etcd {
 }
 
 impl Etcd {
-    /// `None` where etcd is not installed.
+    /// Starts three members, or returns `None` if etcd is not installed.
     pub(crate) async fn start(arguments: &[&str]) -> Option<Etcd> {
         Command::new("etcd").arg("--version").output().ok()?;
         let directory = directory("etcd");
@@ -446,11 +448,11 @@ impl Etcd {
         .await
     }
 
-    /// The index of the member that leads.
+    /// Returns the index of the leader.
     pub(crate) async fn leader(&self) -> Option<usize> {
         for member in 0..3 {
             let Ok(status) = self
-                .call::<_, EtcdStatus>(member, "/etcdserverpb.Maintenance/Status", EtcdAnswer {})
+                .call::<_, EtcdStatus>(member, "/etcdserverpb.Maintenance/Status", EtcdEmpty {})
                 .await
             else {
                 continue;
@@ -472,7 +474,7 @@ impl Etcd {
         method: &'static str,
         message: M,
     ) -> Result<(), tonic::Status> {
-        self.call::<M, EtcdAnswer>(member, method, message)
+        self.call::<M, EtcdEmpty>(member, method, message)
             .await
             .map(|_| ())
     }

@@ -1,11 +1,14 @@
-//! `-- registry`: from a change in Consul to requests that go to the new instance, at all three nodes, beside three Traefiks.
+//! `-- registry`: measures the time from a change in Consul until all three nodes route to the new
+//! instance, compared with three Traefik instances.
 //!
-//! Each time a second instance of a service comes, and the first one goes once it is served. The proxies are asked every millisecond.
-//! They follow the same Consul, in turns: while one group runs the others do not, or each would be measured with the others' load.
+//! Each change adds a second instance of a service, and removes the first once the new one is
+//! served. The proxies are polled every millisecond. All groups follow the same Consul, but only
+//! one group runs at a time, so that their loads do not interfere.
 //!
-//! Traefik watches Consul's catalog (`watch=true`), which is faster than its default. That watch sees only instances with a check, so each has
-//! one. Traefik also gets a default certificate, or it would generate one at each change. It runs twice: with its default pause of 2 s after
-//! each change, and without.
+//! Traefik watches Consul's catalog (`watch=true`), which is faster than its default. That watch
+//! only sees instances with a check, so each instance has one. Traefik also gets a default
+//! certificate, because it would otherwise generate one on each change. It runs both with and
+//! without its default pause of 2 s after each change.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,15 +26,17 @@ use serde_json::json;
 use crate::nodes::{Raftgate, directory};
 use crate::print_times;
 
-/// Longer than Traefik's pause between two changes of its own.
+/// The time between changes, which is longer than Traefik's pause.
 const INTERVAL: Duration = Duration::from_millis(2_500);
-/// A proxy that serves the old instance for longer has missed the change; it takes part in the next one.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// The groups of Traefiks, and their `providersThrottleDuration`.
+/// The time after which a proxy counts as having missed a change. It still takes part in the next
+/// one.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The name of each Traefik group, and its `providersThrottleDuration`.
 const TRAEFIKS: [(&str, &str); 2] = [("Traefik", "2s"), ("Traefik, no pause", "1ms")];
 const ROUNDS: u64 = 3;
 const CONSUL: &str = "127.212.0.9";
-/// Of the first instance; each that follows has the next one, for an address that comes and goes too often is left out.
+/// The port of the first instance. Each later instance uses the next port, because a reused address
+/// would be excluded as flapping.
 const PORT: u16 = 9000;
 
 struct Programs(Vec<Child>);
@@ -67,7 +72,7 @@ fn start_traefik(address: &str, throttle: &str, tls_file: &Path) -> Option<Child
     start("traefik", &[format!("--configfile={}", file.display())])
 }
 
-/// Three proxies that follow Consul. They end when this is dropped.
+/// Three proxies that follow Consul, and stop on drop.
 struct Group {
     urls: Vec<String>,
     _nodes: Option<Raftgate>,
@@ -77,7 +82,7 @@ struct Group {
 impl Group {
     async fn of_nodes() -> Group {
         let raftgate = Raftgate::start(&[]).await;
-        // The guard would keep the replaced instances in use, and the new one would have to wait for its turn among them.
+        // Disable the guard, because held instances would take requests from the new one.
         let guard = json!({"hold": "0s"});
         for (path, spec) in [
             (
@@ -105,7 +110,7 @@ impl Group {
         }
     }
 
-    /// `None` if Traefik is not installed.
+    /// Starts three Traefik instances, or returns `None` if Traefik is not installed.
     fn of_traefiks(throttle: &str, tls_file: &Path) -> Option<Group> {
         let addresses = [1, 2, 3].map(|number| format!("127.213.0.{number}:8080"));
         let traefiks = addresses
@@ -123,13 +128,14 @@ impl Group {
         })
     }
 
-    /// Replaces the instance at `port` that many times. Gives the time until all proxies served each new one, unless one missed it.
+    /// Replaces the instance at `port` `changes` times. Returns the time until all proxies served
+    /// each new instance, omitting changes that a proxy missed.
     async fn measure(&self, client: &Client, port: &mut u16, changes: u64) -> Vec<Duration> {
         let started = Instant::now();
         for url in &self.urls {
             while served(client, url, *port).await.is_none() {
                 assert!(
-                    started.elapsed() < 15 * PATIENCE,
+                    started.elapsed() < 15 * CHANGE_TIMEOUT,
                     "{url} does not serve the first instance"
                 );
             }
@@ -160,7 +166,7 @@ pub(crate) async fn measure(changes: u64) {
         .split(' ')
         .map(str::to_owned)
         .collect();
-    let _consul = Programs(vec![start("consul", &arguments).expect("it needs consul")]);
+    let _consul = Programs(vec![start("consul", &arguments).expect("consul must be installed")]);
     let tls = client_config(&ClientFiles::default()).unwrap();
     let client = Client::builder()
         .tls_backend_preconfigured(tls)
@@ -210,7 +216,7 @@ pub(crate) async fn measure(changes: u64) {
         println!(
             "{name:<17} {} of {all} changes were missed by a node for {}s",
             all - times.len() as u64,
-            PATIENCE.as_secs()
+            CHANGE_TIMEOUT.as_secs()
         );
         if !times.is_empty() {
             print_times(&format!("{name:<17} to all nodes"), times);
@@ -219,7 +225,7 @@ pub(crate) async fn measure(changes: u64) {
     let _ = fs::remove_dir_all(directory);
 }
 
-/// It responds with its port.
+/// Starts an instance that responds with its port.
 async fn start_instance(port: u16) {
     let listener = tokio::net::TcpListener::bind((CONSUL, port)).await.unwrap();
     let router = Router::new().fallback(move || async move { port.to_string() });
@@ -249,10 +255,11 @@ async fn deregister(client: &Client, port: u16) -> bool {
         .is_ok_and(|response| response.status().is_success())
 }
 
-/// When the instance at `port` first responded through `url`; `None`: not within [`PATIENCE`].
+/// Returns the time at which the instance at `port` first responded through `url`, or `None` after
+/// [`CHANGE_TIMEOUT`].
 async fn served(client: &Client, url: &str, port: u16) -> Option<Instant> {
-    let asked = Instant::now();
-    while asked.elapsed() < PATIENCE {
+    let started = Instant::now();
+    while started.elapsed() < CHANGE_TIMEOUT {
         let response = client.get(url).send().await;
         if let Ok(response) = response
             && response

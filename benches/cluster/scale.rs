@@ -1,4 +1,4 @@
-//! `-- scale ROUTES...`: what a configuration of that size takes.
+//! `-- scale ROUTES...`: measures the time and memory needed for a configuration of each size.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep};
 use super::changes::{HOST, MEASURED, backend, put_configuration};
 use super::nodes::Raftgate;
 
-/// Between two requests that look whether a node serves.
-const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+/// The interval at which a starting node is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(crate) async fn measure(sizes: &[usize]) {
     for &size in sizes {
@@ -28,7 +28,7 @@ pub(crate) async fn measure(sizes: &[usize]) {
 async fn measure_size(size: usize, backend: SocketAddr) {
     let mut raftgate = Raftgate::start(&[]).await;
     let before = high_water(&raftgate);
-    for (what, weights) in [
+    for (label, weights) in [
         ("sent in one call, live on all three nodes", [1, 1]),
         ("sent again, nothing to do", [1, 1]),
         ("sent again, one change", [2, 1]),
@@ -36,19 +36,19 @@ async fn measure_size(size: usize, backend: SocketAddr) {
     ] {
         print(
             size,
-            what,
+            label,
             timed(put_configuration(&raftgate, size, weights, backend)).await,
         );
     }
     let started = Instant::now();
-    let mut answer = raftgate
+    let mut response = raftgate
         .client
         .get(raftgate.admin(1, "/v1/config"))
         .send()
         .await
         .unwrap();
     let mut bytes = 0;
-    while let Some(chunk) = answer.chunk().await.unwrap() {
+    while let Some(chunk) = response.chunk().await.unwrap() {
         bytes += chunk.len();
     }
     print(
@@ -102,8 +102,8 @@ async fn measure_size(size: usize, backend: SocketAddr) {
     );
 }
 
-fn print(size: usize, what: &str, time: Duration) {
-    println!("{size:>9} {what:<70} {:>8.2} s", time.as_secs_f64());
+fn print(size: usize, label: &str, time: Duration) {
+    println!("{size:>9} {label:<70} {:>8.2} s", time.as_secs_f64());
 }
 
 async fn timed<T>(work: impl Future<Output = T>) -> Duration {
@@ -112,7 +112,7 @@ async fn timed<T>(work: impl Future<Output = T>) -> Duration {
     started.elapsed()
 }
 
-/// KiB that the measured node held at most so far.
+/// Returns the measured node's peak resident memory so far, in KiB.
 fn high_water(raftgate: &Raftgate) -> u64 {
     let text =
         fs::read_to_string(format!("/proc/{}/status", raftgate.processes.id(MEASURED))).unwrap();
@@ -123,7 +123,7 @@ fn high_water(raftgate: &Raftgate) -> u64 {
     line.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
-/// The size of the newest snapshot; the log after it may be as long.
+/// Returns the size of the newest snapshot. The log after it may be just as large.
 async fn snapshot_bytes(raftgate: &Raftgate) -> u64 {
     let text = raftgate
         .client
@@ -141,12 +141,12 @@ async fn snapshot_bytes(raftgate: &Raftgate) -> u64 {
         .unwrap_or(0.0) as u64
 }
 
-/// Waits until the node at `address` routes.
+/// Waits until the node at `address` routes requests.
 async fn serves(address: &str, size: usize) {
     let deadline = Instant::now() + Duration::from_secs(120);
     while !request(address, size).await {
-        assert!(Instant::now() < deadline, "it does not serve");
-        sleep(LOOK_INTERVAL).await;
+        assert!(Instant::now() < deadline, "the node does not serve requests");
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -168,7 +168,7 @@ async fn request(address: &str, size: usize) -> bool {
         .body(Empty::new())
         .unwrap();
     match sender.send_request(request).await {
-        Ok(answer) => answer.status().is_success() && answer.into_body().collect().await.is_ok(),
+        Ok(response) => response.status().is_success() && response.into_body().collect().await.is_ok(),
         Err(_) => false,
     }
 }

@@ -1,9 +1,13 @@
-//! `-- soak MINUTES`: requests at 70 % of what the node takes while routes change, for so many minutes.
+//! `-- soak MINUTES`: sends requests at 70 % of the node's capacity while routes change.
 //!
-//! Placed as `-- changes` is: the first node on core 0, everything else on core 1. First come as many changes as fill what is kept of them
-//! up to a bound, history and the end of the log, so that memory tells what grows beyond. Then it is measured how many requests come through when
-//! each of the connections asks again as soon as it is answered, with the changes going on. Then requests come open loop at 70 % of that;
-//! each minute tells of what was asked and failed, how long answers took, and the node's memory and processor time.
+//! As in `-- changes`, the first node runs on core 0 and everything else on core 1. The run has
+//! three phases:
+//!
+//! 1. Enough changes to fill the history and the log to their limits, so that later memory growth
+//!    indicates a leak.
+//! 2. A closed-loop measurement of the maximum request rate, while changes continue.
+//! 3. Open-loop requests at 70 % of that rate. Each minute reports requests, failures, latency, and
+//!    the node's memory and CPU time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,20 +21,21 @@ use super::changes::{
 };
 use super::nodes::Raftgate;
 
-/// Routes in the table.
+/// The number of routes in the table.
 const ROUTES: usize = 10_000;
-const CHANGES_A_SECOND: u64 = 20;
-/// Requests a second meanwhile.
+const CHANGES_PER_SECOND: u64 = 20;
+/// The number of requests per second during the first phase.
 const FILLING_RATE: f64 = 2_000.0;
 const SHARE_OF_SATURATION: f64 = 0.7;
-/// 48,000 changes: history holds 10,000 revisions, the log 16 MiB.
-const CHANGES_A_SECOND_AT_FIRST: u64 = 800;
-const TO_FILL: Duration = Duration::from_secs(60);
-const TO_SATURATE: Duration = Duration::from_secs(10);
-/// How much the node's memory may grow after its first minute, in percent.
+/// The change rate of the first phase. Its 48,000 changes fill both the history (10,000 revisions)
+/// and the log (16 MiB).
+const FILLING_CHANGES_PER_SECOND: u64 = 800;
+const FILLING_TIME: Duration = Duration::from_secs(60);
+const SATURATION_TIME: Duration = Duration::from_secs(10);
+/// The permitted growth of the node's memory after the first minute, in percent.
 const GROWTH_MAX: f64 = 5.0;
 
-/// What one stretch of time gave.
+/// The results of one period of load.
 struct Stretch {
     times: Vec<Duration>,
     failed: u64,
@@ -46,11 +51,11 @@ pub(crate) async fn measure(minutes: u64) {
     let filling = tokio::spawn(change(
         Arc::clone(&raftgate),
         ROUTES,
-        CHANGES_A_SECOND_AT_FIRST,
+        FILLING_CHANGES_PER_SECOND,
         Arc::clone(&stop),
     ));
     let before = memory(&raftgate);
-    let filled = stretch(&raftgate, Some(FILLING_RATE), TO_FILL).await;
+    let filled = stretch(&raftgate, Some(FILLING_RATE), FILLING_TIME).await;
     stop.store(true, Ordering::Relaxed);
     let changes = filling.await.unwrap();
     let before = before as f64 / 1024.0;
@@ -63,14 +68,14 @@ pub(crate) async fn measure(minutes: u64) {
     let changing = tokio::spawn(change(
         Arc::clone(&raftgate),
         ROUTES,
-        CHANGES_A_SECOND,
+        CHANGES_PER_SECOND,
         Arc::clone(&stop),
     ));
-    let saturated = stretch(&raftgate, None, TO_SATURATE).await;
-    let most = saturated.times.len() as f64 / TO_SATURATE.as_secs_f64();
-    let rate = most * SHARE_OF_SATURATION;
+    let saturated = stretch(&raftgate, None, SATURATION_TIME).await;
+    let max_rate = saturated.times.len() as f64 / SATURATION_TIME.as_secs_f64();
+    let rate = max_rate * SHARE_OF_SATURATION;
     println!(
-        "saturation: {most:.0} requests a second, {} failed; from now on {rate:.0}",
+        "saturation: {max_rate:.0} requests a second, {} failed; from now on {rate:.0}",
         saturated.failed
     );
     println!(
@@ -115,7 +120,8 @@ pub(crate) async fn measure(minutes: u64) {
     );
 }
 
-/// Requests over all connections; without a rate each asks as soon as it is answered.
+/// Sends requests over all connections for `length`. Without a `rate`, each connection sends its
+/// next request as soon as the previous one completes.
 async fn stretch(raftgate: &Arc<Raftgate>, rate: Option<f64>, length: Duration) -> Stretch {
     let failed = Arc::new(AtomicU64::new(0));
     let period = rate.map_or(Duration::ZERO, |rate| {
