@@ -1,7 +1,9 @@
-//! Many operations at once: an upload that becomes live.
+//! Applies the many operations of an activated upload in parallel.
 //!
-//! They are on different resources, so that what each of them does depends on the State before all of them. So all cores work that out side by
-//! side, with the digests, which are most of it; then State takes the results in. A node that starts may find a million operations in its log.
+//! Each operation changes a different resource, so its effect depends only on the state before the
+//! upload. All cores compute the effects and their digests, which are most of the work, and the
+//! results are then merged into the state. This matters because a starting node may find a million
+//! operations in its log.
 
 use std::num::NonZero;
 use std::panic::resume_unwind;
@@ -15,19 +17,19 @@ use super::ids::{Revision, Timestamp};
 use super::resource::{Resource, ResourceKey};
 use super::state::{Effect, State, digest_of_resource};
 
-/// What some of the operations do.
+/// The combined effects of one slice of the operations.
 #[derive(Default)]
 struct Effects<'o> {
     changed: Vec<(&'o ResourceKey, Option<Arc<Resource>>)>,
     counts: ChangeCounts,
-    /// Of the resources as they become.
+    /// The hash of the new versions of the resources.
     added: SetHash,
-    /// Of the resources as they were.
+    /// The hash of the old versions of the resources.
     removed: SetHash,
 }
 
 impl State {
-    /// Applies operations, each on another resource, and counts what they change.
+    /// Applies operations that each change a different resource, and counts the changes.
     pub(super) fn apply_many(
         &mut self,
         operations: &[&Operation],
@@ -50,7 +52,7 @@ impl State {
         let mut counts = ChangeCounts::default();
         for part in parts {
             counts.add(part.counts);
-            // The hash of a set is the sum of those of its members.
+            // The hash of a set is the sum of its members' hashes, so the parts can be combined.
             self.hash_mut().insert(part.added.digest());
             self.hash_mut().remove(part.removed.digest());
             part.changed

@@ -1,8 +1,9 @@
-//! Headers that describe the client of a request (`X-Forwarded-*`, `Forwarded`), as rules match on them and backends receive
-//! them.
+//! Headers that describe the client of a request (`X-Forwarded-*`, `Forwarded`), as rules match
+//! them and backends receive them.
 //!
-//! What a client says about itself or about earlier hops is ignored unless it is a trusted proxy. The proxy sets these headers
-//! before it looks up the rule, and `/v1/explain` uses the same functions.
+//! A client's claims about itself or about earlier hops are ignored unless the client is a trusted
+//! proxy. The proxy sets these headers before it looks up the rule, and `/v1/explain` uses the same
+//! functions.
 
 use std::net::IpAddr;
 
@@ -12,31 +13,32 @@ use http::{HeaderMap, HeaderName, HeaderValue, Version};
 use super::hostname::host_of;
 
 const X_FORWARDED_CLIENT_CERT: HeaderName = HeaderName::from_static("x-forwarded-client-cert");
-/// Whom the request comes from, and through which proxies.
+/// The header that lists the client's address and the proxies that forwarded the request.
 pub const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-/// The host and port that the client asked for.
+/// The header with the host and port that the client requested.
 pub const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-/// The port that the client connected to; a trusted proxy sets it, the gateway does not.
+/// The header with the port that the client connected to. Only a trusted proxy sets it; the gateway
+/// does not.
 pub const X_FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
-/// The scheme of the URL that the client asked for.
+/// The header with the scheme of the URL that the client requested.
 pub const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
-/// Who sent a request, for [`set_forwarded`].
+/// The sender of a request, as [`set_forwarded`] needs it.
 #[derive(Debug, Clone, Copy)]
 pub struct ClientInfo<'a> {
-    /// Its address.
+    /// The sender's IP address.
     pub address: &'a HeaderValue,
-    /// Whether what it says of others is believed.
+    /// Whether the sender is a trusted proxy, whose forwarding headers are accepted.
     pub is_trusted: bool,
-    /// Whether it came over TLS.
+    /// Whether the request arrived over TLS.
     pub is_secured: bool,
-    /// Whether a field of the request is one that [`is_claim`].
+    /// Whether [`is_claim`] is true for any header of the request.
     pub makes_claims: bool,
-    /// What the request was received by.
+    /// The HTTP version of the request.
     pub version: Version,
 }
 
-/// Whether `peer` belongs to one of `networks`, each an address and the length of its prefix.
+/// Returns true if `peer` is in one of `networks`, each given as an address and a prefix length.
 pub fn belongs_to(networks: &[(IpAddr, u8)], peer: IpAddr) -> bool {
     let peer = peer.to_canonical();
     networks
@@ -57,19 +59,22 @@ fn has_prefix(network: u128, peer: u128, bits: u32, prefix: u8) -> bool {
     network.checked_shr(rest).unwrap_or(0) == peer.checked_shr(rest).unwrap_or(0)
 }
 
-/// Whether a field, named in lower case, is what a sender says of itself or of those before it. `X-Forwarded-Client-Cert` is the handshake's to
-/// tell ([`set_client_certificate`]). A name with underscores, or with dots and the like, counts as the one with hyphens: behind CGI and its like all of them are
-/// one variable (RFC 3875 4.1.18).
+/// Returns true if a lower-case header name is a sender's claim about itself or about earlier hops.
+///
+/// `X-Forwarded-Client-Cert` is excluded because [`set_client_certificate`] handles it.
+/// Underscores, dots and similar characters count as hyphens, because CGI-style backends map all
+/// these spellings to the same variable (RFC 3875 4.1.18).
 pub fn is_claim(name: &str) -> bool {
-    let is_odd = |character: char| !character.is_ascii_alphanumeric() && character != '-';
-    if name.contains(is_odd) {
-        // Nobody but a client writes it so.
-        return name.starts_with('x') && is_plain_claim(&name.replace(is_odd, "-"));
+    let is_unusual = |character: char| !character.is_ascii_alphanumeric() && character != '-';
+    if name.contains(is_unusual) {
+        // Proxies never use these spellings, so the header comes from a client.
+        return name.starts_with('x') && is_plain_claim(&name.replace(is_unusual, "-"));
     }
     is_plain_claim(name) && name != X_FORWARDED_CLIENT_CERT
 }
 
-/// Whether a backend may take one field for the other: behind CGI and its like all that is no letter or digit is one character (RFC 3875 4.1.18).
+/// Returns true if a backend may confuse the two header names. CGI-style backends treat all
+/// characters other than letters and digits as equal (RFC 3875 4.1.18).
 pub fn is_spelled_like(name: &HeaderName, other: &HeaderName) -> bool {
     let plain = |name: &HeaderName| {
         let bytes = name.as_str().as_bytes().to_vec();
@@ -84,7 +89,8 @@ pub fn is_spelled_like(name: &HeaderName, other: &HeaderName) -> bool {
     name.as_str().len() == other.as_str().len() && plain(name).eq(plain(other))
 }
 
-/// Whether a field, named in lower case, says which consumer asks, in any spelling that a backend may take for that one.
+/// Returns true if a lower-case header name identifies the consumer (`X-Consumer*`), in any
+/// spelling that a backend may accept.
 pub fn is_consumer_claim(name: &str) -> bool {
     let mut rest = name.bytes().map(|byte| {
         if byte.is_ascii_alphanumeric() {
@@ -99,7 +105,8 @@ pub fn is_consumer_claim(name: &str) -> bool {
     begins && matches!(rest.next(), None | Some(b'-'))
 }
 
-/// Whether a field, named in lower case, is a claim, or tells of a client's certificate, by either way to write it.
+/// Returns true if a lower-case header name is a claim (see [`is_claim`]) or any spelling of
+/// `X-Forwarded-Client-Cert`.
 pub fn is_told_of_senders(name: &str) -> bool {
     is_claim(name) || name == X_FORWARDED_CLIENT_CERT
 }
@@ -108,13 +115,13 @@ fn is_plain_claim(name: &str) -> bool {
     matches!(name, "via" | "forwarded" | "x-real-ip") || name.starts_with("x-forwarded-")
 }
 
-/// The scheme of what comes over TLS, or in clear text.
+/// Returns `https` for a TLS connection and `http` otherwise.
 pub fn scheme(is_secured: bool) -> &'static str {
     if is_secured { "https" } else { "http" }
 }
 
-/// Sets `X-Forwarded-Client-Cert` to what the handshake told of the client. What a client says there itself never counts; what a trusted
-/// proxy says of its own client does, and comes first.
+/// Sets `X-Forwarded-Client-Cert` to the client's identity from the TLS handshake. A value sent by
+/// a trusted proxy is kept and comes first; a value sent by any other client is removed.
 pub fn set_client_certificate(
     headers: &mut HeaderMap,
     client: Option<&HeaderValue>,
@@ -128,8 +135,8 @@ pub fn set_client_certificate(
     }
 }
 
-/// Sets `Host`, `X-Forwarded-*` and `Via`: to what is true, and to what a trusted proxy says. `authority` is the host and port that are meant.
-/// The client's certificate is told already.
+/// Sets `Host`, `X-Forwarded-*` and `Via` from the connection, keeping the values sent by a trusted
+/// proxy. `authority` is the requested host and port. Call [`set_client_certificate`] first.
 pub fn set_forwarded(
     headers: &mut HeaderMap,
     authority: &HeaderValue,
@@ -150,7 +157,7 @@ pub fn set_forwarded(
     if sender.is_trusted && sender.makes_claims {
         append_to_list(headers, X_FORWARDED_FOR, sender.address);
         if !headers.contains_key(X_FORWARDED_PROTO) {
-            set_by_forwarded(headers);
+            set_from_forwarded(headers);
         }
         headers.entry(X_FORWARDED_PROTO).or_insert(scheme);
         headers
@@ -168,27 +175,30 @@ pub fn set_forwarded(
     }
 }
 
-/// Sets `X-Forwarded-Proto` and `X-Forwarded-Host` to what `Forwarded` tells. Called if the proxy has not set the first: one that does so may pass on a
-/// `Forwarded` of its client's.
-fn set_by_forwarded(headers: &mut HeaderMap) {
+/// Sets `X-Forwarded-Proto` and `X-Forwarded-Host` from `Forwarded`.
+///
+/// Only called if the trusted proxy did not set `X-Forwarded-Proto`, because a proxy that sets it
+/// may pass on its client's `Forwarded` unchecked.
+fn set_from_forwarded(headers: &mut HeaderMap) {
     if let Some(scheme) =
-        told_by_forwarded(headers, "proto").filter(|told| *told == "http" || *told == "https")
+        forwarded_parameter(headers, "proto").filter(|value| *value == "http" || *value == "https")
     {
         headers.insert(X_FORWARDED_PROTO, scheme);
     }
-    let is_host = |told: &HeaderValue| told.to_str().is_ok_and(|told| host_of(told).is_some());
-    if let Some(host) = told_by_forwarded(headers, "host").filter(is_host) {
+    let is_host = |value: &HeaderValue| value.to_str().is_ok_and(|value| host_of(value).is_some());
+    if let Some(host) = forwarded_parameter(headers, "host").filter(is_host) {
         headers.entry(X_FORWARDED_HOST).or_insert(host);
     }
 }
 
-/// A parameter of the first element of `Forwarded`, which tells of the client (RFC 7239 4).
-fn told_by_forwarded(headers: &HeaderMap, name: &str) -> Option<HeaderValue> {
+/// Returns a parameter of the first element of `Forwarded`, which describes the client (RFC 7239
+/// 4).
+fn forwarded_parameter(headers: &HeaderMap, name: &str) -> Option<HeaderValue> {
     let mut rest = headers.get(FORWARDED)?.to_str().ok()?;
     loop {
         let (found, after) = rest.split_once('=')?;
         let (value, after) = match after.strip_prefix('"') {
-            // No value that is looked for needs an escape (`\\`) in its quotes.
+            // The values of `proto` and `host` never need backslash escapes.
             Some(quoted) => quoted.split_once('"')?,
             None => after.split_at(after.find([';', ',']).unwrap_or(after.len())),
         };
@@ -199,7 +209,8 @@ fn told_by_forwarded(headers: &HeaderMap, name: &str) -> Option<HeaderValue> {
     }
 }
 
-/// Adds the gateway to `Via`, for a message that was received by `version` (RFC 9110 7.6.3).
+/// Appends the gateway to `Via`. `version` is the HTTP version of the received message (RFC 9110
+/// 7.6.3).
 pub fn extend_via(headers: &mut HeaderMap, version: Version) {
     append_to_list(headers, VIA, &via(version));
 }
@@ -212,7 +223,8 @@ fn via(version: Version) -> HeaderValue {
     })
 }
 
-/// Makes one line of a list that may stand in several, with `value` at its end: not every reader looks further than one line.
+/// Appends `value` to a list header and merges its lines into one, because some recipients read
+/// only one line.
 fn append_to_list(headers: &mut HeaderMap, name: HeaderName, value: &HeaderValue) {
     let mut lines: Vec<&[u8]> = headers
         .get_all(&name)
@@ -234,7 +246,7 @@ fn append_to_list(headers: &mut HeaderMap, name: HeaderName, value: &HeaderValue
 pub(crate) mod tests {
     use super::*;
 
-    /// Fields as they stand on lines.
+    /// Parses one header per line.
     pub(crate) fn map(text: &str) -> HeaderMap {
         let lines = text
             .lines()
@@ -249,7 +261,7 @@ pub(crate) mod tests {
             .collect()
     }
 
-    /// The same back, in order.
+    /// Formats the headers as sorted lines.
     pub(crate) fn text(headers: &HeaderMap) -> String {
         let lines = headers
             .iter()
@@ -260,7 +272,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn networks_are_told_by_prefix() {
+    fn networks_match_by_prefix() {
         let networks = [("10.0.0.0", 8), ("2001:db8::", 32), ("192.0.2.7", 32)];
         let networks = networks.map(|(address, bits)| (address.parse().unwrap(), bits));
         for (peer, expected) in [
@@ -285,7 +297,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn believes_only_trusted_senders() {
+    fn only_trusted_senders_keep_their_forwarding_headers() {
         let claims = "Forwarded: for=9.9.9.9\nX-Forwarded-For: 8.8.8.8\nX-Forwarded-For: 9.9.9.9\nX-Forwarded-Proto: https\nX-Forwarded-Port: 1\nVia: 1.0 a\nX-Real-IP: 9.9.9.9";
         let authority = HeaderValue::from_static("a.example:81");
         let address = HeaderValue::from_static("192.0.2.1");
@@ -324,7 +336,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn forwarded_tells_what_the_other_fields_leave_out() {
+    fn forwarded_fills_in_missing_x_forwarded_headers() {
         let table = [
             (
                 "Forwarded: for=9.9.9.9;Proto=https;host=b.example",
@@ -348,7 +360,7 @@ pub(crate) mod tests {
                 "https",
                 "c.example",
             ),
-            // A client's own, behind a proxy that tells in the other way.
+            // The trusted proxy uses `X-Forwarded-*`, so `Forwarded` comes from its client.
             (
                 "Forwarded: proto=https;host=b.example\nX-Forwarded-Proto: http",
                 "http",
@@ -380,7 +392,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn claims_are_known_in_every_spelling_that_a_backend_may_take_for_one() {
+    fn claims_are_recognised_in_every_spelling() {
         let claims = [
             "via",
             "forwarded",
@@ -416,7 +428,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_certificate_is_told_by_who_verified_it() {
+    fn client_certificate_header_comes_from_the_handshake_or_a_trusted_proxy() {
         let ours = "Hash=1";
         let sent = "Hash=2;Subject=\"CN=admin\"";
         let claims = format!("X-Forwarded-Client-Cert: {sent}");

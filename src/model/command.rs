@@ -1,4 +1,4 @@
-//! Commands: what the Raft log carries.
+//! The commands that the Raft log carries.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -10,54 +10,61 @@ use super::resource::ResourceKey;
 use super::spec;
 use super::staging::{Activation, Chunk, UploadId};
 
-/// One entry of the log. `store` puts it into a versioned envelope; a command or envelope that a node does not know stops it.
+/// One entry of the log. `store` wraps it in a versioned envelope. A node stops if it reads an
+/// unknown command or envelope.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
     /// The proposer's wall clock.
     pub proposed_at: Timestamp,
-    /// Who asked for it, for history: a token's name, or `anonymous`.
+    /// The author of the change, for the history: a token's name or `anonymous`.
     pub actor: String,
-    /// What to do.
+    /// The action to perform.
     pub body: CommandBody,
 }
 
-/// What a command does. A variant that came after the first version needs a feature level ([`CommandBody::feature_level`]). Variants are appended, never reordered: their position is their number on disk.
+/// The action of a command.
+///
+/// Variants added after the first version need a feature level ([`CommandBody::feature_level`]).
+/// Append new variants and never reorder them, because a variant's position is its number on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CommandBody {
-    /// Change resources, all or nothing.
+    /// Changes resources atomically.
     Transaction(Transaction),
-    /// Raise the feature level to this number; a lower one changes nothing.
+    /// Raises the feature level to this number. A lower number has no effect.
     RaiseFeatureLevel(u32),
-    /// Keep a part of a larger change for its activation. Feature level 1.
+    /// Stores one chunk of a large change until it is activated. Feature level 1.
     Stage(Chunk),
-    /// Make a staged upload live. Feature level 1.
+    /// Applies a staged upload. Feature level 1.
     Activate(Activation),
-    /// Forget a staged upload, if it is there. Feature level 1.
+    /// Discards a staged upload, if it exists. Feature level 1.
     Discard(UploadId),
-    /// Change endpoints that come and go by themselves. Feature level 7.
+    /// Changes dynamic (registered or discovered) endpoints. Feature level 7.
     ChangeEndpoints(EndpointChanges),
-    /// Sets the note of State. The feature level after this version's.
+    /// Sets the state's note. Needs the feature level after the released ones.
     #[cfg(feature = "next-format")]
     SetNote(String),
 }
 
 impl CommandBody {
-    /// Why a cluster at the level `present` cannot take it yet, if it cannot.
+    /// Returns an error message if a cluster at feature level `present` cannot accept this command
+    /// yet.
     pub fn refused_at(&self, present: u32) -> Option<String> {
         CommandBody::refusal(self.feature_level(), present)
     }
 
-    /// The same of one that needs the level `needed`.
+    /// Returns an error message if the feature level `needed` is higher than `present`.
     pub fn refusal(needed: u32, present: u32) -> Option<String> {
         (needed > present).then(|| {
             format!(
-                "it needs feature level {needed}, and the cluster is at {present}: once every member runs a version that knows it, raise \
-                 it (raftgate cluster raise-feature-level {needed})"
+                "it needs feature level {needed}, and the cluster is at {present}: once every \
+                 member runs a version that supports it, raise the level (raftgate cluster \
+                 raise-feature-level {needed})"
             )
         })
     }
 
-    /// Whether it may be proposed again where nobody can tell what became of it: a second one finds the first one's work done.
+    /// Returns true if the command is idempotent, so that it can be proposed again when its outcome
+    /// is unknown.
     pub fn is_repeatable(&self) -> bool {
         match self {
             CommandBody::Transaction(transaction) => transaction.idempotency.is_some(),
@@ -71,8 +78,8 @@ impl CommandBody {
         }
     }
 
-    /// The level that the cluster must have been raised to. Asked before a command is proposed, never while it is applied: what is in the
-    /// log was let in.
+    /// Returns the feature level that the command requires. It is checked only before proposing,
+    /// because a command in the log must always be applied.
     pub fn feature_level(&self) -> u32 {
         match self {
             CommandBody::Transaction(transaction) => level_of(&transaction.operations),
@@ -89,15 +96,15 @@ impl CommandBody {
 /// Operations that take effect together, in one revision, or not at all.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Transaction {
-    /// All must hold at the State before the first operation.
+    /// The conditions that must all be true before the first operation.
     pub preconditions: Vec<Precondition>,
-    /// Done in order. Two operations must not name one resource.
+    /// The operations, applied in order. Each must name a different resource.
     pub operations: Vec<Operation>,
-    /// Remembered with the outcome, so that a retry does not apply twice.
+    /// The key under which the outcome is stored, so that a retry is not applied twice.
     pub idempotency: Option<IdempotencyKey>,
 }
 
-/// The feature level of what `operations` change.
+/// Returns the highest feature level that any of `operations` requires.
 fn level_of(operations: &[Operation]) -> u32 {
     operations
         .iter()
@@ -106,56 +113,60 @@ fn level_of(operations: &[Operation]) -> u32 {
         .unwrap_or(0)
 }
 
-/// What must hold for a transaction to be applied.
+/// A condition that must be true for a transaction to be applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Precondition {
-    /// The resource stands at exactly this revision; [`Revision::ZERO`] means that it does not exist.
+    /// The resource is at exactly this revision. [`Revision::ZERO`] means that it must not exist.
     Revision {
-        /// Which resource.
+        /// The resource to check.
         key: ResourceKey,
-        /// Its revision.
+        /// The expected revision of the resource.
         revision: Revision,
     },
     /// The resource exists, at any revision.
     Exists {
-        /// Which resource.
+        /// The resource to check.
         key: ResourceKey,
     },
-    /// The whole State stands at exactly this revision (a write that was computed from it).
+    /// The whole state is at exactly this revision. Used by writes that were computed from the
+    /// state.
     State {
-        /// State's revision.
+        /// The expected revision of the state.
         revision: Revision,
     },
 }
 
-/// One change of one resource. Variants are appended, never reordered: their position is their number on disk.
+/// A change to one resource.
+///
+/// Append new variants and never reorder them, because a variant's position is its number on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
-    /// Make or replace the resource. A spec identical to the present one changes nothing.
+    /// Creates or replaces the resource. An identical spec changes nothing.
     Put {
-        /// Which resource.
+        /// The resource to write.
         key: ResourceKey,
-        /// Its spec as canonical JSON (RFC 8785).
+        /// The new spec as canonical JSON (RFC 8785).
         spec: Bytes,
     },
-    /// Remove the resource; refused where there is none.
+    /// Deletes the resource. Refused if the resource does not exist.
     Delete {
-        /// Which resource.
+        /// The resource to delete.
         key: ResourceKey,
     },
-    /// Make or replace the resource as one that is as old as it was at an earlier revision. Feature level 3.
+    /// Creates or replaces the resource and restores its original creation revision. Feature level
+    /// 3.
     Restore {
-        /// Which resource.
+        /// The resource to restore.
         key: ResourceKey,
-        /// Its spec as canonical JSON (RFC 8785).
+        /// The restored spec as canonical JSON (RFC 8785).
         spec: Bytes,
-        /// The revision that made it then.
+        /// The revision that originally created the resource.
         created_revision: Revision,
     },
 }
 
 impl Operation {
-    /// The resource that it changes.
+    /// Returns the key of the resource that the operation changes.
     pub fn key(&self) -> &ResourceKey {
         match self {
             Operation::Put { key, .. }
@@ -164,7 +175,7 @@ impl Operation {
         }
     }
 
-    /// The spec that the resource gets; `None` if it is removed.
+    /// Returns the new spec, or `None` for a delete.
     pub fn spec(&self) -> Option<&Bytes> {
         match self {
             Operation::Put { spec, .. } | Operation::Restore { spec, .. } => Some(spec),
@@ -172,7 +183,7 @@ impl Operation {
         }
     }
 
-    /// The level that the cluster must have been raised to.
+    /// Returns the feature level that the operation requires.
     fn feature_level(&self) -> u32 {
         match self {
             Operation::Put { key, spec } => spec::feature_level(key.kind, spec),
@@ -183,7 +194,7 @@ impl Operation {
         }
     }
 
-    /// Bytes that count against [`super::limits::TRANSACTION_BYTES_MAX`].
+    /// Returns the size that counts against [`super::limits::TRANSACTION_BYTES_MAX`].
     pub fn byte_count(&self) -> usize {
         self.key().name.as_str().len() + self.spec().map_or(0, Bytes::len)
     }
@@ -194,6 +205,6 @@ impl Operation {
 pub struct IdempotencyKey {
     /// `caller` and `key` joined by a zero byte.
     pub scoped_key: String,
-    /// SHA-256 of what the request asked for (method, target, preconditions and body).
+    /// The SHA-256 of the request's method, target, preconditions and body.
     pub request_sha256: [u8; 32],
 }

@@ -1,8 +1,10 @@
-//! Digests that move with one change at a time.
+//! Digests that can be updated incrementally.
 //!
-//! A [`SetHash`] is a hash of a *set* of byte strings: the sum, modulo 2^256, of the SHA-256 of each member. Adding and removing a
-//! member costs one hash, whatever the size of the set, and the order of changes does not matter (an additive multiset hash,
-//! AdHash). It finds divergence by fault; it is not meant to withstand somebody who can choose documents in order to collide.
+//! A [`SetHash`] is a hash of a *set* of byte strings: the sum, modulo 2^256, of the SHA-256 of
+//! each member (an additive multiset hash, AdHash). Adding or removing a member costs one hash
+//! regardless of the size of the set, and the order of changes does not matter. It detects
+//! accidental divergence. It is not designed to resist an attacker who chooses documents to cause a
+//! collision.
 
 use std::fmt;
 
@@ -14,7 +16,8 @@ use sha2::{Digest as _, Sha256};
 pub struct Digest(pub [u8; 32]);
 
 impl Digest {
-    /// SHA-256 over `parts`, each preceded by its length, so that no two lists of parts run together.
+    /// Returns the SHA-256 of `parts`. Each part is prefixed with its length, so that different
+    /// lists never produce the same input.
     pub fn of_parts<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Digest {
         let mut hasher = PartsHasher::default();
         parts.into_iter().for_each(|part| hasher.add(part));
@@ -22,7 +25,7 @@ impl Digest {
     }
 }
 
-/// [`Digest::of_parts`] of parts that come one by one.
+/// An incremental version of [`Digest::of_parts`].
 #[derive(Default)]
 pub(super) struct PartsHasher(Sha256);
 
@@ -68,7 +71,7 @@ impl SetHash {
         }
     }
 
-    /// Takes a member's digest out again.
+    /// Removes a member's digest.
     pub fn remove(&mut self, member: Digest) {
         let mut borrow = false;
         for (word, subtrahend) in self.words.iter_mut().zip(words_of(member)) {
@@ -79,7 +82,7 @@ impl SetHash {
         }
     }
 
-    /// The hash of the set as it stands.
+    /// Returns the current hash of the set.
     pub fn digest(&self) -> Digest {
         let mut bytes = [0; 32];
         for (chunk, word) in bytes.chunks_exact_mut(8).zip(self.words) {
@@ -104,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_set_hash_forgets_order_and_undoes_itself() {
+    fn set_hash_ignores_order_and_remove_undoes_insert() {
         let members: Vec<Digest> = (0u32..100)
             .map(|n| Digest::of_parts([n.to_le_bytes().as_slice()]))
             .collect();
@@ -122,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_do_not_run_together() {
+    fn part_boundaries_affect_the_digest() {
         assert_ne!(
             Digest::of_parts([b"ab".as_slice(), b"c"]),
             Digest::of_parts([b"a".as_slice(), b"bc"])

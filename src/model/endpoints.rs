@@ -1,8 +1,10 @@
-//! Endpoints that come and go by themselves: replicated, and no part of the configuration.
+//! Dynamic endpoints, which are registered or discovered. They are replicated, but are not part of
+//! the configuration.
 //!
-//! They make no revision and no history. Each [`EndpointSource`] has a set of its own, with a version that grows by one with each command that
-//! changes it, and all of them together have [`Endpoints::version`]. Whoever replaces a set by what he saw elsewhere names the version that he
-//! began with, and a leader his term, so that what is outdated changes nothing.
+//! Changing them creates no revision and no history. Each [`EndpointSource`] has its own set, whose
+//! version increases by one with each command that changes it. [`Endpoints::version`] covers all
+//! sources. A writer that replaces a set passes the version it started from, and a leader also
+//! passes its term, so that stale changes have no effect.
 
 use bytes::Bytes;
 use imbl::OrdMap;
@@ -14,38 +16,42 @@ use super::ids::Revision;
 use super::limits::{DISCOVERY_LEVEL, ENDPOINTS_LEVEL};
 use super::resource::Name;
 
-/// Endpoints of one source at most.
+/// The maximum number of endpoints per source.
 pub const ENDPOINTS_PER_SOURCE_MAX: usize = 10_000;
-/// Endpoints of all sources at most, and the bytes of their documents.
+/// The maximum number of endpoints across all sources.
 pub const ENDPOINTS_MAX: usize = 100_000;
 const ENDPOINTS_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Bytes of an endpoint's id and of its document.
+/// The maximum length of an endpoint's id, in bytes.
 pub const ENDPOINT_ID_BYTES_MAX: usize = 255;
 const DOCUMENT_BYTES_MAX: usize = 4 * 1024;
 
-/// Where endpoints come from. Variants are appended, never reordered: their position is their number on disk.
+/// The origin of a set of dynamic endpoints.
+///
+/// Append new variants and never reorder them, because a variant's position is its number on disk.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum EndpointSource {
-    /// They register themselves with a service. One that is deleted and made again is another one.
+    /// Instances that register with a service. A service that is deleted and recreated is a new
+    /// source.
     Registration {
-        /// The service.
+        /// The name of the service.
         service: Name,
-        /// The revision that made it.
+        /// The revision that created the service.
         created_revision: Revision,
     },
-    /// A registry lists them. Feature level 8.
+    /// Instances listed by a service registry. Feature level 8.
     Discovery {
         /// The `Discovery` resource.
         discovery: Name,
-        /// The revision that made it.
+        /// The revision that created the `Discovery` resource.
         created_revision: Revision,
-        /// The name in the registry.
+        /// The service's name in the registry.
         service: String,
     },
 }
 
 impl EndpointSource {
-    /// Where the names of all services of a registry stand: no service's name is empty.
+    /// Returns the pseudo-source that stores the names of all services of a registry. Its service
+    /// name is empty, which no real service's name is.
     pub fn names(discovery: Name, created_revision: Revision) -> EndpointSource {
         EndpointSource::Discovery {
             discovery,
@@ -55,33 +61,35 @@ impl EndpointSource {
     }
 }
 
-/// One endpoint, by its source and the id that it has there.
+/// The key of an endpoint: its source and its id within that source.
 pub type EndpointKey = (EndpointSource, String);
 
-/// Changes of endpoints. Feature level 7.
+/// A batch of changes to dynamic endpoints. Feature level 7.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointChanges {
-    /// The term of the leader that makes them; nothing happens once one of a later term has made some. `None`: anybody may.
+    /// The term of the leader that made the changes. They are ignored once changes from a later
+    /// term have been applied. `None` skips this check.
     pub term: Option<u64>,
-    /// Each applies or not by itself.
+    /// The changes. Each is applied or ignored independently.
     pub changes: Vec<EndpointChange>,
 }
 
-/// Changes of the endpoints of one source.
+/// Changes to the endpoints of one source.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointChange {
-    /// Whose.
+    /// The source whose endpoints change.
     pub source: EndpointSource,
-    /// The version of the source that they were made from; at another one nothing happens. `None`: at any.
+    /// The source version that the changes are based on. They are ignored at any other version.
+    /// `None` skips this check.
     pub base: Option<u64>,
-    /// Documents (canonical JSON) by id, new or changed.
+    /// New or changed documents (canonical JSON), by id.
     pub put: Vec<(String, Bytes)>,
-    /// Ids of endpoints that are gone.
+    /// The ids of the endpoints to remove.
     pub remove: Vec<String>,
 }
 
 impl EndpointChanges {
-    /// The level that the cluster must have been raised to.
+    /// Returns the feature level that the changes require.
     pub(super) fn feature_level(&self) -> u32 {
         let of_source = |change: &EndpointChange| match change.source {
             EndpointSource::Registration { .. } => ENDPOINTS_LEVEL,
@@ -95,35 +103,36 @@ impl EndpointChanges {
     }
 }
 
-/// All endpoints that came by themselves. A clone costs O(1).
+/// All dynamic endpoints. Cloning costs O(1).
 #[derive(Debug, Clone, Default)]
 pub struct Endpoints {
     documents: OrdMap<EndpointKey, Bytes>,
-    /// Count and version of the endpoints of each source that has some.
+    /// The endpoint count and version of each non-empty source.
     sources: OrdMap<EndpointSource, (u64, u64)>,
     version: u64,
     term: u64,
     byte_count: usize,
-    /// Of the documents.
+    /// The hash of the documents.
     hash: SetHash,
-    /// Of the sources' versions.
+    /// The hash of the sources' versions.
     source_hash: SetHash,
-    /// Those versions while a snapshot is read.
+    /// The sources' versions from the header of a snapshot that is being restored.
     restoring: OrdMap<EndpointSource, u64>,
 }
 
 impl Endpoints {
-    /// Grows with each command that changes an endpoint.
+    /// Returns the overall version, which increases with each command that changes an endpoint.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// Whether there never was one: then they count in no digest and in no snapshot.
+    /// Returns true if dynamic endpoints were never used. They are then omitted from digests and
+    /// snapshots.
     pub(super) fn is_untouched(&self) -> bool {
         self.version == 0 && self.term == 0
     }
 
-    /// The digest of everything about them.
+    /// Returns a digest of all endpoints, their versions and the term.
     pub fn digest(&self) -> Digest {
         Digest::of_parts([
             self.version.to_le_bytes().as_slice(),
@@ -133,34 +142,34 @@ impl Endpoints {
         ])
     }
 
-    /// The version of a source.
+    /// Returns the version of a source, or zero if it has no endpoints.
     pub fn source_version(&self, source: &EndpointSource) -> u64 {
         self.sources.get(source).map_or(0, |(_, version)| *version)
     }
 
-    /// How many endpoints a source has.
+    /// Returns the number of endpoints of a source.
     pub fn count_of(&self, source: &EndpointSource) -> usize {
         self.sources
             .get(source)
             .map_or(0, |(count, _)| *count as usize)
     }
 
-    /// The sources that have endpoints.
+    /// Returns the sources that have endpoints.
     pub fn sources(&self) -> impl Iterator<Item = &EndpointSource> {
         self.sources.keys()
     }
 
-    /// How many there are.
+    /// Returns the number of endpoints across all sources.
     pub fn count(&self) -> usize {
         self.documents.len()
     }
 
-    /// The document of an endpoint.
+    /// Returns the document of an endpoint.
     pub fn get(&self, key: &EndpointKey) -> Option<&Bytes> {
         self.documents.get(key)
     }
 
-    /// Id and document of each endpoint of a source, by id.
+    /// Returns the id and document of each endpoint of a source, ordered by id.
     pub fn of<'a>(
         &'a self,
         source: &'a EndpointSource,
@@ -173,12 +182,13 @@ impl Endpoints {
         of_source.map(|((_, id), document)| (id.as_str(), document))
     }
 
-    /// All of them.
+    /// Returns the key and document of every endpoint.
     pub fn iter(&self) -> impl Iterator<Item = (&EndpointKey, &Bytes)> {
         self.documents.iter()
     }
 
-    /// The endpoints that are not as in `old`, with their documents if they are there. Costs O(changes) if one came from the other.
+    /// Returns the endpoints that differ from `old`, each with its new document or `None` if it was
+    /// removed. Costs O(changes) if one value was derived from the other.
     pub fn changes_since<'a>(
         &'a self,
         old: &'a Endpoints,
@@ -193,14 +203,14 @@ impl Endpoints {
         })
     }
 
-    /// The endpoints after `changes`.
+    /// Returns a copy with `changes` applied.
     pub fn with(&self, changes: &EndpointChanges) -> Endpoints {
         let mut endpoints = self.clone();
         endpoints.apply(changes);
         endpoints
     }
 
-    /// Applies changes; whether any endpoint is another one now.
+    /// Applies `changes` and returns true if any endpoint changed.
     pub(super) fn apply(&mut self, changes: &EndpointChanges) -> bool {
         if let Some(term) = changes.term {
             if term < self.term {
@@ -235,7 +245,8 @@ impl Endpoints {
         is_changed
     }
 
-    /// Puts a document in its place or takes it out. What is over a limit changes nothing.
+    /// Inserts or removes a document and returns true if that changed anything. A document that
+    /// exceeds a limit is ignored.
     fn set(&mut self, key: &EndpointKey, document: Option<&Bytes>) -> bool {
         let present = self.documents.get(key).cloned();
         if present.as_ref() == document {
@@ -271,7 +282,7 @@ impl Endpoints {
         true
     }
 
-    /// Notes count and version of a source; one without endpoints is forgotten.
+    /// Records the endpoint count and version of a source, or removes the source if it is empty.
     fn set_source(&mut self, source: &EndpointSource, count: u64, version: u64) {
         let digest = |version: u64| {
             Digest::of_parts([source_bytes(source).as_slice(), &version.to_le_bytes()])
@@ -285,7 +296,7 @@ impl Endpoints {
         }
     }
 
-    /// Their header in a snapshot: version, term, and the version of each source.
+    /// Returns the snapshot header: the overall version, the term and the version of each source.
     pub(super) fn header(&self) -> (u64, u64, Vec<(EndpointSource, u64)>) {
         let versions = self
             .sources
@@ -305,7 +316,7 @@ impl Endpoints {
         self.restoring = versions.into_iter().collect();
     }
 
-    /// Takes one in. The version of its source is known by then.
+    /// Restores one endpoint from a snapshot. The header must be restored first.
     pub(super) fn restore(&mut self, key: &EndpointKey, document: &Bytes) {
         self.set(key, Some(document));
         let version = self.restoring.get(&key.0).copied().unwrap_or_default();
@@ -372,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_outdated_changes_nothing() {
+    fn stale_changes_are_ignored() {
         let mut endpoints = Endpoints::default();
         let mut apply = |term, change| {
             endpoints.apply(&EndpointChanges {
@@ -388,11 +399,11 @@ mod tests {
         assert!(apply(Some(5), change(Some(1), &[("a", "2")], &["b"])));
         assert!(
             !apply(Some(5), change(Some(1), &[("c", "1")], &[])),
-            "the source has moved on"
+            "the source version is stale"
         );
         assert!(
             !apply(Some(4), change(None, &[("c", "1")], &[])),
-            "a later leader has spoken"
+            "the term is stale"
         );
         assert!(apply(None, change(None, &[("c", "1")], &[])));
         let source = source(1);
@@ -412,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_hold_and_a_copy_from_records_is_the_same() {
+    fn limits_apply_and_a_restored_copy_is_identical() {
         let mut endpoints = Endpoints::default();
         let put = (0..ENDPOINTS_PER_SOURCE_MAX + 5)
             .map(|number| (format!("{number:05}"), Bytes::from_static(b"{}")))

@@ -1,9 +1,10 @@
-//! The ways in which common backends read a path that the gateway has already normalised.
+//! The ways in which common backends interpret a path that the gateway has already normalised.
 //!
-//! nginx merges repeated slashes, Tomcat drops path parameters, and Express ignores letter case
-//! and a last slash. So `//admin`, `/admin;v=1` and `/ADMIN` can all reach the page `/admin`,
-//! although none of them matches a rule for it. This module lists those readings; `table::bypass`
-//! uses them to refuse such requests. A request's path is never rewritten.
+//! nginx merges repeated slashes, Tomcat drops path parameters, and Express ignores letter case and
+//! a trailing slash. So `//admin`, `/admin;v=1` and `/ADMIN` can all reach the page `/admin`,
+//! although none of them matches a rule for it. This module lists those interpretations
+//! ("readings"), and `table::bypass` uses them to refuse such requests. A request's path is never
+//! rewritten.
 
 use std::borrow::Cow;
 
@@ -11,16 +12,16 @@ use percent_encoding::percent_decode_str;
 
 use super::path::escape;
 
-/// The maximum number of readings of one path. It bounds the look-ups for a request.
+/// The maximum number of readings of one path, which bounds the lookups per request.
 pub const READINGS_MAX: usize = 32;
 
 /// One change to a path. Returns `None` if the path stays the same.
 type Step = fn(&str) -> Option<String>;
 
-/// The steps, of which a backend performs any subset in this order.
+/// The folding steps. A backend may perform any subset of them, in this order.
 ///
-/// Two steps occur twice because backends order them differently: Tomcat drops parameters before
-/// it decodes, while nginx in front of Tomcat decodes first.
+/// Two steps occur twice because backends order them differently: Tomcat drops parameters before it
+/// decodes, while nginx in front of Tomcat decodes first.
 const STEPS: [Step; 8] = [
     drop_parameters,
     decode_reserved,
@@ -61,10 +62,10 @@ impl Folding {
     }
 }
 
-/// A path as some backend reads it, apart from letter case and a last slash.
+/// A path as some backend interprets it, ignoring letter case and a trailing slash.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reading<'p> {
-    /// The steps that lead to it.
+    /// The steps that produce this reading.
     pub folding: Folding,
     /// The folded path.
     pub path: Cow<'p, str>,
@@ -136,7 +137,7 @@ pub fn lower_case(path: &str) -> Cow<'_, str> {
 fn push_lower_case_escapes(lower: &mut String, escapes: &str) {
     let bytes: Vec<u8> = percent_decode_str(escapes).collect();
     for chunk in bytes.utf8_chunks() {
-        // Upper case first, because some letters such as `ſ` equal an ASCII letter only there.
+        // Convert to upper case first, because letters such as `ſ` map to ASCII only that way.
         let letters = chunk
             .valid()
             .chars()
@@ -152,7 +153,7 @@ fn push_lower_case_escapes(lower: &mut String, escapes: &str) {
     }
 }
 
-/// Returns the path without its last slash, or with one if it has none. `/` has no other form.
+/// Removes the trailing slash, or adds one if there is none. Returns `None` for `/`.
 pub fn toggle_last_slash(path: &str) -> Option<String> {
     match path.strip_suffix('/') {
         Some("") => None,

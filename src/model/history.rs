@@ -1,4 +1,6 @@
-//! History: who changed what, when, before and after. Bounded by count and bytes, independent of what the Raft log still holds.
+//! The change history: the author, time, and old and new content of each revision.
+//!
+//! It is bounded by count and size, independently of Raft log compaction.
 
 use std::collections::BTreeMap;
 
@@ -11,40 +13,41 @@ use super::ids::{Revision, Timestamp};
 use super::limits::{HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX};
 use super::resource::ResourceKey;
 
-/// One revision: the transaction that made it.
+/// The record of the transaction that created one revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryEntry {
-    /// The revision that it made.
+    /// The revision that the transaction created.
     pub revision: Revision,
     /// The proposer's wall clock.
     pub at: Timestamp,
-    /// Who asked for it.
+    /// The author of the change.
     pub actor: String,
-    /// The resources that it changed, in the order of the operations.
+    /// The changed resources, in the order of the operations.
     pub changes: Vec<Change>,
-    /// The digest of all resources after it.
+    /// The digest of all resources at this revision.
     pub digest: Digest,
-    /// How many resources it changed, where they are too many to be kept: `changes` is empty then. Snapshots hold it in a record of its own
+    /// The change counts, if there were too many changes to keep. `changes` is then empty.
+    /// Snapshots store the counts in a separate record type
     /// ([`super::StateRecord::LargeRevision`]).
     #[serde(skip)]
     pub omitted: Option<ChangeCounts>,
 }
 
-/// How many resources a revision changed.
+/// The number of resources that a revision changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ChangeCounts {
-    /// Made.
+    /// The number of created resources.
     pub created: u64,
-    /// Given another content.
+    /// The number of updated resources.
     pub updated: u64,
-    /// Removed.
+    /// The number of deleted resources.
     pub deleted: u64,
 }
 
 impl ChangeCounts {
-    /// Counts a change of a resource that was there or not, and is there or not after it.
-    pub(super) fn count(&mut self, was_there: bool, is_there: bool) {
-        match (was_there, is_there) {
+    /// Counts one change, given whether the resource existed before and after it.
+    pub(super) fn count(&mut self, existed: bool, exists: bool) {
+        match (existed, exists) {
             (false, _) => self.created += 1,
             (true, false) => self.deleted += 1,
             (true, true) => self.updated += 1,
@@ -57,26 +60,26 @@ impl ChangeCounts {
         self.deleted += other.deleted;
     }
 
-    /// All of them.
+    /// Returns the total number of changes.
     pub fn sum(self) -> u64 {
         self.created + self.updated + self.deleted
     }
 }
 
-/// What happened to one resource.
+/// A change to one resource.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// Which resource.
+    /// The changed resource.
     pub key: ResourceKey,
-    /// What it was; `None` where the change made it.
+    /// The old version, or `None` if the resource was created.
     pub before: Option<Version>,
-    /// What it became; `None` where the change removed it.
+    /// The new version, or `None` if the resource was deleted.
     pub after: Option<Version>,
 }
 
 impl Change {
-    /// Whether a resource is there that was not, or the other way round, or is another one, or has another content: what a revision changed
-    /// and a later one changed back is none.
+    /// Returns true if the resource was created, deleted, recreated or given a different spec. A
+    /// change that a later revision undid is not effective.
     fn is_effective(&self) -> bool {
         let content = |version: &Option<Version>| {
             version
@@ -86,7 +89,7 @@ impl Change {
         content(&self.before) != content(&self.after)
     }
 
-    /// The same, seen from its end.
+    /// Returns the change that undoes this one.
     pub fn reversed(self) -> Change {
         Change {
             key: self.key,
@@ -99,18 +102,18 @@ impl Change {
 /// A resource's content at some revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Version {
-    /// The revision that made the resource.
+    /// The revision that created the resource.
     pub created_revision: Revision,
-    /// The revision that gave it this content.
+    /// The revision that wrote this content.
     pub revision: Revision,
-    /// The wall clock of that change's proposer.
+    /// The time of that revision, by the proposer's wall clock.
     pub updated_at: Timestamp,
     /// The spec as canonical JSON.
     pub spec: Bytes,
 }
 
 impl HistoryEntry {
-    /// How many resources it changed.
+    /// Returns the number of resources that the revision changed.
     pub fn counts(&self) -> ChangeCounts {
         self.omitted.unwrap_or_else(|| {
             let mut counts = ChangeCounts::default();
@@ -121,7 +124,7 @@ impl HistoryEntry {
         })
     }
 
-    /// Bytes that count against [`HISTORY_BYTES_MAX`].
+    /// Returns the size that counts against [`HISTORY_BYTES_MAX`].
     pub fn byte_count(&self) -> usize {
         let version = |version: &Option<Version>| version.as_ref().map_or(0, |v| v.spec.len() + 24);
         let changes: usize = self
@@ -133,8 +136,8 @@ impl HistoryEntry {
     }
 
     fn digest_of_entry(&self) -> Digest {
-        // The content of a revision is already in `digest` and the sequence of revisions; what else tells two histories apart is
-        // who, when and which resources.
+        // `digest` already covers the content of the revision, so only the author, the time and the
+        // affected resources need to be added.
         let mut parts = PartsHasher::default();
         parts.add(&self.revision.0.to_le_bytes());
         parts.add(&self.at.0.to_le_bytes());
@@ -166,7 +169,7 @@ impl HistoryEntry {
     }
 }
 
-/// The kept revisions, oldest first.
+/// The retained revisions, oldest first.
 #[derive(Debug, Clone, Default)]
 pub(super) struct History {
     entries: OrdMap<Revision, std::sync::Arc<HistoryEntry>>,
@@ -175,7 +178,7 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Adds the newest revision and drops the oldest beyond the bounds.
+    /// Adds the newest revision and drops the oldest ones that exceed the limits.
     pub(super) fn push(&mut self, entry: HistoryEntry) {
         self.byte_count += entry.byte_count();
         self.hash.insert(entry.digest_of_entry());
@@ -197,7 +200,7 @@ impl History {
         self.entries.get(&revision).map(AsRef::as_ref)
     }
 
-    /// Those before `end`, or all.
+    /// Returns the entries before `end`, or all entries if `end` is `None`.
     pub(super) fn before(
         &self,
         end: Option<Revision>,
@@ -207,7 +210,8 @@ impl History {
             .map(|(_, entry)| entry.as_ref())
     }
 
-    /// What the revisions after `from` up to `to` changed all in all, by resource; `None` where not all of them are kept with their changes.
+    /// Returns the net change of each resource between the revisions `from` and `to`, or `None` if
+    /// the changes of any revision in between are not retained.
     pub(super) fn difference(&self, from: Revision, to: Revision) -> Option<Vec<Change>> {
         if from == to {
             return Some(Vec::new());

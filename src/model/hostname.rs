@@ -1,8 +1,10 @@
-//! Hosts of requests, and how hostnames of listeners select: Gateway API's listener isolation, and which routes they leave out.
+//! Parses request hosts and matches them against listener hostnames, following Gateway API's
+//! listener isolation.
 
 use std::borrow::Cow;
 
-/// A host name as clients send it: `bücher.example` is `xn--bcher-kva.example` (UTS 46). One that has no such form stays, for validation to refuse.
+/// Converts a host name to the ASCII form that clients send (UTS 46): `bücher.example` becomes
+/// `xn--bcher-kva.example`. An invalid name is returned unchanged, so that validation rejects it.
 pub fn to_ascii(host: &str) -> Cow<'_, str> {
     if host.is_ascii() {
         return Cow::Borrowed(host);
@@ -10,8 +12,8 @@ pub fn to_ascii(host: &str) -> Cow<'_, str> {
     idna::domain_to_ascii(host).map_or(Cow::Borrowed(host), Cow::Owned)
 }
 
-/// The host of what is `host` or `host:port`, with a registered name, an IPv4 address or an IPv6 address in brackets (RFC 3986 3.2.2), never
-/// with user information.
+/// Returns the host part of `host` or `host:port`. The host must be a registered name, an IPv4
+/// address or a bracketed IPv6 address (RFC 3986 3.2.2). User information is not allowed.
 pub fn host_of(text: &str) -> Option<&str> {
     let host = match text.strip_prefix('[') {
         Some(rest) => {
@@ -44,14 +46,15 @@ pub fn host_of(text: &str) -> Option<&str> {
     (is_valid && !host.is_empty()).then_some(host)
 }
 
-/// A host without the dot of a fully qualified name.
+/// Removes the trailing dot of a fully qualified name.
 pub fn without_dot(host: &str) -> &str {
     host.strip_suffix('.').unwrap_or(host)
 }
 
-/// How well the hostname `pattern` of a listener fits `host` (lower case, without a port): the greater, the more specific. `None`: not at
-/// all. A listener without a hostname fits every host, and worse than any that has one.
-fn fit(pattern: Option<&str>, host: &str) -> Option<(bool, usize)> {
+/// Returns how specifically a listener's hostname `pattern` matches `host` (lower case, no port),
+/// or `None` if it does not match. Greater is more specific. A listener without a hostname matches
+/// every host, with the lowest rank.
+fn specificity(pattern: Option<&str>, host: &str) -> Option<(bool, usize)> {
     let Some(pattern) = pattern else {
         return Some((false, 0));
     };
@@ -63,30 +66,31 @@ fn fit(pattern: Option<&str>, host: &str) -> Option<(bool, usize)> {
     }
 }
 
-/// The listener that takes `host`, by the hostname of each: the one that fits best. `None`: none fits.
+/// Returns the listener whose hostname matches `host` most specifically, if any matches.
 pub fn taking<'l, L>(
     listeners: impl Iterator<Item = &'l L>,
     hostname: impl Fn(&L) -> Option<&str>,
     host: &str,
 ) -> Option<&'l L> {
-    let fitting = listeners.filter_map(|listener| Some((fit(hostname(listener), host)?, listener)));
-    fitting
-        .max_by_key(|(fit, _)| *fit)
+    let matching =
+        listeners.filter_map(|listener| Some((specificity(hostname(listener), host)?, listener)));
+    matching
+        .max_by_key(|(specificity, _)| *specificity)
         .map(|(_, listener)| listener)
 }
 
-/// Whether some host matches both hostnames, each of which may be a wildcard (lower case).
+/// Returns true if some host matches both hostnames. Each is in lower case and may be a wildcard.
 pub fn intersect(one: &str, other: &str) -> bool {
     match (one.strip_prefix('*'), other.strip_prefix('*')) {
         (Some(one), Some(other)) => one.ends_with(other) || other.ends_with(one),
-        (None, _) => fit(Some(other), one).is_some(),
-        (Some(_), None) => fit(Some(one), other).is_some(),
+        (None, _) => specificity(Some(other), one).is_some(),
+        (Some(_), None) => specificity(Some(one), other).is_some(),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{fit, intersect, taking};
+    use super::{intersect, specificity, taking};
 
     #[test]
     fn hostnames_intersect_by_their_wildcards() {
@@ -111,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn exact_before_the_longer_wildcard_before_none() {
+    fn exact_name_beats_longer_wildcard_beats_no_hostname() {
         let patterns = [
             None,
             Some("*.example.com"),
@@ -133,7 +137,7 @@ mod tests {
         ] {
             assert_eq!(best(host), Some(expected), "{host}");
         }
-        assert_eq!(fit(Some("*.example.com"), ".example.com"), None);
-        assert_eq!(fit(Some("a.com"), "b.com"), None);
+        assert_eq!(specificity(Some("*.example.com"), ".example.com"), None);
+        assert_eq!(specificity(Some("a.com"), "b.com"), None);
     }
 }

@@ -1,4 +1,5 @@
-//! The idempotency memory: a retried write is not applied twice, through any change of leader.
+//! The idempotency memory, which keeps a retried write from being applied twice, even across leader
+//! changes.
 
 use std::sync::Arc;
 
@@ -11,16 +12,17 @@ use super::ids::Timestamp;
 use super::limits::{IDEMPOTENCY_BYTES_MAX, IDEMPOTENCY_KEYS_MAX, IDEMPOTENCY_RETENTION};
 use super::outcome::Outcome;
 
-/// One remembered request. Its outcome is kept, a refusal too: the same request gets the same answer.
+/// A remembered request and its outcome. Refusals are remembered too, so a retry always gets the
+/// same response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remembered {
     /// The client's key and the hash of its request.
     pub key: IdempotencyKey,
-    /// What was answered.
+    /// The outcome of the first attempt.
     pub outcome: Outcome,
-    /// State's clock when it was remembered.
+    /// The state's clock when the request was remembered.
     pub at: Timestamp,
-    /// Position in the order of remembering; breaks ties of the clock.
+    /// The insertion order, which breaks ties between equal timestamps.
     pub sequence: u64,
 }
 
@@ -47,17 +49,17 @@ impl Remembered {
     }
 }
 
-/// What the memory knows of a key.
+/// The result of looking up an idempotency key.
 pub(super) enum Lookup {
-    /// Nothing.
+    /// The key is unknown.
     New,
-    /// The same request, with this outcome.
+    /// The key was used for the same request, which had this outcome.
     Same(Outcome),
-    /// Another request under this key.
+    /// The key was used for a different request.
     Other,
 }
 
-/// Remembered requests by key, and in the order in which they expire.
+/// The remembered requests, indexed by key and by expiry order.
 #[derive(Debug, Clone, Default)]
 pub(super) struct IdempotencyMemory {
     by_key: OrdMap<Arc<str>, Arc<Remembered>>,
@@ -78,7 +80,7 @@ impl IdempotencyMemory {
         }
     }
 
-    /// Drops what is older than the retention.
+    /// Removes the entries that are older than the retention period.
     pub(super) fn expire(&mut self, clock: Timestamp) {
         let retention = IDEMPOTENCY_RETENTION.as_millis() as u64;
         while let Some(((at, sequence), key)) = self.by_age.get_min().cloned() {
@@ -93,7 +95,7 @@ impl IdempotencyMemory {
         }
     }
 
-    /// Whether one more request can be remembered; asked before it is applied.
+    /// Returns true if another request can be remembered. Checked before the request is applied.
     pub(super) fn has_room(&self) -> bool {
         self.by_key.len() < IDEMPOTENCY_KEYS_MAX && self.byte_count < IDEMPOTENCY_BYTES_MAX
     }
@@ -108,7 +110,7 @@ impl IdempotencyMemory {
         });
     }
 
-    /// Puts back what a snapshot holds.
+    /// Inserts an entry with its existing sequence number, for example from a snapshot.
     pub(super) fn restore(&mut self, remembered: Remembered) {
         let key: Arc<str> = Arc::from(remembered.key.scoped_key.as_str());
         self.next_sequence = self

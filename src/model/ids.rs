@@ -1,13 +1,14 @@
-//! Newtypes that keep bare numbers apart.
+//! Types for node ids, revisions and timestamps.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A Raft node's identity inside its cluster. Never used again once its member was removed.
+/// The id of a Raft node within its cluster. The id of a removed member is never reused.
 pub type NodeId = u64;
 
-/// Counts the transactions that changed something: 1, 2, 3 ... without gaps. Zero is the empty State.
+/// The number of transactions that changed something: 1, 2, 3 and so on, without gaps. Zero is the
+/// empty state.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -15,10 +16,10 @@ pub type NodeId = u64;
 pub struct Revision(pub u64);
 
 impl Revision {
-    /// The revision of an empty State.
+    /// The revision of the empty state.
     pub const ZERO: Revision = Revision(0);
 
-    /// The revision that the next change makes.
+    /// Returns the revision that the next change creates.
     #[must_use]
     pub fn next(self) -> Revision {
         Revision(self.0 + 1)
@@ -31,7 +32,7 @@ impl fmt::Display for Revision {
     }
 }
 
-/// Milliseconds since the Unix epoch, as a proposer's wall clock gave them.
+/// Milliseconds since the Unix epoch, by a proposer's wall clock.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -39,7 +40,7 @@ impl fmt::Display for Revision {
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
-    /// `milliseconds` later; saturates.
+    /// Adds `milliseconds`, saturating on overflow.
     #[must_use]
     pub fn plus_millis(self, milliseconds: u64) -> Timestamp {
         Timestamp(self.0.saturating_add(milliseconds))

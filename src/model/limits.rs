@@ -1,11 +1,13 @@
-//! Limits that are constants of the protocol: every node of a cluster must hold the same ones, for `apply` refuses by them.
+//! Protocol limits and feature levels. All nodes of a cluster must use the same values, because
+//! `apply` refuses commands based on them.
 
 use std::time::Duration;
 
-/// The highest feature level that this version knows: what commands, State and snapshots may hold. A cluster is raised to a level once every
-/// member knows it, and no version that does not can come in after that.
+/// The highest feature level that this version supports. The level determines the allowed content
+/// of commands, state and snapshots. A cluster can be raised to a level once every member supports
+/// it; after that, older versions cannot join.
 ///
-/// | level | what it brought |
+/// | level | new features |
 /// |---|---|
 /// | 1 | `GRPCRoute`, and staged uploads |
 /// | 2 | `Certificate`, and services over TLS |
@@ -15,7 +17,7 @@ use std::time::Duration;
 /// | 6 | `limits` and `breaker` of a service |
 /// | 7 | endpoints that register themselves |
 /// | 8 | `Discovery`, and `discovery` of a service |
-/// | 9 | `Policy` and `Consumer`, and what names them |
+/// | 9 | `Policy` and `Consumer`, and references to them |
 /// | 10 | `rateLimit` of a policy |
 /// | 11 | `tls` and a key for a `Discovery` of type DNS |
 /// | 12 | `tls` and `queryParam` of a token issuer; `exemptPreflights` of `authentication` |
@@ -33,13 +35,14 @@ pub const DEPLOY_OPTIONS_LEVEL: u32 = 13;
 /// The feature level of `tls` and `queryParam` of a token issuer, and of `exemptPreflights`.
 pub const LOGIN_OPTIONS_LEVEL: u32 = 12;
 
-/// The feature level of DNS registries that are asked over TLS or with a key.
+/// The feature level of DNS registries that are queried over TLS or with a key.
 pub const SECURED_DNS_LEVEL: u32 = 11;
 
-/// The feature level of `rateLimit` of a policy, and of what members tell each other about it.
+/// The feature level of a policy's `rateLimit`, and of the rate limit messages between members.
 pub const RATE_LIMIT_LEVEL: u32 = 10;
 
-/// The feature level of [`super::Kind::Policy`] and [`super::Kind::Consumer`], and of routes and services that name policies.
+/// The feature level of [`super::Kind::Policy`] and [`super::Kind::Consumer`], and of routes and
+/// services that refer to policies.
 pub const POLICY_LEVEL: u32 = 9;
 
 /// The feature level of [`super::Kind::Discovery`] and of endpoints that come from registries.
@@ -51,48 +54,48 @@ pub const ENDPOINTS_LEVEL: u32 = 7;
 /// The feature level of [`super::Operation::Restore`].
 pub const RESTORE_LEVEL: u32 = 3;
 
-/// Operations in one transaction.
+/// The maximum number of operations in one transaction.
 pub const TRANSACTION_OPERATIONS_MAX: usize = 10_000;
 
-/// Bytes of one transaction: names and documents of its operations together.
+/// The maximum size of one transaction, counting the names and documents of its operations.
 pub const TRANSACTION_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Uploads that are staged at one time.
+/// The maximum number of uploads that can be staged at the same time.
 pub const UPLOADS_MAX: usize = 8;
 
-/// Operations of all staged uploads together.
+/// The maximum number of operations across all staged uploads.
 pub const STAGED_OPERATIONS_MAX: usize = 2_000_000;
 
-/// Bytes of all staged uploads together: names and documents.
+/// The maximum total size of all staged uploads, counting names and documents.
 pub const STAGED_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
-/// How long a staged upload is kept at least after its last chunk, by the State's clock.
+/// The minimum time that a staged upload is kept after its last chunk, by the state's clock.
 pub const UPLOAD_RETENTION: Duration = Duration::from_secs(600);
 
-/// Bytes of one document (a resource's canonical spec).
+/// The maximum size of one document (a resource's canonical spec).
 pub const DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
 
-/// Characters of a resource's name.
+/// The maximum length of a resource's name.
 pub const NAME_CHARS_MAX: usize = 253;
 
-/// Bytes of an idempotency key, the caller's scope included.
+/// The maximum length of an idempotency key, including the caller's scope.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 512;
 
-/// How long an idempotency key is remembered at least, by the State's clock.
+/// The minimum time that an idempotency key is remembered, by the state's clock.
 pub const IDEMPOTENCY_RETENTION: Duration = Duration::from_secs(600);
 
-/// Idempotency keys remembered at most.
+/// The maximum number of remembered idempotency keys.
 pub const IDEMPOTENCY_KEYS_MAX: usize = 100_000;
 
-/// Bytes of the idempotency memory at most.
+/// The maximum size of the idempotency memory.
 pub const IDEMPOTENCY_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Revisions that history keeps at most.
+/// The maximum number of revisions in the history.
 pub const HISTORY_REVISIONS_MAX: usize = 10_000;
 
-/// Bytes that history keeps at most; the newest revision is always kept.
+/// The maximum size of the history. The newest revision is always kept.
 pub const HISTORY_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// How far one command may move the State's clock forward, once it runs: a proposer whose clock jumped must not expire
-/// what others still rely on.
+/// The furthest that one command can advance the state's clock after it was first set. This keeps a
+/// proposer whose clock jumped from expiring entries that are still needed.
 pub const CLOCK_STEP_MAX: Duration = Duration::from_secs(60);

@@ -1,12 +1,14 @@
-//! Which request methods are passed on. The proxy refuses the others before it asks any rule, and `explain` says so: both ask here.
+//! Decides which request methods are forwarded. Both the proxy and `explain` use this check before
+//! they match any rule.
 //!
-//! Caches and devices have methods of their own (`PURGE`, `BAN`, `NOTIFY`), which no registry lists. They pass as the registered ones do, and nothing
-//! is assumed of them: they are not idempotent, and metrics have one word for them all.
+//! Caches and devices use unregistered methods such as `PURGE`, `BAN` and `NOTIFY`. These are
+//! forwarded like registered methods, but are never treated as idempotent, and they share one label
+//! value in metrics.
 
 use http::{Method, StatusCode};
 
-/// Those that are registered (IANA, RFC 9110 16.1) and that no route can name: of WebDAV, its calendars and versions, and QUERY. A rule takes them whose match
-/// names no method.
+/// Registered methods (IANA, RFC 9110 16.1) that a route cannot name: WebDAV with its calendar and
+/// versioning extensions, and QUERY. They match only rules that specify no method.
 const OTHERS: [&str; 30] = [
     "ACL",
     "BASELINE-CONTROL",
@@ -40,13 +42,14 @@ const OTHERS: [&str; 30] = [
     "VERSION-CONTROL",
 ];
 
-/// Characters of a method that is passed on. The longest registered one has 17.
+/// The maximum length of a forwarded method. The longest registered method has 17 characters.
 const METHOD_CHARS_MAX: usize = 32;
 
-/// Reserved for the preface of HTTP/2 (RFC 9113 11.6): a request with it could be taken for one.
+/// The method reserved for the HTTP/2 preface (RFC 9113 11.6). A request that uses it could be
+/// mistaken for a preface.
 const PREFACE: &str = "PRI";
 
-/// The name of a method, if it is registered.
+/// Returns the name of a method if it is registered.
 pub fn known_method(method: &Method) -> Option<&'static str> {
     Some(match *method {
         Method::GET => "GET",
@@ -62,19 +65,20 @@ pub fn known_method(method: &Method) -> Option<&'static str> {
     })
 }
 
-/// Why a request is refused for its method alone.
+/// The reason for refusing a request because of its method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MethodRefusal {
-    /// CONNECT: this is no forward proxy.
+    /// The method is CONNECT, and the gateway is not a forward proxy.
     Connect,
-    /// Not of capital letters, digits and `-`, or too long. Methods are compared with case (RFC 9110 9.1): `get` is one of these.
+    /// The method is too long or has characters other than capital letters, digits and `-`. This
+    /// includes `get`, because methods are case-sensitive (RFC 9110 9.1).
     Unknown,
-    /// `PRI`, which is not a method of requests.
+    /// The method is `PRI`, which is reserved for the HTTP/2 preface.
     Preface,
 }
 
 impl MethodRefusal {
-    /// The refusal of a request with `method`; `None` where it is passed on.
+    /// Returns the reason to refuse `method`, or `None` if it is allowed.
     pub fn of(method: &Method) -> Option<MethodRefusal> {
         match known_method(method) {
             None => MethodRefusal::of_unregistered(method.as_str()),
@@ -93,7 +97,7 @@ impl MethodRefusal {
         (!is_plain || method.len() > METHOD_CHARS_MAX).then_some(MethodRefusal::Unknown)
     }
 
-    /// The status of the response: 405 or 501.
+    /// Returns the response status: 405 or 501.
     pub fn status(self) -> StatusCode {
         match self {
             MethodRefusal::Connect => StatusCode::METHOD_NOT_ALLOWED,
@@ -101,7 +105,7 @@ impl MethodRefusal {
         }
     }
 
-    /// The reason, for people.
+    /// Returns a human-readable reason.
     pub fn detail(self) -> &'static str {
         match self {
             MethodRefusal::Connect => "CONNECT is not allowed",
@@ -118,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn methods_pass_that_are_written_as_methods_are() {
+    fn well_formed_methods_are_allowed() {
         let longest = "X".repeat(METHOD_CHARS_MAX);
         let longer = "X".repeat(METHOD_CHARS_MAX + 1);
         let passed = [
@@ -156,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_assumed_of_what_is_not_registered() {
+    fn unregistered_methods_are_neither_safe_nor_idempotent() {
         let purge: Method = "PURGE".parse().unwrap();
         assert_eq!(
             (known_method(&purge), purge.is_idempotent(), purge.is_safe()),

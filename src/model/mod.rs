@@ -1,12 +1,14 @@
 //! Pure data: resources, commands, and the replicated `State`.
 //!
-//! Everything here is a function of its arguments. There is no clock, no randomness and no IO, so that every node that folds the
-//! same log over [`State::apply`] arrives at the same State, byte for byte (Raft 5.3, state machine safety).
+//! This module uses no clock, randomness or I/O, so every node that applies the same log with
+//! [`State::apply`] reaches exactly the same state (Raft 5.3, state machine safety).
 //!
-//! A resource's content travels as a *document*: its spec as canonical JSON bytes (RFC 8785), made once by the node that admits
-//! the write. Nobody serialises it again. A node that is older than a field therefore stores and passes on what it does not
-//! understand, and a cluster of mixed versions keeps one digest. Content is validated before it is proposed (see [`spec`]); `apply`
-//! refuses only by rules that every version shares: preconditions, existence, and the limits in [`limits`].
+//! A resource's content is stored as a *document*: its spec as canonical JSON bytes (RFC 8785). The
+//! node that admits the write serialises it once, and it is never serialised again. An older node
+//! therefore stores and forwards fields that it does not understand, and a mixed-version cluster
+//! keeps a single digest. Content is validated before it is proposed (see [`spec`]). `apply`
+//! refuses commands only by rules that all versions share: preconditions, existence, and the limits
+//! in [`limits`].
 
 mod bulk;
 pub mod client_info;

@@ -1,33 +1,33 @@
-//! Outcomes: what `apply` answers. All of them are deterministic; a local failure is never an outcome.
+//! The results of `apply`. They are all deterministic, so a local failure is never an outcome.
 
 use serde::{Deserialize, Serialize};
 
 use super::ids::Revision;
 use super::resource::ResourceKey;
 
-/// What became of a command.
+/// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// Done.
+    /// The command was applied.
     Applied {
-        /// The revision that it made; the present one where nothing changed.
+        /// The new revision, or the current revision if nothing changed.
         revision: Revision,
-        /// Whether it made a revision.
+        /// Whether the command created a revision.
         changed: bool,
-        /// One item an operation, in order.
+        /// One item per operation, in order.
         results: Vec<ResultItem>,
     },
-    /// Not done, and nothing changed.
+    /// The command was refused and changed nothing.
     Refused {
-        /// State's revision at that moment.
+        /// The state's revision at the time of the refusal.
         revision: Revision,
-        /// Why.
+        /// The reason for the refusal.
         refusal: Refusal,
     },
 }
 
 impl Outcome {
-    /// The revision that this was answered at.
+    /// Returns the state's revision after the command.
     pub fn revision(&self) -> Revision {
         match self {
             Outcome::Applied { revision, .. } | Outcome::Refused { revision, .. } => *revision,
@@ -35,67 +35,67 @@ impl Outcome {
     }
 }
 
-/// What became of one operation.
+/// The result of one operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResultItem {
-    /// Which resource.
+    /// The affected resource.
     pub key: ResourceKey,
-    /// Its revision now; for a delete, the revision that removed it.
+    /// The resource's revision after the operation. For a delete, the revision that removed it.
     pub revision: Revision,
-    /// Whether this operation made the resource.
+    /// Whether this operation created the resource.
     pub created: bool,
 }
 
-/// Why a command was refused.
+/// The reason for refusing a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
-    /// A precondition on one resource does not hold.
+    /// A precondition on a resource failed.
     Precondition {
-        /// Its position in the transaction.
+        /// The precondition's position in the transaction.
         index: u32,
-        /// Which resource.
+        /// The checked resource.
         key: ResourceKey,
-        /// Its present revision; `None` where it does not exist.
+        /// The resource's current revision, or `None` if it does not exist.
         present: Option<Revision>,
     },
-    /// [`super::Precondition::State`] does not hold.
+    /// A [`super::Precondition::State`] failed.
     StateRevision {
-        /// State's present revision.
+        /// The state's current revision.
         present: Revision,
     },
     /// A delete names a resource that does not exist.
     NotFound {
         /// The operation's position in the transaction.
         index: u32,
-        /// Which resource.
+        /// The missing resource.
         key: ResourceKey,
     },
-    /// Two operations name one resource.
+    /// Two operations name the same resource.
     DuplicateOperation {
         /// The second operation's position.
         index: u32,
-        /// Which resource.
+        /// The resource that is named twice.
         key: ResourceKey,
     },
-    /// Over a limit of [`super::limits`].
+    /// The command exceeds a limit in [`super::limits`].
     TooLarge {
-        /// What the limit counts.
+        /// The name of the limited quantity.
         what: String,
-        /// How many there were.
+        /// The actual amount.
         count: u64,
-        /// How many there may be.
+        /// The maximum amount.
         limit: u64,
     },
-    /// The idempotency key was used before with another request.
+    /// The idempotency key was already used for a different request.
     IdempotencyKeyReused,
-    /// The idempotency memory is full of keys that have not expired: nothing was applied, try later.
+    /// The idempotency memory is full of unexpired keys. Nothing was applied; retry later.
     IdempotencyMemoryFull,
-    /// The staged upload has another number of chunks than the command expects; `None` where there is no such upload.
+    /// The staged upload is missing or does not have the expected number of chunks.
     Upload {
-        /// How many it has.
+        /// The actual number of chunks, or `None` if the upload does not exist.
         chunks: Option<u32>,
     },
-    /// As much is staged as may be: nothing was applied, try later.
+    /// The staging area is full. Nothing was applied; retry later.
     StagingFull,
 }
 

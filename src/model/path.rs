@@ -1,17 +1,20 @@
-//! The one normaliser of paths.
+//! Path normalisation.
 //!
-//! Requests, route values and rewrites all pass through [`normalize`], so that no spelling of a path gets around a route, and what a
-//! backend gets is the path that was matched. The steps are those of RFC 3986 6.2.2: escapes of unreserved characters are decoded,
-//! the hexadecimal digits of other escapes are upper-cased, characters that a path must not hold in the clear (`{`, `|`, `[` ...) are
-//! escaped, and dot segments are resolved after that, so that `%2e%2e` counts as `..`. Empty elements (`//`) stay: they are
-//! significant to some backends, and merging them would change what was signed.
+//! Requests, route values and rewrites all pass through [`normalize`], so that no alternative
+//! spelling of a path bypasses a route, and the backend receives the path that was matched. The
+//! steps follow RFC 3986 6.2.2: escapes of unreserved characters are decoded, the hexadecimal
+//! digits of other escapes are upper-cased, and characters that a path must not contain literally
+//! (`{`, `|`, `[` and so on) are escaped. Dot segments are resolved last, so that `%2e%2e` counts
+//! as `..`. Empty elements (`//`) are kept, because some backends depend on them and merging them
+//! would invalidate signatures.
 
 use std::borrow::Cow;
 
 use http::Method;
 use thiserror::Error;
 
-/// What to do with an escaped `/` or `\`, about which backends disagree whether it separates elements.
+/// The handling of an escaped `/` or `\`. Backends disagree on whether these separate path
+/// elements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum EscapedSlashes {
     /// Refuse the path.
@@ -21,31 +24,32 @@ pub enum EscapedSlashes {
     Keep,
 }
 
-/// Why a text is not a path.
+/// The reason why a path is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum PathError {
-    /// It does not start with `/`.
+    /// The path does not start with `/`.
     #[error("a path starts with `/`")]
     NotAbsolute,
-    /// A byte that no path holds: a control character, a space, `?`, `#`, or one outside ASCII.
+    /// The path contains a control character, a space, `?`, `#` or a non-ASCII byte.
     #[error("byte 0x{0:02x} must be percent-encoded in a path")]
     Byte(u8),
-    /// A `%` without two hexadecimal digits behind it.
+    /// A `%` is not followed by two hexadecimal digits.
     #[error("`%` must be followed by two hexadecimal digits")]
     Escape,
-    /// `%00`.
+    /// The path contains `%00`.
     #[error("`%00` is refused in a path")]
     Nul,
-    /// `%2f`, `%5c` or `\`.
+    /// The path contains `%2f`, `%5c` or `\`.
     #[error("an escaped slash or a backslash is refused in a path")]
     EscapedSlash,
 }
 
-/// Whether clients send `byte` unescaped in the path or, with `is_query`, in the query of a request target, although the HTTP library accepts it only
-/// escaped. Queries of Prometheus and JSON in parameters hold them, and `curl -g` sends them as they are.
+/// Returns true if clients may send `byte` unescaped in the path (or in the query, if `is_query`),
+/// although the HTTP library requires it to be escaped. Such bytes occur in Prometheus queries and
+/// JSON parameters, and `curl -g` sends them unchanged.
 pub fn is_escaped_for_clients(byte: u8, is_query: bool) -> bool {
     match byte {
-        // Not ASCII: browsers escape it, command-line clients often do not.
+        // Browsers escape non-ASCII bytes, but command-line clients often do not.
         0x80.. => true,
         b'<' | b'>' => true,
         b'"' => is_query,
@@ -54,7 +58,7 @@ pub fn is_escaped_for_clients(byte: u8, is_query: bool) -> bool {
     }
 }
 
-/// `byte` as an escape (RFC 3986 2.1).
+/// Percent-encodes `byte` (RFC 3986 2.1).
 pub fn escape(byte: u8) -> [u8; 3] {
     const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
     [
@@ -64,16 +68,16 @@ pub fn escape(byte: u8) -> [u8; 3] {
     ]
 }
 
-/// `url` with everything escaped that a client may send unescaped ([`is_escaped_for_clients`]).
+/// Escapes every byte of `url` for which [`is_escaped_for_clients`] is true.
 pub fn escaped_for_clients(url: &str) -> Cow<'_, str> {
     let query = url.find('?').unwrap_or(url.len());
-    let is_to_escape = |(index, byte): (usize, u8)| is_escaped_for_clients(byte, index > query);
-    if !url.bytes().enumerate().any(is_to_escape) {
+    let needs_escape = |(index, byte): (usize, u8)| is_escaped_for_clients(byte, index > query);
+    if !url.bytes().enumerate().any(needs_escape) {
         return Cow::Borrowed(url);
     }
     let mut escaped = String::with_capacity(url.len() + 16);
     for (index, byte) in url.bytes().enumerate() {
-        match is_to_escape((index, byte)) {
+        match needs_escape((index, byte)) {
             true => escaped.extend(escape(byte).map(char::from)),
             false => escaped.push(char::from(byte)),
         }
@@ -81,12 +85,13 @@ pub fn escaped_for_clients(url: &str) -> Cow<'_, str> {
     Cow::Owned(escaped)
 }
 
-/// Whether a request is about the server as a whole, and not about a path: `*` with OPTIONS (RFC 9110 9.3.7).
+/// Returns true for `OPTIONS *`, which targets the whole server instead of a path (RFC 9110 9.3.7).
 pub fn is_whole_server(method: &Method, path: &str) -> bool {
     path == "*" && *method == Method::OPTIONS
 }
 
-/// The normal form of `path` (without its query). Borrows where `path` is normal already. Normalising twice changes nothing.
+/// Returns the normal form of `path`, which must not include a query. Borrows if the path is
+/// clearly normal already. Normalising twice changes nothing.
 pub fn normalize(path: &str, slashes: EscapedSlashes) -> Result<Cow<'_, str>, PathError> {
     let Some(rest) = path.strip_prefix('/') else {
         return Err(PathError::NotAbsolute);
@@ -116,13 +121,13 @@ pub fn normalize(path: &str, slashes: EscapedSlashes) -> Result<Cow<'_, str>, Pa
     Ok(Cow::Owned(normal))
 }
 
-/// Whether a path is normal for sure: nothing in it is escaped or to be escaped, and no element begins with a dot. One pass, for every request
-/// comes here.
+/// Returns true if a path is certainly normal: it has no escapes, needs none, and no element begins
+/// with a dot. Uses a single pass because it runs for every request.
 fn is_normal(path: &str) -> bool {
     let mut begins_element = false;
     path.bytes().all(|byte| {
         let begins = std::mem::replace(&mut begins_element, byte == b'/');
-        IN_THE_CLEAR[usize::from(byte)] && !(begins && byte == b'.')
+        ALLOWED_UNESCAPED[usize::from(byte)] && !(begins && byte == b'.')
     })
 }
 
@@ -171,8 +176,8 @@ fn hex_digit(byte: Option<u8>) -> Result<u8, PathError> {
     }
 }
 
-/// By byte: whether it may stand in a path, elements and what separates them.
-const IN_THE_CLEAR: [bool; 256] = {
+/// A lookup table of the bytes that may appear unescaped in a path, including `/`.
+const ALLOWED_UNESCAPED: [bool; 256] = {
     let mut table = [false; 256];
     let mut byte = 0;
     while byte < 256 {
@@ -182,12 +187,12 @@ const IN_THE_CLEAR: [bool; 256] = {
     table
 };
 
-/// RFC 3986 2.3.
+/// Returns true for an unreserved character (RFC 3986 2.3).
 const fn is_unreserved(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~')
 }
 
-/// What an element holds in the clear: `pchar` of RFC 3986 3.3 without the escapes.
+/// Returns true if `byte` may appear unescaped in a path element (`pchar` in RFC 3986 3.3).
 const fn is_plain(byte: u8) -> bool {
     is_unreserved(byte)
         || matches!(
@@ -251,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn what_backends_read_in_two_ways_is_refused() {
+    fn invalid_and_ambiguous_paths_are_refused() {
         let table = [
             ("", PathError::NotAbsolute),
             ("a", PathError::NotAbsolute),

@@ -1,15 +1,17 @@
-//! What a node serves.
+//! The version of the configuration that a node serves.
 
 use super::digest::Digest;
 use super::ids::Revision;
 
-/// The revision that a node's table serves, and the digest of its resources. `table` sends it, `raft` tells it to the peers.
+/// The revision and digest of a node's route table. `table` publishes it, and `raft` reports it to
+/// the peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Published {
-    /// The served revision; zero before the first table.
+    /// The served revision, or zero before the first table is built.
     pub revision: Revision,
     /// The digest of the resources at that revision.
     pub digest: Digest,
-    /// The version of the replicated endpoints that it serves; zero while it serves those that it read from registries itself.
+    /// The served version of the replicated endpoints. Zero while the node serves endpoints that it
+    /// read from registries directly.
     pub endpoints_version: u64,
 }

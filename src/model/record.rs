@@ -1,4 +1,5 @@
-//! State as a stream of records, for snapshots: one record a resource, so that neither side holds a second whole copy in memory.
+//! The state as a stream of records, for snapshots. Each resource is a separate record, so neither
+//! side needs a second full copy in memory.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -13,99 +14,101 @@ use super::resource::Resource;
 use super::staging::{StagedChunk, UploadId};
 use super::state::{State, digest_of_resource};
 
-/// One piece of State. Variants are appended, never reordered.
+/// One record of a snapshot. Append new variants and never reorder them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StateRecord {
-    /// Always first.
+    /// The first record.
     Header {
-        /// State's revision.
+        /// The state's revision.
         revision: Revision,
-        /// State's clock.
+        /// The state's clock.
         clock: Timestamp,
         /// The feature level.
         feature_level: u32,
-        /// Where the idempotency memory goes on counting.
+        /// The next sequence number of the idempotency memory.
         idempotency_sequence: u64,
     },
     /// A resource.
     Resource(Resource),
-    /// A kept revision; they come oldest first.
+    /// A history entry. Entries are ordered oldest first.
     History(HistoryEntry),
     /// A remembered request.
     Remembered(Remembered),
-    /// Always last: what the records before it must add up to.
+    /// The last record, with the digests that the restored state must have.
     Footer {
-        /// [`State::digest`].
+        /// The expected [`State::digest`].
         digest: Digest,
-        /// [`State::state_digest`].
+        /// The expected [`State::state_digest`].
         state_digest: Digest,
     },
     /// A member that was removed.
     RemovedMember {
-        /// Its id.
+        /// The member's node id.
         id: NodeId,
-        /// Its data directory's.
+        /// The incarnation of the member's data directory.
         incarnation: [u8; 16],
     },
-    /// A part of a staged upload; they come in order. Feature level 1.
+    /// One chunk of a staged upload. Chunks are written in order. Feature level 1.
     StagedChunk {
-        /// Which upload.
+        /// The upload that the chunk belongs to.
         upload: UploadId,
-        /// The part.
+        /// The chunk's content.
         chunk: StagedChunk,
     },
-    /// A kept revision without its changes. Comes among those of [`StateRecord::History`]. Feature level 1.
+    /// A history entry whose changes were too many to keep. It is ordered among the
+    /// [`StateRecord::History`] records. Feature level 1.
     LargeRevision {
-        /// The revision.
+        /// The entry, with an empty list of changes.
         entry: HistoryEntry,
-        /// How much it changed.
+        /// The number of omitted changes.
         omitted: ChangeCounts,
     },
-    /// What endpoints that come by themselves have in common; it comes before them. Feature level 7.
+    /// The data shared by all dynamic endpoints. It precedes their records. Feature level 7.
     EndpointsHeader {
-        /// Their version.
+        /// The overall version of the endpoints.
         version: u64,
-        /// The last leader's that changed some.
+        /// The term of the last leader that changed endpoints.
         term: u64,
         /// The version of each source.
         versions: Vec<(EndpointSource, u64)>,
     },
-    /// Such an endpoint. Feature level 7.
+    /// A dynamic endpoint. Feature level 7.
     Endpoint {
-        /// Which.
+        /// The endpoint's source and id.
         key: EndpointKey,
-        /// Canonical JSON.
+        /// The endpoint's document as canonical JSON.
         document: Bytes,
     },
-    /// The note. Feature level 2.
+    /// The state's note. Needs the feature level after the released ones.
     #[cfg(feature = "next-format")]
     Note(String),
 }
 
-/// Why records do not make a State.
+/// The reason why a sequence of records is not a valid state.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum RecordError {
-    /// The first record is not the header, or a header comes again.
+    /// The first record is not the header, or the header is repeated.
     #[error("the header record is missing, repeated or not the first")]
     Header,
     /// A record comes after the footer, or the footer is missing.
     #[error("the footer record is missing or not the last")]
     Footer,
-    /// The records do not add up.
+    /// The digest of the restored state does not match the footer.
     #[error("the records add up to digest {found}, the footer says {expected}")]
     Digest {
-        /// What the footer says.
+        /// The digest in the footer.
         expected: Digest,
-        /// What the records give.
+        /// The digest computed from the records.
         found: Digest,
     },
 }
 
-/// A record, and the digest that it adds to its State: the larger part of the work of taking it in, which any thread can do.
+/// A record with its precomputed digest. Hashing is most of the work of restoring a record, and
+/// this type lets any thread do it.
 #[derive(Debug)]
 pub struct DigestedRecord {
     record: StateRecord,
-    /// Of a resource.
+    /// The digest, if the record is a resource.
     digest: Option<Digest>,
 }
 
@@ -119,7 +122,7 @@ impl From<StateRecord> for DigestedRecord {
     }
 }
 
-/// Makes a State of records again.
+/// A builder that restores a state from its records.
 #[derive(Debug, Default)]
 pub struct StateBuilder {
     state: State,
@@ -128,12 +131,12 @@ pub struct StateBuilder {
 }
 
 impl StateBuilder {
-    /// A builder that waits for the header.
+    /// Creates a builder that expects the header first.
     pub fn new() -> StateBuilder {
         StateBuilder::default()
     }
 
-    /// Takes the next record.
+    /// Adds the next record.
     pub fn add(&mut self, record: impl Into<DigestedRecord>) -> Result<(), RecordError> {
         let DigestedRecord { record, digest } = record.into();
         if self.footer.is_some() {
@@ -188,7 +191,7 @@ impl StateBuilder {
         Ok(())
     }
 
-    /// The State, once the footer came and agrees.
+    /// Returns the state if the footer was added and its digests match.
     pub fn finish(self) -> Result<State, RecordError> {
         let (digest, state_digest) = self.footer.ok_or(RecordError::Footer)?;
         for (expected, found) in [

@@ -1,4 +1,4 @@
-//! Resources: what a route table is made of.
+//! Resources, from which the route table is built.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,25 +12,25 @@ use thiserror::Error;
 use super::ids::{Revision, Timestamp};
 use super::limits::{DISCOVERY_LEVEL, NAME_CHARS_MAX, POLICY_LEVEL};
 
-/// What a resource is. In the log a kind is a number, so that a node passes on kinds that it does not know.
+/// The kind of a resource. The log stores it as a number, so that a node can pass on unknown kinds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(from = "u16", into = "u16")]
 pub enum Kind {
-    /// Which requests, and what happens to them (Gateway API `HTTPRoute`).
+    /// Rules that match and handle HTTP requests (Gateway API `HTTPRoute`).
     Route,
     /// A backend and its endpoints.
     Service,
-    /// Which gRPC calls, and what happens to them (Gateway API `GRPCRoute`). Feature level 1.
+    /// Rules that match and handle gRPC calls (Gateway API `GRPCRoute`). Feature level 1.
     GrpcRoute,
     /// A certificate chain and its private key, chosen by server name. Feature level 2.
     Certificate,
     /// A service registry whose instances become endpoints. Feature level 8.
     Discovery,
-    /// What requests have to pass, and what is done to responses. Feature level 9.
+    /// Checks on requests and processing of responses. Feature level 9.
     Policy,
     /// A caller and its credentials. Feature level 9.
     Consumer,
-    /// A kind of a later version, kept and passed on.
+    /// A kind from a later version, which is stored and passed on unchanged.
     Unknown(u16),
 }
 
@@ -46,7 +46,7 @@ impl Kind {
         Kind::Consumer,
     ];
 
-    /// The name in documents: `Route`, `Service`.
+    /// Returns the name used in documents, such as `Route` or `Service`.
     pub fn as_str(self) -> &'static str {
         match self {
             Kind::Route => "Route",
@@ -60,7 +60,7 @@ impl Kind {
         }
     }
 
-    /// The path segment of the admin API: `routes`, `services`.
+    /// Returns the path segment used in the admin API, such as `routes` or `services`.
     pub fn plural(self) -> &'static str {
         match self {
             Kind::Route => "routes",
@@ -74,8 +74,8 @@ impl Kind {
         }
     }
 
-    /// The level that the cluster must have been raised to before such a resource may be written: a member that knows no such kind would
-    /// keep it, and route without it.
+    /// Returns the feature level required to write a resource of this kind. An older member would
+    /// store the resource but ignore it when routing.
     pub fn feature_level(self) -> u32 {
         match self {
             Kind::Route | Kind::Service | Kind::Unknown(_) => 0,
@@ -86,18 +86,19 @@ impl Kind {
         }
     }
 
-    /// The fields of its spec that hold secrets: sealed before they are proposed, and never shown.
+    /// Returns the spec fields that contain secrets. They are sealed before they are proposed, and
+    /// never shown.
     pub fn secret_fields(self) -> &'static [&'static str] {
         match self {
             Kind::Certificate => &["privateKey"],
             Kind::Discovery => &["token", "password", "keySecret"],
-            // Those of its lists' entries.
+            // These fields are in the entries of the credential lists.
             Kind::Consumer => &["key", "password"],
             Kind::Route | Kind::Service | Kind::GrpcRoute | Kind::Policy | Kind::Unknown(_) => &[],
         }
     }
 
-    /// The kind with this path segment, if this version serves it.
+    /// Returns the kind with this path segment, if this version serves it.
     pub fn from_plural(plural: &str) -> Option<Kind> {
         Kind::SERVED
             .into_iter()
@@ -152,32 +153,33 @@ impl fmt::Display for Kind {
     }
 }
 
-/// A resource's name: 1-253 characters of `a-z 0-9 - . _`, the first and the last a letter or digit.
+/// A resource's name: 1-253 characters from `a-z 0-9 - . _`, starting and ending with a letter or
+/// digit.
 ///
-/// One of up to 23 bytes stands in place: State holds a million of them in its nodes, and to compare them or to copy a node then waits for no
-/// memory elsewhere.
+/// Names of up to 23 bytes are stored inline. The state may contain a million names, and this
+/// avoids cache misses when comparing them or copying tree nodes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(SmolStr);
 
-/// Why a text is not a [`Name`].
+/// The reason why a string is not a valid [`Name`].
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum NameError {
-    /// Nothing at all.
+    /// The name is empty.
     #[error("a name must not be empty")]
     Empty,
-    /// Over [`NAME_CHARS_MAX`].
+    /// The name is longer than [`NAME_CHARS_MAX`].
     #[error("a name has at most {NAME_CHARS_MAX} characters, this one has {0}")]
     TooLong(usize),
-    /// A character outside the alphabet.
+    /// The name contains a character that is not allowed.
     #[error("a name has only the characters a-z 0-9 - . _, not {0:?}")]
     Character(char),
-    /// `-`, `.` or `_` at an end.
+    /// The name starts or ends with `-`, `.` or `_`.
     #[error("a name starts and ends with a letter or digit")]
     Edge,
 }
 
 impl Name {
-    /// Checks `text` and makes it a name.
+    /// Validates `text` and converts it to a name.
     pub fn new(text: &str) -> Result<Name, NameError> {
         let alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
         let known = |byte: u8| alphanumeric(byte) || matches!(byte, b'-' | b'.' | b'_');
@@ -199,12 +201,13 @@ impl Name {
         Ok(Name(SmolStr::new(text)))
     }
 
-    /// The name of what was made of `service` in the registry `discovery`. No resource has such a one.
+    /// Returns the name of a resource generated for `service` in the registry `discovery`. It
+    /// contains a colon, so it never collides with a stored resource.
     pub fn generated(discovery: &Name, service: &str) -> Name {
         Name(SmolStr::new(format!("{discovery}:{service}")))
     }
 
-    /// As [`Name::new`], with the names of what was [`generated`](Name::generated).
+    /// Parses a name like [`Name::new`], but also accepts [`generated`](Name::generated) names.
     pub fn in_effect(text: &str) -> Result<Name, NameError> {
         match text.split_once(':') {
             Some((discovery, service)) => {
@@ -214,7 +217,7 @@ impl Name {
         }
     }
 
-    /// The text.
+    /// Returns the name as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -227,7 +230,8 @@ impl Serialize for Name {
 }
 
 impl<'de> Deserialize<'de> for Name {
-    /// From a text that is borrowed where it can be: a snapshot holds a million of them.
+    /// Deserialises from a borrowed string if possible, because a snapshot may contain a million
+    /// names.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Name, D::Error> {
         struct Reader;
 
@@ -253,17 +257,17 @@ impl fmt::Display for Name {
     }
 }
 
-/// Which resource: its kind and name.
+/// The key of a resource: its kind and name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ResourceKey {
-    /// What it is.
+    /// The resource's kind.
     pub kind: Kind,
-    /// Its name, unique within the kind.
+    /// The resource's name, unique within its kind.
     pub name: Name,
 }
 
 impl ResourceKey {
-    /// The key of the resource `kind` `name`.
+    /// Creates a key from a kind and a name.
     pub fn new(kind: Kind, name: Name) -> ResourceKey {
         ResourceKey { kind, name }
     }
@@ -275,16 +279,16 @@ impl fmt::Display for ResourceKey {
     }
 }
 
-/// One resource as State holds it.
+/// A resource as it is stored in the state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resource {
-    /// Kind and name.
+    /// The resource's kind and name.
     pub key: ResourceKey,
-    /// The revision that made it (again, if it had been deleted).
+    /// The revision that created the resource, or most recently recreated it.
     pub created_revision: Revision,
-    /// The last revision that changed it; its entity tag.
+    /// The last revision that changed the resource. It is also the entity tag.
     pub revision: Revision,
-    /// The wall clock of the node that admitted that change. For people: nothing is decided by it.
+    /// The time of the last change, by the admitting node's wall clock. For display only.
     pub updated_at: Timestamp,
     /// The spec as canonical JSON (RFC 8785).
     pub spec: Bytes,

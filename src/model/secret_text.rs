@@ -1,4 +1,4 @@
-//! Recognises placeholders that were meant to become secrets, and secrets in messages.
+//! Detects unexpanded placeholders in secret values, and masks secrets in messages.
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -17,7 +17,7 @@ const PLACEHOLDERS: [&str; 11] = [
     r"\$\{[A-Za-z_][A-Za-z0-9_.]*(:?[-=?+:][^}]*)?\}",
     r"\$\([A-Z_][A-Z0-9_]{2,}\)",
     r"\{\{-? *[.$]?[A-Za-z_][A-Za-z0-9_.-]{2,}( [^}]*)?\}\}",
-    // The others must be the whole text.
+    // The remaining patterns must match the whole text.
     r"^([$#%]\{.*\}[#%]?|\$?\{\{.*\}\}|\$\(.*\)|\(\(.*\)\)|<%.*%>|\{%.*%\})$",
     // `$ecret1` is a plausible password, unlike `$SECRET` and `$api_key`.
     r"^\$([A-Z_][A-Z0-9_]*|[a-z]+(_[a-z0-9]+)+|env:[A-Za-z0-9_]+)$",
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn placeholders_are_told_from_secrets() {
+    fn placeholders_are_distinguished_from_secrets() {
         let placeholders = "${X};${PARTNER_API_KEY_SECRET};${TOKEN:-none};sk-${KEY};$X;$API_KEY;$api_key;$token;$env:KEY;{{ x }};\
                             {{.Values.key}};${{ secrets.KEY }};%X%;$(X);$(cat key.txt);<your-key>;<API KEY>;<%= key %>;#{key};#{KEY}#;\
                             __TOKEN__;((key));your-api-key-here;REPLACE_ME; ${X}\n";

@@ -1,15 +1,17 @@
-//! "Did you mean": the known name that is nearest to a mistyped one.
+//! "Did you mean" suggestions for mistyped names.
 
 use super::{Kind, Name, State};
 
-/// Typing errors in one name at most. Long names often share most of their characters.
+/// The maximum edit distance of a suggestion. It is small because long names often share most of
+/// their characters.
 const DISTANCE_MAX: usize = 3;
-/// Known names that are compared at most.
+/// The maximum number of candidates to compare.
 const COMPARED_MAX: usize = 5_000;
-/// Longer names get no suggestion.
+/// The maximum length of a name that gets a suggestion.
 const NAME_BYTES_MAX: usize = 64;
 
-/// `; did you mean ...?` with the known name that is nearest to `name`, or nothing if none is near.
+/// Returns `; did you mean ...?` with the known name closest to `name`, or an empty string if none
+/// is close.
 pub fn suggestion<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
     known
         .take(COMPARED_MAX)
@@ -27,7 +29,7 @@ pub fn suggestion<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Strin
         })
 }
 
-/// The same among the resources of one kind.
+/// Returns a [`suggestion`] from the names of the resources of `kind`.
 pub fn suggested_resource(name: &Name, kind: Kind, state: &State) -> String {
     suggestion(
         name.as_str(),
@@ -37,7 +39,7 @@ pub fn suggested_resource(name: &Name, kind: Kind, state: &State) -> String {
     )
 }
 
-/// Levenshtein's distance without case; infinite for names that are too long to be a slip.
+/// Returns the case-insensitive Levenshtein distance, or `usize::MAX` if `left` is too long.
 fn distance(left: &str, right: &str) -> usize {
     if left.len() > NAME_BYTES_MAX {
         return usize::MAX;

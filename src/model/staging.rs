@@ -1,8 +1,10 @@
-//! Staged uploads: operations that wait in State, chunk by chunk, until one command makes all of them live.
+//! Staged uploads: operations that are stored in the state in chunks, and then applied by a single
+//! command.
 //!
-//! A configuration that is larger than one transaction cannot be one entry of the log: a follower takes an entry whole, and while it does
-//! no heartbeat passes. So it comes as [`Chunk`]s, each an entry of ordinary size, and an [`Activation`] that applies them in one revision.
-//! Until then they change nothing that anybody can see. An upload that its author has left expires by State's clock.
+//! A configuration larger than one transaction cannot be a single log entry, because no heartbeat
+//! reaches a follower while it receives an entry. It is therefore sent as [`Chunk`]s of ordinary
+//! size, followed by an [`Activation`] that applies them in one revision. Until then the chunks
+//! have no visible effect. An abandoned upload expires by the state's clock.
 
 use std::sync::Arc;
 
@@ -19,54 +21,55 @@ use super::limits::{
 };
 use super::outcome::Refusal;
 
-/// Names one upload: a random number of its author's.
+/// The id of an upload, chosen at random by its author.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct UploadId(pub [u8; 16]);
 
-/// A part of an upload. Sent twice it is taken once.
+/// One part of an upload. Resending the latest chunk has no effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chunk {
-    /// Which upload; the first chunk makes it.
+    /// The upload that the chunk belongs to. The first chunk creates the upload.
     pub upload: UploadId,
-    /// 0, 1, 2 ... without gaps.
+    /// The chunk's position, counted from 0 without gaps.
     pub sequence: u32,
-    /// As many as a transaction may have.
+    /// The operations, subject to the same limits as a transaction.
     pub operations: Vec<Operation>,
 }
 
-/// Makes an upload live, in one revision or not at all. The upload is gone after that; refused, it stays.
+/// A command that applies an upload atomically, in one revision. The upload is removed on success
+/// and kept if the activation is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Activation {
-    /// Which upload.
+    /// The upload to apply.
     pub upload: UploadId,
-    /// The number of its chunks: all have to be there.
+    /// The expected number of chunks, which must all be staged.
     pub chunk_count: u32,
-    /// All must hold at the State before the first operation.
+    /// The conditions that must all be true before the first operation.
     pub preconditions: Vec<Precondition>,
-    /// Remembered with the outcome, so that a retry does not apply twice.
+    /// The key under which the outcome is stored, so that a retry is not applied twice.
     pub idempotency: Option<IdempotencyKey>,
 }
 
-/// A chunk as State holds it.
+/// A chunk as it is stored in the state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StagedChunk {
-    /// State's clock when it came.
+    /// The state's clock when the chunk was staged.
     pub at: Timestamp,
-    /// What it holds.
+    /// The chunk's operations.
     pub operations: Vec<Operation>,
 }
 
-/// An upload in the making.
+/// An upload that has not been activated yet.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Upload {
     chunks: Vector<Arc<StagedChunk>>,
     operation_count: usize,
     byte_count: usize,
-    /// Of the chunks, in order.
+    /// The digest of all chunks, in order.
     digest: Digest,
     last_digest: Digest,
-    touched: Timestamp,
+    last_chunk_at: Timestamp,
 }
 
 impl Upload {
@@ -96,14 +99,14 @@ impl Upload {
             self.last_digest.0.as_slice(),
             at.as_slice(),
         ]);
-        self.touched = chunk.at;
+        self.last_chunk_at = chunk.at;
         self.chunks.push_back(Arc::new(chunk));
     }
 }
 
-/// All uploads in the making.
+/// All staged uploads.
 ///
-/// Invariant: the counts are those of exactly the chunks that are held.
+/// Invariant: the counts are the totals over the stored chunks.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Staging {
     uploads: OrdMap<UploadId, Upload>,
@@ -112,7 +115,7 @@ pub(super) struct Staging {
 }
 
 impl Staging {
-    /// Takes a chunk, or says why not.
+    /// Stores a chunk, or returns the reason to refuse it.
     pub(super) fn stage(&mut self, chunk: &Chunk, clock: Timestamp) -> Result<(), Refusal> {
         let present = self.uploads.get(&chunk.upload);
         let (count, last) = present.map_or((0, None), |upload| {
@@ -170,7 +173,7 @@ impl Staging {
         is_full.then_some(Refusal::StagingFull)
     }
 
-    /// Puts back what a snapshot holds.
+    /// Appends a chunk without checks, for example from a snapshot.
     pub(super) fn restore(&mut self, id: UploadId, chunk: StagedChunk) {
         self.operation_count += chunk.operations.len();
         self.byte_count += byte_count(&chunk.operations);
@@ -188,14 +191,14 @@ impl Staging {
         }
     }
 
-    /// Drops the uploads that got no chunk for longer than [`UPLOAD_RETENTION`].
+    /// Removes the uploads that received no chunk for longer than [`UPLOAD_RETENTION`].
     pub(super) fn expire(&mut self, clock: Timestamp) {
         let retention = UPLOAD_RETENTION.as_millis() as u64;
-        let is_left = |(id, upload): (&UploadId, &Upload)| {
-            (upload.touched.plus_millis(retention) < clock).then_some(*id)
+        let if_expired = |(id, upload): (&UploadId, &Upload)| {
+            (upload.last_chunk_at.plus_millis(retention) < clock).then_some(*id)
         };
-        let left: Vec<UploadId> = self.uploads.iter().filter_map(is_left).collect();
-        left.into_iter().for_each(|id| self.remove(id));
+        let expired: Vec<UploadId> = self.uploads.iter().filter_map(if_expired).collect();
+        expired.into_iter().for_each(|id| self.remove(id));
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -1,34 +1,39 @@
 //! Path templates: `/users/{id}/orders/{*rest}`.
 //!
-//! A template is compared with a path element by element. A parameter takes one whole element that is not empty; a rest, which
-//! stands last, takes everything that is left and is not empty either. Both have names, by which rewrites refer to what they took.
+//! A template is compared with a path element by element. A parameter matches one non-empty
+//! element. A rest parameter comes last and matches the non-empty remainder of the path. Rewrites
+//! refer to the captured values by name.
 
 use std::fmt;
 
 use super::path::{self, EscapedSlashes};
 
-/// Elements of one template at most.
+/// The maximum number of elements in a template.
 pub const TEMPLATE_ELEMENTS_MAX: usize = 64;
 
-/// A parsed template. Invariants: at least one segment; parameter names differ; a rest stands last.
+/// A parsed template.
+///
+/// Invariants: there is at least one segment, parameter names are distinct, and a rest parameter
+/// comes last.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Template {
     segments: Vec<Segment>,
 }
 
-/// What one element of a path must be. The order is the precedence: literal before parameter before rest.
+/// The pattern for one element of a path. The variants are in order of precedence: literal,
+/// parameter, rest.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Segment {
-    /// Exactly this element, normalised. Empty where the template ends in `/`.
+    /// Exactly this normalised element. It is empty if the template ends in `/`.
     Literal(String),
-    /// Any element that is not empty, under this name.
+    /// Any non-empty element, captured under this name.
     Parameter(String),
-    /// Everything that is left, if it is not empty, under this name.
+    /// The non-empty remainder of the path, captured under this name.
     Rest(String),
 }
 
 impl Template {
-    /// Reads a template. Errors: a sentence that names the fault.
+    /// Parses a template. The error is a message for the user.
     pub fn parse(text: &str) -> Result<Template, String> {
         let Some(rest) = text.strip_prefix('/') else {
             return Err("a path template starts with `/`".to_owned());
@@ -65,12 +70,12 @@ impl Template {
         Ok(template)
     }
 
-    /// Its elements, from the left.
+    /// Returns the segments, from left to right.
     pub fn segments(&self) -> &[Segment] {
         &self.segments
     }
 
-    /// The names of its parameters, a rest included, from the left.
+    /// Returns the parameter names from left to right, including the rest parameter.
     pub fn parameters(&self) -> impl Iterator<Item = &str> {
         self.segments.iter().filter_map(|segment| match segment {
             Segment::Literal(_) => None,
@@ -79,7 +84,7 @@ impl Template {
     }
 }
 
-/// The normal form, which [`Template::parse`] reads back.
+/// Formats the template in its normal form, which [`Template::parse`] accepts.
 impl fmt::Display for Template {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.segments.iter().try_for_each(|segment| match segment {
@@ -126,7 +131,8 @@ pub(super) fn parameter_name(name: &str) -> Result<String, String> {
         || !name.chars().all(is_word)
     {
         return Err(format!(
-            "a parameter's name is letters, digits and `_`, and does not start with a digit; {name:?} is not"
+            "a parameter name must consist of letters, digits and `_`, and not start with a \
+             digit; found {name:?}"
         ));
     }
     Ok(name.to_owned())
@@ -157,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_named() {
+    fn invalid_templates_are_reported() {
         let table = [
             ("", "starts with `/`"),
             ("users/{id}", "starts with `/`"),
@@ -180,14 +186,14 @@ mod tests {
             ("/%00", "%00"),
         ];
         for (text, part) in table {
-            let fault = Template::parse(text).expect_err("a fault");
-            assert!(fault.contains(part), "{text}: {fault}");
+            let error = Template::parse(text).expect_err("an error");
+            assert!(error.contains(part), "{text}: {error}");
         }
         let longest = "/a".repeat(TEMPLATE_ELEMENTS_MAX);
         assert!(Template::parse(&longest).is_ok());
         assert!(
             Template::parse(&(longest + "/a"))
-                .expect_err("a fault")
+                .expect_err("an error")
                 .contains("at most 64")
         );
     }

@@ -1,12 +1,13 @@
-//! Certificates and keys in PEM (RFC 7468), as people save them.
+//! A tolerant reader for certificates and keys in PEM (RFC 7468).
 //!
-//! Every place that reads PEM reads it here, whether it is a file or a field of a resource. A chain is often made by `cat leaf.pem chain.pem`, and
-//! the first file may lack its last line end, or the second begin with a byte order mark. A reader that looks for `-----BEGIN` at the
-//! beginning of a line skips such a block without an error: the chain lacks its intermediate certificate. Therefore a block may begin anywhere
-//! in a line, and whatever looks like a block and cannot be read is an error with its line.
+//! All PEM input, from files or from resource fields, is read here. Chains are often built with
+//! `cat leaf.pem chain.pem`, where the first file may lack a final newline or the second may begin
+//! with a byte order mark. A reader that expects `-----BEGIN` at the start of a line would silently
+//! drop the intermediate certificate. So here a block may begin anywhere in a line, and anything
+//! that looks like a block but cannot be read is an error with a line number.
 //!
-//! Text between the blocks is skipped, as `openssl x509 -text` writes it, and so are lines that begin with `#`, with a block in them too.
-//! [`rustls::pki_types`] decodes the blocks.
+//! Text between blocks, such as the output of `openssl x509 -text`, is skipped. Lines that begin
+//! with `#` are skipped even if they contain a block. [`rustls::pki_types`] decodes the blocks.
 
 use memchr::memmem::find;
 use memchr::{memchr2, memchr2_iter};
@@ -21,13 +22,13 @@ const DASHES: &[u8] = b"-----";
 
 const CERTIFICATE: &str = "CERTIFICATE";
 
-/// Words of a certificate's boundary whose dashes may be damaged.
+/// Words that identify a certificate boundary even if its dashes are damaged.
 const CERTIFICATE_WORDS: [&[u8]; 2] = [b"BEGIN CERTIFICATE", b"END CERTIFICATE"];
 
-/// What is wrong with a boundary that is none.
-const MISSPELT: &str = "a block is written as `-----BEGIN CERTIFICATE-----` and `-----END CERTIFICATE-----`, with five hyphens on each side";
+/// The error message for a malformed boundary.
+const MALFORMED_BOUNDARY: &str = "a block is written as `-----BEGIN CERTIFICATE-----` and `-----END CERTIFICATE-----`, with five hyphens on each side";
 
-/// Labels of blocks that hold certificates in another form, and what writes them in this one.
+/// Labels of unsupported certificate formats, each with the command that converts it.
 const OTHER_FORMS: [(&str, &str); 6] = [
     ("TRUSTED CERTIFICATE", "`openssl x509 -in FILE`"),
     ("X509 CERTIFICATE", "`openssl x509 -in FILE`"),
@@ -40,24 +41,26 @@ const OTHER_FORMS: [(&str, &str); 6] = [
     ("CMS", "`openssl pkcs7 -print_certs -in FILE`"),
 ];
 
-/// Bytes of a label. What is longer has lost its dashes, and may hold a part of a key.
+/// The maximum length of a label. A longer label has lost its closing dashes and may contain part
+/// of a key.
 const LABEL_BYTES_MAX: usize = 40;
 
-/// Why PEM cannot be read, and where.
+/// A PEM syntax error and its location.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("line {line}: {problem}")]
 pub struct PemError {
-    /// Counted from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// What is wrong there, and the fix.
+    /// A description of the problem and its fix.
     pub problem: String,
 }
 
-/// All certificates of `text`, in its order. Keys and other blocks are skipped. May be empty.
+/// Returns all certificates in `text`, in order. Keys and other blocks are skipped, so the result
+/// may be empty.
 ///
 /// # Errors
 ///
-/// A block that is incomplete or damaged, or that holds certificates in another form.
+/// Fails if a block is incomplete or damaged, or contains certificates in an unsupported format.
 pub fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let mut certificates = Vec::new();
     for block in Blocks::of(text)? {
@@ -68,18 +71,18 @@ pub fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemErro
             OTHER_FORMS.iter().find(|(label, _)| block.label == *label)
         {
             return Err(block.error(format!(
-                "`BEGIN {label}` is not read; {fix} writes it as `BEGIN {CERTIFICATE}`"
+                "`BEGIN {label}` is not supported; {fix} converts it to `BEGIN {CERTIFICATE}`"
             )));
         }
     }
     Ok(certificates)
 }
 
-/// The first private key of `text` that is not encrypted: PKCS#8, PKCS#1 or SEC1.
+/// Returns the first unencrypted private key in `text` (PKCS#8, PKCS#1 or SEC1).
 ///
 /// # Errors
 ///
-/// A block up to that key is incomplete or damaged.
+/// Fails if that key or an earlier block is incomplete or damaged.
 pub fn private_key(text: &[u8]) -> Result<Option<PrivateKeyDer<'static>>, PemError> {
     for block in Blocks::of(text)? {
         let block = block?;
@@ -94,9 +97,9 @@ pub fn private_key(text: &[u8]) -> Result<Option<PrivateKeyDer<'static>>, PemErr
     Ok(None)
 }
 
-/// A block of PEM, between its BEGIN and its END.
+/// A PEM block, from its BEGIN to its END.
 struct Block<'a> {
-    /// The line of its BEGIN.
+    /// The line number of the BEGIN boundary.
     line: usize,
     label: String,
     body: &'a [u8],
@@ -110,25 +113,31 @@ impl Block<'_> {
         }
     }
 
-    /// Whether it has the field that encrypted keys of PKCS#1 and SEC1 begin with (RFC 1421 4.6.1.1).
+    /// Returns true if the block has the header that marks encrypted PKCS#1 and SEC1 keys (RFC 1421
+    /// 4.6.1.1).
     fn is_encrypted(&self) -> bool {
         find(self.body, b"Proc-Type:").is_some()
     }
 
-    /// Its kind and content. `None`: the library does not know its label.
+    /// Returns the block's kind and decoded content, or `None` if rustls does not know its label.
     fn decode(&self) -> Result<Option<(SectionKind, Vec<u8>)>, PemError> {
-        let is_of_base64 =
+        let is_base64 =
             |byte: &u8| byte.is_ascii_alphanumeric() || b"+/= \t\r\n\x0b\x0c".contains(byte);
-        if let Some(at) = self.body.iter().position(|byte| !is_of_base64(byte)) {
+        if let Some(at) = self.body.iter().position(|byte| !is_base64(byte)) {
             let line = self.line + line_ends(&self.body[..at]);
-            // The block may be a key: nothing of it is repeated.
+            // The block may be a key, so the message must not quote it.
             let problem = match self.body[at] {
-                b'\\' => "there is a backslash in the block: line ends are written as `\\n`, and must be line ends".to_owned(),
-                _ => format!("there is a character in the block `{}` that is not base64", self.label),
+                b'\\' => "there is a backslash in the block: line breaks are written as `\\n`; \
+                     replace them with real line breaks"
+                    .to_owned(),
+                _ => format!(
+                    "there is a character in the block `{}` that is not base64",
+                    self.label
+                ),
             };
             return Err(PemError { line, problem });
         }
-        // In the one spelling that the library reads.
+        // Rebuild the block in the exact form that rustls expects.
         let begin = format!("-----BEGIN {}-----\n", self.label);
         let end = format!("\n-----END {}-----\n", self.label);
         let mut text = Zeroizing::new(Vec::with_capacity(
@@ -149,18 +158,18 @@ impl Block<'_> {
     }
 }
 
-/// Finds the blocks of a text, one after the other. Ends after an error.
+/// An iterator over the blocks in a text. It ends after the first error.
 struct Blocks<'a> {
     text: &'a [u8],
-    /// How much of it was read.
+    /// The number of bytes consumed.
     at: usize,
-    /// The line there, counted from 1.
+    /// The current line number, starting at 1.
     line: usize,
 }
 
 impl<'a> Blocks<'a> {
     fn of(text: &'a [u8]) -> Result<Blocks<'a>, PemError> {
-        // As PowerShell's `>` writes it.
+        // PowerShell's `>` writes UTF-16.
         if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
             return Err(PemError {
                 line: 1,
@@ -183,7 +192,8 @@ impl<'a> Blocks<'a> {
         self.at += count;
     }
 
-    /// The label of a boundary that begins here with `marker`, without its dashes. Goes on behind them.
+    /// Consumes the boundary that starts with `marker` at the current position, and returns its
+    /// label.
     fn label(&mut self, marker: &[u8]) -> Result<String, PemError> {
         let line = &self.rest()[..line_length(self.rest())];
         let name = &line[marker.len()..];
@@ -192,7 +202,7 @@ impl<'a> Blocks<'a> {
         let Some(length) = length else {
             return Err(PemError {
                 line: self.line,
-                problem: MISSPELT.to_owned(),
+                problem: MALFORMED_BOUNDARY.to_owned(),
             });
         };
         self.skip(marker.len() + length + DASHES.len());
@@ -202,7 +212,7 @@ impl<'a> Blocks<'a> {
             .to_string())
     }
 
-    /// Reads the block that begins here.
+    /// Reads the block that starts at the current position.
     fn block(&mut self) -> Result<Block<'a>, PemError> {
         let line = self.line;
         let label = self.label(BEGIN)?;
@@ -216,7 +226,7 @@ impl<'a> Blocks<'a> {
         let end_line = self.line;
         let end = self.label(END)?;
         if end != label {
-            let problem = format!("`END {end}` does not fit `BEGIN {label}` in line {line}");
+            let problem = format!("`END {end}` does not match `BEGIN {label}` in line {line}");
             return Err(PemError {
                 line: end_line,
                 problem,
@@ -251,7 +261,7 @@ impl<'a> Blocks<'a> {
                 {
                     return Err(PemError {
                         line: self.line,
-                        problem: MISSPELT.to_owned(),
+                        problem: MALFORMED_BOUNDARY.to_owned(),
                     });
                 }
             }
@@ -279,14 +289,14 @@ impl<'a> Iterator for Blocks<'a> {
     }
 }
 
-/// Bytes before the next line end.
+/// Returns the number of bytes before the next line break.
 fn line_length(text: &[u8]) -> usize {
     memchr2(b'\n', b'\r', text).unwrap_or(text.len())
 }
 
-/// Line ends: LF, CR LF or CR.
+/// Counts the line breaks (LF, CR LF or CR) in `text`.
 fn line_ends(text: &[u8]) -> usize {
-    // Of CR LF the LF counts.
+    // Count CR LF only once, at the LF.
     memchr2_iter(b'\n', b'\r', text)
         .filter(|end| !text[*end..].starts_with(b"\r\n"))
         .count()

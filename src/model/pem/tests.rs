@@ -1,4 +1,4 @@
-//! PEM as people save it: what is read, and what is refused with its line.
+//! Tests which real-world PEM layouts are accepted, and that errors name the right line.
 
 use std::sync::LazyLock;
 
@@ -6,30 +6,30 @@ use rcgen::{CertificateParams, KeyPair};
 
 use super::*;
 
-struct Made {
+struct TestCertificate {
     certificate: String,
     key: String,
     der: CertificateDer<'static>,
 }
 
-fn made(host: &str) -> Made {
+fn self_signed_for(host: &str) -> TestCertificate {
     let key = KeyPair::generate().unwrap();
     let certificate = CertificateParams::new(vec![host.to_owned()])
         .unwrap()
         .self_signed(&key)
         .unwrap();
-    Made {
+    TestCertificate {
         certificate: certificate.pem().replace("\r\n", "\n"),
         key: key.serialize_pem(),
         der: certificate.der().clone(),
     }
 }
 
-static LEAF: LazyLock<Made> = LazyLock::new(|| made("leaf.example"));
-static CA: LazyLock<Made> = LazyLock::new(|| made("ca.example"));
+static LEAF: LazyLock<TestCertificate> = LazyLock::new(|| self_signed_for("leaf.example"));
+static CA: LazyLock<TestCertificate> = LazyLock::new(|| self_signed_for("ca.example"));
 
 #[test]
-fn every_spelling_gives_all_certificates() {
+fn all_certificates_are_read_from_every_layout() {
     let leaf = LEAF.certificate.trim_end();
     let ca = CA.certificate.trim_end();
     let both = format!("{leaf}\n{ca}\n");
@@ -84,7 +84,7 @@ fn every_spelling_gives_all_certificates() {
             "beside one that is commented out",
             format!(
                 "{leaf}\n{}{ca}",
-                made("x")
+                self_signed_for("x")
                     .certificate
                     .lines()
                     .map(|line| format!("# {line}\n"))
@@ -107,7 +107,7 @@ fn every_spelling_gives_all_certificates() {
 }
 
 #[test]
-fn what_cannot_be_read_is_named_with_its_line() {
+fn errors_name_the_line() {
     let leaf = LEAF.certificate.trim_end();
     let ca = CA.certificate.trim_end();
     let lines = leaf.lines().count();
@@ -192,7 +192,7 @@ fn what_cannot_be_read_is_named_with_its_line() {
 }
 
 #[test]
-fn the_first_key_that_can_be_used_is_read() {
+fn the_first_usable_key_is_read() {
     let key = LEAF.key.trim_end();
     let expected = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
     let encrypted = "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\n\nAAAA\n-----END RSA PRIVATE KEY-----";

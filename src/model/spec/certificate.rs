@@ -1,23 +1,27 @@
-//! `Certificate`: a chain and its private key, as documents hold them. What is in the chain is read where it is served.
+//! The spec of a `Certificate`: a chain and its private key. The chain is decoded by the code that
+//! serves it.
 
 use super::secret::Secret;
 
-/// What every label of a private key holds.
+/// The text that every PEM label of a private key contains.
 const PRIVATE_KEY: &str = "PRIVATE KEY";
 
-/// A certificate as its document says.
+/// The parsed spec of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateSpec {
     /// The chain in PEM, the leaf first. At most 64 KiB.
     pub certificate: String,
-    /// The leaf's private key: PEM of PKCS#8, PKCS#1 or SEC1, at most 16 KiB.
+    /// The leaf's private key in PEM (PKCS#8, PKCS#1 or SEC1). At most 16 KiB.
     pub private_key: Secret,
-    /// Whether it serves clients that name no host, or one that no certificate has. Default false.
+    /// Whether to use this certificate for clients that send no server name, or a name that no
+    /// certificate matches. Default false.
     pub is_default: bool,
 }
 
-/// What of PEM (RFC 7468) is no certificate, whether it can be read or not: the label of the first other section, or the words of a key. What
-/// stands beside certificates is kept and shown as they are, in clear.
+/// Returns the label of the first PEM section (RFC 7468) that is not a certificate, even if it is
+/// malformed, or `PRIVATE KEY` if those words occur anywhere.
+///
+/// This matters because everything in a certificate field is stored and shown unencrypted.
 pub fn other_section(pem: &str) -> Option<&str> {
     let mut labels = pem
         .split("-----BEGIN ")

@@ -1,27 +1,28 @@
-//! The section `compression` of a policy.
+//! The `compression` section of a policy.
 
-/// How responses are compressed that the backend has not compressed itself.
+/// Settings for compressing responses that the backend has not compressed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Compression {
-    /// What is offered, the best first.
+    /// The offered encodings, in order of preference.
     pub encodings: Box<[ContentCoding]>,
-    /// Smaller responses are left as they are.
+    /// The minimum size of a response to compress, in bytes.
     pub min_size: u64,
-    /// Types, or `text/*`; `None`: those that are usually worth it.
+    /// The media types to compress, which may be wildcards like `text/*`. `None` selects a built-in
+    /// list of compressible types.
     pub content_types: Option<Box<[Box<str>]>>,
 }
 
 /// A content coding (RFC 9110 8.4.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContentCoding {
-    /// RFC 8878.
+    /// Zstandard (RFC 8878).
     Zstd,
-    /// RFC 1952.
+    /// gzip (RFC 1952).
     Gzip,
 }
 
 impl ContentCoding {
-    /// As it stands in headers.
+    /// Returns the name used in headers.
     pub fn as_str(self) -> &'static str {
         match self {
             ContentCoding::Zstd => "zstd",
@@ -31,7 +32,8 @@ impl ContentCoding {
 }
 
 impl Compression {
-    /// Whether responses of this `Content-Type` are compressed. A stream of events never is: clients wait for each one.
+    /// Returns true if responses with this `Content-Type` are compressed. Event streams never are,
+    /// because clients need each event immediately.
     pub fn includes(&self, content_type: &str) -> bool {
         let name = content_type
             .split(';')
@@ -47,12 +49,12 @@ impl Compression {
                 Some(prefix) => name.starts_with(prefix),
                 None => **wanted == name,
             }),
-            None => is_worth_it(&name),
+            None => is_compressible(&name),
         }
     }
 }
 
-fn is_worth_it(name: &str) -> bool {
+fn is_compressible(name: &str) -> bool {
     const OTHERS: [&str; 9] = [
         "application/json",
         "application/xml",
@@ -75,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn types_are_told_without_parameters() {
+    fn content_types_match_without_parameters() {
         let usual = Compression {
             encodings: [ContentCoding::Gzip].into(),
             min_size: 0,

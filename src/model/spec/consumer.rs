@@ -1,36 +1,37 @@
-//! `Consumer`: somebody who calls, and how the gateway knows them.
+//! The spec of a `Consumer`: a caller and the credentials that identify it.
 
 use std::fmt;
 
 use zeroize::Zeroizing;
 
-/// A caller.
+/// A caller and its credentials.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConsumerSpec {
-    /// False: none of its credentials is taken.
+    /// Whether the consumer's credentials are accepted.
     pub enabled: bool,
-    /// What `access` goes by.
+    /// The consumer's groups, which a policy's `access` section checks.
     pub groups: Box<[Box<str>]>,
-    /// Its keys.
+    /// The consumer's API keys.
     pub api_keys: Box<[ApiKey]>,
-    /// Its user names and passwords.
+    /// The consumer's user names and passwords.
     pub passwords: Box<[Password]>,
-    /// Its certificates.
+    /// The names that identify the consumer's client certificates.
     pub certificates: Box<[CertificateName]>,
-    /// Its accounts at issuers of tokens.
+    /// The consumer's accounts at token issuers.
     pub subjects: Box<[TokenSubject]>,
 }
 
-/// Whom a token is for.
+/// The identity that a token was issued for.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TokenSubject {
-    /// `iss`
+    /// The `iss` claim.
     pub issuer: Box<str>,
-    /// `sub`
+    /// The `sub` claim.
     pub subject: Box<str>,
 }
 
-/// Whether `text` can be a group's name: it goes into a header, in a list with commas.
+/// Returns true if `text` is a valid group name. Groups are sent in a header as a comma-separated
+/// list.
 pub fn is_group(text: &str) -> bool {
     !text.is_empty()
         && text
@@ -38,60 +39,61 @@ pub fn is_group(text: &str) -> bool {
             .all(|byte| byte.is_ascii_graphic() && byte != b',')
 }
 
-/// A key, by a name that tells it from the others in logs.
+/// An API key, with a name that identifies it in logs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiKey {
-    /// Unique within the consumer.
+    /// The key's name, unique within the consumer.
     pub name: Box<str>,
-    /// Stored as its SHA-256 in hexadecimal: a key is random, so that nobody finds it by trying.
+    /// The key, stored as a hexadecimal SHA-256. A fast hash is enough because keys are random and
+    /// cannot be guessed.
     pub key: HashedSecret,
 }
 
 /// A user name and its password.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Password {
-    /// Unique within the consumer.
+    /// The user name, unique within the consumer.
     pub username: Box<str>,
-    /// Stored as its bcrypt hash.
+    /// The password, stored as a bcrypt hash.
     pub password: HashedSecret,
 }
 
-/// What a client's certificate says of it.
+/// An attribute that identifies a client certificate.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum CertificateName {
-    /// A URI of its `subjectAltName`.
+    /// A URI in the certificate's `subjectAltName`.
     Uri(Box<str>),
-    /// A host of its `subjectAltName`.
+    /// A DNS name in the certificate's `subjectAltName`.
     Dns(Box<str>),
-    /// Its subject, as RFC 4514 writes it.
+    /// The certificate's subject, in RFC 4514 format.
     Subject(Box<str>),
     /// The SHA-256 of the whole certificate in hexadecimal.
     Sha256(Box<str>),
 }
 
-/// A secret that only has to be recognised.
+/// A secret that is only ever verified, so that storing its hash is enough.
 #[derive(Clone, PartialEq, Eq)]
 pub enum HashedSecret {
-    /// As a client sends it. Never in the log.
+    /// The plain secret sent by a client. It is never written to the Raft log.
     Plain(Zeroizing<String>),
-    /// A hash that the client made itself.
+    /// A hash that the client computed.
     Given(String),
-    /// What is stored under this digest stays.
+    /// A request to keep the stored secret that has this digest.
     Kept {
-        /// As a read showed it.
+        /// The digest that an earlier read returned.
         digest: String,
     },
-    /// As it is stored.
+    /// The stored form.
     Hashed {
-        /// What it is compared with.
+        /// The hash that credentials are verified against.
         hash: String,
-        /// Tells secrets apart, for those who read.
+        /// A fingerprint that lets API clients distinguish secrets.
         digest: String,
     },
 }
 
 impl HashedSecret {
-    /// What it is compared with, if it is stored.
+    /// Returns the hash to verify against, if the secret is in its stored form.
     pub fn hash(&self) -> Option<&str> {
         match self {
             HashedSecret::Hashed { hash, .. } => Some(hash),

@@ -1,79 +1,82 @@
-//! Cross-origin resource sharing (Gateway API `HTTPCORSFilter`, the Fetch standard's CORS protocol).
+//! Cross-origin resource sharing (Gateway API `HTTPCORSFilter`, CORS in the Fetch standard).
 
 use http::HeaderValue;
 
-/// Who may read a rule's answers from a page of another origin. The gateway answers preflights by it, and writes the fields itself.
+/// The origins that may read a rule's responses, and their permissions. The gateway responds to
+/// preflight requests and sets the CORS headers itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cors {
-    /// The origins that may.
+    /// The allowed origins.
     pub allow_origins: Origins,
-    /// Whether a page may do so with the user's cookies and credentials. Then nothing is answered with a `*`.
+    /// Whether requests may carry the user's cookies and credentials. If true, response headers
+    /// never use `*`.
     pub allow_credentials: bool,
-    /// `Access-Control-Allow-Methods`.
+    /// The value of `Access-Control-Allow-Methods`.
     pub allow_methods: Listed,
-    /// `Access-Control-Allow-Headers`.
+    /// The value of `Access-Control-Allow-Headers`.
     pub allow_headers: Listed,
-    /// `Access-Control-Expose-Headers`.
+    /// The value of `Access-Control-Expose-Headers`.
     pub expose_headers: Listed,
-    /// How long a browser may keep the answer to a preflight, in seconds; at least 1, default 5.
+    /// The number of seconds that a browser may cache a preflight response. At least 1, default 5.
     pub max_age: u32,
 }
 
-/// Names of a field of the CORS protocol.
+/// The list of method or header names in a CORS header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Listed {
-    /// None: the field is left out.
+    /// An empty list. The header is omitted.
     Nothing,
-    /// `*`
+    /// The wildcard `*`.
     All,
-    /// As they stand in the field, with commas between.
+    /// The names, joined by commas.
     Names(HeaderValue),
 }
 
-/// The origins of a [`Cors`].
+/// The allowed origins of a [`Cors`] filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origins {
-    /// `*`
+    /// Any origin (`*`).
     All,
-    /// Those that match one of these, at most 64.
+    /// Origins that match one of at most 64 patterns.
     Of(Vec<OriginPattern>),
 }
 
-/// `https://example.com`, `https://*.example.com:8443` or `http://*`.
+/// An origin pattern such as `https://example.com`, `https://*.example.com:8443` or `http://*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OriginPattern {
-    /// `https`, else `http`.
+    /// Whether the scheme is `https` rather than `http`.
     pub is_https: bool,
-    /// The host.
+    /// The pattern for the host.
     pub host: OriginHost,
-    /// The port; without one in the document that of the scheme.
+    /// The port. Defaults to the scheme's port.
     pub port: u16,
 }
 
 /// The host of an [`OriginPattern`], in lower case.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OriginHost {
-    /// `*`
+    /// Any host (`*`).
     Any,
-    /// This one.
+    /// Exactly this host.
     Exact(String),
-    /// Any that ends in this, with one label or more before it. Starts with a dot.
+    /// Any host with at least one label before this suffix, which starts with a dot.
     Under(String),
 }
 
-/// The parts of an origin: scheme, host and port (RFC 6454 6.2), which a port of the scheme's own is not written in.
+/// The scheme, host and port of an origin. The serialised form omits the scheme's default port (RFC
+/// 6454 6.2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Origin<'a> {
-    /// `https`, else `http`.
+    /// Whether the scheme is `https` rather than `http`.
     pub is_https: bool,
-    /// As written.
+    /// The host, exactly as written.
     pub host: &'a str,
-    /// 1 to 65535.
+    /// The port, from 1 to 65535.
     pub port: u16,
 }
 
 impl<'a> Origin<'a> {
-    /// Takes `text` apart; `None` where it is no origin of HTTP. That the host is a name or an address is not looked at.
+    /// Parses an HTTP or HTTPS origin. Does not check that the host is a valid name or address.
     pub fn parse(text: &'a str) -> Option<Origin<'a>> {
         let (scheme, rest) = text.split_once("://")?;
         let (is_https, default) = match scheme {
@@ -81,7 +84,7 @@ impl<'a> Origin<'a> {
             "http" => (false, 80),
             _ => return None,
         };
-        // The colons of an IPv6 address stand in brackets.
+        // The colons of an IPv6 address are inside brackets.
         let (host, port) = match rest.rsplit_once(':') {
             Some((host, port)) if !port.ends_with(']') => {
                 let is_number = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
@@ -102,7 +105,7 @@ impl<'a> Origin<'a> {
 }
 
 impl OriginPattern {
-    /// Whether `origin` is one of these.
+    /// Returns true if `origin` matches this pattern.
     pub fn matches(&self, origin: &Origin<'_>) -> bool {
         let is_host = match &self.host {
             OriginHost::Any => true,
@@ -116,7 +119,7 @@ impl OriginPattern {
 }
 
 impl Origins {
-    /// Whether an `Origin` field with this value is among them.
+    /// Returns true if this value of an `Origin` header is allowed.
     pub fn contain(&self, value: &HeaderValue) -> bool {
         match self {
             Origins::All => true,

@@ -1,4 +1,4 @@
-//! `Discovery`: a service registry, and what a service takes from one.
+//! The spec of a `Discovery` (a service registry), and the `discovery` field of a service.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,55 +13,60 @@ use super::secret::Secret;
 use super::tls::ServiceTls;
 use crate::model::Name;
 
-/// A service registry, and how its answers are used.
+/// A service registry and the settings for using its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiscoverySpec {
-    /// Which registry.
+    /// The registry's type and connection settings.
     pub registry: Registry,
-    /// When instances that the registry no longer lists are kept for a while.
+    /// The conditions for temporarily keeping instances that the registry no longer lists.
     pub guard: DropGuard,
-    /// Makes a route for every service that the registry lists.
+    /// A template that generates a route for each service in the registry.
     pub routes: Option<RouteTemplate>,
 }
 
-/// What the routes look like that are made by themselves. `{service}` stands for the name in the registry.
+/// The template for generated routes. `{service}` is replaced by the service's name in the
+/// registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RouteTemplate {
-    /// Names that get one; `*` stands for any text.
+    /// Patterns of the service names that get a route. `*` matches any text.
     pub include: Vec<String>,
-    /// Names that get none all the same.
+    /// Patterns of the service names that get no route, even if `include` matches them.
     pub exclude: Vec<String>,
     /// Tags that an instance must have for its service to get a route.
     pub tags: Vec<String>,
-    /// Metadata that it must have.
+    /// Metadata that an instance must have for its service to get a route.
     pub metadata: BTreeMap<String, String>,
-    /// Hosts; none: all.
+    /// The hostnames of the route. An empty list matches all hosts.
     pub hostnames: Vec<String>,
-    /// What paths begin with.
+    /// The path prefix of the route.
     pub path: String,
-    /// Whether that stays in what is sent to the service.
+    /// Whether the path prefix is kept in the request that is sent to the service.
     pub keep_prefix: bool,
-    /// How long a route stays after the registry listed its service last.
+    /// The time that a route is kept after its service disappears from the registry.
     pub forget_after: Duration,
-    /// The spec of the services, without endpoints.
+    /// The spec of the generated services, without endpoints.
     pub service: Value,
 }
 
 impl RouteTemplate {
-    /// Returns true if services get a route only if their instances ask for it.
+    /// Returns true if a service gets a route only if its instances opt in with tags or metadata.
     pub fn is_opt_in(&self) -> bool {
         !self.tags.is_empty() || !self.metadata.is_empty()
     }
 
-    /// Whether the service of this name gets a route.
+    /// Returns true if the service name matches `include` and not `exclude`.
     pub fn includes(&self, service: &str) -> bool {
-        let is_any = |patterns: &[String]| patterns.iter().any(|pattern| is_like(pattern, service));
-        is_any(&self.include) && !is_any(&self.exclude)
+        let matches_any = |patterns: &[String]| {
+            patterns
+                .iter()
+                .any(|pattern| matches_glob(pattern, service))
+        };
+        matches_any(&self.include) && !matches_any(&self.exclude)
     }
 }
 
-/// Whether `text` is `pattern`, in which `*` stands for any text.
-fn is_like(pattern: &str, text: &str) -> bool {
+/// Returns true if `text` matches `pattern`, in which `*` matches any text.
+fn matches_glob(pattern: &str, text: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('*') else {
         return pattern == text;
     };
@@ -71,7 +76,7 @@ fn is_like(pattern: &str, text: &str) -> bool {
     let mut parts: Vec<&str> = rest.split('*').collect();
     let last = parts.pop().unwrap_or_default();
     for part in parts {
-        // The first place leaves the most for the others.
+        // The earliest match leaves the most text for the remaining parts.
         let Some((_, after)) = text
             .split_once(part)
             .filter(|_| !part.is_empty())
@@ -84,7 +89,7 @@ fn is_like(pattern: &str, text: &str) -> bool {
     text.ends_with(last)
 }
 
-/// A registry of one type.
+/// The type of a registry, with its settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Registry {
     /// HashiCorp Consul.
@@ -100,128 +105,129 @@ pub enum Registry {
 /// The addresses of a registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryServers {
-    /// Tried in turn, at least one.
+    /// The addresses, which are tried in turn. Never empty.
     pub addresses: Vec<ServerAddress>,
-    /// For those with `https`.
+    /// The TLS settings for `https` addresses.
     pub tls: Arc<ServiceTls>,
 }
 
-/// `http://host:port` or `https://host:port`.
+/// An address of the form `http://host:port` or `https://host:port`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerAddress {
-    /// Whether it is `https`.
+    /// Whether the scheme is `https`.
     pub is_tls: bool,
     /// A host name or an IP address, without brackets.
     pub host: String,
-    /// Its port.
+    /// The TCP port.
     pub port: u16,
 }
 
-/// Consul, through any of its agents.
+/// The settings for Consul, which can be reached through any of its agents.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Consul {
-    /// Agents or servers.
+    /// The addresses of Consul agents or servers.
     pub servers: RegistryServers,
-    /// Of Consul's ACL system.
+    /// The Consul ACL token.
     pub token: Option<Secret>,
-    /// `None`: the agent's.
+    /// The datacenter. Defaults to the agent's datacenter.
     pub datacenter: Option<String>,
-    /// Of Consul Enterprise.
+    /// The namespace (Consul Enterprise only).
     pub namespace: Option<String>,
-    /// Of Consul Enterprise.
+    /// The admin partition (Consul Enterprise only).
     pub partition: Option<String>,
-    /// Whether servers without contact to Consul's leader may answer.
+    /// Whether servers that have lost contact with Consul's leader may respond.
     pub is_stale_allowed: bool,
 }
 
-/// Keys and values in etcd.
+/// The settings for a registry that is stored in etcd.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Etcd {
-    /// Members of the cluster.
+    /// The addresses of the etcd members.
     pub servers: RegistryServers,
-    /// User and password.
+    /// The user name and password.
     pub login: Option<(String, Secret)>,
-    /// What stands before the name of a service in keys.
+    /// The key prefix that precedes a service's name.
     pub prefix: String,
-    /// How keys and values are written.
+    /// The format of keys and values.
     pub format: EtcdFormat,
 }
 
-/// How services write themselves into etcd.
+/// The format in which services register in etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum EtcdFormat {
-    /// The address is in the value; its form is recognised.
+    /// The address is in the value, whose format is detected automatically.
     #[default]
     Auto,
     /// The address is in the key: `.../{version}/{host:port,...}`.
     GoFrame,
 }
 
-/// Nacos.
+/// The settings for a Nacos registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Nacos {
-    /// Members of the cluster, by their HTTP port; gRPC is 1,000 above.
+    /// The addresses of the Nacos members, with their HTTP ports. The gRPC port is 1,000 higher.
     pub servers: RegistryServers,
-    /// User and password.
+    /// The user name and password.
     pub login: Option<(String, Secret)>,
     /// The id of the namespace.
     pub namespace: String,
-    /// The group.
+    /// The service group.
     pub group: String,
 }
 
-/// DNS.
+/// The settings for discovery through DNS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dns {
-    /// None: those of the system.
+    /// The DNS servers. If empty, the system's resolvers are used.
     pub servers: Vec<SocketAddr>,
-    /// How long an address is used after the last response that had it.
+    /// The time that an address stays in use after the last response that contained it.
     pub keep: Duration,
-    /// For DNS over TLS (RFC 7858). With this or `key` there is at least one server.
+    /// The settings for DNS over TLS (RFC 7858). If this or `key` is set, `servers` is not empty.
     pub tls: Option<Arc<ServiceTls>>,
-    /// Signs queries and verifies responses.
+    /// The key that signs queries and verifies responses.
     pub key: Option<DnsKey>,
-    /// Whether all names are looked up as SRV records, and not only those that start with `_`.
+    /// Whether all names are looked up as SRV records, not only those that start with `_`.
     pub is_always_srv: bool,
 }
 
 /// A TSIG key (RFC 8945).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DnsKey {
-    /// As the server knows it.
+    /// The key's name on the DNS server.
     pub name: hickory_proto::rr::Name,
-    /// One of the HMACs over SHA-2.
+    /// The algorithm, an HMAC with SHA-2.
     pub algorithm: TsigAlgorithm,
-    /// In base64.
+    /// The shared secret, in base64.
     pub secret: Secret,
 }
 
-/// Protects from a registry that lost its data.
+/// Settings that protect services if a registry loses its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DropGuard {
-    /// If this share of a service's instances or more disappear within a minute, they are kept for a while. 100: only if none is listed.
+    /// The percentage of a service's instances that must disappear within a minute for them to be
+    /// held. With 100, they are held only if the list becomes empty.
     pub max_drop_percent: u32,
-    /// For how long. Zero: the guard is off.
+    /// The time to hold the instances. Zero disables the guard.
     pub hold: Duration,
 }
 
-/// Which instances a service takes from a registry.
+/// The selection of a service's instances from a registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceDiscovery {
     /// The `Discovery` resource.
     pub source: Name,
-    /// The name in the registry; `None`: that of the `Service`.
+    /// The service's name in the registry. Defaults to the name of the `Service`.
     pub service: Option<String>,
     /// Tags that an instance must have.
     pub tags: Vec<String>,
-    /// Metadata that it must have.
+    /// Metadata that an instance must have.
     pub metadata: BTreeMap<String, String>,
-    /// Used in place of the instance's port.
+    /// A port that overrides the instance's port.
     pub port: Option<u16>,
 }
 
 impl DropGuard {
-    /// What applies unless the resource says otherwise.
+    /// The default settings.
     pub const DEFAULT: DropGuard = DropGuard {
         max_drop_percent: 50,
         hold: Duration::from_secs(60),
@@ -229,7 +235,7 @@ impl DropGuard {
 }
 
 impl Registry {
-    /// The value of `type`.
+    /// Returns the value of the `type` field.
     pub fn type_name(&self) -> &'static str {
         match self {
             Registry::Consul(_) => "Consul",
@@ -239,7 +245,7 @@ impl Registry {
         }
     }
 
-    /// Its secrets, by the field that holds them.
+    /// Returns the registry's secrets, each with the name of its field.
     pub fn secrets(&self) -> impl Iterator<Item = (&'static str, &Secret)> {
         let (field, secret) = match self {
             Registry::Consul(consul) => ("token", consul.token.as_ref()),
@@ -256,7 +262,7 @@ impl Registry {
         secret.map(|secret| (field, secret)).into_iter()
     }
 
-    /// The addresses that it is reached at, unless it is DNS.
+    /// Returns the registry's addresses, or `None` for DNS.
     pub fn servers(&self) -> Option<&RegistryServers> {
         match self {
             Registry::Consul(consul) => Some(&consul.servers),
@@ -268,21 +274,22 @@ impl Registry {
 }
 
 impl Dns {
-    /// Whether `name` is looked up as SRV records, which have a port, and not as A and AAAA records.
+    /// Returns true if `name` is looked up as SRV records, which include a port, instead of A and
+    /// AAAA records.
     pub fn is_srv_name(name: &str) -> bool {
         name.starts_with('_')
     }
 }
 
 impl ServiceDiscovery {
-    /// The name in the registry, of the `Service` named `own`.
+    /// Returns the service's name in the registry. `own` is the name of the `Service`.
     pub fn service_name<'a>(&'a self, own: &'a Name) -> &'a str {
         self.service.as_deref().unwrap_or(own.as_str())
     }
 }
 
 impl ServerAddress {
-    /// `host:port`.
+    /// Returns the address as `host:port`.
     pub fn authority(&self) -> String {
         if self.host.contains(':') {
             format!("[{}]:{}", self.host, self.port)
@@ -305,7 +312,7 @@ impl fmt::Display for ServerAddress {
 
 #[cfg(test)]
 mod tests {
-    use super::is_like;
+    use super::matches_glob;
 
     #[test]
     fn patterns_have_any_number_of_stars() {
@@ -321,7 +328,7 @@ mod tests {
             ("a*b*c", "aXcYb", false),
             ("**", "x", true),
         ] {
-            assert_eq!(is_like(pattern, text), expected, "{pattern} {text}");
+            assert_eq!(matches_glob(pattern, text), expected, "{pattern} {text}");
         }
     }
 }

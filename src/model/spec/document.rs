@@ -1,7 +1,8 @@
 //! A JSON document that is read once and then dropped.
 //!
-//! It is what `serde_json::Value` is, but its texts are those of the bytes that it is read from, wherever these have no escapes, and an object is
-//! a list. A node that starts reads a document for every route before it can serve.
+//! It is like `serde_json::Value`, but strings without escapes are borrowed from the input, and
+//! objects are vectors. Speed matters because a starting node reads one document per route before
+//! it can serve.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -18,22 +19,22 @@ pub enum Document<'j> {
     Bool(bool),
     /// A number.
     Number(Number),
-    /// A text, without its escapes.
+    /// A string, with its escapes decoded.
     String(Cow<'j, str>),
-    /// A list.
+    /// An array.
     Array(Vec<Document<'j>>),
-    /// Fields.
+    /// An object.
     Object(Fields<'j>),
 }
 
-/// The fields of an object, by name.
+/// The fields of an object, sorted by name.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Fields<'j>(Vec<(Cow<'j, str>, Document<'j>)>);
 
 impl<'j> Fields<'j> {
-    /// Puts fields in order. Of a name that is repeated the last counts, as it does in a `Value`.
+    /// Sorts the fields by name. If a name is repeated, the last value wins, as in a `Value`.
     fn of(mut fields: Vec<(Cow<'j, str>, Document<'j>)>) -> Fields<'j> {
-        // Canonical documents (RFC 8785) have them in order.
+        // Canonical documents (RFC 8785) are already sorted.
         if !fields.is_sorted_by(|(one, _), (next, _)| one < next) {
             fields.sort_by(|(one, _), (other, _)| other.cmp(one));
             fields.reverse();
@@ -42,7 +43,7 @@ impl<'j> Fields<'j> {
         Fields(fields)
     }
 
-    /// The field of this name.
+    /// Returns the value of the field `name`.
     pub fn get(&self, name: &str) -> Option<&Document<'j>> {
         self.0
             .iter()
@@ -50,12 +51,12 @@ impl<'j> Fields<'j> {
             .map(|(_, value)| value)
     }
 
-    /// All fields, in order.
+    /// Returns all fields, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Document<'j>)> {
         self.0.iter().map(|(name, value)| (name.as_ref(), value))
     }
 
-    /// All names, in order.
+    /// Returns all field names, sorted.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.0.iter().map(|(name, _)| name.as_ref())
     }
@@ -79,7 +80,7 @@ impl<'j> From<&'j Value> for Document<'j> {
 }
 
 impl Document<'_> {
-    /// The same as a `Value`.
+    /// Converts the document to a `Value`.
     pub fn to_json(&self) -> Value {
         match self {
             Document::Null => Value::Null,
@@ -98,7 +99,8 @@ impl Document<'_> {
     }
 }
 
-/// Numbers and texts as JSON has them; of others the type is enough for a message.
+/// Formats scalars as JSON. Arrays and objects are shown only by type, which is enough for a
+/// message.
 impl fmt::Display for Document<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -172,14 +174,14 @@ impl<'de> Visitor<'de> for Reader {
     }
 }
 
-/// A name, borrowed where it can be.
+/// A field name, borrowed if possible.
 struct Text<'j>(Cow<'j, str>);
 
 impl<'de> Deserialize<'de> for Text<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Text<'de>, D::Error> {
         match deserializer.deserialize_str(Reader)? {
             Document::String(text) => Ok(Text(text)),
-            _ => Err(D::Error::custom("a field's name is a text")),
+            _ => Err(D::Error::custom("a field name must be a string")),
         }
     }
 }
@@ -214,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_texts_are_not_copied() {
+    fn strings_without_escapes_are_borrowed() {
         let document: Document<'_> =
             serde_json::from_str(r#"{"plain":"text","esc\t":"\t"}"#).unwrap();
         let Document::Object(Fields(fields)) = document else {

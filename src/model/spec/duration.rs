@@ -1,45 +1,48 @@
 //! Gateway API durations (GEP-2257): `1h30m`, `10s`, `250ms`.
 //!
-//! One to four parts, each of at most five digits and a unit of `h`, `m`, `s` and `ms`. No fractions, no signs, nothing finer than
-//! a millisecond.
+//! A duration has one to four parts, each with at most five digits and the unit `h`, `m`, `s` or
+//! `ms`. Fractions and signs are not allowed.
 
 use std::time::Duration;
 
 const PARTS_MAX: usize = 4;
 const DIGITS_MAX: usize = 5;
 
-/// Reads a duration. Errors: a sentence that names the fault.
+/// Parses a duration. The error is a message that describes the expected format.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let fault = || {
-        "a duration is one to four parts of at most five digits and h, m, s or ms, as in \"1h30m\" or \"250ms\"".to_owned()
+    let format_error = || {
+        "a duration has one to four parts, each with at most five digits and the unit h, m, s \
+         or ms, as in \"1h30m\" or \"250ms\""
+            .to_owned()
     };
     let mut rest = text;
     let mut milliseconds = 0;
     for _ in 0..PARTS_MAX {
         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
         if digits == 0 || digits > DIGITS_MAX {
-            return Err(fault());
+            return Err(format_error());
         }
         let (number, tail) = rest.split_at(digits);
-        let (unit, tail) = unit_of(tail).ok_or_else(fault)?;
-        milliseconds += number.parse::<u64>().map_err(|_| fault())? * unit;
+        let (unit, tail) = unit_of(tail).ok_or_else(format_error)?;
+        milliseconds += number.parse::<u64>().map_err(|_| format_error())? * unit;
         if tail.is_empty() {
             return Ok(Duration::from_millis(milliseconds));
         }
         rest = tail;
     }
-    Err(fault())
+    Err(format_error())
 }
 
-/// Milliseconds of the unit that `text` starts with, and what follows it.
+/// Parses the unit at the start of `text`. Returns its length in milliseconds and the remaining
+/// text.
 fn unit_of(text: &str) -> Option<(u64, &str)> {
     [("ms", 1), ("h", 3_600_000), ("m", 60_000), ("s", 1_000)]
         .into_iter()
         .find_map(|(unit, milliseconds)| text.strip_prefix(unit).map(|tail| (milliseconds, tail)))
 }
 
-/// Writes a duration in the form of GEP-2257, largest unit first. What is finer than a millisecond is cut off, and hours stop at
-/// 99,999.
+/// Formats a duration as in GEP-2257, largest unit first. It is truncated to milliseconds, and
+/// hours are capped at 99,999.
 pub fn format_duration(duration: Duration) -> String {
     let milliseconds = duration.as_millis();
     let parts = [

@@ -1,4 +1,4 @@
-//! `healthCheck` of a service.
+//! The `healthCheck` field of a service.
 
 use std::ops::RangeInclusive;
 use std::sync::{Arc, LazyLock};
@@ -6,74 +6,76 @@ use std::time::Duration;
 
 use super::route::HeaderValue;
 
-/// When endpoints get no requests, beside those that cannot be connected to.
+/// The checks that take endpoints out of use. Endpoints that refuse connections are avoided even
+/// without them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthCheck {
-    /// Requests of the gateway's own.
+    /// Checks that the gateway sends itself.
     pub active: Option<Arc<ActiveCheck>>,
-    /// What comes of the clients' requests.
+    /// Checks based on the results of client requests.
     pub passive: PassiveCheck,
-    /// Unhealthy endpoints get requests too while less than this share of all is healthy, in percent.
+    /// The percentage of healthy endpoints below which unhealthy endpoints also get requests.
     pub panic_percent: u32,
 }
 
-/// Ejects endpoints that fail one request after another.
+/// Settings for ejecting endpoints that fail several requests in a row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PassiveCheck {
-    /// That many errors in a row; 0: never.
+    /// The number of consecutive errors that ejects an endpoint. Zero disables ejection.
     pub consecutive_errors: u32,
-    /// For how long the first time; then twice, three times as long, and so on.
+    /// The duration of the first ejection. Later ones last twice as long, three times as long, and
+    /// so on.
     pub eject_for: Duration,
-    /// Of the service's endpoints, in percent.
+    /// The maximum percentage of the service's endpoints that may be ejected.
     pub max_ejected_percent: u32,
     /// Whether HTTP statuses are errors, in addition to resets and timeouts.
     pub counts_responses: bool,
-    /// The statuses that are errors; by default 502, 503 and 504.
+    /// The statuses that count as errors. The default is 502, 503 and 504.
     pub statuses: Option<Box<[RangeInclusive<u16>]>>,
 }
 
-/// Asks each endpoint again and again.
+/// Settings for probing each endpoint periodically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActiveCheck {
-    /// What is asked.
+    /// The request to send.
     pub request: CheckRequest,
     /// Additional headers of HTTP and gRPC checks.
     pub headers: Box<[HeaderValue]>,
-    /// Another port than that of the endpoint.
+    /// The port to check, if it differs from the endpoint's port.
     pub port: Option<u16>,
-    /// From one check to the next.
+    /// The time between checks.
     pub interval: Duration,
-    /// For the connection and the response together.
+    /// The time limit for connecting and receiving the response.
     pub timeout: Duration,
-    /// Successes in a row after which an unhealthy endpoint is healthy.
+    /// The number of consecutive successes that makes an endpoint healthy again.
     pub healthy_after: u32,
-    /// Failures in a row after which a healthy endpoint is unhealthy.
+    /// The number of consecutive failures that makes an endpoint unhealthy.
     pub unhealthy_after: u32,
 }
 
-/// What a check sends, and which response is good.
+/// The request that a check sends, and the response that it expects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CheckRequest {
-    /// A GET.
+    /// An HTTP GET request.
     Http {
-        /// Path and query.
+        /// The path and query.
         path: Box<str>,
-        /// The `Host` header; by default the endpoint's address.
+        /// The `Host` header. Defaults to the endpoint's address.
         host: Option<Box<str>>,
         /// The statuses of a healthy endpoint.
         expected_statuses: Box<[RangeInclusive<u16>]>,
     },
-    /// `grpc.health.v1.Health/Check`, which must say `SERVING`.
+    /// A call to `grpc.health.v1.Health/Check`, which must return `SERVING`.
     Grpc {
-        /// The service that is asked for; empty: the server as a whole.
+        /// The gRPC service to check. An empty name checks the whole server.
         service: Box<str>,
     },
-    /// A connection and nothing else.
+    /// A TCP connection without a request.
     Tcp,
 }
 
 impl PassiveCheck {
-    /// Of services that say nothing else.
+    /// The default settings.
     pub const DEFAULT: PassiveCheck = PassiveCheck {
         consecutive_errors: 5,
         eject_for: Duration::from_secs(30),
@@ -93,7 +95,7 @@ impl PassiveCheck {
 }
 
 impl HealthCheck {
-    /// Of services that say nothing else.
+    /// Returns the settings for services without a `healthCheck`.
     pub fn standard() -> &'static HealthCheck {
         static STANDARD: LazyLock<HealthCheck> = LazyLock::new(|| HealthCheck {
             active: None,

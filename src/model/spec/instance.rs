@@ -8,40 +8,40 @@ use serde::{Deserialize, Serialize};
 use super::discovery::ServiceDiscovery;
 use super::parse::canonical;
 
-/// Bytes of an instance's document at most. Metadata beyond it is left out.
+/// The maximum size of an instance's document. Metadata that does not fit is dropped.
 const DOCUMENT_BYTES_MAX: usize = 4 * 1024;
 
-/// An instance. Its document holds what is not the default.
+/// An instance of a service. Its document omits fields that have their default value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
     /// A host name or an IP address.
     pub host: String,
-    /// `None`: the registry knows none.
+    /// The port, if the registry lists one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// As in a service's spec.
+    /// The load-balancing weight, as in a service's spec.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub weight: u32,
-    /// What the registry says of it.
+    /// The status reported by the registry.
     #[serde(default, skip_serializing_if = "InstanceStatus::is_ready")]
     pub status: InstanceStatus,
-    /// Tags.
+    /// The instance's tags in the registry.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub tags: BTreeSet<String>,
-    /// Metadata.
+    /// The instance's metadata in the registry.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub metadata: BTreeMap<String, String>,
-    /// Of an address for one protocol alone: `grpc`, or `http`.
+    /// The protocol (`grpc` or `http`), if the address serves only one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheme: Option<String>,
-    /// Unix time until which it is used although the registry does not list it any more.
+    /// The Unix time until which the instance is held, although the registry no longer lists it.
     #[serde(default, skip_serializing_if = "Option::is_none", rename = "heldUntil")]
     pub held_until: Option<u64>,
     /// The number of instances that were held when the list became empty. While it is set, a held
     /// instance stays in normal use.
     #[serde(default, skip_serializing_if = "Option::is_none", rename = "heldAmong")]
     pub held_among: Option<u32>,
-    /// Whether it changes so often that it only gets requests if no other instance is ready.
+    /// Whether the instance changes so often that it gets requests only if no other is ready.
     #[serde(
         default,
         skip_serializing_if = "std::ops::Not::not",
@@ -53,15 +53,15 @@ pub struct Instance {
     pub priority: u32,
 }
 
-/// What a registry says of an instance.
+/// The status of an instance according to its registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub enum InstanceStatus {
-    /// It gets requests.
+    /// The instance can receive requests.
     #[default]
     Ready,
-    /// It is to get no new requests.
+    /// The instance should receive no new requests.
     Draining,
-    /// A check of the registry fails.
+    /// The instance fails one of the registry's health checks.
     Unready,
 }
 
@@ -70,7 +70,7 @@ impl InstanceStatus {
         *self == InstanceStatus::Ready
     }
 
-    /// The name in documents.
+    /// Returns the name used in documents.
     pub fn as_str(self) -> &'static str {
         match self {
             InstanceStatus::Ready => "Ready",
@@ -93,13 +93,13 @@ fn is_zero(priority: &u32) -> bool {
 }
 
 impl Instance {
-    /// The ID of the entry that is stored instead of instances if the registry lists none.
+    /// The id of the entry that is stored instead of instances if the registry lists none.
     ///
-    /// It tells an empty list from a missing response. Its document `{}` is not an instance, so
-    /// readers of all versions skip it.
+    /// It distinguishes an empty list from a missing response. Its document `{}` is not an
+    /// instance, so readers of all versions skip it.
     pub const EMPTY_LIST_ID: &str = "";
 
-    /// A ready instance without anything special.
+    /// Creates a ready instance with default settings.
     pub fn new(host: impl Into<String>, port: Option<u16>) -> Instance {
         Instance {
             host: host.into(),
@@ -116,12 +116,13 @@ impl Instance {
         }
     }
 
-    /// Returns true if it is held, and gets requests only while no listed instance is usable.
+    /// Returns true if the instance is held and gets requests only while no listed instance is
+    /// usable.
     pub fn is_reserve(&self) -> bool {
         self.held_until.is_some() && self.held_among.is_none()
     }
 
-    /// Returns true if it has all of these tags and metadata.
+    /// Returns true if the instance has all of these tags and metadata.
     pub fn has_all(&self, tags: &[String], metadata: &BTreeMap<String, String>) -> bool {
         tags.iter().all(|tag| self.tags.contains(tag))
             && metadata
@@ -129,7 +130,8 @@ impl Instance {
                 .all(|(key, value)| self.metadata.get(key) == Some(value))
     }
 
-    /// `host:port` for a service that may override the port; `None` if nobody names one.
+    /// Returns `host:port`, where `port` overrides the instance's own port. Returns `None` if
+    /// neither is set.
     pub fn address(&self, port: Option<u16>) -> Option<String> {
         let port = port.or(self.port)?;
         Some(if self.host.contains(':') {
@@ -139,12 +141,13 @@ impl Instance {
         })
     }
 
-    /// Its name among those of a service: one address is one instance.
+    /// Returns the instance's id within its service, which is its address.
     pub fn id(&self) -> String {
         self.address(None).unwrap_or_else(|| self.host.clone())
     }
 
-    /// Whether a service with these settings takes it; `is_grpc`: it speaks gRPC.
+    /// Returns true if a service with these settings uses the instance. `is_grpc` says whether the
+    /// service speaks gRPC.
     pub fn is_selected(&self, discovery: &ServiceDiscovery, is_grpc: bool) -> bool {
         let has_scheme = self
             .scheme
@@ -153,18 +156,19 @@ impl Instance {
         has_scheme && self.has_all(&discovery.tags, &discovery.metadata)
     }
 
-    /// Its canonical document, and whether metadata or tags were left out because it is too long.
+    /// Returns the canonical document, and whether metadata or tags were dropped to fit the size
+    /// limit.
     pub fn document(&self) -> (Bytes, bool) {
         let mut instance = self.clone();
-        let mut is_cut = false;
+        let mut is_truncated = false;
         loop {
             let value = serde_json::to_value(&instance).unwrap_or_default();
             let document = canonical(&value).unwrap_or_default();
             if document.len() <= DOCUMENT_BYTES_MAX {
-                return (document, is_cut);
+                return (document, is_truncated);
             }
-            is_cut = true;
-            // The longest first: what people select by is short.
+            is_truncated = true;
+            // Drop the longest entry first, because entries used for selection are usually short.
             let longest = instance
                 .metadata
                 .iter()
@@ -183,7 +187,7 @@ impl Instance {
         }
     }
 
-    /// Reads a document.
+    /// Parses a document, or returns `None` if it is not an instance.
     pub fn read(document: &[u8]) -> Option<Instance> {
         serde_json::from_slice(document).ok()
     }
@@ -195,7 +199,7 @@ mod tests {
     use crate::model::Name;
 
     #[test]
-    fn documents_are_short_and_read_again() {
+    fn documents_are_compact_and_round_trip() {
         let mut instance = Instance::new("10.0.0.1", Some(80));
         assert_eq!(
             instance.document(),
@@ -212,9 +216,9 @@ mod tests {
             Some(instance.clone())
         );
         instance.metadata.insert("large".into(), "x".repeat(5_000));
-        let (document, is_cut) = instance.document();
+        let (document, is_truncated) = instance.document();
         let read = Instance::read(&document).unwrap();
-        assert!(is_cut && read.metadata.len() == 1 && read.tags == instance.tags);
+        assert!(is_truncated && read.metadata.len() == 1 && read.tags == instance.tags);
         assert_eq!(
             Instance::new("::1", None).address(Some(80)).as_deref(),
             Some("[::1]:80")

@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn coordinates_are_brought_to_the_width_of_the_curve() {
+    fn coordinates_are_padded_or_trimmed_to_the_curve_width() {
         let long = [&[0][..], &[0xfb; 32]].concat();
         let key = json!({"kty": "EC", "crv": "P-256", "x": STANDARD.encode(long), "y": STANDARD.encode([7; 31])});
         let point = [&[4][..], &[0xfb; 32], &[0], &[7; 31]].concat();

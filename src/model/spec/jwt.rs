@@ -1,4 +1,5 @@
-//! Tokens of callers: JSON Web Tokens (RFC 7519), and where the keys of their issuers come from.
+//! Settings for authenticating callers with JSON Web Tokens (RFC 7519), and the sources of issuers'
+//! keys.
 
 use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
@@ -10,52 +11,54 @@ use serde_json::Value;
 
 use super::tls::ServiceTls;
 
-/// Tokens of one issuer.
+/// The settings for accepting tokens from one issuer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JwtMethod {
-    /// What `iss` has to be.
+    /// The required value of the `iss` claim.
     pub issuer: Box<str>,
-    /// `aud` has to have one of these; empty: any is good.
+    /// The accepted values of the `aud` claim. An empty list accepts any audience.
     pub audiences: Box<[Box<str>]>,
-    /// Where its keys are.
+    /// The source of the issuer's public keys.
     pub keys: KeySource,
-    /// The signatures that are taken; empty: all that suit the keys.
+    /// The accepted signature algorithms. An empty list accepts all that suit the keys.
     pub algorithms: Box<[SignatureAlgorithm]>,
-    /// How far the clocks of issuer and gateway may differ.
+    /// The tolerated clock skew between the issuer and the gateway.
     pub leeway: Duration,
-    /// The token stands here; in `Authorization` behind `Bearer`.
+    /// The header that carries the token. In `Authorization`, the token follows `Bearer`.
     pub header: HeaderName,
-    /// Or in this cookie.
+    /// A cookie that may carry the token instead of the header.
     pub cookie: Option<Box<str>>,
     /// The query parameter for clients that cannot set headers, such as WebSockets in browsers.
     pub query_param: Option<Box<str>>,
-    /// Headers that tell the backend of claims.
+    /// The headers that pass claims to the backend.
     pub claim_headers: Box<[(HeaderName, ClaimPath)]>,
-    /// The claim that has the caller's groups.
+    /// The claim that lists the caller's groups.
     pub groups_claim: ClaimPath,
-    /// Whether the backend sees the token.
+    /// Whether the token is forwarded to the backend.
     pub forward: bool,
 }
 
-/// Where the keys of an issuer come from. A text, so that it names them in files and metrics too.
+/// The source of an issuer's keys. It is kept as text, so that it can also identify the keys in
+/// files and metrics.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum KeySource {
-    /// The issuer says where (OpenID Connect Discovery).
+    /// The issuer's URL, from which OpenID Connect Discovery finds the JWKS.
     Issuer(Arc<str>),
     /// A JWKS at this URL.
     Url(Arc<str>),
-    /// This JWKS.
+    /// A JWKS that is given inline.
     Inline(Arc<str>),
-    /// An issuer or URL with its own TLS settings. It shares no keys with other settings.
+    /// An issuer or URL with custom TLS settings. Its keys are not shared with sources that have
+    /// other settings.
     WithTls(Arc<KeySource>, IssuerTls),
 }
 
 /// The TLS settings for fetching keys. They are compared by their digest.
 #[derive(Debug, Clone)]
 pub struct IssuerTls {
-    /// The same settings as those of a service.
+    /// The TLS settings, in the same form as for a service.
     pub settings: Arc<ServiceTls>,
-    /// The SHA-256 of their JSON text, in base64url.
+    /// The SHA-256 of the settings' JSON text, in base64url.
     pub digest: Arc<str>,
 }
 
@@ -85,7 +88,8 @@ impl Hash for IssuerTls {
     }
 }
 
-/// How a token is signed (RFC 7518 3.1). `none` is not among them, and neither are shared secrets.
+/// A token signature algorithm (RFC 7518 3.1). `none` and shared-secret algorithms are not
+/// supported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the names are those of the standard")]
 pub enum SignatureAlgorithm {
@@ -115,12 +119,12 @@ impl SignatureAlgorithm {
     ];
 }
 
-/// A claim by its name, or by a JSON pointer if it lies deeper: `/realm_access/roles`.
+/// The name of a claim, or a JSON pointer to a nested claim such as `/realm_access/roles`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClaimPath(pub Box<str>);
 
 impl ClaimPath {
-    /// The claim's value.
+    /// Returns the claim's value, unless it is absent or null.
     pub fn of<'c>(&self, claims: &'c Value) -> Option<&'c Value> {
         let value = if self.0.starts_with('/') {
             claims.pointer(&self.0)
@@ -130,7 +134,7 @@ impl ClaimPath {
         value.filter(|value| !value.is_null())
     }
 
-    /// Whether the claim is `wanted`, or lists it.
+    /// Returns true if the claim equals `wanted` or lists it.
     pub fn has(&self, claims: &Value, wanted: &str) -> bool {
         match self.of(claims) {
             Some(Value::String(text)) if text == wanted => true,
@@ -139,7 +143,8 @@ impl ClaimPath {
         }
     }
 
-    /// What the claim lists: the texts of a list, or the words of a scope (RFC 8693 4.2). Other texts are one entry: "Former Admins" are no "Admins".
+    /// Returns the strings of an array claim, or the words of a scope claim (RFC 8693 4.2). Any
+    /// other string is a single entry, so "Former Admins" does not match "Admins".
     pub fn entries<'c>(&self, claims: &'c Value) -> Vec<&'c str> {
         match self.of(claims) {
             Some(Value::Array(values)) => values.iter().filter_map(Value::as_str).collect(),
@@ -155,7 +160,7 @@ impl ClaimPath {
 }
 
 impl KeySource {
-    /// The URL that is asked first; `None`: nobody has to be.
+    /// Returns the first URL to fetch, or `None` for inline keys.
     pub fn url(&self) -> Option<String> {
         match self {
             KeySource::Issuer(issuer) => Some(format!(

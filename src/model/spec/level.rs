@@ -1,4 +1,4 @@
-//! What a cluster must know before a spec may be written.
+//! Determines the feature level that a spec requires.
 
 use std::borrow::Cow;
 
@@ -14,22 +14,22 @@ use crate::model::limits::{
     SECURED_DNS_LEVEL,
 };
 
-/// The level of services over TLS.
+/// The feature level of services over TLS.
 const TLS_LEVEL: u32 = 2;
-/// The level of a `RequestRedirect` as a filter of a backend.
+/// The feature level of `RequestRedirect` as a filter of a backend.
 const BACKEND_REDIRECT_LEVEL: u32 = 4;
-/// The level of `healthCheck` of a service.
+/// The feature level of a service's `healthCheck`.
 const HEALTH_CHECK_LEVEL: u32 = 5;
-/// The level of `limits` and `breaker` of a service.
+/// The feature level of a service's `limits` and `breaker`.
 const OVERLOAD_LEVEL: u32 = 6;
-/// The type of that filter.
+/// The type name of the redirect filter.
 const REDIRECT: &str = "RequestRedirect";
-/// The type of the filter that names a policy.
+/// The type name of the filter that refers to a policy.
 const POLICY: &str = "Policy";
-/// Stands in that, and in the name of the field of a route that names policies.
+/// A substring of both the filter type `Policy` and the route field `policies`.
 const POLICY_PART: &str = "olic";
 
-/// Those parts of a service that came after the first version.
+/// The fields of a service that were added after the first version.
 #[derive(Deserialize)]
 struct Outline<'a> {
     #[serde(borrow, default)]
@@ -56,7 +56,7 @@ struct EndpointOutline {
     priority: Option<IgnoredAny>,
 }
 
-/// Those parts of a policy that came after its first version.
+/// The fields of a policy that were added after its first version.
 #[derive(Deserialize)]
 struct PolicyOutline {
     #[serde(default, rename = "rateLimit")]
@@ -81,7 +81,7 @@ struct JwtOutline {
     query_param: Option<IgnoredAny>,
 }
 
-/// Those parts of a `Discovery` that came after its first version.
+/// The fields of a `Discovery` that were added after its first version.
 #[derive(Deserialize)]
 struct DiscoveryOutline<'a> {
     #[serde(borrow, rename = "type")]
@@ -96,7 +96,7 @@ struct DiscoveryOutline<'a> {
     routes: Value,
 }
 
-/// Those parts of a route that came after the first version.
+/// The fields of a route that were added after the first version.
 #[derive(Deserialize)]
 struct RouteOutline<'a> {
     #[serde(default)]
@@ -125,23 +125,23 @@ struct FilterOutline<'a> {
     filter_type: Option<Cow<'a, str>>,
 }
 
-/// The feature level that the cluster must have been raised to before a resource of `kind` with this document may be written: a member
-/// that does not know a field of it would keep it, and answer 500 for it.
+/// Returns the feature level required to write a resource of `kind` with this document. A member
+/// that does not know one of its fields would store the resource, but respond with 500 for it.
 pub fn feature_level(kind: Kind, document: &[u8]) -> u32 {
-    let of_document = match kind {
+    let document_level = match kind {
         Kind::Service => level_of_service(document),
         Kind::Route => level_of_route(document),
-        // None of these has redirects.
+        // gRPC routes have no redirect filters.
         Kind::GrpcRoute if level_of_route(document) == POLICY_LEVEL => POLICY_LEVEL,
         Kind::Policy => level_of_policy(document),
         Kind::Discovery => level_of_discovery(document),
         _ => 0,
     };
-    kind.feature_level().max(of_document)
+    kind.feature_level().max(document_level)
 }
 
 fn level_of_service(document: &[u8]) -> u32 {
-    // What is not a service here was not admitted here either.
+    // Admission has already rejected documents that fail to parse here.
     let Ok(outline) = serde_json::from_slice::<Outline<'_>>(document) else {
         return 0;
     };
@@ -218,7 +218,8 @@ fn level_of_discovery(document: &[u8]) -> u32 {
 }
 
 fn level_of_route(document: &[u8]) -> u32 {
-    // A search costs much less than reading each of a million routes. An escape may stand for a letter of the name.
+    // A substring search is much cheaper than parsing each of a million routes. A `\u` escape could
+    // hide a letter of a name, so it also triggers parsing.
     let names = [REDIRECT, POLICY_PART, "\\u"];
     if !names
         .iter()
@@ -251,8 +252,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_came_later_needs_a_later_level() {
-        let of_backend = r#"{"rules":[{},{"backendRefs":[{"name":"a"},{"name":"b","filters":[{"type":"URLRewrite"},{"type":"RequestRedirect"}]}]}]}"#;
+    fn newer_fields_require_a_higher_level() {
+        let backend_redirect = r#"{"rules":[{},{"backendRefs":[{"name":"a"},{"name":"b","filters":[{"type":"URLRewrite"},{"type":"RequestRedirect"}]}]}]}"#;
         let table = [
             (Kind::Service, r#"{"endpoints":[{"address":"a:1"}]}"#, 0),
             (Kind::Service, r#"{"protocol":"h2c"}"#, 0),
@@ -337,15 +338,15 @@ mod tests {
             ),
             (Kind::Service, "no json", 0),
             (Kind::Route, r#"{"protocol":"https"}"#, 0),
-            (Kind::Route, of_backend, 4),
+            (Kind::Route, backend_redirect, 4),
             (
                 Kind::Route,
-                &of_backend.replace("Redirect", "R\\u0065direct"),
+                &backend_redirect.replace("Redirect", "R\\u0065direct"),
                 4,
             ),
             (
                 Kind::Route,
-                &of_backend.replace("RequestRedirect", "URLRewrite"),
+                &backend_redirect.replace("RequestRedirect", "URLRewrite"),
                 0,
             ),
             (
@@ -359,8 +360,8 @@ mod tests {
                 0,
             ),
             (Kind::Route, "RequestRedirect", 0),
-            (Kind::GrpcRoute, of_backend, 1),
-            (Kind::Service, of_backend, 0),
+            (Kind::GrpcRoute, backend_redirect, 1),
+            (Kind::Service, backend_redirect, 0),
             (Kind::GrpcRoute, "{}", 1),
             (Kind::Unknown(99), r#"{"protocol":"https"}"#, 0),
         ];

@@ -1,46 +1,47 @@
-//! Copies of requests (Gateway API `HTTPRequestMirrorFilter`), and all services that a route names.
+//! Request mirroring (Gateway API `HTTPRequestMirrorFilter`), and the list of services that a route
+//! refers to.
 
 use super::route::{Filter, RouteSpec};
 use crate::model::Name;
 
-/// Sends a copy of some requests to a service and drops its answers.
+/// A filter that copies some requests to a service and discards its responses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestMirror {
-    /// The `Service`; it need not exist yet.
+    /// The `Service` that receives the copies. It need not exist yet.
     pub service: Name,
-    /// Which part of the requests; default all.
+    /// The fraction of requests to copy. Defaults to all.
     pub share: Share,
 }
 
-/// A part of a whole.
+/// A fraction between 0 and 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Share {
-    /// At most the denominator.
+    /// The numerator, at most the denominator.
     pub numerator: u32,
-    /// At least 1.
+    /// The denominator, at least 1.
     pub denominator: u32,
 }
 
 impl Share {
-    /// Whether `point`, taken as a fraction of 2^64, lies in the share.
+    /// Returns true if `point`, read as a fraction of 2^64, is less than this share.
     pub fn holds(self, point: u64) -> bool {
         (u128::from(point) * u128::from(self.denominator)) >> 64 < u128::from(self.numerator)
     }
 }
 
-/// A place where a route names a service.
+/// A reference from a route to a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reference<'a> {
-    /// The JSON pointer of the place.
+    /// The JSON pointer to the reference in the route's spec.
     pub pointer: String,
-    /// The service.
+    /// The name of the service.
     pub service: &'a Name,
-    /// Whether it gets copies alone.
+    /// Whether the service only receives mirrored requests.
     pub is_mirror: bool,
 }
 
 impl RouteSpec {
-    /// Every service that the route names, in the order of the document's rules.
+    /// Returns every service reference of the route, in rule order.
     pub fn references(&self) -> impl Iterator<Item = Reference<'_>> {
         self.rules
             .iter()
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_share_holds_its_part_of_all_points() {
+    fn a_share_covers_its_fraction_of_all_points() {
         let held = |numerator, denominator| {
             let share = Share {
                 numerator,

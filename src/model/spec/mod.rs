@@ -1,9 +1,10 @@
-//! Specs: what documents say, checked before they are proposed.
+//! Specs: the typed content of documents, validated before they are proposed.
 //!
-//! A spec is read in two steps. [`parse_route`] and its siblings turn JSON into the types below and collect *every* fault as a
-//! JSON pointer (RFC 6901) and a message: unknown fields, wrong types, values out of range, and fields that this version does not
-//! serve ("not supported yet"). [`canonical`] makes the document that is logged. A node reads documents from the log with the same
-//! functions; what it cannot read it keeps and reports.
+//! [`parse_route`] and its siblings convert JSON into the types in this module. They collect
+//! *every* error as a JSON pointer (RFC 6901) and a message: unknown fields, wrong types, values
+//! out of range, and fields that this version does not implement ("not supported yet").
+//! [`canonical`] then produces the document for the log. A node parses documents from the log with
+//! the same functions. If it cannot parse one, it keeps the document and reports the error.
 
 mod certificate;
 mod compression;

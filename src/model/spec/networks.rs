@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 
-/// IP networks, as ranges in order. Whether an address is in one costs a binary search.
+/// A set of IP networks, stored as sorted ranges so that a lookup is a binary search.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Networks {
     v4: Box<[(u32, u32)]>,
@@ -12,7 +12,7 @@ pub struct Networks {
 }
 
 impl Networks {
-    /// The set of all `networks`.
+    /// Builds a set from `networks`.
     pub fn of(networks: impl IntoIterator<Item = IpNet>) -> Networks {
         let mut v4 = Vec::new();
         let mut v6 = Vec::new();
@@ -32,12 +32,12 @@ impl Networks {
         }
     }
 
-    /// Whether there is none.
+    /// Returns true if the set has no networks.
     pub fn is_empty(&self) -> bool {
         self.v4.is_empty() && self.v6.is_empty()
     }
 
-    /// Whether one of them has `address`. An IPv4 address in the form of IPv6 is an IPv4 address.
+    /// Returns true if any network contains `address`. IPv4-mapped IPv6 addresses count as IPv4.
     pub fn contains(&self, address: IpAddr) -> bool {
         match address.to_canonical() {
             IpAddr::V4(address) => has(&self.v4, address.to_bits()),
@@ -53,7 +53,7 @@ fn has<T: Ord + Copy>(ranges: &[(T, T)], address: T) -> bool {
         .is_some_and(|index| address <= ranges[index].1)
 }
 
-/// The ranges in order, without those that lie in another one. Networks overlap in no other way.
+/// Sorts the ranges and removes those nested in another. Networks cannot overlap in any other way.
 fn merged<T: Ord + Copy>(mut ranges: Vec<(T, T)>) -> Box<[(T, T)]> {
     ranges.sort_unstable_by(|(first, last), (other, end)| first.cmp(other).then(end.cmp(last)));
     let mut kept: Vec<(T, T)> = Vec::with_capacity(ranges.len());
@@ -65,7 +65,8 @@ fn merged<T: Ord + Copy>(mut ranges: Vec<(T, T)>) -> Box<[(T, T)]> {
     kept.into()
 }
 
-/// Reads `10.0.0.0/8`, `2001:db8::/32` or an address alone. Errors: a sentence that names the fault.
+/// Parses a network such as `10.0.0.0/8` or `2001:db8::/32`, or a single address. The error is a
+/// message for the user.
 pub(super) fn parse_network(text: &str) -> Result<IpNet, String> {
     let shape = || {
         "must be a network or an IP address, such as \"10.0.0.0/8\" or \"2001:db8::1\"".to_owned()
@@ -83,7 +84,7 @@ pub(super) fn parse_network(text: &str) -> Result<IpNet, String> {
     Ok(canonical_network(whole))
 }
 
-/// `::ffff:10.0.0.0/104` is `10.0.0.0/8`.
+/// Converts an IPv4-mapped network to IPv4: `::ffff:10.0.0.0/104` becomes `10.0.0.0/8`.
 pub fn canonical_network(network: IpNet) -> IpNet {
     let IpNet::V6(v6) = network else {
         return network;
@@ -94,7 +95,8 @@ pub fn canonical_network(network: IpNet) -> IpNet {
     v4.map_or(network, IpNet::V4)
 }
 
-/// The network that stands for one client: an IPv4 address, or the /64 that an IPv6 client chooses addresses from.
+/// Returns the network that identifies one client: its IPv4 address, or the /64 from which an IPv6
+/// client picks its addresses.
 pub fn client_network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
@@ -107,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_in_a_network_or_not() {
+    fn contains_checks_every_network() {
         let texts = [
             "10.0.0.0/8",
             "10.1.0.0/16",
@@ -149,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn slips_are_named_with_what_was_meant() {
+    fn errors_suggest_the_correct_form() {
         for (text, part) in [
             ("10.0.0.1/8", "write 10.0.0.0/8"),
             ("2001:db8::1/32", "write 2001:db8::/32"),
@@ -162,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_of_ipv6_is_its_subnet() {
+    fn an_ipv6_client_is_identified_by_its_subnet() {
         let one = client_network("2001:db8:1:2:3::4".parse().unwrap());
         assert_eq!(one, client_network("2001:db8:1:2:9::9".parse().unwrap()));
         assert_ne!(one, client_network("2001:db8:1:3::4".parse().unwrap()));

@@ -1,40 +1,40 @@
-//! `limits` and `breaker` of a service.
+//! The `limits` and `breaker` fields of a service.
 
 use std::time::Duration;
 
-/// What keeps a service from more requests than it can serve.
+/// Settings that protect a service from overload.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OverloadPolicy {
-    /// Of each node.
+    /// The limits, which apply to each node separately.
     pub limits: Limits,
-    /// Stops requests while too many fail.
+    /// The circuit breaker, which stops requests while too many fail.
     pub breaker: Option<BreakerPolicy>,
 }
 
-/// Limits of one node. `None`: there is none.
+/// Per-node limits for a service. `None` means no limit.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Limits {
-    /// Connections to all endpoints together.
+    /// The maximum number of connections across all endpoints.
     pub max_connections: Option<u32>,
-    /// Requests in progress.
+    /// The maximum number of requests in flight.
     pub max_requests: Option<u32>,
-    /// Requests that wait because of `max_requests`.
+    /// The maximum number of requests that wait because of `max_requests`.
     pub max_pending: Option<u32>,
-    /// Retries, in percent of the requests.
+    /// The maximum number of retries, as a percentage of requests.
     pub retry_budget_percent: Option<u32>,
 }
 
-/// When requests stop, and how they begin again.
+/// The settings of a circuit breaker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BreakerPolicy {
-    /// The share of failed requests that stops the rest, in percent.
+    /// The percentage of failed requests that opens the breaker.
     pub error_percent: u32,
-    /// Of the requests that ended within this time.
+    /// The period over which finished requests are counted.
     pub window: Duration,
-    /// Fewer requests say nothing.
+    /// The minimum number of requests in the window before the breaker can open.
     pub min_requests: u32,
-    /// How long none is sent, the first time; then twice as long each time.
+    /// The time that the breaker first stays open. It doubles each time the breaker reopens.
     pub open_for: Duration,
-    /// Requests that are sent after that, and must all succeed.
+    /// The number of trial requests that must all succeed to close the breaker.
     pub probes: u32,
 }

@@ -1,7 +1,8 @@
-//! Regular expressions of matches: crate `regex`, so the time is linear in what is matched.
+//! Regular expressions in matches. They use the `regex` crate, so matching takes linear time.
 //!
-//! They match bytes: `.` is any but a line feed, and `\w`, `\d`, `\s` and `(?i)` know ASCII alone, as RE2 has it, which Envoy uses. With all of Unicode
-//! `\w{3}` takes 260 kB compiled. A thousand routes may ask for the same: those with one text share one.
+//! They match bytes: `.` is any byte except a line feed, and `\w`, `\d`, `\s` and `(?i)` cover only
+//! ASCII, as in RE2, which Envoy uses. With full Unicode, `\w{3}` compiles to 260 kB. Many routes
+//! may use the same expression, so equal texts share one compiled regex.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -11,38 +12,41 @@ use regex::bytes::{Regex, RegexBuilder};
 use regex_syntax::ParserBuilder;
 use regex_syntax::hir::{Hir, HirKind, Look};
 
-/// Bytes of an expression's text at most.
+/// The maximum length of an expression, in bytes.
 pub const PATTERN_BYTES_MAX: usize = 1024;
 
-/// Bytes of one compiled expression at most; its lazily built automaton may take as many again for each thread that uses it.
+/// The maximum size of a compiled expression. Its lazy DFA may use the same amount again in each
+/// thread.
 const COMPILED_BYTES_MAX: usize = 64 * 1024;
 
-/// Texts of compiled expressions that are remembered before those that nothing holds any more are looked for.
+/// The minimum number of cache entries before unused ones are removed.
 const SWEEP_MIN: usize = 64;
 
-/// Groups inside groups at most.
+/// The maximum nesting depth of groups.
 const NEST_MAX: u32 = 64;
 
-/// A regular expression that must match the whole of a value, compiled; or those of a gRPC call's path.
+/// A compiled regular expression that must match a whole value, or a pair of them for the service
+/// and method of a gRPC path.
 ///
-/// It is compared by its text and its form.
+/// Two patterns are equal if their text and form are equal.
 #[derive(Clone)]
 pub struct Pattern {
     text: Box<str>,
     form: Form,
     literal: Box<[u8]>,
-    /// The lengths by which the longer of two comes first: of the text; of the service and then of the method.
+    /// The lengths that decide precedence. See [`Pattern::lengths`].
     lengths: (usize, usize),
-    /// Whether it matches `literal` and nothing else.
+    /// Whether the pattern matches only `literal`.
     is_literal: bool,
 }
 
-/// What is compared with what.
+/// The part of the input that each compiled expression is matched against.
 #[derive(Clone)]
 enum Form {
-    /// The value.
+    /// One expression for the whole value.
     Whole(Arc<Regex>),
-    /// The service and the method of a path `/service/method`; any name where there is no expression.
+    /// Separate expressions for the two parts of `/service/method`. A missing expression matches
+    /// any name.
     Call {
         service: Option<Arc<Regex>>,
         method: Option<Arc<Regex>>,
@@ -50,9 +54,11 @@ enum Form {
 }
 
 impl Pattern {
-    /// Compiles `text` (the syntax of crate `regex`: no look-around, no back-references). Errors: what is wrong with it, for people.
+    /// Compiles `text`, in the syntax of the `regex` crate (no look-around or back-references). The
+    /// error is a message for the user.
     pub fn new(text: &str) -> Result<Pattern, String> {
-        // The expression is read by itself first: what only works inside the group below, `a)|(b` say, is refused.
+        // Parse the bare expression first, to reject texts like `a)|(b` that are only valid inside
+        // the anchoring group.
         let tree = ParserBuilder::new()
             .utf8(false)
             .unicode(false)
@@ -76,7 +82,7 @@ impl Pattern {
                 }
                 error => format!("not a regular expression: {error}"),
             })?;
-        let regex = compiled(&KNOWN, text)?;
+        let regex = compiled(&REGEX_CACHE, text)?;
         let is_literal = matches!(tree.kind(), HirKind::Literal(_));
         let form = Form::Whole(regex);
         let literal = leading_literal(&tree).into();
@@ -89,7 +95,8 @@ impl Pattern {
         })
     }
 
-    /// The paths of gRPC calls whose service and method these match, each by itself and as a whole: neither reaches over a `/`.
+    /// Builds a pattern for gRPC paths. The service and the method are matched separately and in
+    /// full, so neither expression can cross a `/`.
     pub fn of_call(service: Option<&Pattern>, method: Option<&Pattern>) -> Pattern {
         let text = |part: Option<&Pattern>| {
             part.map_or_else(|| "[^/]+".to_owned(), |part| format!("(?:{})", part.text))
@@ -116,14 +123,15 @@ impl Pattern {
         }
     }
 
-    /// Returns the same pattern for paths in lower case, or `None` if it names no upper-case letter.
+    /// Returns a version of the pattern for lower-case paths, or `None` if it contains no
+    /// upper-case letter.
     pub fn ignoring_case(&self) -> Option<Pattern> {
         if !self.text.bytes().any(|byte| byte.is_ascii_uppercase()) && !self.text.contains("\\x") {
             return None;
         }
-        // An expression that becomes too large keeps its case.
+        // An expression that would become too large stays case-sensitive.
         let relaxed = |regex: &Arc<Regex>| {
-            compiled(&KNOWN, &format!("(?i){}", regex.as_str()))
+            compiled(&REGEX_CACHE, &format!("(?i){}", regex.as_str()))
                 .unwrap_or_else(|_| Arc::clone(regex))
         };
         let form = match &self.form {
@@ -133,7 +141,8 @@ impl Pattern {
                 method: method.as_ref().map(relaxed),
             },
         };
-        // Escapes keep their upper-case digits in a path, so the literal ends before the first.
+        // Escapes in a path keep their upper-case digits, so the literal must end before the first
+        // one.
         let literal = self
             .literal
             .iter()
@@ -149,37 +158,39 @@ impl Pattern {
         })
     }
 
-    /// The text that it was made of.
+    /// Returns the source text of the pattern.
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// Bytes that everything which it matches begins with; maybe fewer than there are.
+    /// Returns a prefix that every matching value starts with. It may not be the longest such
+    /// prefix.
     pub fn literal(&self) -> &[u8] {
         &self.literal
     }
 
-    /// By what the longer of two expressions comes first: the length of the text; of a call's, that of the service, and then that of the method.
+    /// Returns the lengths that give longer expressions precedence: the length of the text, or for
+    /// gRPC the lengths of the service and method expressions.
     pub fn lengths(&self) -> (usize, usize) {
         self.lengths
     }
 
-    /// Whether it matches the whole of `value`.
+    /// Returns true if the pattern matches all of `value`.
     pub fn matches(&self, value: &[u8]) -> bool {
         match &self.form {
             Form::Whole(regex) => regex.is_match(value),
             Form::Call { service, method } => {
                 call_parts(value).is_some_and(|(service_name, method_name)| {
-                    let holds = |regex: &Option<Arc<Regex>>, name| {
+                    let accepts = |regex: &Option<Arc<Regex>>, name| {
                         regex.as_ref().is_none_or(|regex| regex.is_match(name))
                     };
-                    holds(service, service_name) && holds(method, method_name)
+                    accepts(service, service_name) && accepts(method, method_name)
                 })
             }
         }
     }
 
-    /// How many expressions were compiled for it.
+    /// Returns the number of compiled expressions in the pattern.
     pub fn regex_count(&self) -> usize {
         match &self.form {
             Form::Whole(_) => 1,
@@ -190,22 +201,22 @@ impl Pattern {
     }
 }
 
-/// The compiled expressions that something holds, by their text.
-static KNOWN: LazyLock<Mutex<Known>> = LazyLock::new(Mutex::default);
+/// The compiled expressions that are in use, indexed by their text.
+static REGEX_CACHE: LazyLock<Mutex<RegexCache>> = LazyLock::new(Mutex::default);
 
 #[derive(Default)]
-struct Known {
+struct RegexCache {
     by_text: HashMap<Box<str>, Weak<Regex>>,
-    /// At so many, those that nothing holds any more are let go.
+    /// The number of entries at which unused ones are next removed.
     sweep_at: usize,
 }
 
-impl Known {
+impl RegexCache {
     fn get(&self, text: &str) -> Option<Arc<Regex>> {
         self.by_text.get(text).and_then(Weak::upgrade)
     }
 
-    /// Remembers an expression, unless somebody else's of that text came first.
+    /// Caches `regex`, unless another thread cached the same text first. Returns the cached regex.
     fn keep(&mut self, text: &str, regex: Regex) -> Arc<Regex> {
         if let Some(first) = self.get(text) {
             return first;
@@ -220,9 +231,10 @@ impl Known {
     }
 }
 
-/// The expression of this text, which `known` may hold. It is compiled outside of the lock: that takes milliseconds.
-fn compiled(known: &Mutex<Known>, text: &str) -> Result<Arc<Regex>, String> {
-    let lock = || known.lock().unwrap_or_else(PoisonError::into_inner);
+/// Returns the regex for `text` from the cache, or compiles it. Compiling takes milliseconds, so it
+/// happens outside the lock.
+fn compiled(cache: &Mutex<RegexCache>, text: &str) -> Result<Arc<Regex>, String> {
+    let lock = || cache.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(regex) = lock().get(text) {
         return Ok(regex);
     }
@@ -243,11 +255,11 @@ fn compile(text: &str) -> Result<Regex, String> {
                     "compiles to more than {limit} bytes: use fewer repetitions or smaller classes"
                 )
             }
-            _ => "not a regular expression: a comment or flag of it does not end".to_owned(),
+            _ => "not a regular expression: it has an unterminated comment or flag".to_owned(),
         })
 }
 
-/// Service and method of a path `/service/method`, neither of which is empty.
+/// Splits `/service/method` into its two parts, which must not be empty.
 fn call_parts(path: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut parts = path.strip_prefix(b"/")?.split(|byte| *byte == b'/');
     match (parts.next(), parts.next(), parts.next()) {
@@ -313,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn services_and_methods_are_matched_each_by_itself() {
+    fn services_and_methods_are_matched_separately() {
         let [service, method] =
             ["shop[.].*|^user$", "Get|List$"].map(|text| Pattern::new(text).unwrap());
         let call = Pattern::of_call(Some(&service), Some(&method));
@@ -359,29 +371,29 @@ mod tests {
     }
 
     #[test]
-    fn one_text_is_compiled_once_for_as_long_as_it_is_held() {
+    fn equal_texts_share_one_regex_while_it_is_in_use() {
         let whole = |pattern: &Pattern| match &pattern.form {
             Form::Whole(regex) => Arc::clone(regex),
             Form::Call { .. } => panic!("{pattern:?}"),
         };
         let [one, other] = [(), ()].map(|()| Pattern::new("one text, [0-9]+ times").unwrap());
         assert!(Arc::ptr_eq(&whole(&one), &whole(&other)));
-        let known = Mutex::new(Known::default());
+        let cache = Mutex::new(RegexCache::default());
         let held: Vec<_> = (0..10)
-            .map(|number| compiled(&known, &format!("held {number}")).unwrap())
+            .map(|number| compiled(&cache, &format!("held {number}")).unwrap())
             .collect();
         for number in 0..10 * SWEEP_MIN {
-            compiled(&known, &format!("let go of {number}")).unwrap();
+            compiled(&cache, &format!("let go of {number}")).unwrap();
         }
-        assert!(Arc::ptr_eq(&held[3], &compiled(&known, "held 3").unwrap()));
-        let mut known = known.into_inner().unwrap();
+        assert!(Arc::ptr_eq(&held[3], &compiled(&cache, "held 3").unwrap()));
+        let mut cache = cache.into_inner().unwrap();
         assert!(
-            known.by_text.len() <= 2 * SWEEP_MIN,
+            cache.by_text.len() <= 2 * SWEEP_MIN,
             "{}",
-            known.by_text.len()
+            cache.by_text.len()
         );
         assert!(
-            Arc::ptr_eq(&held[4], &known.keep("held 4", compile("held 4").unwrap())),
+            Arc::ptr_eq(&held[4], &cache.keep("held 4", compile("held 4").unwrap())),
             "the first one stays"
         );
     }
@@ -407,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_compiled_is_refused_with_the_place() {
+    fn invalid_expressions_are_refused_with_the_position() {
         for (text, expected) in [
             ("/a(", "unclosed group at byte 2"),
             ("a)|(?:b", "unopened group at byte 1"),

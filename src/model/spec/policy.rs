@@ -1,4 +1,5 @@
-//! `Policy`: what a request has to pass on its way from a match to a backend, and what is done to its response.
+//! The spec of a `Policy`: the checks that a matched request must pass, and the processing of its
+//! response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,114 +14,115 @@ use super::networks::Networks;
 use super::route::{Filter, RouteSpec};
 use crate::model::Name;
 
-/// The name that stands for every listener in [`PolicySpec::listeners`].
+/// The entry of [`PolicySpec::listeners`] that selects every listener.
 pub const ALL_LISTENERS: &str = "*";
 
-/// A bundle of settings. Sections that are absent do nothing.
+/// A named set of policy sections. Absent sections have no effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PolicySpec {
-    /// False: it holds nowhere.
+    /// Whether the policy is active. A disabled policy applies nowhere.
     pub enabled: bool,
-    /// Names of the listeners that it holds for by itself; [`ALL_LISTENERS`] is all.
+    /// The listeners whose requests the policy applies to without a reference. [`ALL_LISTENERS`]
+    /// selects all.
     pub listeners: Box<[String]>,
-    /// Who may come, by address.
+    /// The allowed and denied client addresses.
     pub addresses: Option<Box<AddressRules>>,
-    /// The response, made by the gateway.
+    /// A fixed response that the gateway sends instead of forwarding the request.
     pub respond: Option<Arc<FixedResponse>>,
-    /// How often somebody may ask.
+    /// The limit on the request rate.
     pub rate_limit: Option<Box<RateLimit>>,
-    /// Who is asking.
+    /// The methods that identify the caller.
     pub authentication: Option<Box<Authentication>>,
-    /// A service that decides.
+    /// An external service that authorizes each request.
     pub external_auth: Option<Box<ExternalAuth>>,
-    /// Which of those may ask.
+    /// The access rules, of which a request must match at least one.
     pub access: Option<Box<[AccessRule]>>,
-    /// Who may read the responses from a page of another origin.
+    /// The settings for cross-origin requests.
     pub cors: Option<Box<Cors>>,
-    /// Header fields that browsers take advice from.
+    /// The security headers to add to responses.
     pub security_headers: Option<SecurityHeaders>,
-    /// How responses are compressed.
+    /// The settings for compressing responses.
     pub compression: Option<Arc<Compression>>,
 }
 
-/// A place where a rule, a route or a service names a policy.
+/// A reference to a policy from a rule, a route or a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PolicyRef {
-    /// The policy.
+    /// The name of the policy.
     pub name: Name,
-    /// False: it is switched off here, wherever else it is attached.
+    /// Whether the policy applies. False disables it here, even if it is attached elsewhere.
     pub enabled: bool,
-    /// Whether the route names it, and not the rule.
+    /// Whether the reference belongs to the route rather than the rule.
     pub is_of_route: bool,
 }
 
-/// Networks of clients.
+/// The client networks that are allowed and denied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddressRules {
-    /// Those that may; `None`: all.
+    /// The allowed networks. `None` allows all.
     pub allow: Option<Networks>,
-    /// Those that may not, whatever `allow` says.
+    /// The denied networks, which take precedence over `allow`.
     pub deny: Networks,
 }
 
-/// A response that no backend gives.
+/// A response that the gateway sends without contacting a backend.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FixedResponse {
-    /// 200 to 599.
+    /// The status, from 200 to 599.
     pub status_code: StatusCode,
-    /// `Content-Type`, if there is a body.
+    /// The `Content-Type`, which is sent if there is a body.
     pub content_type: HeaderValue,
-    /// Its content.
+    /// The response body.
     pub body: Bytes,
-    /// `Retry-After`.
+    /// The value of the `Retry-After` header.
     pub retry_after: Option<Duration>,
-    /// Clients whose requests go on.
+    /// The networks of clients whose requests are forwarded as usual.
     pub exempt_addresses: Networks,
 }
 
-/// How many requests pass, counted over the whole cluster.
+/// A cluster-wide limit on the request rate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RateLimit {
-    /// For everybody who is in none of the groups.
+    /// The quota for callers that are in none of `groups`.
     pub quota: Quota,
-    /// The time in which `requests` come back.
+    /// The period over which `requests` tokens are refilled.
     pub per: Duration,
-    /// What has a bucket of its own; empty: there is one for all requests.
+    /// The keys that select a bucket. If empty, all requests share one bucket.
     pub by: Box<[LimitKey]>,
-    /// Other quotas for groups of consumers. Of several the highest holds.
+    /// Quotas for specific consumer groups. If several apply, the highest is used.
     pub groups: Box<[(Box<str>, Quota)]>,
 }
 
-/// How much one bucket gives.
+/// The refill rate and capacity of one bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Quota {
-    /// Requests each `per`.
+    /// The number of requests allowed in each `per` period.
     pub requests: u64,
-    /// Requests at once, after a pause.
+    /// The number of requests allowed in a burst after an idle period.
     pub burst: u64,
 }
 
-/// A part of what names a bucket. Where the request lacks it, the client's address stands in its place.
+/// One component of a bucket's key. If the request lacks it, the client's address is used instead.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LimitKey {
-    /// The client's address; of IPv6 its /64.
+    /// The client's IP address, or its /64 for IPv6.
     Address,
-    /// The consumer.
+    /// The authenticated consumer.
     Consumer,
-    /// The host that is asked.
+    /// The requested host.
     Host,
-    /// The route.
+    /// The matched route.
     Route,
     /// The value of a header.
     Header(HeaderName),
-    /// What a template of the rule's path captured.
+    /// A parameter captured by the rule's path template.
     Capture(Box<str>),
-    /// What a token says.
+    /// A claim of the caller's token.
     Claim(ClaimPath),
 }
 
 impl RateLimit {
-    /// Whether it has to be known who asks.
+    /// Returns true if the limit depends on the authenticated caller.
     pub fn needs_caller(&self) -> bool {
         !self.groups.is_empty()
             || self
@@ -130,72 +132,73 @@ impl RateLimit {
     }
 }
 
-/// How clients say who they are. One of the methods has to succeed.
+/// The methods that clients can authenticate with. One of them must succeed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Authentication {
-    /// By a key of a consumer.
+    /// Authentication by a consumer's API key.
     pub api_key: Option<ApiKeyMethod>,
-    /// By a user name and password of a consumer (RFC 7617).
+    /// Authentication by a consumer's user name and password (RFC 7617).
     pub basic: Option<BasicMethod>,
-    /// By a token of one of these issuers.
+    /// Authentication by a token from one of these issuers.
     pub jwt: Box<[Arc<JwtMethod>]>,
-    /// By the certificate that the client showed to a listener with `client_ca`.
+    /// Whether clients may authenticate with a certificate, on a listener that has `client_ca`.
     pub certificate: bool,
-    /// Whether who shows nothing passes too.
+    /// Whether requests without credentials are also allowed.
     pub anonymous: bool,
-    /// Clients that need not show anything.
+    /// The networks of clients that need no credentials.
     pub exempt_addresses: Networks,
     /// Whether CORS preflights pass without a credential, for backends that respond to them.
     pub exempt_preflights: bool,
 }
 
-/// Where an API key stands.
+/// The settings for API key authentication.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiKeyMethod {
-    /// This header.
+    /// The header that carries the key.
     pub header: HeaderName,
-    /// Or this query parameter.
+    /// A query parameter that may carry the key instead of the header.
     pub query_param: Option<Box<str>>,
-    /// Whether the backend sees the key.
+    /// Whether the key is forwarded to the backend.
     pub forward: bool,
 }
 
-/// Basic authentication.
+/// The settings for HTTP Basic authentication.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BasicMethod {
-    /// What browsers show when they ask for the password.
+    /// The realm, which browsers show in their password prompt.
     pub realm: Box<str>,
-    /// Whether the backend sees user name and password.
+    /// Whether the user name and password are forwarded to the backend.
     pub forward: bool,
 }
 
-/// An authorization service, which is asked over HTTP.
+/// An authorization service that is queried over HTTP.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExternalAuth {
-    /// The `Service`.
+    /// The name of the `Service` to query.
     pub service: Name,
-    /// What stands before the request's own path; may be empty.
+    /// A prefix for the request's path. May be empty.
     pub path: Box<str>,
-    /// The whole path, asked for with GET.
+    /// A fixed path that is requested with GET instead of the request's own path.
     pub path_override: Option<Box<str>>,
-    /// Headers of the client that are sent beside those that are always; `None`: all.
+    /// The client headers to send in addition to those that are always sent. `None` sends all.
     pub allowed_headers: Option<Box<[HeaderName]>>,
-    /// Headers of a response that lets the request pass, for the backend. No client can set them.
+    /// The headers that are copied from an approving response to the backend request. Clients
+    /// cannot set them.
     pub allowed_response_headers: Box<[HeaderName]>,
-    /// Of the whole exchange.
+    /// The time limit for the whole exchange.
     pub timeout: Duration,
 }
 
-/// All that is given has to hold.
+/// A rule that allows a request if all its non-empty conditions are met.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessRule {
-    /// One of the consumer's groups is among these; empty: any.
+    /// The groups, of which the caller must be in at least one. Empty matches any caller.
     pub groups: Box<[Box<str>]>,
-    /// The consumer is among these; empty: any.
+    /// The allowed consumers. Empty matches any caller.
     pub consumers: Box<[Name]>,
-    /// The request's method is among these; empty: any.
+    /// The allowed request methods. Empty matches any method.
     pub methods: Box<[Method]>,
-    /// Each of these claims has one of its values; empty: any.
+    /// The conditions on the token's claims, which must all be met.
     pub claims: Box<[ClaimRule]>,
 }
 
@@ -206,33 +209,34 @@ impl AccessRule {
     }
 }
 
-/// A claim that a token has to have.
+/// A condition on a claim of a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClaimRule {
-    /// Which claim.
+    /// The claim to check.
     pub claim: ClaimPath,
-    /// It is one of these, or lists one.
+    /// The accepted values. The claim must equal or list one of them.
     pub values: Box<[Box<str>]>,
 }
 
-/// Advice to browsers, each only if the response has no such field yet.
+/// Security headers for browsers. Each is added only if the response does not already have it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SecurityHeaders {
-    /// How long browsers use TLS alone (`Strict-Transport-Security`), said over TLS; zero: nothing is said.
+    /// The `max-age` of `Strict-Transport-Security`, which is only sent over TLS. Zero omits the
+    /// header.
     pub strict_transport_security: Duration,
-    /// Whether that holds for hosts below this one too.
+    /// Whether `Strict-Transport-Security` also covers subdomains.
     pub include_subdomains: bool,
 }
 
 impl RouteSpec {
-    /// Every policy that has to be there for the route, with the JSON pointer of the place that names it.
+    /// Returns every policy that the route requires, with the JSON pointer of each reference.
     pub fn policies(&self) -> impl Iterator<Item = (String, &Name)> {
-        let of_route = self
+        let route_policies = self
             .policies
             .iter()
             .enumerate()
             .map(|(index, name)| (format!("/policies/{index}"), name));
-        let of_rules = self.rules.iter().enumerate().flat_map(|(rule, spec)| {
+        let rule_policies = self.rules.iter().enumerate().flat_map(|(rule, spec)| {
             spec.filters
                 .iter()
                 .enumerate()
@@ -244,12 +248,12 @@ impl RouteSpec {
                     _ => None,
                 })
         });
-        of_route.chain(of_rules)
+        route_policies.chain(rule_policies)
     }
 }
 
 impl PolicySpec {
-    /// Whether it is attached to the listener of this name.
+    /// Returns true if the policy is attached to the listener with this name.
     pub fn holds_for_listener(&self, listener: &str) -> bool {
         self.listeners
             .iter()

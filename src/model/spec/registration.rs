@@ -1,4 +1,4 @@
-//! What a service says of itself when it registers.
+//! The data that an endpoint sends when it registers with a service.
 
 use std::time::Duration;
 
@@ -9,18 +9,18 @@ use super::duration::format_duration;
 /// An endpoint that registered itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Registration {
-    /// `host:port`.
+    /// The endpoint's address as `host:port`.
     pub address: String,
-    /// As in a service's spec.
+    /// The load-balancing weight, as in a service's spec.
     pub weight: u32,
-    /// How long it stays after the last renewal.
+    /// The time after the last renewal at which the registration expires.
     pub ttl: Duration,
-    /// Whether it gets no new requests.
+    /// Whether the endpoint should receive no new requests.
     pub is_draining: bool,
 }
 
 impl Registration {
-    /// Its document. Equal registrations have equal ones.
+    /// Returns the registration as a document. Equal registrations have equal documents.
     pub fn document(&self) -> Value {
         let status = if self.is_draining {
             "Draining"

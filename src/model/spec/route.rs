@@ -1,8 +1,10 @@
-//! `Route`: field names and semantics of Gateway API `HTTPRoute` v1, plus `PathTemplate`.
+//! The spec of a `Route`, with the field names and semantics of Gateway API `HTTPRoute` v1, plus
+//! `PathTemplate`.
 //!
-//! A `GRPCRoute` is read into the same types: its services and methods are paths.
+//! A `GRPCRoute` is parsed into the same types, with its services and methods converted to paths.
 //!
-//! These are the *resolved* types: defaults filled in, names lower-cased where the standard compares them so, paths normalised.
+//! These types are *resolved*: defaults are filled in, case-insensitive names are lower-cased, and
+//! paths are normalised.
 
 use std::fmt;
 use std::ops::Deref;
@@ -18,74 +20,76 @@ use super::pattern::Pattern;
 use super::policy::PolicyRef;
 use crate::model::Name;
 
-/// A route as it is served.
+/// A parsed route, ready to be served.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RouteSpec {
     /// Host names in lower case, `*.` only as the first label; empty means every host.
     pub hostnames: Vec<String>,
-    /// Names of the listeners that serve it; empty means all.
+    /// The names of the listeners that serve the route; empty means all.
     pub listeners: Vec<String>,
-    /// The policies of all its rules.
+    /// The policies that apply to all rules of the route.
     pub policies: Box<[Name]>,
-    /// At least one.
+    /// The route's rules. Never empty.
     pub rules: Vec<Rule>,
 }
 
 impl RouteSpec {
-    /// Regular expressions in it.
+    /// Returns the number of regular expressions in the route.
     pub fn pattern_count(&self) -> usize {
         self.rules.iter().map(Rule::pattern_count).sum()
     }
 }
 
 impl Rule {
-    /// Regular expressions in it.
+    /// Returns the number of regular expressions in the rule.
     pub fn pattern_count(&self) -> usize {
         self.matches.iter().map(RouteMatch::pattern_count).sum()
     }
 }
 
-/// One rule: matches (any of them), filters in order, and where the request goes.
+/// A rule: its matches (any one is enough), its filters and its backends.
 ///
-/// There may be a million: its lists are no longer than what they hold, what few rules have is boxed, and it is laid out as written: what a look-up reads
-/// stands first, what every request reads behind it.
+/// There may be a million rules, so the layout is compact: lists have no spare capacity and rare
+/// fields are boxed. The fields are laid out in declaration order, with those that a lookup reads
+/// first, followed by those that every request reads.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct Rule {
-    /// Never empty: without any in the document there is one `PathPrefix /`.
+    /// The matches. Never empty: the default is a single `PathPrefix /`.
     pub matches: MostlyOne<RouteMatch>,
-    /// Shares are proportional to the weights.
+    /// The backends, which share requests in proportion to their weights.
     pub backend_refs: MostlyOne<BackendRef>,
-    /// Run in list order.
+    /// The filters, which run in list order.
     pub filters: Box<[Filter]>,
-    /// Deadlines of this rule.
+    /// The rule's timeouts.
     pub timeouts: Option<Box<Timeouts>>,
-    /// When a request is sent again.
+    /// The conditions for retrying a request.
     pub retry: Option<Box<Retry>>,
-    /// Bounds of what a client may send.
+    /// The limits on client requests.
     pub limits: Option<Box<RuleLimits>>,
-    /// Unique within the route.
+    /// The rule's name, unique within the route.
     pub name: Option<Box<Name>>,
 }
 
 impl Rule {
-    /// Its deadlines, all disabled where it has none.
+    /// Returns the rule's timeouts, which are all disabled by default.
     pub fn timeouts(&self) -> Timeouts {
         self.timeouts.as_deref().copied().unwrap_or_default()
     }
 
-    /// Bytes of a request's body at most; `None` is the listener's bound.
+    /// Returns the maximum size of a request body, or `None` if the listener's limit applies.
     pub fn max_request_body(&self) -> Option<u64> {
         self.limits.as_ref()?.max_request_body
     }
 }
 
-/// A list that nearly always holds one item, which stands in place: then a request among a million rules waits for memory once less.
+/// A list that usually has exactly one item. That item is stored inline, which saves a cache miss
+/// per request in a large table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MostlyOne<T> {
-    /// One alone.
+    /// Exactly one item.
     One(T),
-    /// Any other number.
+    /// Zero or several items.
     Several(Box<[T]>),
 }
 
@@ -115,16 +119,17 @@ impl<T> Deref for MostlyOne<T> {
     }
 }
 
-/// All conditions must hold.
+/// A set of conditions that a request must all meet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RouteMatch {
-    /// On the normalised path.
+    /// The condition on the normalised path.
     pub path: PathMatch,
-    /// Exact, case-sensitive (RFC 9110 9.1). One of the few that a document can name, so that it takes no room here.
+    /// The required method, compared case-sensitively (RFC 9110 9.1). A static reference saves
+    /// space, and routes can name only a few methods.
     pub method: Option<&'static Method>,
-    /// Names are unique: of repeated ones the first counted.
+    /// The header conditions. If the document repeats a name, only the first is kept.
     pub headers: Box<[HeaderMatch]>,
-    /// Names are unique: of repeated ones the first counted.
+    /// The query conditions. If the document repeats a name, only the first is kept.
     pub query_params: Box<[QueryMatch]>,
 }
 
@@ -150,41 +155,43 @@ impl RouteMatch {
     }
 }
 
-/// How a path is compared.
+/// The way in which a path is compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum PathMatchType {
-    /// The whole path.
+    /// The whole path must be equal.
     Exact,
-    /// Element by element, with parameters (this project's addition).
+    /// The path is compared element by element, with parameters (a raftgate extension).
     PathTemplate,
-    /// The whole path, by an expression.
+    /// The whole path must match a regular expression.
     RegularExpression,
-    /// Whole path elements from the left; a trailing `/` of the value is ignored.
+    /// The path must start with these whole elements. A trailing `/` in the value is ignored.
     PathPrefix,
 }
 
-/// A condition on the path. The value is normalised as request paths are; an expression is taken as it stands.
+/// A condition on the path. The value is normalised like a request path, unless it is a regular
+/// expression.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PathMatch {
-    /// How it is compared.
+    /// The type of comparison.
     pub match_type: PathMatchType,
-    /// Starts with `/`, but for an expression, whose text it is. A short one stands in place.
+    /// A path that starts with `/`, or the text of a regular expression. Short values are stored
+    /// inline.
     pub value: SmolStr,
-    /// What `value` compiles to: there for `RegularExpression` and for nothing else.
+    /// The compiled `value`. Present only for `RegularExpression`.
     pub pattern: Option<Arc<Pattern>>,
 }
 
-/// A condition on a value: all of it must be so.
+/// A condition on the whole value of a header or query parameter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ValueMatch {
-    /// These bytes, with case.
+    /// A case-sensitive comparison with these bytes.
     Exact(String),
-    /// What the expression matches.
+    /// A regular expression that must match the whole value.
     RegularExpression(Arc<Pattern>),
 }
 
 impl ValueMatch {
-    /// Whether it holds for `value`.
+    /// Returns true if `value` meets the condition.
     pub fn matches(&self, value: &[u8]) -> bool {
         match self {
             ValueMatch::Exact(expected) => expected.as_bytes() == value,
@@ -202,64 +209,65 @@ impl fmt::Display for ValueMatch {
     }
 }
 
-/// A condition on a header; repeated fields are joined with a comma.
+/// A condition on a header. The values of a repeated header are joined with commas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeaderMatch {
-    /// Compared without case.
+    /// The header's name, compared case-insensitively.
     pub name: HeaderName,
-    /// What its value must be.
+    /// The condition on the header's value.
     pub value: ValueMatch,
 }
 
-/// A condition on a query parameter; of a repeated parameter the first counts.
+/// A condition on a query parameter. If the parameter is repeated, only its first value counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueryMatch {
-    /// Compared with case, after percent-decoding the request's.
+    /// The parameter's name, compared case-sensitively after percent-decoding the request.
     pub name: String,
-    /// What its value must be, after percent-decoding the request's.
+    /// The condition on the percent-decoded value.
     pub value: ValueMatch,
 }
 
-/// What is done to a request or its answer.
+/// An action on a request or its response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Filter {
-    /// Before it is sent on.
+    /// Changes the request's headers before it is forwarded.
     RequestHeaderModifier(HeaderModifier),
-    /// Before it is answered.
+    /// Changes the response's headers before it is sent to the client.
     ResponseHeaderModifier(HeaderModifier),
-    /// The response, made by the gateway. As a filter of a rule it excludes backends; as one of a backend it responds to that backend's share.
+    /// Responds with a redirect. On a rule, it excludes backends. On a backend, it handles that
+    /// backend's share of requests.
     RequestRedirect(RequestRedirect),
-    /// Changes what the backend sees.
+    /// Changes the host or path that the backend receives.
     UrlRewrite(UrlRewrite),
-    /// Says which pages of other origins may read the answers. Boxed: it is large, and few rules have one.
+    /// Allows cross-origin requests. Boxed because it is large and few rules have one.
     Cors(Box<Cors>),
-    /// Sends a copy elsewhere and drops its answer. May repeat.
+    /// Sends a copy of the request to another service and discards its response. May be repeated.
     RequestMirror(RequestMirror),
-    /// Names a policy that holds for the rule, or switches one off. May repeat.
+    /// Applies a policy to the rule, or disables one. May be repeated.
     Policy(PolicyRef),
 }
 
-/// Header changes, in the order set, add, remove; a name occurs in one of them at most.
+/// Header changes, applied in the order set, add, remove. Each name occurs in at most one list.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HeaderModifier {
-    /// Replace every value of the name.
+    /// Headers whose existing values are replaced.
     pub set: Vec<HeaderValue>,
-    /// Append a value.
+    /// Headers that are appended to any existing values.
     pub add: Vec<HeaderValue>,
-    /// Remove every value.
+    /// Headers that are removed.
     pub remove: Vec<HeaderName>,
 }
 
-/// A header field.
+/// A header name and value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeaderValue {
-    /// Its name.
+    /// The header's name.
     pub name: HeaderName,
-    /// A valid field value (RFC 9110 5.5).
+    /// A valid header value (RFC 9110 5.5).
     pub value: http::HeaderValue,
 }
 
-/// Scheme of a redirect's `Location`.
+/// The scheme of a redirect's `Location`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RedirectScheme {
     /// `http`
@@ -268,22 +276,23 @@ pub enum RedirectScheme {
     Https,
 }
 
-/// A redirect. What is not given stays as in the request.
+/// A redirect. Parts of the URL that are not set are taken from the request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestRedirect {
-    /// Scheme of the `Location`.
+    /// The scheme of the `Location`.
     pub scheme: Option<RedirectScheme>,
-    /// Host of the `Location`.
+    /// The host of the `Location`.
     pub hostname: Option<String>,
-    /// Path of the `Location`.
+    /// The path of the `Location`.
     pub path: Option<PathModifier>,
-    /// Port of the `Location`; without it the well-known port of `scheme` if that is set, else the one that the client used.
+    /// The port of the `Location`. Defaults to the well-known port of `scheme` if that is set, and
+    /// otherwise to the port that the client used.
     pub port: Option<u16>,
-    /// 301, 302 (default), 303, 307 or 308.
+    /// The status: 301, 302 (default), 303, 307 or 308.
     pub status_code: StatusCode,
 }
 
-/// A rewrite of what the backend sees.
+/// A rewrite of the host or path that the backend receives.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct UrlRewrite {
     /// The new `Host`.
@@ -292,50 +301,52 @@ pub struct UrlRewrite {
     pub path: Option<PathModifier>,
 }
 
-/// How a path is changed. The query stays.
+/// A change to the path. The query is preserved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PathModifier {
-    /// The whole path. `{name}` takes a parameter of the rule's `PathTemplate` matches.
+    /// Replaces the whole path. `{name}` inserts a parameter of the rule's `PathTemplate` matches.
     ReplaceFullPath(String),
-    /// The matched prefix; the rule has exactly one match, of type `PathPrefix`.
+    /// Replaces the matched prefix. The rule must have exactly one match, of type `PathPrefix`.
     ReplacePrefixMatch(String),
 }
 
-/// A share of the requests.
+/// A backend of a rule, which receives a share of the rule's requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackendRef {
-    /// The `Service`; it need not exist yet.
+    /// The name of the `Service`, which need not exist yet.
     pub name: Name,
-    /// 0 to 1,000,000, default 1; the share is weight by sum, 0 gets nothing.
+    /// The relative weight, from 0 to 1,000,000 (default 1). A backend with weight 0 gets no
+    /// requests.
     pub weight: u32,
-    /// Run after the rule's, for the requests of this share alone. Header modifiers and rewrites; what a rewrite sets here counts
-    /// instead of what the rule's sets.
+    /// Filters that run after the rule's, only for this backend's requests. A rewrite here
+    /// overrides the parts that the rule's rewrite sets.
     pub filters: Box<[Filter]>,
 }
 
-/// Deadlines; `None` is disabled.
+/// The timeouts of a rule. `None` disables a timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Timeouts {
-    /// From the arrival of the head to the end of the answer, over all tries.
+    /// The limit from receiving the request headers to the end of the response, across all
+    /// attempts.
     pub request: Option<Duration>,
-    /// One try; at most `request`, where that is set.
+    /// The limit for one attempt. At most `request`, if that is set.
     pub backend_request: Option<Duration>,
 }
 
-/// What a client may send; this project's addition. `None`: as the listener has it.
+/// Limits on client requests (a raftgate extension). `None` uses the listener's limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RuleLimits {
-    /// Bytes of a request's body.
+    /// The maximum size of a request body, in bytes.
     pub max_request_body: Option<u64>,
 }
 
-/// When a request is sent again (Gateway API `HTTPRouteRetry`).
+/// The conditions for retrying a request (Gateway API `HTTPRouteRetry`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Retry {
-    /// Statuses of a backend's answer, 400 to 599, for which the request is sent again whatever its method.
+    /// The response statuses (400 to 599) that cause a retry, regardless of the request's method.
     pub codes: Vec<StatusCode>,
-    /// Re-tries at most, beside the first try; at least 1, which is the default.
+    /// The maximum number of retries after the first attempt. At least 1, which is the default.
     pub attempts: u32,
-    /// The least wait before a re-try; default 25 ms.
+    /// The minimum delay before a retry. Default 25 ms.
     pub backoff: Duration,
 }

@@ -1,7 +1,8 @@
-//! Secrets in documents: as clients send them, as they are stored, and as they are shown.
+//! The forms of a secret in a document: as sent, as stored and as shown.
 //!
-//! A secret comes in plain text and is sealed by the node that admits the write, so that log, snapshots and history never hold it. Every read
-//! shows its digest in its place; a client that sends the digest back means "as it is".
+//! A secret arrives in plain text and is sealed by the node that admits the write, so that the log,
+//! snapshots and history never contain it. Reads return its digest instead. A client can send that
+//! digest back to keep the stored secret.
 
 use std::fmt;
 
@@ -10,17 +11,17 @@ use zeroize::Zeroizing;
 
 use crate::model::Kind;
 
-/// A field that holds a secret.
+/// The value of a secret field.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Secret {
-    /// The secret itself, as a client sends it. Never in the log.
+    /// The plain secret sent by a client. It is never written to the Raft log.
     Plain(Zeroizing<String>),
-    /// What is stored under this digest stays.
+    /// A request to keep the stored secret that has this digest.
     Kept {
-        /// As a read showed it.
+        /// The digest that an earlier read returned.
         digest: String,
     },
-    /// As it is stored.
+    /// The encrypted, stored form.
     Sealed(SealedSecret),
 }
 
@@ -34,25 +35,26 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// A secret as it is stored. What `sealed` holds is the business of `secrets`.
+/// An encrypted secret. The `secrets` module defines the format of `sealed`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SealedSecret {
-    /// Cipher text, in base64.
+    /// The ciphertext, in base64.
     pub sealed: String,
-    /// Which key opens it.
+    /// The id of the key that decrypts the secret.
     pub key_id: String,
-    /// Tells secrets apart, for those who read.
+    /// A fingerprint that lets API clients distinguish secrets.
     pub digest: String,
 }
 
 impl SealedSecret {
-    /// The form that documents have it in.
+    /// Returns the JSON form that is stored in documents.
     pub fn document(&self) -> Value {
         json!({"sealed": self.sealed, "keyId": self.key_id, "secretDigest": self.digest})
     }
 }
 
-/// Puts into the place of each secret of a document of `kind` what may be shown of it: its digest, `null` where it has none.
+/// Replaces each secret in a document of `kind` with its digest, or with a `null` digest if it has
+/// none.
 pub fn redact(kind: Kind, document: &mut Value) {
     if kind == Kind::Consumer {
         let lists = document
@@ -86,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whatever_stands_in_a_secret_field_only_its_digest_is_shown() {
+    fn only_the_digest_of_a_secret_field_is_shown() {
         for (stored, shown) in [
             (
                 json!({"sealed": "AAAA", "keyId": "k", "secretDigest": "d", "later": 1}),

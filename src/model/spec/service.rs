@@ -1,4 +1,4 @@
-//! `Service`: a backend and its endpoints, as served.
+//! The spec of a `Service`: a backend and its endpoints.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,35 +9,38 @@ use super::overload::OverloadPolicy;
 use super::tls::ServiceTls;
 use crate::model::Name;
 
-/// A service as it is served.
+/// A parsed service, ready to be served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceSpec {
-    /// May be empty: then its share is answered with 503.
+    /// The static endpoints. If the service has no endpoints at all, its requests get a 503
+    /// response.
     pub endpoints: Vec<Endpoint>,
-    /// What its endpoints speak.
+    /// The protocol that the endpoints speak.
     pub protocol: Protocol,
-    /// Of [`Protocol::Https`] and [`Protocol::H2`], and of no other.
+    /// The TLS settings. Present only for [`Protocol::Https`] and [`Protocol::H2`].
     pub tls: Option<Arc<ServiceTls>>,
-    /// Of one connection; default 1 s.
+    /// The time limit for establishing one connection. Default 1 s.
     pub connect_timeout: Duration,
-    /// `None`: as [`HealthCheck::standard`].
+    /// The health checks. `None` means [`HealthCheck::standard`].
     pub health_check: Option<Arc<HealthCheck>>,
-    /// Which of its endpoints come from a registry.
+    /// The selection of additional endpoints from a registry.
     pub discovery: Option<Arc<ServiceDiscovery>>,
-    /// `None`: it has neither limits nor a breaker.
+    /// The limits and circuit breaker, or `None` if the service has neither.
     pub overload: Option<Arc<OverloadPolicy>>,
-    /// The policies of whatever is sent to it.
+    /// The policies that apply to every request for this service.
     pub policies: Box<[Name]>,
 }
 
-/// One address of a service; addresses are unique within it.
+/// One address of a service. Addresses are unique within a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
-    /// `host:port`, `ip:port` or `[ip6]:port`.
+    /// The address as `host:port`, `ip:port` or `[ip6]:port`.
     pub address: String,
-    /// 0 to 1,000,000, default 1; 0 gets nothing.
+    /// The relative weight, from 0 to 1,000,000 (default 1). An endpoint with weight 0 gets no
+    /// requests.
     pub weight: u32,
-    /// 0 to 65,535, default 0. The lowest priority with a usable endpoint gets all requests.
+    /// The priority, from 0 (default) to 65,535. The lowest priority with a usable endpoint gets
+    /// all requests.
     pub priority: u32,
 }
 
@@ -46,7 +49,7 @@ impl Endpoint {
     pub const RESERVE: u32 = u32::MAX;
 }
 
-/// What endpoints speak.
+/// The protocol that a service's endpoints speak.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Protocol {
     /// HTTP/1.1 in clear text.
@@ -56,26 +59,26 @@ pub enum Protocol {
     H2c,
     /// HTTP/1.1 over TLS.
     Https,
-    /// HTTP/2 over TLS, agreed on by ALPN (RFC 9113 3.2).
+    /// HTTP/2 over TLS, negotiated with ALPN (RFC 9113 3.2).
     H2,
 }
 
 impl ServiceSpec {
-    /// When endpoints get no requests.
+    /// Returns the service's health check settings, or the defaults.
     pub fn health_check(&self) -> &HealthCheck {
         self.health_check
             .as_deref()
             .unwrap_or_else(|| HealthCheck::standard())
     }
 
-    /// The `Certificate` resource that is shown to its endpoints.
+    /// Returns the name of the `Certificate` resource that the gateway presents to the endpoints.
     pub fn client_certificate(&self) -> Option<&Name> {
         self.tls.as_ref()?.client_certificate.as_ref()
     }
 }
 
 impl Protocol {
-    /// Whether gRPC can be spoken over it, which needs HTTP/2.
+    /// Returns true if the protocol can carry gRPC, which requires HTTP/2.
     pub fn carries_grpc(self) -> bool {
         match self {
             Protocol::Http1 | Protocol::Https => false,
@@ -83,7 +86,7 @@ impl Protocol {
         }
     }
 
-    /// Whether it goes over TLS.
+    /// Returns true if the protocol uses TLS.
     pub fn is_over_tls(self) -> bool {
         match self {
             Protocol::Http1 | Protocol::H2c => false,
@@ -91,7 +94,7 @@ impl Protocol {
         }
     }
 
-    /// The name in documents.
+    /// Returns the name used in documents.
     pub fn as_str(self) -> &'static str {
         match self {
             Protocol::Http1 => "http1",

@@ -1,6 +1,6 @@
 //! Sizes: a number of bytes, or a number with `KiB`, `MiB` or `GiB`.
 
-/// The bytes that `text` means; `None`: it is no size.
+/// Parses a size into bytes, or returns `None` if it is invalid.
 pub fn parse_size(text: &str) -> Option<u64> {
     let digits = text
         .find(|c: char| !c.is_ascii_digit())

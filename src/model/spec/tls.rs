@@ -1,4 +1,5 @@
-//! `tls` of a `Service`: how the gateway knows an endpoint, and what it shows of itself (Gateway API `BackendTLSPolicy`).
+//! The `tls` field of a `Service`: how the gateway verifies endpoints and identifies itself to them
+//! (Gateway API `BackendTLSPolicy`).
 
 use std::sync::Arc;
 
@@ -6,38 +7,39 @@ use rustls::pki_types::TrustAnchor;
 
 use crate::model::Name;
 
-/// TLS to the endpoints of a service.
+/// The TLS settings for connections to a service's endpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServiceTls {
-    /// The name that certificates must be for, and that is sent as SNI. `None`: the host of each endpoint's address; one that is an IP
-    /// address must stand in the certificate as such, and no SNI is sent.
+    /// The name that certificates must be valid for, also sent as SNI. Defaults to the host of each
+    /// endpoint's address. If that is an IP address, the certificate must list it, and no SNI is
+    /// sent.
     pub hostname: Option<String>,
-    /// Who may vouch for certificates.
+    /// The CAs that are trusted to sign endpoint certificates.
     pub authorities: Authorities,
-    /// The `Certificate` resource that is shown to endpoints which ask for one.
+    /// The `Certificate` resource to present to endpoints that request a client certificate.
     pub client_certificate: Option<Name>,
-    /// The lowest version that is agreed on.
+    /// The lowest accepted TLS version.
     pub version_min: TlsVersion,
 }
 
-/// Who may vouch for the certificate of an endpoint.
+/// The CAs that are trusted to sign an endpoint's certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Authorities {
-    /// The CAs of the machine that the node runs on.
+    /// The CAs in the node's system trust store.
     #[default]
     System,
-    /// These CAs and no others, and certificates that an endpoint shows itself.
+    /// Only these CAs. An endpoint may also present one of these certificates as its own.
     Bundle(Arc<[TrustAnchor<'static>]>),
-    /// Nobody: any certificate will do.
+    /// No verification: any certificate is accepted.
     Unverified,
 }
 
 /// A version of TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum TlsVersion {
-    /// RFC 5246.
+    /// TLS 1.2 (RFC 5246).
     #[default]
     V1_2,
-    /// RFC 8446.
+    /// TLS 1.3 (RFC 8446).
     V1_3,
 }

@@ -1,4 +1,4 @@
-//! State under scripts and under random transactions.
+//! Tests of the state machine with scripted transactions.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,9 @@ use proptest::prelude::*;
 use super::limits::*;
 use super::*;
 
+mod feature_level;
+mod history;
+mod idempotency;
 mod staging;
 
 const START: u64 = 1_700_000_000_000;
@@ -148,9 +151,9 @@ fn revisions_count_what_changed() {
         applied(&state.apply(&change(5, vec![put("a", "1")]))),
         (4, true)
     );
-    let made_again = state.get(&key("a")).expect("present");
+    let recreated = state.get(&key("a")).expect("present");
     assert_eq!(
-        (made_again.created_revision, made_again.revision),
+        (recreated.created_revision, recreated.revision),
         (Revision(4), Revision(4))
     );
     assert_eq!(
@@ -162,7 +165,7 @@ fn revisions_count_what_changed() {
 }
 
 #[test]
-fn a_restored_resource_is_as_old_as_it_was() {
+fn a_restored_resource_keeps_its_created_revision() {
     let mut state = State::default();
     state.apply(&change(0, vec![put("a", "1"), put("b", "1")]));
     let then = contents(&state);
@@ -190,7 +193,7 @@ fn a_restored_resource_is_as_old_as_it_was() {
         (3, false)
     );
 
-    // Deleted and made again, it is another one, also with an identical spec.
+    // A deleted and recreated resource is a different resource, even with an identical spec.
     state.apply(&change(4, vec![delete("a")]));
     state.apply(&change(5, vec![put("a", "1")]));
     let before = state.clone();
@@ -345,209 +348,6 @@ fn preconditions_are_read_before_the_first_operation() {
 }
 
 #[test]
-fn a_key_answers_its_request_once() {
-    let mut state = State::default();
-    let first = state.apply(&keyed(0, "k", 1, vec![put("a", "1")]));
-    state.apply(&change(1, vec![put("a", "2")]));
-    assert_eq!(state.apply(&keyed(2, "k", 1, vec![put("a", "1")])), first);
-    assert_eq!(
-        state.get(&key("a")).map(|a| a.spec.clone()),
-        Some(Bytes::from_static(b"2"))
-    );
-    assert_eq!(
-        refusal(state.apply(&keyed(3, "k", 2, vec![put("a", "3")]))),
-        Refusal::IdempotencyKeyReused
-    );
-    let refused = state.apply(&keyed(4, "r", 1, vec![delete("z")]));
-    state.apply(&change(5, vec![put("z", "1")]));
-    assert_eq!(
-        state.apply(&keyed(6, "r", 1, vec![delete("z")])),
-        refused,
-        "a refusal is remembered too"
-    );
-    let long = "k".repeat(IDEMPOTENCY_KEY_BYTES_MAX + 1);
-    assert!(matches!(
-        refusal(state.apply(&keyed(7, &long, 1, vec![]))),
-        Refusal::TooLarge { .. }
-    ));
-}
-
-#[test]
-fn keys_are_kept_for_the_retention_by_a_clock_that_does_not_jump() {
-    let mut state = State::default();
-    state.apply(&keyed(0, "k", 1, vec![put("a", "1")]));
-    let year = 365 * 24 * 3_600_000;
-    state.apply(&change(year, vec![put("a", "2")]));
-    assert_eq!(
-        applied(&state.apply(&keyed(1, "k", 1, vec![put("a", "1")]))),
-        (1, true),
-        "one jump expires nothing"
-    );
-    let mut steps = 0;
-    while refusal_of_other(&mut state) {
-        state.apply(&change(year, vec![]));
-        steps += 1;
-    }
-    // One step was made above. The retention is over once the clock is past it, not at it.
-    let retention = IDEMPOTENCY_RETENTION.as_secs() / CLOCK_STEP_MAX.as_secs();
-    assert_eq!(steps, retention);
-    assert_eq!(
-        applied(&state.apply(&keyed(0, "k", 2, vec![put("a", "3")]))),
-        (3, true)
-    );
-}
-
-/// Whether the key `k` is still remembered for another request; the clock does not move.
-fn refusal_of_other(state: &mut State) -> bool {
-    let (outcome, _) = state.preview(&keyed(0, "k", 9, vec![]));
-    matches!(
-        outcome,
-        Outcome::Refused {
-            refusal: Refusal::IdempotencyKeyReused,
-            ..
-        }
-    )
-}
-
-#[test]
-fn a_full_memory_refuses_instead_of_forgetting() {
-    let mut state = State::default();
-    for n in 0..IDEMPOTENCY_KEYS_MAX {
-        let outcome = state.apply(&keyed(0, &n.to_string(), 1, vec![]));
-        assert_eq!(applied(&outcome), (0, false));
-    }
-    assert_eq!(
-        refusal(state.apply(&keyed(0, "more", 1, vec![put("a", "1")]))),
-        Refusal::IdempotencyMemoryFull
-    );
-    assert_eq!(
-        applied(&state.apply(&keyed(0, "0", 1, vec![]))),
-        (0, false),
-        "a known key still answers"
-    );
-    assert_eq!(
-        applied(&state.apply(&change(0, vec![put("a", "1")]))),
-        (1, true),
-        "writes without a key go on"
-    );
-    for minute in 1..=11 {
-        state.apply(&change(minute * 60_000, vec![]));
-    }
-    assert_eq!(
-        applied(&state.apply(&keyed(660_000, "more", 1, vec![put("b", "1")]))),
-        (2, true)
-    );
-}
-
-#[test]
-fn history_is_bounded_by_count_and_bytes() {
-    let mut state = State::default();
-    let revisions = HISTORY_REVISIONS_MAX as u64 + 5;
-    for n in 0..revisions {
-        state.apply(&change(n, vec![put("a", &n.to_string())]));
-    }
-    assert_eq!(state.history().count(), HISTORY_REVISIONS_MAX);
-    assert!(state.history_at(Revision(5)).is_none() && state.history_at(Revision(6)).is_some());
-    assert!(state.at(Revision(4)).is_none() && state.at(Revision(5)).is_some());
-    let large = "x".repeat(DOCUMENT_BYTES_MAX - 8);
-    for n in 0..40 {
-        state.apply(&change(n, vec![put("a", &format!("{large}{n}"))]));
-    }
-    let bytes: usize = state.history().map(HistoryEntry::byte_count).sum();
-    assert!(
-        bytes <= HISTORY_BYTES_MAX && bytes > HISTORY_BYTES_MAX / 2,
-        "{bytes}"
-    );
-    assert_eq!(
-        state.history().next_back().map(|entry| entry.revision),
-        Some(state.revision())
-    );
-    assert_eq!(rebuilt(&state).state_digest(), state.state_digest());
-}
-
-#[test]
-fn what_differs_between_two_revisions_is_told_all_in_all() {
-    let mut state = State::default();
-    let steps = [
-        vec![put("a", "1"), put("b", "1"), put("c", "1")],
-        vec![put("a", "2"), delete("b"), put("d", "1")],
-        vec![put("a", "1"), delete("c"), delete("d"), put("e", "1")],
-        vec![put("c", "1"), put("e", "2")],
-    ];
-    steps
-        .into_iter()
-        .for_each(|operations| _ = state.apply(&change(0, operations)));
-    let difference = |state: &State, from, to| -> Option<Vec<String>> {
-        let spec = |version: &Option<Version>| {
-            version
-                .as_ref()
-                .map_or("-".to_owned(), |v| String::from_utf8_lossy(&v.spec).into())
-        };
-        let told = |change: &Change| {
-            format!(
-                "{} {}{}",
-                change.key.name,
-                spec(&change.before),
-                spec(&change.after)
-            )
-        };
-        Some(
-            state
-                .difference(Revision(from), Revision(to))?
-                .iter()
-                .map(told)
-                .collect(),
-        )
-    };
-    assert_eq!(difference(&state, 0, 4).unwrap(), ["a -1", "c -1", "e -2"]);
-    assert_eq!(difference(&state, 1, 2).unwrap(), ["a 12", "b 1-", "d -1"]);
-    assert_eq!(
-        difference(&state, 1, 3).unwrap(),
-        ["b 1-", "c 1-", "e -1"],
-        "what was changed back is no difference"
-    );
-    assert_eq!(
-        difference(&state, 1, 4).unwrap(),
-        ["b 1-", "c 11", "e -2"],
-        "made anew it is another, younger resource"
-    );
-    assert_eq!(difference(&state, 4, 4).unwrap(), Vec::<String>::new());
-    assert_eq!(difference(&state, 3, 5), None, "yet to come");
-    (0..HISTORY_REVISIONS_MAX)
-        .for_each(|n| _ = state.apply(&change(0, vec![put("a", &n.to_string())])));
-    assert_eq!(difference(&state, 3, 6), None, "no longer kept");
-    assert_eq!(difference(&state, 4, 5).unwrap(), ["a 10"]);
-}
-
-#[test]
-fn a_backup_has_the_resources_and_their_history_and_nothing_of_the_cluster() {
-    let mut state = State::default();
-    state.apply(&keyed(0, "k", 1, vec![put("a", "1")]));
-    state.apply(&keyed(1, "l", 1, vec![put("a", "2")]));
-    state.remember_removed_member(3, [1; 16]);
-    let backup = rebuilt(&state.backup());
-    assert_eq!(
-        (backup.revision(), backup.digest()),
-        (state.revision(), state.digest())
-    );
-    assert_eq!(
-        backup.history().cloned().collect::<Vec<_>>(),
-        state.history().cloned().collect::<Vec<_>>()
-    );
-    assert_eq!(
-        (backup.last_removed_member(), backup.feature_level()),
-        (None, state.feature_level())
-    );
-    let mut other = backup.clone();
-    // Its clock begins anew, and a key of the old cluster means nothing.
-    assert_eq!(
-        applied(&other.apply(&keyed(9_999_999, "l", 2, vec![put("a", "3")]))),
-        (3, true)
-    );
-    assert_ne!(rebuilt(&other).state_digest(), backup.state_digest());
-}
-
-#[test]
 fn resources_are_listed_by_kind_after_a_name() {
     let mut state = State::default();
     let service = ResourceKey::new(Kind::Service, Name::new("0").expect("a good name"));
@@ -576,123 +376,6 @@ fn resources_are_listed_by_kind_after_a_name() {
     assert_eq!(names(Kind::Service, None), ["0"]);
     assert_eq!(names(Kind::Service, Some("0")), Vec::<String>::new());
     assert_eq!(names(Kind::Unknown(9), None), ["0"]);
-}
-
-/// A node that knows no `GRPCRoute` holds the same State as one that does, and both have it at the same place.
-#[test]
-fn a_kind_that_a_node_does_not_know_keeps_the_digest() {
-    let state_with = |kind: Kind| {
-        let mut state = State::default();
-        let put_of = |kind: Kind, name: &str| Operation::Put {
-            key: ResourceKey::new(kind, Name::new(name).expect("a good name")),
-            spec: Bytes::from_static(b"{}"),
-        };
-        let others = [Kind::Route, Kind::Service, Kind::Unknown(9)].map(|other| put_of(other, "a"));
-        state.apply(&change(
-            0,
-            others
-                .into_iter()
-                .chain([put_of(kind, "b"), put_of(kind, "c")])
-                .collect(),
-        ));
-        let deleted = Operation::Delete {
-            key: ResourceKey::new(kind, Name::new("c").expect("a good name")),
-        };
-        state.apply(&change(1, vec![deleted]));
-        state
-    };
-    for (kind, code) in [(Kind::GrpcRoute, 3), (Kind::Certificate, 4)] {
-        let new = state_with(kind);
-        let old = state_with(Kind::Unknown(code));
-        assert_eq!(
-            (new.digest(), new.state_digest(), new.len()),
-            (old.digest(), old.state_digest(), 4)
-        );
-        let codes = |state: &State| {
-            state
-                .resources()
-                .map(|resource| u16::from(resource.key.kind))
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(codes(&new), codes(&old));
-        assert_eq!(Kind::from(code), kind);
-    }
-}
-
-#[test]
-fn what_an_older_version_does_not_serve_needs_a_level() {
-    let body = |kinds: &[Kind]| {
-        let key = |kind: &Kind| ResourceKey::new(*kind, Name::new("a").expect("a good name"));
-        let operations = kinds.iter().map(|kind| Operation::Put {
-            key: key(kind),
-            spec: Bytes::from_static(b"{}"),
-        });
-        CommandBody::Transaction(Transaction {
-            operations: operations.collect(),
-            ..Transaction::default()
-        })
-    };
-    assert_eq!(body(&[Kind::Route, Kind::Service]).refused_at(0), None);
-    let reason = body(&[Kind::Route, Kind::GrpcRoute])
-        .refused_at(0)
-        .expect("a refusal");
-    assert!(
-        reason.contains("needs feature level 1") && reason.contains("raise-feature-level 1"),
-        "{reason}"
-    );
-    assert_eq!(body(&[Kind::GrpcRoute]).refused_at(1), None);
-    assert!(
-        body(&[Kind::Certificate])
-            .refused_at(1)
-            .is_some_and(|reason| reason.contains("raise-feature-level 2"))
-    );
-    assert_eq!(body(&[Kind::Certificate]).refused_at(2), None);
-
-    // A field can need it as well as a kind.
-    let key = ResourceKey::new(Kind::Service, Name::new("a").expect("a good name"));
-    let operations = vec![Operation::Put {
-        key: key.clone(),
-        spec: Bytes::from_static(br#"{"protocol":"h2"}"#),
-    }];
-    let body = |operations| {
-        CommandBody::Transaction(Transaction {
-            operations,
-            ..Transaction::default()
-        })
-    };
-    let reason = body(operations.clone()).refused_at(1).expect("a refusal");
-    assert!(reason.contains("needs feature level 2"), "{reason}");
-    assert_eq!(body(operations).refused_at(2), None);
-    assert_eq!(body(vec![Operation::Delete { key }]).refused_at(0), None);
-
-    // And so can an operation, also one in a staged upload.
-    let reason = body(vec![put("a", "{}"), restore("b", "{}", 1)])
-        .refused_at(2)
-        .expect("a refusal");
-    assert!(reason.contains("needs feature level 3"), "{reason}");
-    let chunk = CommandBody::Stage(Chunk {
-        upload: UploadId([0; 16]),
-        sequence: 0,
-        operations: vec![restore("b", "{}", 1)],
-    });
-    assert!(chunk.refused_at(2).is_some() && chunk.refused_at(3).is_none());
-}
-
-#[test]
-fn the_feature_level_only_rises() {
-    let mut state = State::default();
-    for (level, expected) in [(2, 2), (1, 2), (3, 3)] {
-        let body = CommandBody::RaiseFeatureLevel(level);
-        state.apply(&Command {
-            proposed_at: Timestamp(START),
-            actor: "test".into(),
-            body,
-        });
-        assert_eq!(
-            (state.feature_level(), state.revision()),
-            (expected, Revision::ZERO)
-        );
-    }
 }
 
 #[test]
@@ -778,7 +461,7 @@ fn any_command() -> impl Strategy<Value = Command> {
         })
 }
 
-/// The contents, by name.
+/// Returns the resources, indexed by name.
 fn contents(state: &State) -> BTreeMap<String, Resource> {
     state
         .resources()
@@ -838,7 +521,8 @@ proptest! {
     }
 }
 
-/// `new` with its differences from `old` taken back: `old` again, if they are told in full.
+/// Undoes the changes from `old` to `new`. The result equals `old` if `changes_since` reports them
+/// all.
 fn undo(new: &State, old: &State) -> BTreeMap<String, Resource> {
     let mut resources = contents(new);
     for (before, after) in new.changes_since(old) {

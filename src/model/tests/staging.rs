@@ -1,4 +1,4 @@
-//! Staged uploads.
+//! Tests for staged uploads.
 
 use super::*;
 
@@ -33,8 +33,8 @@ fn puts(names: std::ops::Range<usize>) -> Vec<Operation> {
     names.map(|n| put(&format!("r{n}"), "1")).collect()
 }
 
-/// Operations that are staged.
-fn held(state: &State) -> usize {
+/// Returns the number of staged operations.
+fn staged_count(state: &State) -> usize {
     let count = |record| match record {
         StateRecord::StagedChunk { chunk, .. } => chunk.operations.len(),
         _ => 0,
@@ -43,7 +43,7 @@ fn held(state: &State) -> usize {
 }
 
 #[test]
-fn an_upload_becomes_live_in_one_revision_and_shows_nothing_before() {
+fn an_upload_is_invisible_until_it_is_activated_in_one_revision() {
     let mut state = State::default();
     state.apply(&change(0, vec![put("old", "1"), put("r3", "0")]));
     let before = state.clone();
@@ -85,7 +85,7 @@ fn an_upload_becomes_live_in_one_revision_and_shows_nothing_before() {
         state.at(Revision(1)).map(|past| past.digest()),
         Some(before.digest())
     );
-    // It is gone.
+    // Activation removed the upload.
     assert_eq!(
         refusal(state.apply(&activated(4, 3, vec![]))),
         Refusal::Upload { chunks: None }
@@ -94,12 +94,12 @@ fn an_upload_becomes_live_in_one_revision_and_shows_nothing_before() {
 }
 
 #[test]
-fn an_upload_restores_what_a_transaction_would() {
+fn an_upload_restores_resources_like_a_transaction() {
     let mut state = State::default();
     state.apply(&change(0, vec![put("old", "1"), put("again", "1")]));
     state.apply(&change(1, vec![delete("old"), delete("again")]));
     state.apply(&change(2, vec![put("again", "1")]));
-    // With the many puts it is applied by several threads.
+    // The large case takes the multi-threaded path.
     for many in [0, TRANSACTION_OPERATIONS_MAX] {
         let mut state = state.clone();
         state.apply(&staged(
@@ -116,7 +116,7 @@ fn an_upload_restores_what_a_transaction_would() {
             0,
             vec![restore("old", "1", 1), restore("again", "1", 1)],
         ));
-        assert_eq!(state.state_digest(), digest, "sent twice it is taken once");
+        assert_eq!(state.state_digest(), digest, "a repeated chunk is ignored");
         let other = staged(
             3,
             UPLOAD,
@@ -126,7 +126,7 @@ fn an_upload_restores_what_a_transaction_would() {
         assert_eq!(
             refusal(state.apply(&other)),
             Refusal::Upload { chunks: Some(1) },
-            "another one of the same length"
+            "a different chunk of the same length is refused"
         );
         state.apply(&staged(3, UPLOAD, 1, puts(0..many)));
         assert_eq!(applied(&state.apply(&activated(4, 2, vec![]))), (4, true));
@@ -147,7 +147,7 @@ fn an_upload_restores_what_a_transaction_would() {
 }
 
 #[test]
-fn a_chunk_is_taken_once_and_in_order() {
+fn chunks_are_accepted_once_and_in_order() {
     let mut state = State::default();
     let gap = refusal(state.apply(&staged(0, UPLOAD, 1, puts(0..1))));
     assert_eq!(gap, Refusal::Upload { chunks: None });
@@ -171,7 +171,7 @@ fn a_chunk_is_taken_once_and_in_order() {
 }
 
 #[test]
-fn a_refused_activation_leaves_the_upload_for_the_next() {
+fn a_refused_activation_keeps_the_upload() {
     let mut state = State::default();
     state.apply(&staged(0, UPLOAD, 0, puts(0..2)));
     state.apply(&change(1, vec![put("x", "1")]));
@@ -210,15 +210,15 @@ fn a_refused_activation_leaves_the_upload_for_the_next() {
 }
 
 #[test]
-fn an_upload_that_nobody_goes_on_with_expires() {
+fn an_abandoned_upload_expires() {
     let mut state = State::default();
     state.apply(&staged(0, UPLOAD, 0, puts(0..1)));
     let minute = CLOCK_STEP_MAX.as_millis() as u64;
     let minutes = UPLOAD_RETENTION.as_millis() as u64 / minute;
     (1..=minutes).for_each(|n| drop(state.apply(&change(n * minute, vec![]))));
-    assert_eq!(held(&state), 1);
+    assert_eq!(staged_count(&state), 1);
     state.apply(&change((minutes + 1) * minute, vec![]));
-    assert_eq!(held(&state), 0);
+    assert_eq!(staged_count(&state), 0);
     assert_eq!(
         refusal(state.apply(&staged((minutes + 1) * minute, UPLOAD, 1, puts(1..2)))),
         Refusal::Upload { chunks: None }
@@ -227,7 +227,7 @@ fn an_upload_that_nobody_goes_on_with_expires() {
 
 #[test]
 #[ignore = "large input: .ci/run runs it"]
-fn what_is_staged_is_bounded() {
+fn staging_is_bounded() {
     let mut state = State::default();
     let many = refusal(state.apply(&staged(
         0,
@@ -271,13 +271,13 @@ fn what_is_staged_is_bounded() {
     };
     assert_eq!(last, Refusal::StagingFull);
     assert!(
-        held(&state) > STAGED_OPERATIONS_MAX - TRANSACTION_OPERATIONS_MAX
-            && held(&state) <= STAGED_OPERATIONS_MAX
+        staged_count(&state) > STAGED_OPERATIONS_MAX - TRANSACTION_OPERATIONS_MAX
+            && staged_count(&state) <= STAGED_OPERATIONS_MAX
     );
 }
 
 #[test]
-fn history_counts_what_is_too_much_to_keep() {
+fn history_keeps_only_the_counts_of_a_large_upload() {
     let mut state = State::default();
     state.apply(&change(
         0,
@@ -323,8 +323,8 @@ fn an_activation_with_a_key_is_applied_once() {
     state.apply(&staged(0, UPLOAD, 0, puts(0..2)));
     let first = state.apply(&command);
     assert_eq!(applied(&first), (1, true));
-    // Staged once more by a retry, it is gone as well.
+    // An upload that a retry staged again is also removed.
     state.apply(&staged(2, UPLOAD, 0, puts(0..2)));
     assert_eq!(state.apply(&command), first);
-    assert_eq!(held(&state), 0);
+    assert_eq!(staged_count(&state), 0);
 }

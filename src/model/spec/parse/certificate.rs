@@ -1,4 +1,4 @@
-//! Certificates and secrets: their shape. Whether a chain and a key are good is not asked here.
+//! Parses the structure of certificates and secrets. The chain and the key are validated elsewhere.
 
 use zeroize::Zeroizing;
 
@@ -7,19 +7,20 @@ use super::report::Report;
 use crate::model::spec::certificate::CertificateSpec;
 use crate::model::spec::secret::{SealedSecret, Secret};
 
-/// Bytes of a chain in PEM at most: ten certificates of usual size, and more names than a public authority puts into one.
+/// The maximum size of a PEM chain. It fits ten typical certificates, or more names than a public
+/// CA puts in one.
 const CHAIN_BYTES_MAX: usize = 64 * 1024;
 
-/// Bytes of a secret in plain text at most; an RSA key of 8,192 bits takes 6.5 KiB.
+/// The maximum size of a plain-text secret. An 8,192-bit RSA key takes 6.5 KiB.
 const SECRET_BYTES_MAX: usize = 16 * 1024;
 
-/// Bytes of a sealed secret in base64 at most: a nonce, a tag and a third more.
+/// The maximum size of a sealed secret, with room for the nonce, the tag and base64 encoding.
 const SEALED_BYTES_MAX: usize = 2 * SECRET_BYTES_MAX;
 
-/// Bytes of a digest or a key's id at most.
+/// The maximum length of a digest or a key id.
 const LABEL_BYTES_MAX: usize = 128;
 
-/// The whole spec.
+/// Parses a `Certificate` spec.
 pub(super) fn certificate(cursor: &Cursor<'_>, report: &mut Report) -> Option<CertificateSpec> {
     let object = cursor.object(&["certificate", "privateKey", "default"], &[], report)?;
     let chain = object.require("certificate", report);
@@ -37,7 +38,7 @@ pub(super) fn certificate(cursor: &Cursor<'_>, report: &mut Report) -> Option<Ce
     })
 }
 
-/// A secret in one of its three forms. No message repeats it.
+/// Parses a secret in any of its three forms. Error messages never quote it.
 pub(super) fn secret(cursor: &Cursor<'_>, report: &mut Report) -> Option<Secret> {
     if cursor.is_string() {
         let text = cursor.string(1..=SECRET_BYTES_MAX, report)?;

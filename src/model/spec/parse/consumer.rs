@@ -1,4 +1,4 @@
-//! Consumers and their credentials.
+//! Parses consumers and their credentials.
 
 use std::collections::BTreeSet;
 
@@ -12,17 +12,17 @@ use crate::model::spec::consumer::{
     ApiKey, CertificateName, ConsumerSpec, HashedSecret, Password, TokenSubject,
 };
 
-/// Entries of one list at most.
+/// The maximum number of entries in each list.
 const ENTRIES_MAX: usize = 64;
 const TEXT_BYTES_MAX: usize = 256;
-/// Characters of an API key.
+/// The allowed lengths of an API key.
 const KEY_BYTES: std::ops::RangeInclusive<usize> = 20..=256;
-/// More of a password than this is not looked at by bcrypt.
+/// The maximum length of a password. bcrypt ignores any further bytes.
 const PASSWORD_BYTES_MAX: usize = 72;
-/// How slow a given hash may be: 2 to the power of this many rounds.
+/// The allowed bcrypt costs of a supplied hash. The number of rounds is 2 to the power of the cost.
 const COSTS: std::ops::RangeInclusive<u32> = 4..=14;
 
-/// The whole spec.
+/// Parses a `Consumer` spec.
 pub(super) fn consumer(cursor: &Cursor<'_>, report: &mut Report) -> Option<ConsumerSpec> {
     let object = cursor.object(
         &[
@@ -72,7 +72,7 @@ pub(super) fn consumer(cursor: &Cursor<'_>, report: &mut Report) -> Option<Consu
     })
 }
 
-/// The entries of a list, each with a name of its own.
+/// Parses a list whose entries must have distinct names.
 fn entries<T>(
     object: &Object<'_>,
     list: &'static str,
@@ -92,7 +92,7 @@ fn entries<T>(
             field.fail(
                 report,
                 format!(
-                    "another entry of the list has the name {:?} too",
+                    "another entry of the list is also named {:?}",
                     name_of(&entry)
                 ),
             );
@@ -120,7 +120,7 @@ fn api_key(cursor: &Cursor<'_>, report: &mut Report) -> Option<ApiKey> {
 fn key(text: &str) -> Result<HashedSecret, String> {
     let length = text.chars().count();
     if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err("must be of visible ASCII characters, without spaces".to_owned());
+        return Err("must contain only visible ASCII characters, without spaces".to_owned());
     }
     if length < *KEY_BYTES.start() {
         return Err(format!(
@@ -130,7 +130,7 @@ fn key(text: &str) -> Result<HashedSecret, String> {
     }
     if length > *KEY_BYTES.end() {
         return Err(format!(
-            "has {length} characters; {} are enough",
+            "has {length} characters; the maximum is {}",
             KEY_BYTES.end()
         ));
     }
@@ -146,7 +146,7 @@ fn password(cursor: &Cursor<'_>, report: &mut Report) -> Option<Password> {
         (Some(_), Some(hash)) => {
             hash.fail(
                 report,
-                "`password` and `hash` exclude each other: remove one",
+                "`password` and `hash` are mutually exclusive: remove one",
             );
             None
         }
@@ -179,7 +179,8 @@ fn plain(text: &str) -> Result<HashedSecret, &'static str> {
     }
 }
 
-/// Without a colon, which ends it in a request (RFC 7617 2).
+/// Validates a user name. A colon is not allowed because it ends the name in a request (RFC 7617
+/// 2).
 fn username(text: &str) -> Result<Box<str>, &'static str> {
     match text.contains(|character: char| character == ':' || character.is_control()) {
         false => Ok(text.into()),
@@ -187,15 +188,15 @@ fn username(text: &str) -> Result<Box<str>, &'static str> {
     }
 }
 
-/// What `htpasswd -B` makes, with the user name in front or without.
+/// Parses the output of `htpasswd -B`, with or without the leading user name.
 fn bcrypt_hash(text: &str) -> Result<HashedSecret, String> {
     let hash = text.trim().rsplit(':').next().unwrap_or_default();
-    let make = "make a new one with `htpasswd -nB USER`";
+    let fix = "make a new one with `htpasswd -nB USER`";
     if hash.starts_with("$apr1$") || hash.starts_with("$1$") {
-        return Err(format!("is MD5, which is not safe: {make}"));
+        return Err(format!("is MD5, which is not safe: {fix}"));
     }
     if hash.starts_with("{SHA}") {
-        return Err(format!("is SHA-1 without salt, which is not safe: {make}"));
+        return Err(format!("is SHA-1 without salt, which is not safe: {fix}"));
     }
     let mut parts = hash.split('$').skip(1);
     let version = parts.next();
@@ -216,16 +217,16 @@ fn bcrypt_hash(text: &str) -> Result<HashedSecret, String> {
         Some(cost) if is_bcrypt && rest.is_some_and(is_base64) => match COSTS.contains(&cost) {
             true => Ok(HashedSecret::Given(hash.to_owned())),
             false => Err(format!(
-                "has cost {cost}; from {} to {} are taken",
+                "has cost {cost}; the cost must be from {} to {}",
                 COSTS.start(),
                 COSTS.end()
             )),
         },
-        _ => Err(format!("is not a bcrypt hash: {make}")),
+        _ => Err(format!("is not a bcrypt hash: {fix}")),
     }
 }
 
-/// A secret as a read shows it, or as it is stored.
+/// Parses a secret in the form that a read returns, or in its stored form.
 fn stored(cursor: &Cursor<'_>, report: &mut Report) -> Option<HashedSecret> {
     if !cursor.is_object() {
         return cursor.wrong_type("a string: put it in quotes", report);
@@ -264,7 +265,7 @@ fn certificate(cursor: &Cursor<'_>, report: &mut Report) -> Option<CertificateNa
         _ => {
             cursor.fail(
                 report,
-                "names a certificate by one of `uri`, `dns`, `subject` and `sha256`",
+                "must have exactly one of `uri`, `dns`, `subject` and `sha256`",
             );
             None
         }
@@ -285,7 +286,7 @@ fn subject(cursor: &Cursor<'_>, report: &mut Report) -> Option<TokenSubject> {
     })
 }
 
-/// In any of the ways that tools print it.
+/// Parses a SHA-256 fingerprint in any of the formats that common tools print.
 fn fingerprint(text: &str) -> Result<CertificateName, String> {
     let digits: String = text
         .rsplit('=')

@@ -1,4 +1,4 @@
-//! The `CORS` filter of a rule.
+//! Parses the `CORS` filter of a rule.
 
 use std::net::Ipv4Addr;
 
@@ -11,25 +11,25 @@ use super::report::{Report, shown};
 use crate::model::spec::cors::{Cors, Listed, Origin, OriginHost, OriginPattern, Origins};
 use crate::model::spec::route::{Filter, RouteMatch, Rule};
 
-/// Origins, and header names of one list, at most.
+/// The maximum number of origins or header names in one list.
 const ENTRIES_MAX: usize = 64;
 
-/// Bytes of an origin, and of a header name, at most.
+/// The maximum length of an origin or a header name.
 const ENTRY_BYTES_MAX: usize = 253;
 
-/// How long a preflight's answer is kept where the document does not say, in seconds.
+/// The default time that a preflight response may be cached, in seconds.
 const MAX_AGE_DEFAULT: u32 = 5;
 
-/// The longest age that can be given, in seconds.
+/// The largest allowed `maxAge`, in seconds.
 const MAX_AGE_MAX: u32 = i32::MAX as u32;
 
-/// A list that is a `*` alone, or of what it lists.
+/// Either the wildcard `*` or an explicit list.
 enum Entries<T> {
     All,
     Of(Vec<T>),
 }
 
-/// The whole filter.
+/// Parses the settings of a `CORS` filter.
 pub(super) fn cors(cursor: &Cursor<'_>, report: &mut Report) -> Option<Cors> {
     let fields = [
         "allowOrigins",
@@ -72,7 +72,7 @@ pub(super) fn cors(cursor: &Cursor<'_>, report: &mut Report) -> Option<Cors> {
     })
 }
 
-/// Checks what a rule with the filter has beside it.
+/// Checks a rule's matches and other filters for conflicts with its `CORS` filter.
 pub(super) fn check_rule(rule: &Rule, path: Pointer, report: &mut Report) {
     if rule
         .filters
@@ -80,21 +80,21 @@ pub(super) fn check_rule(rule: &Rule, path: Pointer, report: &mut Report) {
         .any(|filter| matches!(filter, Filter::Cors(_)))
     {
         warn_without_options(&rule.matches, path, report);
-        let of_backends = rule
+        let backend_filters = rule
             .backend_refs
             .iter()
             .flat_map(|backend| &backend.filters);
         rule.filters
             .iter()
-            .chain(of_backends)
-            .for_each(|filter| refuse_second_word(filter, path, report));
+            .chain(backend_filters)
+            .for_each(|filter| refuse_cors_header_changes(filter, path, report));
     }
 }
 
-/// Warns of matches that no preflight gets to, because they ask for another method than OPTIONS and the rule has none for the same
-/// path that does not.
+/// Warns about matches that no preflight can reach, because they require a method other than
+/// OPTIONS and no other match for the same path accepts OPTIONS.
 fn warn_without_options(matches: &[RouteMatch], rule: Pointer, report: &mut Report) {
-    let takes_options = |found: &RouteMatch| {
+    let accepts_options = |found: &RouteMatch| {
         found
             .method
             .as_ref()
@@ -103,11 +103,11 @@ fn warn_without_options(matches: &[RouteMatch], rule: Pointer, report: &mut Repo
     for (index, found) in matches
         .iter()
         .enumerate()
-        .filter(|(_, found)| !takes_options(found))
+        .filter(|(_, found)| !accepts_options(found))
     {
         if !matches
             .iter()
-            .any(|other| takes_options(other) && other.path == found.path)
+            .any(|other| accepts_options(other) && other.path == found.path)
         {
             let message = "the CORS filter gets no preflight for this match: add a match of the same path for OPTIONS";
             report.warn(format!("{rule}/matches/{index}/method"), message);
@@ -115,8 +115,9 @@ fn warn_without_options(matches: &[RouteMatch], rule: Pointer, report: &mut Repo
     }
 }
 
-/// What a modifier does to the fields of the CORS protocol would be lost, for the filter replaces them.
-fn refuse_second_word(filter: &Filter, rule: Pointer, report: &mut Report) {
+/// Rejects a response header modifier that changes CORS headers, which the `CORS` filter would
+/// overwrite.
+fn refuse_cors_header_changes(filter: &Filter, rule: Pointer, report: &mut Report) {
     let Filter::ResponseHeaderModifier(modifier) = filter else {
         return;
     };
@@ -137,7 +138,7 @@ fn refuse_second_word(filter: &Filter, rule: Pointer, report: &mut Report) {
     }
 }
 
-/// What a list holds, or nothing where an entry could not be read.
+/// Parses a list or `*`. Returns `None` if any entry is invalid.
 fn entries<T: PartialEq>(
     object: &Object<'_>,
     name: &'static str,
@@ -192,32 +193,34 @@ fn method(text: &str) -> Result<Method, String> {
         .ok_or_else(|| {
             let known: Vec<&str> = METHODS.iter().map(|(name, _)| *name).collect();
             format!(
-                "unknown method {}; known are {} and *",
+                "unknown method {}; valid values are {} and *",
                 shown(text),
                 known.join(", ")
             )
         })
 }
 
-/// Gateway API's `CORSOrigin` but for `*`, with hosts in lower case, as browsers write them.
+/// Parses an origin pattern (Gateway API's `CORSOrigin`, except a bare `*`). The host is
+/// lower-cased, as browsers send it.
 fn origin(text: &str) -> Result<OriginPattern, String> {
-    let shape = "an origin is http:// or https://, a host, `*.` and a host, or `*`, and maybe a port; no path";
+    let expected_format = "an origin is http:// or https://, then a host, `*.` and a host, or `*`, with an \
+         optional port and no path";
     let lower = text.to_ascii_lowercase();
     let Origin {
         is_https,
         host,
         port,
-    } = Origin::parse(&lower).ok_or(shape)?;
+    } = Origin::parse(&lower).ok_or(expected_format)?;
     let host = match host.strip_prefix("*.") {
         _ if host == "*" => OriginHost::Any,
         Some(suffix) => OriginHost::Under(format!(
             ".{}",
-            host::hostname(suffix).map_err(|error| format!("{shape}: {error}"))?
+            host::hostname(suffix).map_err(|error| format!("{expected_format}: {error}"))?
         )),
         None if host.parse::<Ipv4Addr>().is_ok() => OriginHost::Exact(host.to_owned()),
-        None => {
-            OriginHost::Exact(host::hostname(host).map_err(|error| format!("{shape}: {error}"))?)
-        }
+        None => OriginHost::Exact(
+            host::hostname(host).map_err(|error| format!("{expected_format}: {error}"))?,
+        ),
     };
     Ok(OriginPattern {
         is_https,

@@ -1,6 +1,7 @@
-//! A place in a JSON document: a value, and the pointer that leads to it.
+//! A position in a JSON document: a value and the pointer to it.
 //!
-//! Every document is read at least once on every node, and hardly one has a fault: so a pointer becomes text only where it is reported.
+//! Every node parses every document at least once, and errors are rare, so a pointer is only
+//! formatted when it is reported.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,17 +12,18 @@ use crate::model::spec::document::{Document, Fields};
 use crate::model::spec::size::parse_size;
 use crate::model::spelling::suggestion;
 
-/// Steps of the deepest place that a spec has: `/rules/0/filters/0/requestHeaderModifier/set/0/name` has 8.
+/// The maximum depth of a pointer. The deepest in a spec,
+/// `/rules/0/filters/0/requestHeaderModifier/set/0/name`, has 8 steps.
 const STEPS_MAX: usize = 12;
 
-/// One step down.
+/// One segment of a pointer.
 #[derive(Debug, Clone, Copy)]
 enum Step {
     Field(&'static str),
     Index(usize),
 }
 
-/// A JSON pointer (RFC 6901) of known fields.
+/// A JSON pointer (RFC 6901) made of known field names and array indexes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pointer {
     steps: [Step; STEPS_MAX],
@@ -34,7 +36,8 @@ impl Pointer {
         depth: 0,
     };
 
-    /// One step further. The readers' own code decides how deep it goes, never a document.
+    /// Appends a step. The depth is bounded by the parsers' code and does not depend on the
+    /// document.
     fn then(mut self, step: Step) -> Pointer {
         #[cfg(test)]
         assert!(self.depth < STEPS_MAX, "a spec grew deeper than STEPS_MAX");
@@ -45,7 +48,7 @@ impl Pointer {
         self
     }
 
-    /// The pointer of a field that a document names.
+    /// Formats the pointer to a field whose name comes from the document and needs escaping.
     fn unknown_field(&self, name: &str) -> String {
         format!("{self}/{}", name.replace('~', "~0").replace('/', "~1"))
     }
@@ -88,12 +91,12 @@ impl<'a> Cursor<'a> {
         self.path
     }
 
-    /// Notes a fault of this value.
+    /// Reports an error at this value.
     pub(super) fn fail(&self, report: &mut Report, message: impl Into<String>) {
         report.error(self.path, message);
     }
 
-    /// The good value, or a note of what is wrong with it.
+    /// Returns the value of `result`, or reports its error at this position.
     pub(super) fn check<T>(
         &self,
         report: &mut Report,
@@ -104,17 +107,18 @@ impl<'a> Cursor<'a> {
             .ok()
     }
 
-    /// Whether it is a string, where other types are good too.
+    /// Returns true if the value is a string. Used for fields that accept several types.
     pub(super) fn is_string(&self) -> bool {
         matches!(self.value, Document::String(_))
     }
 
-    /// Whether it is an object, where other types are good too.
+    /// Returns true if the value is an object. Used for fields that accept several types.
     pub(super) fn is_object(&self) -> bool {
         matches!(self.value, Document::Object(_))
     }
 
-    /// An object with no fields but `served` ones. Fields of `not_yet` are known, but refused.
+    /// Reads an object that may only have the `served` fields. Fields in `not_yet` are reported as
+    /// not supported yet.
     pub(super) fn object(
         &self,
         served: &[&str],
@@ -133,7 +137,7 @@ impl<'a> Cursor<'a> {
             } else {
                 let mut nearest = suggestion(name, served.iter().copied());
                 if nearest.is_empty() && !served.is_empty() {
-                    nearest = format!("; known are {}", served.join(", "));
+                    nearest = format!("; valid fields are {}", served.join(", "));
                 }
                 format!("unknown field {}{nearest}", shown(name))
             };
@@ -145,7 +149,7 @@ impl<'a> Cursor<'a> {
         })
     }
 
-    /// A field of an object, looked at without a note of what else there is.
+    /// Returns a field of an object without checking the object's other fields.
     pub(super) fn peek(&self, name: &'static str) -> Option<Cursor<'a>> {
         let Document::Object(fields) = self.value else {
             return None;
@@ -156,7 +160,8 @@ impl<'a> Cursor<'a> {
         })
     }
 
-    /// The elements of an array of at most `max`; of a longer one the first `max`, after a note.
+    /// Returns the elements of an array. If there are more than `max`, reports an error and returns
+    /// the first `max`.
     pub(super) fn list(&self, max: usize, report: &mut Report) -> Option<Vec<Cursor<'a>>> {
         let Document::Array(values) = self.value else {
             return self.wrong_type("an array", report);
@@ -174,7 +179,8 @@ impl<'a> Cursor<'a> {
         Some(values.iter().take(max).enumerate().map(at).collect())
     }
 
-    /// The members of an object whose names are the author's, at most `max`. Their pointers are those of the object.
+    /// Returns the 1 to `max` members of an object with user-defined keys. Errors in a member are
+    /// reported at the object.
     pub(super) fn members(
         &self,
         max: usize,
@@ -202,7 +208,7 @@ impl<'a> Cursor<'a> {
         Some(members)
     }
 
-    /// An object of at most `max` strings, each of at most `bytes_max` bytes.
+    /// Reads an object of at most `max` strings, each of at most `bytes_max` bytes.
     pub(super) fn texts(
         &self,
         max: usize,
@@ -233,12 +239,12 @@ impl<'a> Cursor<'a> {
         (texts.len() == fields.names().count()).then_some(texts)
     }
 
-    /// The value as JSON.
+    /// Returns the value as JSON text.
     pub(super) fn text(&self) -> String {
         self.value.to_json().to_string()
     }
 
-    /// A string with a number of bytes in `range`.
+    /// Reads a string whose length in bytes is in `range`.
     pub(super) fn string(
         &self,
         range: RangeInclusive<usize>,
@@ -261,7 +267,7 @@ impl<'a> Cursor<'a> {
         Some(text)
     }
 
-    /// What `read` makes of a string with a number of bytes in `range`.
+    /// Reads a string whose length in bytes is in `range`, and converts it with `read`.
     pub(super) fn read<T, E: ToString>(
         &self,
         range: RangeInclusive<usize>,
@@ -272,7 +278,7 @@ impl<'a> Cursor<'a> {
         self.check(report, read(text))
     }
 
-    /// An integer in `range`.
+    /// Reads an integer in `range`.
     pub(super) fn integer(&self, range: RangeInclusive<u32>, report: &mut Report) -> Option<u32> {
         let Document::Number(number) = self.value else {
             return self.wrong_type("an integer", report);
@@ -282,11 +288,11 @@ impl<'a> Cursor<'a> {
             .and_then(|number| u32::try_from(number).ok())
             .filter(|number| range.contains(number));
         if number.is_none() {
-            let (least, greatest) = range.into_inner();
+            let (min, max) = range.into_inner();
             self.fail(
                 report,
                 format!(
-                    "must be an integer from {least} to {greatest}, found {}",
+                    "must be an integer from {min} to {max}, found {}",
                     self.value
                 ),
             );
@@ -294,7 +300,7 @@ impl<'a> Cursor<'a> {
         number
     }
 
-    /// A number of bytes, or one with a unit.
+    /// Reads a size in bytes, given as a number or as a string with a unit.
     pub(super) fn size(&self, report: &mut Report) -> Option<u64> {
         let bytes = match self.value {
             Document::Number(number) => number.as_u64(),
@@ -311,7 +317,7 @@ impl<'a> Cursor<'a> {
         bytes
     }
 
-    /// `true` or `false`.
+    /// Reads a boolean.
     pub(super) fn boolean(&self, report: &mut Report) -> Option<bool> {
         let Document::Bool(value) = self.value else {
             return self.wrong_type("a boolean", report);
@@ -319,7 +325,7 @@ impl<'a> Cursor<'a> {
         Some(*value)
     }
 
-    /// One of the `served` names. Names of `not_yet` are known, but refused.
+    /// Reads one of the `served` names. Names in `not_yet` are reported as not supported yet.
     pub(super) fn choice<T: Copy>(
         &self,
         served: &[(&str, T)],
@@ -342,7 +348,7 @@ impl<'a> Cursor<'a> {
             self.fail(
                 report,
                 format!(
-                    "unknown value {}; known are {}",
+                    "unknown value {}; valid values are {}",
                     shown(text),
                     known.join(", ")
                 ),
@@ -370,7 +376,7 @@ impl<'a> Object<'a> {
         self.path
     }
 
-    /// The field, if it is there.
+    /// Returns the field if it is present.
     pub(super) fn get(&self, name: &'static str) -> Option<Cursor<'a>> {
         self.fields.get(name).map(|value| Cursor {
             value,
@@ -378,7 +384,7 @@ impl<'a> Object<'a> {
         })
     }
 
-    /// A field that is left out, with the value that it has then.
+    /// Returns a cursor for an absent field, with `value` as its default.
     pub(super) fn assume(&self, name: &'static str, value: &'a Document<'a>) -> Cursor<'a> {
         Cursor {
             value,
@@ -386,7 +392,7 @@ impl<'a> Object<'a> {
         }
     }
 
-    /// The field, or a note that it is missing.
+    /// Returns the field, or reports that it is missing.
     pub(super) fn require(&self, name: &'static str, report: &mut Report) -> Option<Cursor<'a>> {
         let field = self.get(name);
         if field.is_none() {
@@ -395,7 +401,7 @@ impl<'a> Object<'a> {
         field
     }
 
-    /// The elements of an array field; none where it is missing.
+    /// Returns the elements of an array field, or an empty list if the field is absent.
     pub(super) fn list(
         &self,
         name: &'static str,

@@ -1,4 +1,4 @@
-//! Registries, and what services take from them.
+//! Parses `Discovery` specs and the `discovery` field of a service.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -29,7 +29,7 @@ use crate::model::spec::secret::Secret;
 const ADDRESSES_MAX: usize = 16;
 const DNS_SERVERS_MAX: usize = 8;
 const URL_BYTES_MAX: usize = 512;
-/// Stands for the name in the registry.
+/// The placeholder for a service's name in the registry.
 const SERVICE: &str = "{service}";
 const TEXT_BYTES_MAX: usize = 512;
 const SELECTORS_MAX: usize = 32;
@@ -50,8 +50,8 @@ const TYPES: [(&str, Type); 4] = [
     ("DNS", Type::Dns),
 ];
 
-/// The fields that not every type has.
-const FIELDS_OF_TYPES: [(&str, &[Type]); 18] = [
+/// The type-specific fields, each with the registry types that have it.
+const TYPE_SPECIFIC_FIELDS: [(&str, &[Type]); 18] = [
     ("routes", &[Type::Consul, Type::Etcd, Type::Nacos]),
     ("addresses", &[Type::Consul, Type::Etcd, Type::Nacos]),
     ("token", &[Type::Consul]),
@@ -72,11 +72,11 @@ const FIELDS_OF_TYPES: [(&str, &[Type]); 18] = [
     ("keyAlgorithm", &[Type::Dns]),
 ];
 
-/// A `Discovery`.
+/// Parses a `Discovery` spec.
 pub(super) fn discovery(cursor: &Cursor<'_>, report: &mut Report) -> Option<DiscoverySpec> {
     let served: Vec<&str> = ["type", "guard", "tls"]
         .into_iter()
-        .chain(FIELDS_OF_TYPES.map(|(name, _)| name))
+        .chain(TYPE_SPECIFIC_FIELDS.map(|(name, _)| name))
         .collect();
     let object = cursor.object(&served, &[], report)?;
     let guard = object
@@ -91,7 +91,7 @@ pub(super) fn discovery(cursor: &Cursor<'_>, report: &mut Report) -> Option<Disc
             .find(|(_, known)| *known == wanted)
             .map_or("", |(name, _)| name)
     };
-    for (name, owners) in FIELDS_OF_TYPES
+    for (name, owners) in TYPE_SPECIFIC_FIELDS
         .iter()
         .filter(|(_, owners)| !owners.contains(&registry_type))
     {
@@ -100,7 +100,7 @@ pub(super) fn discovery(cursor: &Cursor<'_>, report: &mut Report) -> Option<Disc
             field.fail(
                 report,
                 format!(
-                    "is for type {}; this is {}",
+                    "applies only to type {}, not to {}",
                     owners.join(", "),
                     name_of(registry_type)
                 ),
@@ -228,7 +228,7 @@ fn dns(object: &Object<'_>, report: &mut Report) -> Option<Dns> {
     {
         field.fail(
             report,
-            "needs `servers`: name the DNS servers that it is for",
+            "needs `servers`: list the DNS servers that it applies to",
         );
         return None;
     }
@@ -275,7 +275,7 @@ fn dns_key(object: &Object<'_>, report: &mut Report) -> Option<DnsKey> {
     })
 }
 
-/// `ip:port`, or an IP address alone.
+/// Parses `ip:port` or a bare IP address.
 fn dns_server(text: &str, default_port: u16) -> Result<SocketAddr, &'static str> {
     let with_port = text
         .parse()
@@ -341,17 +341,17 @@ fn route_template(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteTempl
     if !path.contains(SERVICE) && !hostnames.iter().any(|hostname| hostname.contains(SERVICE)) {
         cursor.fail(
             report,
-            "needs {service} in `path` or `hostnames`: else all routes would be the same",
+            "needs {service} in `path` or `hostnames`, otherwise all routes would be the same",
         );
     }
-    // As it is for a service that has a harmless name.
+    // Validate the path with a harmless example name.
     let example = path.replace(SERVICE, "a");
     if let Err(errors) = parse_route(
         &json!({"rules": [{"matches": [{"path": {"type": "PathPrefix", "value": example}}]}]}),
     ) {
         let message = errors
             .first()
-            .map_or("is no path", |error| error.message.as_str());
+            .map_or("is not a valid path", |error| error.message.as_str());
         object
             .get("path")
             .unwrap_or_else(|| cursor.clone())
@@ -366,10 +366,10 @@ fn route_template(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteTempl
             "looks like a pattern, but is a literal prefix apart from {service}; write it like \"/api/{service}\"",
         );
     }
-    let faulty = hostnames
+    let hostname_error = hostnames
         .iter()
         .find_map(|hostname| host::hostname_or_wildcard(&hostname.replace(SERVICE, "a")).err());
-    if let (Some(message), Some(field)) = (faulty, object.get("hostnames")) {
+    if let (Some(message), Some(field)) = (hostname_error, object.get("hostnames")) {
         field.fail(report, message);
     }
     if let Some(service) = object.get("service") {
@@ -414,7 +414,7 @@ fn servers(object: &Object<'_>, default_port: u16, report: &mut Report) -> Optio
         && addresses.iter().all(|address| !address.is_tls)
         && let Some(tls) = object.get("tls")
     {
-        tls.fail(report, "is for addresses with https://");
+        tls.fail(report, "applies only to https:// addresses");
         return None;
     }
     Some(RegistryServers {
@@ -424,14 +424,14 @@ fn servers(object: &Object<'_>, default_port: u16, report: &mut Report) -> Optio
 }
 
 fn server_address(text: &str, default_port: u16) -> Result<ServerAddress, String> {
-    let fault =
+    let format_error =
         || format!("must be a URL without a path, such as \"http://127.0.0.1:{default_port}\"");
     let lower = text.trim().to_ascii_lowercase();
-    let (scheme, rest) = lower.split_once("://").ok_or_else(fault)?;
+    let (scheme, rest) = lower.split_once("://").ok_or_else(format_error)?;
     let is_tls = match scheme {
         "http" => false,
         "https" => true,
-        _ => return Err(fault()),
+        _ => return Err(format_error()),
     };
     if rest.contains('@') {
         return Err(
@@ -440,7 +440,7 @@ fn server_address(text: &str, default_port: u16) -> Result<ServerAddress, String
     }
     let authority = rest.strip_suffix('/').unwrap_or(rest);
     if authority.contains('/') {
-        return Err(fault());
+        return Err(format_error());
     }
     let has_port = authority
         .rsplit_once(':')
@@ -450,8 +450,9 @@ fn server_address(text: &str, default_port: u16) -> Result<ServerAddress, String
     } else {
         format!("{authority}:{default_port}")
     };
-    let address = host::address(&address).map_err(|error| format!("{}: {error}", fault()))?;
-    let (host, port) = address.rsplit_once(':').ok_or_else(fault)?;
+    let address =
+        host::address(&address).map_err(|error| format!("{}: {error}", format_error()))?;
+    let (host, port) = address.rsplit_once(':').ok_or_else(format_error)?;
     let host = host
         .strip_prefix('[')
         .and_then(|host| host.strip_suffix(']'))
@@ -459,11 +460,11 @@ fn server_address(text: &str, default_port: u16) -> Result<ServerAddress, String
     Ok(ServerAddress {
         is_tls,
         host: host.to_owned(),
-        port: port.parse().map_err(|_| fault())?,
+        port: port.parse().map_err(|_| format_error())?,
     })
 }
 
-/// `username` and `password`: both or none.
+/// Parses `username` and `password`, which must be both present or both absent.
 fn login(object: &Object<'_>, report: &mut Report) -> Option<Option<(String, Secret)>> {
     let username = optional(object, "username", |field| text(field, report));
     let password = optional(object, "password", |field| secret(field, report));
@@ -481,7 +482,7 @@ fn login(object: &Object<'_>, report: &mut Report) -> Option<Option<(String, Sec
     }
 }
 
-/// `discovery` of a service.
+/// Parses the `discovery` field of a service.
 pub(super) fn of_service(cursor: &Cursor<'_>, report: &mut Report) -> Option<ServiceDiscovery> {
     let object = cursor.object(
         &["source", "service", "tags", "metadata", "port"],
@@ -519,174 +520,8 @@ pub(super) fn of_service(cursor: &Cursor<'_>, report: &mut Report) -> Option<Ser
 fn text(cursor: &Cursor<'_>, report: &mut Report) -> Option<String> {
     let text = cursor.string(1..=TEXT_BYTES_MAX, report)?;
     if text.chars().any(char::is_control) {
-        cursor.fail(report, "must not have control characters");
+        cursor.fail(report, "must not contain control characters");
         return None;
     }
     Some(text.to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::model::spec::parse_discovery;
-
-    #[test]
-    fn every_type_is_read_with_its_defaults() {
-        let consul = json!({"type": "Consul", "addresses": ["HTTP://Consul.Internal/", "https://10.0.0.1:8501"], "token": "t"});
-        let spec = parse_discovery(&consul).unwrap().spec;
-        let shown: Vec<_> = spec
-            .registry
-            .servers()
-            .unwrap()
-            .addresses
-            .iter()
-            .map(ToString::to_string)
-            .collect();
-        assert_eq!(
-            shown,
-            ["http://consul.internal:8500", "https://10.0.0.1:8501"]
-        );
-        assert_eq!(
-            (spec.guard, spec.registry.secrets().count()),
-            (DropGuard::DEFAULT, 1)
-        );
-        let nacos = parse_discovery(&json!({"type": "Nacos", "addresses": ["http://[::1]"]}))
-            .unwrap()
-            .spec
-            .registry;
-        let Registry::Nacos(nacos) = nacos else {
-            panic!("{nacos:?}")
-        };
-        assert_eq!(
-            (
-                nacos.servers.addresses[0].to_string().as_str(),
-                nacos.group.as_str()
-            ),
-            ("http://[::1]:8848", "DEFAULT_GROUP")
-        );
-        let dns = parse_discovery(
-            &json!({"type": "DNS", "servers": ["10.0.0.2", "10.0.0.2:5353"], "keep": "5m"}),
-        )
-        .unwrap()
-        .spec;
-        assert!(
-            matches!(dns.registry, Registry::Dns(dns) if dns.servers[0].port() == 53 && dns.keep == Duration::from_secs(300))
-        );
-    }
-
-    #[test]
-    fn faults_are_named() {
-        let address = json!(["http://a"]);
-        for (document, path, part) in [
-            (json!({}), "/type", "is required"),
-            (
-                json!({"type": "consul", "addresses": address}),
-                "/type",
-                "known are Consul, Etcd, Nacos, DNS",
-            ),
-            (json!({"type": "Consul"}), "/addresses", "is required"),
-            (
-                json!({"type": "Consul", "addresses": []}),
-                "/addresses",
-                "must not be empty",
-            ),
-            (
-                json!({"type": "Consul", "addresses": ["127.0.0.1:8500"]}),
-                "/addresses/0",
-                "such as \"http://127.0.0.1:8500\"",
-            ),
-            (
-                json!({"type": "Nacos", "addresses": ["http://a:8848/nacos"]}),
-                "/addresses/0",
-                "without a path",
-            ),
-            (
-                json!({"type": "Consul", "addresses": address, "group": "g"}),
-                "/group",
-                "is for type Nacos; this is Consul",
-            ),
-            (
-                json!({"type": "Consul", "addresses": address, "tls": {}}),
-                "/tls",
-                "https",
-            ),
-            (
-                json!({"type": "Etcd", "addresses": address, "username": "u"}),
-                "/password",
-                "is required",
-            ),
-            (
-                json!({"type": "DNS", "servers": ["dns.internal"]}),
-                "/servers/0",
-                "IP address",
-            ),
-            (
-                json!({"type": "Consul", "addresses": address, "routes": {"path": "/all"}}),
-                "/routes",
-                "needs {service}",
-            ),
-            (
-                json!({"type": "Consul", "addresses": address, "routes": {"path": "{service}"}}),
-                "/routes/path",
-                "/",
-            ),
-            (
-                json!({"type": "Consul", "addresses": address, "routes": {"service": {"protocol": "x"}}}),
-                "/routes/service/protocol",
-                "known",
-            ),
-            (
-                json!({"type": "Etcd", "addresses": address, "routes": {}}),
-                "/routes",
-                "needs a `prefix`",
-            ),
-            (
-                json!({"type": "DNS", "routes": {}}),
-                "/routes",
-                "is for type Consul, Etcd, Nacos; this is DNS",
-            ),
-            (json!({"type": "DNS", "tls": {}}), "/tls", "needs `servers`"),
-            (
-                json!({"type": "DNS", "keyName": "k", "keySecret": "AAAA"}),
-                "/keyName",
-                "needs `servers`",
-            ),
-            (
-                json!({"type": "DNS", "keyName": "k"}),
-                "/keySecret",
-                "is required",
-            ),
-            (
-                json!({"type": "DNS", "keySecret": "AAAA"}),
-                "/keyName",
-                "is required",
-            ),
-            (
-                json!({"type": "DNS", "keyName": "a b", "keySecret": "AAAA"}),
-                "/keyName",
-                "a DNS name",
-            ),
-            (
-                json!({"type": "DNS", "keyName": "k", "keySecret": "no!"}),
-                "/keySecret",
-                "base64",
-            ),
-            (
-                json!({"type": "DNS", "keyName": "k", "keySecret": "AAAA", "keyAlgorithm": "hmac-md5"}),
-                "/keyAlgorithm",
-                "sha256",
-            ),
-            (
-                json!({"type": "DNS", "guard": {"hold": 5}}),
-                "/guard/hold",
-                "expected a string",
-            ),
-        ] {
-            let errors = parse_discovery(&document).unwrap_err();
-            assert!(
-                errors.len() == 1 && errors[0].path == path && errors[0].message.contains(part),
-                "{document} {errors:?}"
-            );
-        }
-    }
 }

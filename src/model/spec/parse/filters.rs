@@ -1,4 +1,4 @@
-//! The filters of a rule and of its backends.
+//! Parses the filters of a rule and of its backends.
 
 use http::{HeaderName, HeaderValue as FieldValue, StatusCode};
 
@@ -12,13 +12,13 @@ use crate::model::spec::route::{
     UrlRewrite,
 };
 
-/// Filters of one list, and names of one list of a header modifier, at most.
+/// The maximum number of filters in a list, and of entries in each list of a header modifier.
 const ENTRIES_MAX: usize = 16;
 
 const NAME_BYTES_MAX: usize = 256;
 const VALUE_BYTES_MAX: usize = 4096;
 
-/// Statuses of a redirect.
+/// The allowed statuses of a redirect.
 const REDIRECTS: [StatusCode; 5] = [
     StatusCode::MOVED_PERMANENTLY,
     StatusCode::FOUND,
@@ -27,8 +27,8 @@ const REDIRECTS: [StatusCode; 5] = [
     StatusCode::PERMANENT_REDIRECT,
 ];
 
-/// Fields that belong to one connection or frame the message (RFC 9110 7.6.1, RFC 9112 6): the gateway alone writes them.
-const OWN_FIELDS: [&str; 8] = [
+/// Hop-by-hop and framing headers (RFC 9110 7.6.1, RFC 9112 6), which only the gateway may set.
+const RESERVED_HEADERS: [&str; 8] = [
     "connection",
     "content-length",
     "keep-alive",
@@ -50,7 +50,7 @@ enum FilterType {
     Policy,
 }
 
-/// Names in documents: of the type, and of the field that holds its settings.
+/// Each filter type with its name in documents and the field that contains its settings.
 const TYPES: [(&str, FilterType, &str); 7] = [
     (
         "RequestHeaderModifier",
@@ -73,15 +73,16 @@ const TYPES: [(&str, FilterType, &str); 7] = [
     ("Policy", FilterType::Policy, "policy"),
 ];
 
-/// Types that change the request or the response of one backend, or respond in its place. All others concern the rule as a whole.
-const OF_BACKENDS: [FilterType; 4] = [
+/// The filter types allowed on a backend: they change its request or response, or respond in its
+/// place. The other types apply to the whole rule.
+const BACKEND_FILTER_TYPES: [FilterType; 4] = [
     FilterType::RequestHeaderModifier,
     FilterType::ResponseHeaderModifier,
     FilterType::RequestRedirect,
     FilterType::UrlRewrite,
 ];
 
-/// A rule's filters in list order. `matches` are the rule's, or nothing where one could not be read.
+/// Parses a rule's filters in order. `matches` is `None` if one of the rule's matches is invalid.
 pub(super) fn of_rule(
     rule: &Object<'_>,
     matches: Option<&[RouteMatch]>,
@@ -90,16 +91,16 @@ pub(super) fn of_rule(
     filters(rule, matches, None, report)
 }
 
-/// The filters of a `backendRef` (Gateway API `HTTPBackendRef.filters`) in list order.
+/// Parses the filters of a `backendRef` (Gateway API `HTTPBackendRef.filters`) in order.
 pub(super) fn of_backend(
     backend: &Object<'_>,
     matches: Option<&[RouteMatch]>,
     report: &mut Report,
 ) -> Vec<Filter> {
-    filters(backend, matches, Some(&OF_BACKENDS), report)
+    filters(backend, matches, Some(&BACKEND_FILTER_TYPES), report)
 }
 
-/// The filters of `owner`; where `allowed` lists types, only of those.
+/// Parses the filters of `owner`. If `allowed` is given, other filter types are errors.
 fn filters(
     owner: &Object<'_>,
     matches: Option<&[RouteMatch]>,
@@ -115,13 +116,13 @@ fn filters(
         if allowed.is_some_and(|allowed| !allowed.contains(&filter_type)) {
             cursor.fail(
                 report,
-                "this type concerns the whole rule: move it to the filters of the rule",
+                "this filter type concerns the whole rule: move it to the rule's `filters`",
             );
             continue;
         }
         for (other, path) in &seen {
             if let Some(conflict) = conflict(*other, filter_type) {
-                cursor.fail(report, format!("{conflict}; {path} is the other"));
+                cursor.fail(report, format!("{conflict}; the other filter is {path}"));
             }
         }
         seen.push((filter_type, cursor.path()));
@@ -150,7 +151,7 @@ fn filters(
     filters
 }
 
-/// Why two filters cannot stand in one list, if they cannot.
+/// Returns an error message if the two filter types cannot be in the same list.
 fn conflict(one: FilterType, other: FilterType) -> Option<&'static str> {
     use FilterType::{Policy, RequestMirror, RequestRedirect, UrlRewrite};
     match (one, other) {
@@ -161,11 +162,11 @@ fn conflict(one: FilterType, other: FilterType) -> Option<&'static str> {
         (RequestRedirect, RequestMirror) | (RequestMirror, RequestRedirect) => Some(
             "RequestRedirect and RequestMirror cannot be combined: a redirected request is not mirrored",
         ),
-        (one, other) => (one == other).then_some("a list of filters has this type once"),
+        (one, other) => (one == other).then_some("this filter type may occur only once in a list"),
     }
 }
 
-/// The filter's type and the field that belongs to it; every other field is a fault.
+/// Returns the filter's type and its settings field. Any other field is an error.
 fn settings_of<'a>(cursor: &Cursor<'a>, report: &mut Report) -> Option<(FilterType, Cursor<'a>)> {
     let fields = ["type"]
         .into_iter()
@@ -187,7 +188,7 @@ fn settings_of<'a>(cursor: &Cursor<'a>, report: &mut Report) -> Option<(FilterTy
         .map(|settings| (filter_type, settings))
 }
 
-fn modifier(cursor: &Cursor<'_>, of_request: bool, report: &mut Report) -> Option<HeaderModifier> {
+fn modifier(cursor: &Cursor<'_>, is_request: bool, report: &mut Report) -> Option<HeaderModifier> {
     let object = cursor.object(&["set", "add", "remove"], &[], report)?;
     let mut seen: Vec<HeaderName> = Vec::new();
     let set = object.list("set", ENTRIES_MAX, report);
@@ -198,12 +199,12 @@ fn modifier(cursor: &Cursor<'_>, of_request: bool, report: &mut Report) -> Optio
     let add = object.list("add", ENTRIES_MAX, report);
     let add = add
         .iter()
-        .filter_map(|entry| header_value(entry, !of_request, &mut seen, report))
+        .filter_map(|entry| header_value(entry, !is_request, &mut seen, report))
         .collect();
     let remove = object.list("remove", ENTRIES_MAX, report);
     let remove = remove
         .iter()
-        .filter_map(|entry| modified_name(entry, !of_request, &mut seen, report))
+        .filter_map(|entry| modified_name(entry, !is_request, &mut seen, report))
         .collect();
     Some(HeaderModifier { set, add, remove })
 }
@@ -230,7 +231,7 @@ pub(super) fn header_value(
     if name.as_ref() == Some(&http::header::HOST) && hostname::host_of(text).is_none() {
         field.fail(
             report,
-            "a `host` is a name or an address, with a port where there is one (RFC 9110 7.2)",
+            "a `host` must be a name or an address, with an optional port (RFC 9110 7.2)",
         );
         return None;
     }
@@ -243,7 +244,8 @@ pub(super) fn header_value(
     })
 }
 
-/// A name that a modifier may change; `host` says whether it may be `Host`.
+/// Parses the name of a header that a modifier may change. `Host` is allowed only if `host` is
+/// true.
 fn modified_name(
     cursor: &Cursor<'_>,
     host: bool,
@@ -251,11 +253,11 @@ fn modified_name(
     report: &mut Report,
 ) -> Option<HeaderName> {
     let name = cursor.read(1..=NAME_BYTES_MAX, header_name, report)?;
-    if OWN_FIELDS.contains(&name.as_str()) || name.as_str().starts_with("raftgate-") {
+    if RESERVED_HEADERS.contains(&name.as_str()) || name.as_str().starts_with("raftgate-") {
         cursor.fail(
             report,
             format!(
-                "header {:?} is the gateway's own and cannot be changed",
+                "header {:?} is managed by the gateway and cannot be changed",
                 name.as_str()
             ),
         );
@@ -272,7 +274,7 @@ fn modified_name(
         cursor.fail(
             report,
             format!(
-                "header {:?} occurs twice in the modifier; a name has one action",
+                "header {:?} occurs twice in the modifier; each header may have only one action",
                 name.as_str()
             ),
         );
@@ -316,7 +318,7 @@ fn redirect(
     {
         report.warn(
             cursor.path(),
-            "the redirect changes nothing: clients come back to where they were",
+            "the redirect changes nothing: clients are sent back to the same URL",
         );
     }
     Some(RequestRedirect {

@@ -1,22 +1,23 @@
-//! `GRPCRoute`: field names and semantics of Gateway API `GRPCRoute` v1.
+//! Parses a `GRPCRoute`, with the field names and semantics of Gateway API `GRPCRoute` v1.
 //!
-//! A gRPC call is a request for `/service/method` (gRPC over HTTP/2, "Path"), so a match becomes one on the path. The order of the paths is
-//! that of the standard: a request has one service and one method, so of the matches that hold those that name both come first (`Exact`),
-//! then those of the service (a template), then those of the method, then regular expressions, then those of neither.
+//! A gRPC call is a request for `/service/method` (gRPC over HTTP/2, "Path"), so each method match
+//! becomes a path match. Path precedence then gives the order that the standard requires: matches
+//! on both service and method (`Exact`), then on the service (a template), then on the method, then
+//! regular expressions, and finally matches on neither.
 
 use std::sync::Arc;
 
 use super::cursor::{Cursor, Object};
 use super::report::Report;
-use super::route::{BACKEND_REFS_MAX, Seen, backend_refs, rule_matches, rule_name, spec_of};
+use super::route::{BACKEND_REFS_MAX, SeenInRoute, backend_refs, rule_matches, rule_name, spec_of};
 use super::{filters, matches};
 use crate::model::spec::pattern::Pattern;
 use crate::model::spec::route::{Filter, PathMatch, PathMatchType, RouteMatch, RouteSpec, Rule};
 
-/// Bytes of a service's or method's name at most.
+/// The maximum length of a service or method name.
 const NAME_BYTES_MAX: usize = 1024;
 
-/// Filters of the standard for this kind, and this project's own.
+/// The filters that the standard defines for this kind, plus raftgate's `Policy`.
 const FILTERS: [(&str, ()); 4] = [
     ("RequestHeaderModifier", ()),
     ("ResponseHeaderModifier", ()),
@@ -24,12 +25,12 @@ const FILTERS: [(&str, ()); 4] = [
     ("Policy", ()),
 ];
 
-/// The whole spec.
+/// Parses a `GRPCRoute` spec.
 pub(super) fn grpc_route(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteSpec> {
     spec_of(cursor, None, rule, report)
 }
 
-fn rule(cursor: &Cursor<'_>, seen: &mut Seen, report: &mut Report) -> Option<Rule> {
+fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Option<Rule> {
     let object = cursor.object(
         &["name", "matches", "filters", "backendRefs"],
         &["sessionPersistence"],
@@ -71,15 +72,15 @@ fn filters_of_backend(backend: &Object<'_>, report: &mut Report) -> Vec<Filter> 
     }
 }
 
-/// Whether all filters of a rule or of a backend are of a type that a `GRPCRoute` can have.
+/// Returns true if all filters of a rule or backend have a type that a `GRPCRoute` allows.
 fn has_known_filters(owner: &Object<'_>, report: &mut Report) -> bool {
     let fields = owner
         .get("filters")
         .and_then(|field| field.list(usize::MAX, &mut Report::default()))
         .unwrap_or_default();
-    // What has no type is told with the rest of its faults.
+    // A missing type is reported later, with the filter's other errors.
     let types = fields.iter().filter_map(|field| field.peek("type"));
-    // All are looked at, so that all faults are told.
+    // Check every filter, so that all errors are reported.
     types
         .filter(|name| name.choice(&FILTERS, &["ExtensionRef"], report).is_none())
         .count()
@@ -132,7 +133,7 @@ fn method_match(cursor: &Cursor<'_>, report: &mut Report) -> Option<PathMatch> {
             format!("/{{service}}/{}", method?),
         ),
         (None, None) => {
-            cursor.fail(report, "names a service, a method or both");
+            cursor.fail(report, "must name a service, a method or both");
             return None;
         }
     };
@@ -143,7 +144,8 @@ fn method_match(cursor: &Cursor<'_>, report: &mut Report) -> Option<PathMatch> {
     })
 }
 
-/// Expressions of the service and of the method become one condition on the path; what is not given matches every name.
+/// Combines the service and method expressions into one path condition. A missing expression
+/// matches any name.
 fn method_pattern(
     cursor: &Cursor<'_>,
     object: &Object<'_>,
@@ -157,7 +159,7 @@ fn method_pattern(
     let service = part("service");
     let method = part("method");
     if service.is_none() && method.is_none() {
-        cursor.fail(report, "names a service, a method or both");
+        cursor.fail(report, "must name a service, a method or both");
         return None;
     }
     let service = service.map_or(Some(None), |read| read.map(Some))?;
@@ -180,8 +182,11 @@ fn service_name(text: &str) -> Result<String, String> {
     {
         return Ok(text.to_owned());
     }
-    Err("a service is identifiers (letters, digits and `_`, not starting with a digit) joined by `.`, as in \"shop.v1.Orders\""
-        .to_owned())
+    Err(
+        "a service name consists of identifiers (letters, digits and `_`, not starting with a \
+         digit) joined by `.`, as in \"shop.v1.Orders\""
+            .to_owned(),
+    )
 }
 
 fn method_name(text: &str) -> Result<String, String> {
@@ -305,9 +310,9 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_named() {
-        let of_match = |method: Value| json!({"rules": [{"matches": [{"method": method}]}]});
-        let of_filter = |filter: Value| json!({"rules": [{"filters": [filter]}]});
+    fn invalid_specs_are_reported() {
+        let with_match = |method: Value| json!({"rules": [{"matches": [{"method": method}]}]});
+        let with_filter = |filter: Value| json!({"rules": [{"filters": [filter]}]});
         let table = [
             (json!({}), "/rules", "is required"),
             (json!({"rules": []}), "/rules", "at least one rule"),
@@ -327,57 +332,57 @@ mod tests {
                 "unknown field",
             ),
             (
-                of_match(json!({})),
+                with_match(json!({})),
                 "/rules/0/matches/0/method",
                 "names a service, a method or both",
             ),
             (
-                of_match(json!({"type": "RegularExpression", "service": "a("})),
+                with_match(json!({"type": "RegularExpression", "service": "a("})),
                 "/rules/0/matches/0/method/service",
                 "unclosed group",
             ),
             (
-                of_match(json!({"type": "RegularExpression"})),
+                with_match(json!({"type": "RegularExpression"})),
                 "/rules/0/matches/0/method",
                 "names a service, a method or both",
             ),
             (
-                of_match(json!({"type": "Prefix", "service": "a"})),
+                with_match(json!({"type": "Prefix", "service": "a"})),
                 "/rules/0/matches/0/method/type",
                 "unknown value",
             ),
             (
-                of_match(json!({"service": "a/b"})),
+                with_match(json!({"service": "a/b"})),
                 "/rules/0/matches/0/method/service",
                 "joined by `.`",
             ),
             (
-                of_match(json!({"service": "a..b"})),
+                with_match(json!({"service": "a..b"})),
                 "/rules/0/matches/0/method/service",
                 "joined by `.`",
             ),
             (
-                of_match(json!({"service": "1a"})),
+                with_match(json!({"service": "1a"})),
                 "/rules/0/matches/0/method/service",
                 "joined by `.`",
             ),
             (
-                of_match(json!({"service": ""})),
+                with_match(json!({"service": ""})),
                 "/rules/0/matches/0/method/service",
                 "must not be empty",
             ),
             (
-                of_match(json!({"method": "a.b"})),
+                with_match(json!({"method": "a.b"})),
                 "/rules/0/matches/0/method/method",
                 "identifier",
             ),
             (
-                of_match(json!({"method": "x".repeat(1025)})),
+                with_match(json!({"method": "x".repeat(1025)})),
                 "/rules/0/matches/0/method/method",
                 "at most 1024 bytes",
             ),
             (
-                of_filter(json!({"type": "URLRewrite", "urlRewrite": {}})),
+                with_filter(json!({"type": "URLRewrite", "urlRewrite": {}})),
                 "/rules/0/filters/0/type",
                 "unknown value \"URLRewrite\"",
             ),
@@ -388,7 +393,7 @@ mod tests {
                 "concerns the whole rule",
             ),
             (
-                of_filter(json!({"type": "ExtensionRef", "extensionRef": {}})),
+                with_filter(json!({"type": "ExtensionRef", "extensionRef": {}})),
                 "/rules/0/filters/0/type",
                 "not supported yet",
             ),
@@ -398,7 +403,7 @@ mod tests {
                 "unknown value \"URLRewrite\"",
             ),
             (
-                of_filter(json!({"requestHeaderModifier": {}})),
+                with_filter(json!({"requestHeaderModifier": {}})),
                 "/rules/0/filters/0/type",
                 "is required",
             ),

@@ -1,4 +1,4 @@
-//! `healthCheck` of a service.
+//! Parses the `healthCheck` field of a service.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ const INTERVALS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duratio
 const TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(600);
 const EJECTIONS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3600);
 
-/// The whole object, of a service with this protocol.
+/// Parses the `healthCheck` of a service that uses `protocol`.
 pub(super) fn health_check(
     cursor: &Cursor<'_>,
     protocol: Option<Protocol>,
@@ -113,7 +113,7 @@ fn error_statuses(cursor: &Cursor<'_>, report: &mut Report) -> Option<Box<[Range
     Some(statuses.into())
 }
 
-/// Which request, by its name in documents.
+/// The `type` of an active check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CheckType {
     Http,
@@ -127,8 +127,8 @@ const TYPES: [(&str, CheckType); 3] = [
     ("TCP", CheckType::Tcp),
 ];
 
-/// The fields that one type has alone.
-const FIELDS_OF_TYPES: [(&str, CheckType); 4] = [
+/// The fields that only one check type has.
+const TYPE_SPECIFIC_FIELDS: [(&str, CheckType); 4] = [
     ("path", CheckType::Http),
     ("host", CheckType::Http),
     ("expectedStatuses", CheckType::Http),
@@ -194,7 +194,7 @@ fn headers(
     let read = |entry: &Cursor<'_>| {
         let header = header_value(entry, true, &mut seen, report)?;
         let problem = match request? {
-            CheckRequest::Tcp => "is for types HTTP and GRPC; this is TCP",
+            CheckRequest::Tcp => "applies only to types HTTP and GRPC, not to TCP",
             CheckRequest::Http { host: Some(_), .. } if header.name == HOST => {
                 "`host` is set too: remove one of them"
             }
@@ -218,7 +218,7 @@ fn request(
     let check_type = field.as_ref().map_or(Some(CheckType::Http), |field| {
         field.choice(&TYPES, &[], report)
     })?;
-    for (name, owner) in FIELDS_OF_TYPES {
+    for (name, owner) in TYPE_SPECIFIC_FIELDS {
         if owner != check_type
             && let Some(field) = object.get(name)
         {
@@ -231,7 +231,7 @@ fn request(
             field.fail(
                 report,
                 format!(
-                    "is for type {}; this is {}",
+                    "applies only to type {}, not to {}",
                     name_of(owner),
                     name_of(check_type)
                 ),
@@ -296,12 +296,13 @@ fn path(text: &str) -> Result<String, &'static str> {
     match text.parse::<PathAndQuery>() {
         Ok(_) if text.starts_with('/') => Ok(text.to_owned()),
         _ => Err(
-            "must be a path such as \"/healthz\"; other characters than those of a URL are percent-encoded",
+            "must be a path such as \"/healthz\"; percent-encode characters that are not \
+             allowed in a URL",
         ),
     }
 }
 
-/// Numbers, and ranges such as `"200-299"`.
+/// Parses a list of statuses and status ranges such as `"200-299"`.
 fn statuses(cursor: &Cursor<'_>, report: &mut Report) -> Option<Vec<RangeInclusive<u16>>> {
     let fields = cursor.list(STATUSES_MAX, report)?;
     let read = |field: &Cursor<'_>, report: &mut Report| match field.is_string() {
@@ -355,14 +356,14 @@ pub(super) fn time(
     };
     let time = duration(&field, report)?;
     if !range.contains(&time) {
-        let (least, greatest) = range.into_inner();
+        let (min, max) = range.into_inner();
         let found = format_duration(time);
         field.fail(
             report,
             format!(
                 "must be from {} to {}, found {found}",
-                format_duration(least),
-                format_duration(greatest)
+                format_duration(min),
+                format_duration(max)
             ),
         );
         return None;

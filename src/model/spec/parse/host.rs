@@ -1,22 +1,24 @@
-//! Host names and addresses.
+//! Validates host names and addresses.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
 use super::report::shown;
 
-/// Bytes of a host name at most (RFC 1123 2.1).
+/// The maximum length of a host name (RFC 1123 2.1).
 const HOSTNAME_BYTES_MAX: usize = 253;
 
-/// Bytes of a label at most (RFC 1035 2.3.4).
+/// The maximum length of a label (RFC 1035 2.3.4).
 const LABEL_BYTES_MAX: usize = 63;
 
-/// A host name (RFC 1123, no IP address) in lower case, as Gateway API's `PreciseHostname`. Errors: a sentence that names the fault.
+/// Validates a lower-case host name (RFC 1123, not an IP address), like Gateway API's
+/// `PreciseHostname`.
 pub(super) fn hostname(text: &str) -> Result<String, String> {
     well_formed(text)?;
     in_lower_case(text)
 }
 
-/// A host name whose first label may be `*`, as Gateway API's `Hostname`. Errors: a sentence that names the fault.
+/// Validates a host name whose first label may be `*`, like Gateway API's `Hostname`. The error is
+/// a message for the user.
 pub fn hostname_or_wildcard(text: &str) -> Result<String, String> {
     well_formed(text.strip_prefix("*.").unwrap_or(text))?;
     in_lower_case(text)
@@ -25,7 +27,9 @@ pub fn hostname_or_wildcard(text: &str) -> Result<String, String> {
 fn in_lower_case(text: &str) -> Result<String, String> {
     match text.to_ascii_lowercase() {
         lower if lower == text => Ok(lower),
-        lower => Err(format!("a host name is written in lower case: {lower:?}")),
+        lower => Err(format!(
+            "a host name must be written in lower case: {lower:?}"
+        )),
     }
 }
 
@@ -43,7 +47,8 @@ fn well_formed(text: &str) -> Result<(), String> {
     }
     if !text.split('.').all(is_label) {
         return Err(format!(
-            "a host name is labels of 1 to {LABEL_BYTES_MAX} letters, digits and inner `-`, separated by dots (RFC 1123)"
+            "a host name consists of labels of 1 to {LABEL_BYTES_MAX} letters, digits and inner \
+             `-`, separated by dots (RFC 1123)"
         ));
     }
     if text
@@ -56,7 +61,7 @@ fn well_formed(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// `host:port`, `ip:port` or `[ip6]:port`, turned into one spelling each. Errors: a sentence that names the fault.
+/// Parses `host:port`, `ip:port` or `[ip6]:port` and returns its canonical spelling.
 pub(super) fn address(text: &str) -> Result<String, String> {
     let shape = || "an address is host:port, ip:port or [ip6]:port".to_owned();
     if let Some((scheme, _)) = text.split_once("://") {

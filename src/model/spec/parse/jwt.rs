@@ -1,4 +1,4 @@
-//! `authentication.jwt` of a policy.
+//! Parses the `authentication.jwt` field of a policy.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -20,7 +20,7 @@ use super::tls::{check_bundle, optional, tls};
 use crate::model::spec::jwk::Jwk;
 use crate::model::spec::jwt::{ClaimPath, IssuerTls, JwtMethod, KeySource, SignatureAlgorithm};
 
-/// Issuers of one policy at most.
+/// The maximum number of issuers in one policy.
 const ISSUERS_MAX: usize = 16;
 const ENTRIES_MAX: usize = 64;
 const TEXT_BYTES_MAX: usize = 1024;
@@ -31,8 +31,8 @@ const LEEWAYS: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(3
 
 const ALGORITHMS: [(&str, SignatureAlgorithm); 9] = SignatureAlgorithm::NAMES;
 
-/// Headers that no claim may stand in.
-const OWN_HEADERS: [&str; 8] = [
+/// Headers that `claimHeaders` must not set.
+const RESERVED_HEADERS: [&str; 8] = [
     "host",
     "authorization",
     "cookie",
@@ -43,7 +43,7 @@ const OWN_HEADERS: [&str; 8] = [
     "x-consumer-groups",
 ];
 
-/// The whole list.
+/// Parses the list of issuers.
 pub(super) fn methods(authentication: &Object<'_>, report: &mut Report) -> Box<[Arc<JwtMethod>]> {
     let fields = authentication.list("jwt", ISSUERS_MAX, report);
     fields
@@ -93,11 +93,12 @@ fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
     if let Some(field) = object.get("audiences").filter(is_empty_list) {
         field.fail(
             report,
-            "must not be empty: name what stands in `aud` of tokens for these services",
+            "must not be empty: list the `aud` values that tokens for these services have",
         );
     }
     if object.get("audiences").is_none() {
-        let message = "there are no `audiences`: tokens that the issuer made for other services are taken too (RFC 8725 3.9)";
+        let message = "there are no `audiences`: tokens that were issued for other services are also \
+             accepted (RFC 8725 3.9)";
         report.warn(cursor.path(), message);
     }
     let algorithms = object.list("algorithms", ALGORITHMS.len(), report);
@@ -146,10 +147,13 @@ fn algorithm(cursor: &Cursor<'_>, report: &mut Report) -> Option<SignatureAlgori
     {
         Some("none") => cursor.fail(
             report,
-            "`none` is never accepted: anybody could write such a token",
+            "`none` is never accepted, because anyone could forge such a token",
         ),
         Some(text) if text.starts_with("HS") => {
-            cursor.fail(report, "shared secrets are not supported: use keys of which the gateway has the public part");
+            cursor.fail(
+                report,
+                "shared secrets are not supported: use a public-key algorithm such as RS256",
+            );
         }
         _ => return cursor.choice(&ALGORITHMS, &[], report),
     }
@@ -161,7 +165,7 @@ fn key_source(object: &Object<'_>, issuer: &str, report: &mut Report) -> Option<
         (Some(_), Some(keys)) => {
             keys.fail(
                 report,
-                "`jwksUrl` and `keys` exclude each other: remove one",
+                "`jwksUrl` and `keys` are mutually exclusive: remove one",
             );
             None
         }
@@ -183,7 +187,7 @@ fn key_source(object: &Object<'_>, issuer: &str, report: &mut Report) -> Option<
         (None, None) => {
             let field = object.require("issuer", report)?;
             let url = safe_url(issuer).map_err(|error| {
-                format!("{error}; or say by `jwksUrl` or `keys` what its keys are")
+                format!("{error}; or set `jwksUrl` or `keys` to provide the issuer's keys")
             });
             field
                 .check(report, url)
@@ -200,7 +204,8 @@ fn with_tls(
 ) -> Option<KeySource> {
     let settings = Arc::new(tls(cursor, report)?);
     let text = cursor.text();
-    // Services also accept damaged bundles that earlier versions stored. This field has none.
+    // Services accept damaged bundles because earlier versions stored some. This field is newer, so
+    // it can be strict.
     let document: Value = serde_json::from_str(&text).unwrap_or_default();
     if let Some(Err(message)) = document["caCertificates"].as_str().map(check_bundle) {
         report.error(format!("{}/caCertificates", cursor.path()), message);
@@ -260,21 +265,21 @@ fn safe_url(text: &str) -> Result<String, String> {
     let shape = "must be a URL that begins with https://";
     let uri: Uri = text.parse().map_err(|_| shape.to_owned())?;
     let host = uri.host().ok_or_else(|| shape.to_owned())?;
-    let is_own_machine = host == "localhost"
+    let is_loopback = host == "localhost"
         || host
             .trim_matches(['[', ']'])
             .parse()
             .is_ok_and(|ip: IpAddr| ip.is_loopback());
     match uri.scheme_str() {
         Some("https") => Ok(text.to_owned()),
-        Some("http") if is_own_machine => Ok(text.to_owned()),
+        Some("http") if is_loopback => Ok(text.to_owned()),
         _ => Err(format!(
-            "{shape}: others could answer with keys of their own"
+            "{shape}: otherwise an attacker could substitute their own keys"
         )),
     }
 }
 
-/// An object of header names and claims.
+/// Parses `claimHeaders`, an object that maps header names to claims.
 fn claim_headers(
     object: &Object<'_>,
     report: &mut Report,
@@ -284,13 +289,14 @@ fn claim_headers(
     };
     let texts = field.texts(ENTRIES_MAX, TEXT_BYTES_MAX, report)?;
     let read = |(name, claim): (String, String)| {
-        let header =
-            header_name(&name).and_then(|header| match OWN_HEADERS.contains(&header.as_str()) {
+        let header = header_name(&name).and_then(|header| {
+            match RESERVED_HEADERS.contains(&header.as_str()) {
                 true => Err(format!(
-                    "{name:?} cannot tell of a claim: choose another header"
+                    "{name:?} is reserved and cannot carry a claim: choose another header"
                 )),
                 false => Ok(header),
-            });
+            }
+        });
         Some((field.check(report, header)?, ClaimPath(claim.into())))
     };
     texts.into_iter().map(read).collect()

@@ -5,7 +5,8 @@
 use crate::model::spec::route::PathMatchType;
 use crate::model::template::parameter_name;
 
-/// Returns a warning with the match to write instead, if `path` uses another syntax than its type.
+/// Returns a warning with the match to write instead, if the syntax of `path` does not suit its
+/// match type.
 pub(super) fn path_warning(match_type: PathMatchType, path: &str) -> Option<String> {
     if !path.contains(['*', ':', '{', '<', '[', '|', '\\', '^', '$', '+']) {
         return None;
@@ -38,7 +39,10 @@ pub(super) fn path_warning(match_type: PathMatchType, path: &str) -> Option<Stri
     };
     is_suspect.then(|| {
         let instead = replacement(match_type, path);
-        format!("{path:?} looks like a pattern that type {match_type:?} does not support, so it matches other paths than it seems to; write {instead}")
+        format!(
+            "{path:?} looks like a pattern that type {match_type:?} does not support, so it \
+             does not match the paths that it seems to; write {instead}"
+        )
     })
 }
 

@@ -1,4 +1,4 @@
-//! The conditions of a rule.
+//! Parses the matches of a rule.
 
 use std::sync::Arc;
 
@@ -15,10 +15,10 @@ use crate::model::spec::route::{
 };
 use crate::model::template::{Segment, Template};
 
-/// Bytes of a path value at most.
+/// The maximum length of a path value.
 pub(super) const PATH_BYTES_MAX: usize = 1024;
 
-/// Header or query conditions of one match at most.
+/// The maximum number of header conditions, and of query conditions, in one match.
 const CONDITIONS_MAX: usize = 16;
 
 const NAME_BYTES_MAX: usize = 256;
@@ -32,7 +32,7 @@ const PATH_TYPES: [(&str, PathMatchType); 4] = [
     ("RegularExpression", PathMatchType::RegularExpression),
 ];
 
-/// Methods that a document can name.
+/// The methods that a route can name.
 pub(super) const METHODS: [(&str, &Method); 9] = [
     ("GET", &Method::GET),
     ("HEAD", &Method::HEAD),
@@ -45,7 +45,7 @@ pub(super) const METHODS: [(&str, &Method); 9] = [
     ("PATCH", &Method::PATCH),
 ];
 
-/// What a rule without matches has, and a match without a path.
+/// Returns the default path match, which matches every path.
 pub(super) fn every_path() -> PathMatch {
     PathMatch {
         match_type: PathMatchType::PathPrefix,
@@ -54,7 +54,7 @@ pub(super) fn every_path() -> PathMatch {
     }
 }
 
-/// One match.
+/// Parses one entry of a rule's `matches`.
 pub(super) fn route_match(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteMatch> {
     let object = cursor.object(&["path", "method", "headers", "queryParams"], &[], report)?;
     let path = object
@@ -83,7 +83,7 @@ pub(super) fn route_match(cursor: &Cursor<'_>, report: &mut Report) -> Option<Ro
     })
 }
 
-/// The header conditions of a match.
+/// Parses the header conditions of a match.
 pub(super) fn headers(route_match: &Object<'_>, report: &mut Report) -> Option<Box<[HeaderMatch]>> {
     conditions(
         route_match.list("headers", CONDITIONS_MAX, report),
@@ -93,7 +93,8 @@ pub(super) fn headers(route_match: &Object<'_>, report: &mut Report) -> Option<B
     )
 }
 
-/// What two matches have in common if no request tells them apart. Parameter names and the order of conditions do not count.
+/// Returns a key that is equal for matches that accept the same requests. It ignores parameter
+/// names and the order of conditions.
 pub(super) fn identity(route_match: &RouteMatch) -> String {
     let path = match route_match.path.match_type {
         PathMatchType::PathTemplate => Template::parse(&route_match.path.value)
@@ -168,7 +169,7 @@ fn path_match(cursor: &Cursor<'_>, report: &mut Report) -> Option<PathMatch> {
         |text| path_value(match_type, text),
         report,
     )?;
-    // The normal form escapes some characters of patterns.
+    // Check the original text, because normalisation escapes some pattern characters.
     if let Some(warning) = path_warning(match_type, field.string(1..=PATH_BYTES_MAX, report)?) {
         report.warn(field.path(), &warning);
     }
@@ -196,7 +197,7 @@ fn path_pattern(field: &Cursor<'_>, report: &mut Report) -> Option<Arc<Pattern>>
     Some(pattern)
 }
 
-/// A regular expression, compiled.
+/// Compiles a regular expression and counts it against the route's limit.
 pub(super) fn pattern(field: &Cursor<'_>, report: &mut Report) -> Option<Arc<Pattern>> {
     if !report.count_pattern() {
         field.fail(
@@ -237,7 +238,8 @@ fn path_value(match_type: PathMatchType, text: &str) -> Result<String, String> {
     })
 }
 
-/// Conditions by name. Of a repeated name the first counts (Gateway API), which is worth a warning.
+/// Parses a list of named conditions. If a name is repeated, only the first counts (Gateway API),
+/// and a warning is reported.
 fn conditions<T, N: PartialEq>(
     fields: Vec<Cursor<'_>>,
     read: impl Fn(&Cursor<'_>, &mut Report) -> Option<T>,
@@ -252,7 +254,7 @@ fn conditions<T, N: PartialEq>(
             Some(condition) if known.iter().any(|other| name(other) == name(&condition)) => {
                 report.warn(
                     field.path(),
-                    "this name occurs before in the match; only the first counts",
+                    "this name is repeated in the match; only the first counts",
                 );
             }
             Some(condition) => known.push(condition),
@@ -275,7 +277,7 @@ fn query_match(cursor: &Cursor<'_>, report: &mut Report) -> Option<QueryMatch> {
     })
 }
 
-/// The name's cursor and the value of a header or query condition.
+/// Parses a header or query condition into the cursor of its name and its value.
 fn condition<'a>(
     cursor: &Cursor<'a>,
     value_bytes_max: usize,
@@ -306,9 +308,9 @@ fn condition<'a>(
     Some((name?, value?))
 }
 
-/// A header's name in lower case (RFC 9110 5.1).
+/// Parses a header name and converts it to lower case (RFC 9110 5.1).
 pub(super) fn header_name(text: &str) -> Result<HeaderName, String> {
     HeaderName::from_bytes(text.as_bytes()).map_err(|_| {
-        "a header name is letters, digits and !#$%&'*+-.^_`|~ (RFC 9110 5.6.2)".to_owned()
+        "a header name consists of letters, digits and !#$%&'*+-.^_`|~ (RFC 9110 5.6.2)".to_owned()
     })
 }

@@ -1,17 +1,17 @@
-//! The `RequestMirror` filter of a rule.
+//! Parses the `RequestMirror` filter of a rule.
 
 use super::cursor::Cursor;
 use super::report::Report;
 use crate::model::Name;
 use crate::model::spec::mirror::{RequestMirror, Share};
 
-/// What a fraction is made of at most, as in Gateway API.
+/// The maximum numerator and denominator of a fraction, as in Gateway API.
 const PART_MAX: u32 = i32::MAX as u32;
 
-/// What a share is a part of, where the document does not say.
+/// The default denominator of a fraction.
 const DENOMINATOR_DEFAULT: u32 = 100;
 
-/// The whole filter.
+/// Parses the settings of a `RequestMirror` filter.
 pub(super) fn request_mirror(cursor: &Cursor<'_>, report: &mut Report) -> Option<RequestMirror> {
     let object = cursor.object(&["backendRef", "percent", "fraction"], &[], report)?;
     let backend = object
@@ -32,7 +32,7 @@ pub(super) fn request_mirror(cursor: &Cursor<'_>, report: &mut Report) -> Option
         (Some(percent), Some(_)) => {
             percent.fail(
                 report,
-                "`percent` and `fraction` exclude each other: remove one",
+                "`percent` and `fraction` are mutually exclusive: remove one",
             );
             None
         }
@@ -60,7 +60,7 @@ fn fraction(cursor: &Cursor<'_>, report: &mut Report) -> Option<Share> {
         cursor.fail(
             report,
             format!(
-                "the numerator must not be over the denominator, which is {}",
+                "the numerator must not exceed the denominator, which is {}",
                 share.denominator
             ),
         );

@@ -1,8 +1,10 @@
-//! From JSON to specs.
+//! Converts JSON documents into specs.
 //!
-//! Documents are read with a [`cursor`], which knows where it stands, instead of by derived deserialisation, which stops at the
-//! first fault: somebody who writes a table by hand wants all faults at once. Each reader answers `None` for what it could not read
-//! after it told the [`report`], and its caller goes on with the rest. Rules between fields are checked where all sides were read.
+//! Documents are read with a [`cursor`] that tracks its position. Derived deserialisation would
+//! stop at the first error, but a person who writes a route table by hand wants to see all errors
+//! together. Each parser adds its errors to the [`report`] and returns `None`, and its caller
+//! continues with the remaining fields. Constraints between fields are checked only if all those
+//! fields are valid.
 
 mod certificate;
 mod consumer;
@@ -46,71 +48,71 @@ use super::registration::Registration;
 use super::route::RouteSpec;
 use super::service::ServiceSpec;
 
-/// One fault of a document.
+/// One error in a document.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub struct FieldError {
-    /// JSON pointer (RFC 6901) from the spec's root: `/rules/0/matches/1/path/value`.
+    /// The JSON pointer (RFC 6901) from the spec's root, such as `/rules/0/matches/1/path/value`.
     pub path: String,
-    /// What is wrong, and the fix.
+    /// A description of the problem and its fix.
     pub message: String,
 }
 
-/// A good spec, and what its author should know all the same.
+/// A valid spec and its warnings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Parsed<T> {
-    /// The spec.
+    /// The parsed spec.
     pub spec: T,
-    /// Warnings for the write's answer.
+    /// Warnings to include in the response to the write.
     pub warnings: Vec<String>,
 }
 
-/// Reads a `Route` spec. Errors: every fault that was found, 64 at most.
+/// Parses a `Route` spec, or returns up to 64 errors.
 pub fn parse_route(document: &Value) -> Result<Parsed<RouteSpec>, Vec<FieldError>> {
     read_route(&document.into())
 }
 
-/// As [`parse_route`].
+/// Parses a `Route` spec like [`parse_route`], but from a borrowed document.
 pub fn read_route(document: &Document<'_>) -> Result<Parsed<RouteSpec>, Vec<FieldError>> {
     let mut report = Report::default();
     let spec = route::route(&Cursor::root(document), &mut report);
     report.finish(spec)
 }
 
-/// Reads a `GRPCRoute` spec. Service and method become a path, so that one index serves both kinds. Errors: every fault that was found,
-/// 64 at most.
+/// Parses a `GRPCRoute` spec, or returns up to 64 errors. Service and method become a path, so that
+/// both route kinds can share one index.
 pub fn parse_grpc_route(document: &Value) -> Result<Parsed<RouteSpec>, Vec<FieldError>> {
     read_grpc_route(&document.into())
 }
 
-/// As [`parse_grpc_route`].
+/// Parses a `GRPCRoute` spec like [`parse_grpc_route`], but from a borrowed document.
 pub fn read_grpc_route(document: &Document<'_>) -> Result<Parsed<RouteSpec>, Vec<FieldError>> {
     let mut report = Report::default();
     let spec = grpc::grpc_route(&Cursor::root(document), &mut report);
     report.finish(spec)
 }
 
-/// Reads a `Service` spec. Errors: every fault that was found, 64 at most.
+/// Parses a `Service` spec, or returns up to 64 errors.
 pub fn parse_service(document: &Value) -> Result<Parsed<ServiceSpec>, Vec<FieldError>> {
     let mut report = Report::default();
     let spec = service::service(&Cursor::root(&document.into()), &mut report);
     report.finish(spec)
 }
 
-/// Reads what an endpoint says that registers itself. Errors: every fault that was found, 64 at most.
+/// Parses an endpoint's registration request, or returns up to 64 errors.
 pub fn parse_registration(document: &Value) -> Result<Parsed<Registration>, Vec<FieldError>> {
     let mut report = Report::default();
     let spec = registration::registration(&Cursor::root(&document.into()), &mut report);
     report.finish(spec)
 }
 
-/// Reads a `Certificate` spec: its shape, not what its PEM holds. Errors: every fault that was found, 64 at most.
+/// Parses a `Certificate` spec without decoding its PEM, or returns up to 64 errors.
 pub fn parse_certificate(document: &Value) -> Result<Parsed<CertificateSpec>, Vec<FieldError>> {
     let mut report = Report::default();
     let spec = certificate::certificate(&Cursor::root(&document.into()), &mut report);
     report.finish(spec)
 }
 
-/// Reads a `Discovery` spec. Errors: every fault that was found, 64 at most.
+/// Parses a `Discovery` spec, or returns up to 64 errors.
 pub fn parse_discovery(document: &Value) -> Result<Parsed<DiscoverySpec>, Vec<FieldError>> {
     let mut report = Report::default();
     let mut spec = discovery::discovery(&Cursor::root(&document.into()), &mut report);
@@ -122,21 +124,21 @@ pub fn parse_discovery(document: &Value) -> Result<Parsed<DiscoverySpec>, Vec<Fi
     report.finish(spec)
 }
 
-/// Reads a `Policy` spec. Errors: every fault that was found, 64 at most.
+/// Parses a `Policy` spec, or returns up to 64 errors.
 pub fn parse_policy(document: &Value) -> Result<Parsed<PolicySpec>, Vec<FieldError>> {
     let mut report = Report::default();
     let spec = policy::policy(&Cursor::root(&document.into()), &mut report);
     report.finish(spec)
 }
 
-/// Reads a `Consumer` spec: its shape, with secrets in any of their forms. Errors: every fault that was found, 64 at most.
+/// Parses a `Consumer` spec with secrets in any of their forms, or returns up to 64 errors.
 pub fn parse_consumer(document: &Value) -> Result<Parsed<ConsumerSpec>, Vec<FieldError>> {
     let mut report = Report::default();
     let spec = consumer::consumer(&Cursor::root(&document.into()), &mut report);
     report.finish(spec)
 }
 
-/// The canonical form (RFC 8785) of a document.
+/// Returns the canonical form (RFC 8785) of a document.
 pub fn canonical(document: &Value) -> Result<Bytes, FieldError> {
     serde_json_canonicalizer::to_vec(document)
         .map(Bytes::from)

@@ -1,4 +1,4 @@
-//! `limits` and `breaker` of a service.
+//! Parses the `limits` and `breaker` fields of a service.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -11,9 +11,11 @@ use crate::model::spec::overload::{BreakerPolicy, Limits, OverloadPolicy};
 
 const LIMIT_MAX: u32 = 1_000_000;
 const WINDOWS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(600);
-const PAUSES: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(60);
+const OPEN_DURATIONS: RangeInclusive<Duration> =
+    Duration::from_millis(100)..=Duration::from_secs(60);
 
-/// Both fields of a service. `Some(None)`: it has neither. `None`: one cannot be read.
+/// Parses `limits` and `breaker`. Returns `Some(None)` if both are absent, and `None` if either is
+/// invalid.
 pub(super) fn overload(
     service: &Object<'_>,
     report: &mut Report,
@@ -54,7 +56,10 @@ fn limits(cursor: &Cursor<'_>, report: &mut Report) -> Option<Limits> {
     if limits.max_requests.is_none()
         && let Some(field) = object.get("maxPending")
     {
-        field.fail(report, "has no effect without `maxRequests`: nothing waits");
+        field.fail(
+            report,
+            "has no effect without `maxRequests`, because no request ever waits",
+        );
         return None;
     }
     Some(limits)
@@ -69,7 +74,13 @@ fn breaker(cursor: &Cursor<'_>, report: &mut Report) -> Option<BreakerPolicy> {
     let error_percent = integer(&object, "errorPercent", 50, 1..=100, report);
     let window = time(&object, "window", Duration::from_secs(10), WINDOWS, report);
     let min_requests = integer(&object, "minRequests", 20, 1..=LIMIT_MAX, report);
-    let open_for = time(&object, "openFor", Duration::from_secs(5), PAUSES, report);
+    let open_for = time(
+        &object,
+        "openFor",
+        Duration::from_secs(5),
+        OPEN_DURATIONS,
+        report,
+    );
     let probes = integer(&object, "probes", 3, 1..=1_000, report);
     Some(BreakerPolicy {
         error_percent: error_percent?,

@@ -1,4 +1,4 @@
-//! Policies, and the places that name them.
+//! Parses policies and the references to them.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -25,21 +25,21 @@ use crate::model::spec::policy::{
     ExternalAuth, FixedResponse, PolicyRef, PolicySpec, SecurityHeaders,
 };
 
-/// Networks of one list at most.
+/// The maximum number of networks in one list.
 const NETWORKS_MAX: usize = 10_000;
-/// Entries of other lists at most.
+/// The maximum number of entries in any other list.
 const ENTRIES_MAX: usize = 64;
-/// Policies that one rule, route or service names at most.
+/// The maximum number of policies that one rule, route or service may refer to.
 const REFERENCES_MAX: usize = 16;
 const TEXT_BYTES_MAX: usize = 256;
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
-const QUESTIONS: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(60);
+const AUTH_TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(60);
 const DELAYS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(365 * 86_400);
 const AGES: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(10 * 365 * 86_400);
 const AGE_DEFAULT: Duration = Duration::from_secs(365 * 86_400);
 
-/// Sections, and fields beside them.
+/// The top-level fields of a policy. All but the first two are sections.
 const FIELDS: [&str; 11] = [
     "enabled",
     "listeners",
@@ -54,7 +54,7 @@ const FIELDS: [&str; 11] = [
     "compression",
 ];
 
-/// The whole spec.
+/// Parses a `Policy` spec.
 pub(super) fn policy(cursor: &Cursor<'_>, report: &mut Report) -> Option<PolicySpec> {
     let object = cursor.object(&FIELDS, &[], report)?;
     let enabled = boolean(&object, "enabled", true, report);
@@ -94,13 +94,20 @@ pub(super) fn policy(cursor: &Cursor<'_>, report: &mut Report) -> Option<PolicyS
             .flatten()
             .any(|rules| rules.iter().all(AccessRule::needs_caller))
     {
-        report.warn("/access", "lets nobody pass unless another policy with `authentication` holds for the same requests");
+        report.warn(
+            "/access",
+            "refuses every request unless another policy with `authentication` applies to the \
+             same requests",
+        );
     }
     if FIELDS[2..]
         .iter()
         .all(|section| object.get(section).is_none())
     {
-        report.warn(cursor.path(), "the policy has no section, and does nothing");
+        report.warn(
+            cursor.path(),
+            "the policy has no sections, so it does nothing",
+        );
     }
     Some(PolicySpec {
         enabled: enabled?,
@@ -147,7 +154,7 @@ fn address_rules(cursor: &Cursor<'_>, report: &mut Report) -> Option<AddressRule
     if allow.is_empty() && deny.is_empty() {
         report.warn(
             cursor.path(),
-            "neither `allow` nor `deny` has a network: all may come",
+            "neither `allow` nor `deny` has a network, so all clients are allowed",
         );
     }
     Some(AddressRules {
@@ -269,7 +276,8 @@ fn authentication(cursor: &Cursor<'_>, report: &mut Report) -> Option<Authentica
     {
         cursor.fail(
             report,
-            "names no method, so nobody could pass: add `apiKey`, `basic`, `jwt` or `certificate`",
+            "has no method, so every request would be refused: add `apiKey`, `basic`, `jwt` or \
+             `certificate`",
         );
     }
     Some(Authentication {
@@ -314,14 +322,14 @@ fn basic(cursor: &Cursor<'_>, report: &mut Report) -> Option<BasicMethod> {
     })
 }
 
-/// What stands in quotes in `WWW-Authenticate`.
+/// Validates a realm, which is sent as a quoted string in `WWW-Authenticate`.
 fn realm(text: &str) -> Result<Box<str>, &'static str> {
     match text
         .bytes()
         .all(|byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\'))
     {
         true => Ok(text.into()),
-        false => Err("must be of ASCII characters, without quotes and backslashes"),
+        false => Err("must be printable ASCII, without quotes or backslashes"),
     }
 }
 
@@ -343,7 +351,7 @@ fn external_auth(cursor: &Cursor<'_>, report: &mut Report) -> Option<ExternalAut
         &object,
         "timeout",
         Duration::from_secs(1),
-        QUESTIONS,
+        AUTH_TIMEOUTS,
         report,
     );
     let fields = [
@@ -379,7 +387,7 @@ fn external_auth(cursor: &Cursor<'_>, report: &mut Report) -> Option<ExternalAut
     let allowed_response_headers = names("allowedResponseHeaders", report).unwrap_or_default();
     Some(ExternalAuth {
         service: service?,
-        // The request's path follows the prefix and brings its own slash.
+        // The request's path is appended to the prefix and already starts with a slash.
         path: prefix?
             .map(|prefix| prefix.strip_suffix('/').unwrap_or(&prefix).into())
             .unwrap_or_default(),
@@ -390,7 +398,7 @@ fn external_auth(cursor: &Cursor<'_>, report: &mut Report) -> Option<ExternalAut
     })
 }
 
-/// Reads a path as it is written. An empty one means `/`.
+/// Validates a path without normalising it. An empty path means `/`.
 fn auth_path(text: &str) -> Result<Box<str>, &'static str> {
     let path = if text.is_empty() { "/" } else { text };
     let is_path = path.starts_with('/') && path.parse::<PathAndQuery>().is_ok();
@@ -406,7 +414,7 @@ fn access(cursor: &Cursor<'_>, report: &mut Report) -> Option<Box<[AccessRule]>>
     let field = object.require("allow", report)?;
     let fields = field.list(ENTRIES_MAX, report)?;
     if fields.is_empty() {
-        field.fail(report, "must not be empty: nobody could pass");
+        field.fail(report, "must not be empty: every request would be refused");
     }
     fields
         .iter()
@@ -454,7 +462,7 @@ fn access_rule(cursor: &Cursor<'_>, report: &mut Report) -> Option<AccessRule> {
     Some(rule)
 }
 
-/// An object of claims, each with a list of values.
+/// Parses `claims`, an object that maps each claim to a list of accepted values.
 fn claims(object: &Object<'_>, report: &mut Report) -> Option<Box<[ClaimRule]>> {
     let Some(field) = object.get("claims") else {
         return Some(Box::default());
@@ -483,7 +491,8 @@ pub(super) fn group(text: &str) -> Result<Box<str>, String> {
     match is_group(text) {
         true => Ok(text.into()),
         false => Err(
-            "a group's name is of visible ASCII characters, without spaces and commas".to_owned(),
+            "a group name must consist of visible ASCII characters, without spaces and commas"
+                .to_owned(),
         ),
     }
 }
@@ -552,7 +561,7 @@ fn compressed_type(text: &str) -> Result<Box<str>, &'static str> {
     }
 }
 
-/// The settings of a filter `Policy`.
+/// Parses the settings of a `Policy` filter.
 pub(super) fn reference(cursor: &Cursor<'_>, report: &mut Report) -> Option<PolicyRef> {
     let object = cursor.object(&["name", "enabled"], &[], report)?;
     let name = object
@@ -566,7 +575,7 @@ pub(super) fn reference(cursor: &Cursor<'_>, report: &mut Report) -> Option<Poli
     })
 }
 
-/// `policies` of a route or a service: names.
+/// Parses the `policies` field of a route or a service, which is a list of names.
 pub(super) fn references(owner: &Object<'_>, report: &mut Report) -> Box<[Name]> {
     let mut names: Vec<Name> = Vec::new();
     for field in owner.list("policies", REFERENCES_MAX, report) {

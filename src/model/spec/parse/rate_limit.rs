@@ -1,4 +1,4 @@
-//! `rateLimit` of a policy.
+//! Parses the `rateLimit` section of a policy.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -16,18 +16,18 @@ const GROUPS_MAX: usize = 64;
 const TEXT_BYTES_MAX: usize = 256;
 const REQUESTS: RangeInclusive<u32> = 1..=1_000_000_000;
 const PERIODS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(86_400);
-/// The longest time in which `burst` may come back.
-const FILLS_WITHIN_MAX: u128 = 366 * 86_400 * 1_000_000_000;
+/// The longest time that an empty bucket may take to refill to `burst`, in nanoseconds.
+const REFILL_NANOS_MAX: u128 = 366 * 86_400 * 1_000_000_000;
 
-/// Keys that need no name.
-const PLAIN: [(&str, LimitKey); 4] = [
+/// The keys that have no `:NAME` argument.
+const SIMPLE_KEYS: [(&str, LimitKey); 4] = [
     ("address", LimitKey::Address),
     ("consumer", LimitKey::Consumer),
     ("host", LimitKey::Host),
     ("route", LimitKey::Route),
 ];
 
-/// The whole section.
+/// Parses a `rateLimit` section.
 pub(super) fn rate_limit(cursor: &Cursor<'_>, report: &mut Report) -> Option<RateLimit> {
     let object = cursor.object(&["requests", "per", "burst", "by", "groups"], &[], report)?;
     object.require("per", report);
@@ -41,11 +41,15 @@ pub(super) fn rate_limit(cursor: &Cursor<'_>, report: &mut Report) -> Option<Rat
     let by = match object.get("by") {
         None => Some([LimitKey::Address].into()),
         Some(field) => field.list(KEYS_MAX, report).map(|fields| {
-            let keys: Box<[LimitKey]> = fields.iter().filter_map(|field| field.read(1..=TEXT_BYTES_MAX, key, report)).collect();
+            let keys: Box<[LimitKey]> = fields
+                .iter()
+                .filter_map(|field| field.read(1..=TEXT_BYTES_MAX, key, report))
+                .collect();
             if !keys.is_empty() && keys.iter().all(|key| matches!(key, LimitKey::Header(_))) {
                 report.warn(
                     field.path(),
-                    "clients choose headers freely, and with them a new bucket: add a second policy that counts by \"address\"",
+                    "clients can get a new bucket by changing the header: add a second policy \
+                     that counts by \"address\"",
                 );
             }
             keys
@@ -87,11 +91,11 @@ fn quota(object: &Object<'_>, per: Option<Duration>, report: &mut Report) -> Opt
         Some(field) => {
             let burst = field.integer(REQUESTS, report).map(u64::from);
             if let (Some(per), Some(requests), Some(burst)) = (per, requests, burst)
-                && per.as_nanos() / u128::from(requests) * u128::from(burst) > FILLS_WITHIN_MAX
+                && per.as_nanos() / u128::from(requests) * u128::from(burst) > REFILL_NANOS_MAX
             {
                 field.fail(
                     report,
-                    "would take over a year to come back: choose fewer, or more `requests`",
+                    "would take over a year to refill: lower `burst` or raise `requests`",
                 );
             }
             burst
@@ -104,12 +108,12 @@ fn quota(object: &Object<'_>, per: Option<Duration>, report: &mut Report) -> Opt
 }
 
 fn key(text: &str) -> Result<LimitKey, String> {
-    if let Some((_, key)) = PLAIN.iter().find(|(name, _)| *name == text) {
+    if let Some((_, key)) = SIMPLE_KEYS.iter().find(|(name, _)| *name == text) {
         return Ok(key.clone());
     }
     match text.split_once(':') {
         Some((kind @ ("header" | "capture" | "claim"), "")) => {
-            Err(format!("names no {kind}: write \"{kind}:NAME\""))
+            Err(format!("is missing the {kind} name: write \"{kind}:NAME\""))
         }
         Some(("header", name)) => header_name(name)
             .map(LimitKey::Header)
@@ -117,7 +121,8 @@ fn key(text: &str) -> Result<LimitKey, String> {
         Some(("capture", name)) => Ok(LimitKey::Capture(name.into())),
         Some(("claim", name)) => Ok(LimitKey::Claim(ClaimPath(name.into()))),
         _ => Err(format!(
-            "{text:?} is nothing to count by: known are address, consumer, host, route, header:NAME, capture:NAME and claim:NAME"
+            "unknown key {text:?}; valid values are address, consumer, host, route, \
+             header:NAME, capture:NAME and claim:NAME"
         )),
     }
 }

@@ -1,4 +1,4 @@
-//! Endpoints that register themselves.
+//! Parses the registration requests of endpoints.
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -15,7 +15,7 @@ use crate::model::spec::registration::Registration;
 const TTL_DEFAULT: Duration = Duration::from_secs(30);
 const TTLS: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_secs(24 * 3600);
 
-/// The whole document.
+/// Parses a registration document.
 pub(super) fn registration(cursor: &Cursor<'_>, report: &mut Report) -> Option<Registration> {
     let object = cursor.object(
         &["address", "ttl", "weight", "status"],
@@ -38,12 +38,14 @@ pub(super) fn registration(cursor: &Cursor<'_>, report: &mut Report) -> Option<R
     })
 }
 
-/// An address that others can connect to.
+/// Parses an address and rejects wildcard addresses such as `0.0.0.0`, which cannot be connected
+/// to.
 fn reachable(text: &str) -> Result<String, String> {
     let address = host::address(text)?;
     match address.parse::<SocketAddr>() {
         Ok(parsed) if parsed.ip().is_unspecified() => Err(format!(
-            "{address} is where a server listens; name the address that this cluster reaches it at"
+            "{address} is a wildcard listen address; use an address that the gateway can \
+             connect to"
         )),
         _ => Ok(address),
     }
@@ -57,7 +59,7 @@ mod tests {
     use crate::model::spec::parse_registration;
 
     #[test]
-    fn what_is_written_is_read_again_and_faults_are_named() {
+    fn registrations_round_trip_and_errors_are_reported() {
         let parsed = parse_registration(&json!({"address": "10.0.0.7:8080"}))
             .unwrap()
             .spec;

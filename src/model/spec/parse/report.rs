@@ -1,33 +1,33 @@
-//! Faults and warnings, as they are found.
+//! Collects the errors and warnings of a document.
 
 use std::fmt::Display;
 
 use super::{FieldError, Parsed};
 
-/// Faults that one answer lists at most; a document may be a megabyte of them.
+/// The maximum number of errors in one response. A 1 MiB document could contain thousands.
 pub(super) const ERRORS_MAX: usize = 64;
 
-/// Warnings of one document that are listed at most.
+/// The maximum number of warnings that are listed for one document.
 const WARNINGS_MAX: usize = 64;
 
-/// Characters of a document's own text that a message repeats.
+/// The maximum number of characters that a message quotes from the document.
 const SHOWN_CHARS_MAX: usize = 64;
 
-/// Regular expressions of one document at most.
+/// The maximum number of regular expressions in one document.
 pub(super) const PATTERNS_MAX: usize = 64;
 
-/// What was found so far.
+/// The errors and warnings found so far.
 #[derive(Debug, Default)]
 pub(super) struct Report {
     errors: Vec<FieldError>,
     warnings: Vec<String>,
-    /// Warnings beyond [`WARNINGS_MAX`].
+    /// The number of warnings beyond [`WARNINGS_MAX`].
     omitted: usize,
     patterns: usize,
 }
 
 impl Report {
-    /// Notes a fault at the JSON pointer `path`.
+    /// Records an error at the JSON pointer `path`.
     pub(super) fn error(&mut self, path: impl Display, message: impl Into<String>) {
         if self.errors.len() < ERRORS_MAX {
             self.errors.push(FieldError {
@@ -37,10 +37,10 @@ impl Report {
         }
     }
 
-    /// Notes what is allowed but hardly meant.
+    /// Records a warning about something that is valid but probably a mistake.
     pub(super) fn warn(&mut self, path: impl Display, message: &str) {
         if self.warnings.len() < WARNINGS_MAX {
-            // A warning of the whole document has no place.
+            // A warning about the whole document has an empty pointer.
             let place = path.to_string();
             self.warnings.push(if place.is_empty() {
                 message.to_owned()
@@ -52,7 +52,8 @@ impl Report {
         }
     }
 
-    /// Runs `read` for the member `name` of the object at `path`, and puts that name into the pointers of its faults.
+    /// Runs `read` for the member `name` of the object at `path`, and inserts that name into the
+    /// pointers of its errors.
     pub(super) fn in_member<T>(
         &mut self,
         path: impl Display,
@@ -72,18 +73,19 @@ impl Report {
         value
     }
 
-    /// Counts one more regular expression. False: the document has more than [`PATTERNS_MAX`], and this one is not to be compiled.
+    /// Counts a regular expression. Returns false if the document exceeds [`PATTERNS_MAX`], in
+    /// which case the expression must not be compiled.
     pub(super) fn count_pattern(&mut self) -> bool {
         self.patterns += 1;
         self.patterns <= PATTERNS_MAX
     }
 
-    /// Whether further faults would be dropped, so that they need not be looked for.
+    /// Returns true if further errors would be dropped, so that there is no need to look for more.
     pub(super) fn is_full(&self) -> bool {
         self.errors.len() >= ERRORS_MAX
     }
 
-    /// `spec`, if there were no faults.
+    /// Returns `spec` with the warnings, or the errors if there were any.
     pub(super) fn finish<T>(mut self, spec: Option<T>) -> Result<Parsed<T>, Vec<FieldError>> {
         if self.omitted > 0 {
             self.warnings.push(format!(
@@ -101,7 +103,7 @@ impl Report {
     }
 }
 
-/// `text` in quotes, cut where it is long.
+/// Quotes `text` for a message, truncating it if it is long.
 pub(super) fn shown(text: &str) -> String {
     match text.char_indices().nth(SHOWN_CHARS_MAX) {
         Some((end, _)) => format!("{:?}...", &text[..end]),
@@ -124,7 +126,7 @@ mod tests {
         ] {
             let mut report = Report::default();
             (0..count).for_each(|place| report.warn(format!("/{place}"), "m"));
-            let parsed = report.finish(Some(())).expect("no faults");
+            let parsed = report.finish(Some(())).expect("no errors");
             assert_eq!(parsed.warnings.last().map(String::as_str), Some(last));
         }
     }

@@ -1,4 +1,4 @@
-//! The retry stanza of a rule.
+//! Parses the `retry` field of a rule.
 
 use std::time::Duration;
 
@@ -10,22 +10,22 @@ use super::route::duration;
 use crate::model::spec::duration::format_duration;
 use crate::model::spec::route::Retry;
 
-/// Statuses that a backend's answer may be sent again for: 400 to 599, each once.
+/// The maximum number of statuses to retry on: each of 400 to 599 once.
 const CODES_MAX: usize = 200;
 
-/// Re-tries of one request at most.
+/// The maximum number of retries for one request.
 const ATTEMPTS_MAX: u32 = 100;
 
-/// Re-tries where a stanza does not say, as many as without a stanza.
+/// The default number of retries, which is the same as for a rule without `retry`.
 const ATTEMPTS_DEFAULT: u32 = 1;
 
-/// The least wait where a stanza does not say.
+/// The default minimum delay before a retry.
 const BACKOFF_DEFAULT: Duration = Duration::from_millis(25);
 
-/// The longest least wait.
+/// The largest allowed `backoff`.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// The whole stanza. It may be empty: then requests are sent again for failures of connections alone.
+/// Parses a `retry` object. If it is empty, only connection failures are retried.
 pub(super) fn retry(cursor: &Cursor<'_>, report: &mut Report) -> Option<Retry> {
     let object = cursor.object(&["codes", "attempts", "backoff"], &[], report)?;
     let codes = codes(&object.list("codes", CODES_MAX, report), report);
@@ -44,10 +44,10 @@ pub(super) fn retry(cursor: &Cursor<'_>, report: &mut Report) -> Option<Retry> {
     })
 }
 
-/// The statuses, or nothing where one could not be read.
+/// Parses the statuses. Returns `None` if any is invalid.
 fn codes(fields: &[Cursor<'_>], report: &mut Report) -> Option<Vec<StatusCode>> {
     let mut codes = Vec::with_capacity(fields.len());
-    let mut is_good = true;
+    let mut all_valid = true;
     for field in fields {
         let code = field
             .integer(400..=599, report)
@@ -60,10 +60,10 @@ fn codes(fields: &[Cursor<'_>], report: &mut Report) -> Option<Vec<StatusCode>> 
                 );
             }
             Some(code) => codes.push(code),
-            None => is_good = false,
+            None => all_valid = false,
         }
     }
-    is_good.then_some(codes)
+    all_valid.then_some(codes)
 }
 
 fn backoff(cursor: &Cursor<'_>, report: &mut Report) -> Option<Duration> {

@@ -1,10 +1,11 @@
-//! Replacements of paths.
+//! Validates the path replacements of rewrites and redirects.
 
 use crate::model::path::{self, EscapedSlashes};
 use crate::model::spec::route::{PathMatchType, RouteMatch};
 use crate::model::template::{Template, parameter_name};
 
-/// A value of `replaceFullPath`, normalised. `{name}` takes what a parameter matched, so every match of the rule must have it.
+/// Normalises a `replaceFullPath` value. `{name}` inserts a captured parameter, so every match of
+/// the rule must define it.
 pub(super) fn full_path(text: &str, matches: Option<&[RouteMatch]>) -> Result<String, String> {
     let Some(rest) = text.strip_prefix('/') else {
         return Err("must start with `/`".to_owned());
@@ -25,7 +26,7 @@ pub(super) fn full_path(text: &str, matches: Option<&[RouteMatch]>) -> Result<St
     Ok(normal)
 }
 
-/// A value of `replacePrefixMatch`, normalised; empty stands for `/`.
+/// Normalises a `replacePrefixMatch` value. An empty value means `/`.
 pub(super) fn prefix(text: &str) -> Result<String, String> {
     if text.is_empty() {
         return Ok(String::new());
@@ -35,11 +36,15 @@ pub(super) fn prefix(text: &str) -> Result<String, String> {
         .map_err(|error| error.to_string())
 }
 
-/// Checks that there is one prefix which can be replaced (Gateway API `HTTPPathModifier`).
+/// Checks that the rule has exactly one prefix to replace (Gateway API `HTTPPathModifier`).
 pub(super) fn has_one_prefix(matches: &[RouteMatch]) -> Result<(), String> {
     match matches {
         [only] if only.path.match_type == PathMatchType::PathPrefix => Ok(()),
-        _ => Err("ReplacePrefixMatch needs exactly one match in the rule, and that of path type PathPrefix".to_owned()),
+        _ => Err(
+            "ReplacePrefixMatch needs exactly one match in the rule, and its path type must be \
+             PathPrefix"
+                .to_owned(),
+        ),
     }
 }
 
@@ -67,7 +72,8 @@ fn full_path_element(element: &str, names: &mut Vec<String>) -> Result<String, S
     Ok(normal)
 }
 
-/// Part of an element. It is normalised behind a letter, for `.` beside a parameter is no dot segment.
+/// Normalises the literal part of an element. It is padded with a letter first, because a `.` next
+/// to a parameter is not a dot segment.
 fn text_of_element(text: &str) -> Result<String, String> {
     let padded = format!("/x{text}");
     let normal =

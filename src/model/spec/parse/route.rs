@@ -1,4 +1,4 @@
-//! Routes and their rules.
+//! Parses routes and their rules.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,31 +20,32 @@ const RULE_MATCHES_MAX: usize = 64;
 const ROUTE_MATCHES_MAX: usize = 128;
 pub(super) const BACKEND_REFS_MAX: usize = 16;
 
-/// The greatest weight of a backend or endpoint.
+/// The maximum weight of a backend or endpoint.
 pub(super) const WEIGHT_MAX: u32 = 1_000_000;
 
-/// The matches of a route so far, and names of its rules: what shall not occur twice.
+/// The matches and rule names of a route so far, for detecting duplicates.
 #[derive(Default)]
-pub(super) struct Seen {
-    /// Whether the route has one rule only.
+pub(super) struct SeenInRoute {
+    /// Whether the route has only one rule.
     is_lone_rule: bool,
     match_count: usize,
     matches: BTreeMap<String, Pointer>,
     names: BTreeMap<Name, Pointer>,
 }
 
-/// The whole spec of a `Route`.
+/// Parses a `Route` spec.
 pub(super) fn route(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteSpec> {
-    // Without rules there is one, of which everything is left out (Gateway API, default of `rules`).
+    // Gateway API defaults `rules` to a single empty rule.
     let rules_default = Document::Array(vec![Document::Object(Fields::default())]);
     spec_of(cursor, Some(&rules_default), rule, report)
 }
 
-/// The whole spec of a route whose rules `rule` reads; with `rules_default`, where it has none.
+/// Parses a route spec, using `rule` for each rule. If `rules` is absent, `rules_default` is used
+/// if given.
 pub(super) fn spec_of<'a>(
     cursor: &Cursor<'a>,
     rules_default: Option<&'a Document<'a>>,
-    rule: fn(&Cursor<'_>, &mut Seen, &mut Report) -> Option<Rule>,
+    rule: fn(&Cursor<'_>, &mut SeenInRoute, &mut Report) -> Option<Rule>,
     report: &mut Report,
 ) -> Option<RouteSpec> {
     let object = cursor.object(
@@ -73,11 +74,11 @@ pub(super) fn spec_of<'a>(
     };
     let rule_fields = field.list(RULES_MAX, report)?;
     if rule_fields.is_empty() {
-        field.fail(report, "a route has at least one rule");
+        field.fail(report, "a route must have at least one rule");
     }
-    let mut seen = Seen {
+    let mut seen = SeenInRoute {
         is_lone_rule: rule_fields.len() == 1,
-        ..Seen::default()
+        ..SeenInRoute::default()
     };
     let rules = rule_fields
         .iter()
@@ -100,7 +101,7 @@ pub(super) fn spec_of<'a>(
     })
 }
 
-/// Checked texts, each once. A repetition has no meaning.
+/// Validates a list of strings and drops duplicates with a warning.
 fn distinct(
     fields: Vec<Cursor<'_>>,
     report: &mut Report,
@@ -118,7 +119,7 @@ fn distinct(
     texts
 }
 
-fn rule(cursor: &Cursor<'_>, seen: &mut Seen, report: &mut Report) -> Option<Rule> {
+fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Option<Rule> {
     let served = [
         "name",
         "matches",
@@ -154,10 +155,10 @@ fn rule(cursor: &Cursor<'_>, seen: &mut Seen, report: &mut Report) -> Option<Rul
             "the rule has neither backendRefs nor a redirect: it responds with 500",
         );
     }
-    let of_backend = |backend: &Object<'_>, report: &mut Report| {
+    let backend_filters = |backend: &Object<'_>, report: &mut Report| {
         filters::of_backend(backend, matches.as_deref(), report)
     };
-    let backend_refs = backend_refs(cursor, &backends, "500", of_backend, report);
+    let backend_refs = backend_refs(cursor, &backends, "500", backend_filters, report);
     let timeouts = match object.get("timeouts") {
         Some(field) => timeouts(&field, report).map(|timeouts| Some(Box::new(timeouts))),
         None => Some(None),
@@ -192,11 +193,12 @@ fn limits(cursor: &Cursor<'_>, report: &mut Report) -> Option<RuleLimits> {
     Some(RuleLimits { max_request_body })
 }
 
-/// The backends of the rule at `cursor`, each with the filters that `filters` reads; with no weight at all it gives `answer`.
+/// Parses the backends of the rule at `cursor`, using `filters` for each backend's filters.
+/// `status` names the rule's response in the warning that all weights are zero.
 pub(super) fn backend_refs(
     cursor: &Cursor<'_>,
     fields: &[Cursor<'_>],
-    answer: &str,
+    status: &str,
     filters: impl Fn(&Object<'_>, &mut Report) -> Vec<Filter>,
     report: &mut Report,
 ) -> MostlyOne<BackendRef> {
@@ -207,7 +209,7 @@ pub(super) fn backend_refs(
     if !backends.is_empty() && backends.iter().all(|backend| backend.weight == 0) {
         report.warn(
             cursor.path(),
-            &format!("every backendRef has weight 0: the rule responds with {answer}"),
+            &format!("every backendRef has weight 0: the rule responds with {status}"),
         );
     }
     backends.into()
@@ -215,14 +217,14 @@ pub(super) fn backend_refs(
 
 pub(super) fn rule_name(
     cursor: &Cursor<'_>,
-    seen: &mut Seen,
+    seen: &mut SeenInRoute,
     report: &mut Report,
 ) -> Option<Box<Name>> {
     let name = cursor.read(0..=usize::MAX, Name::new, report)?;
     if let Some(other) = seen.names.get(&name) {
         cursor.fail(
             report,
-            format!("rule names are unique within a route; {other} has this name"),
+            format!("rule names must be unique within a route; {other} has this name"),
         );
         return None;
     }
@@ -230,11 +232,11 @@ pub(super) fn rule_name(
     Some(Box::new(name))
 }
 
-/// The matches of a rule, or nothing where one could not be read.
+/// Parses the matches of a rule. Returns `None` if any is invalid.
 pub(super) fn rule_matches(
     rule: &Object<'_>,
     read: fn(&Cursor<'_>, &mut Report) -> Option<RouteMatch>,
-    seen: &mut Seen,
+    seen: &mut SeenInRoute,
     report: &mut Report,
 ) -> Option<Vec<RouteMatch>> {
     let field = rule.get("matches");
@@ -265,8 +267,14 @@ pub(super) fn rule_matches(
     (all.len() == fields.len()).then_some(all)
 }
 
-/// The first of two equal matches answers (Gateway API, "matches" of a rule): the other is a slip.
-fn warn_of_duplicate(found: &RouteMatch, path: Pointer, seen: &mut Seen, report: &mut Report) {
+/// Warns about a match that equals an earlier one. The first always wins (Gateway API, `matches` of
+/// a rule), so the second is a mistake.
+fn warn_of_duplicate(
+    found: &RouteMatch,
+    path: Pointer,
+    seen: &mut SeenInRoute,
+    report: &mut Report,
+) {
     let identity = matches::identity(found);
     match seen.matches.get(&identity) {
         Some(other) => report.warn(
@@ -323,7 +331,7 @@ fn timeouts(cursor: &Cursor<'_>, report: &mut Report) -> Option<Timeouts> {
     })
 }
 
-/// A duration field.
+/// Parses a duration field.
 pub(super) fn duration(cursor: &Cursor<'_>, report: &mut Report) -> Option<Duration> {
     if !cursor.is_string() {
         return cursor.wrong_type("a string such as \"5s\" or \"250ms\"", report);

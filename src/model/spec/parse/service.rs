@@ -1,4 +1,4 @@
-//! Services and their endpoints.
+//! Parses services and their endpoints.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use crate::model::spec::service::{Endpoint, Protocol, ServiceSpec};
 use crate::model::spec::tls::ServiceTls;
 
 const ENDPOINTS_MAX: usize = 10_000;
-/// The same as in SRV records.
+/// The maximum endpoint priority, the same as in SRV records.
 const PRIORITY_MAX: u32 = 65_535;
 
-/// Bytes of an address at most: a host name, a colon and a port.
+/// The maximum length of an address: a host name, a colon and a port.
 pub(super) const ADDRESS_BYTES_MAX: usize = 259;
 
 const CONNECT_TIMEOUT_DEFAULT: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ const PROTOCOLS: [Protocol; 4] = [
 
 const BALANCERS_NOT_YET: [&str; 4] = ["LeastRequest", "Random", "ConsistentHash", "PeakEwma"];
 
-/// The whole spec.
+/// Parses a `Service` spec.
 pub(super) fn service(cursor: &Cursor<'_>, report: &mut Report) -> Option<ServiceSpec> {
     let served = [
         "endpoints",
@@ -92,7 +92,8 @@ pub(super) fn service(cursor: &Cursor<'_>, report: &mut Report) -> Option<Servic
     })
 }
 
-/// `Some(None)`: the protocol has none. `None`: it cannot be read.
+/// Parses a service's `tls`. Returns `Some(None)` if the protocol does not use TLS, and `None` if
+/// the field is invalid.
 fn tls_of(
     service: &Object<'_>,
     protocol: Protocol,
@@ -104,11 +105,12 @@ fn tls_of(
     };
     let tls = tls::tls(&field, report);
     if !protocol.is_over_tls() {
-        let spoken = protocol.as_str();
+        let protocol_name = protocol.as_str();
         field.fail(
             report,
             format!(
-                "is for `protocol` https or h2; this service uses {spoken}, which is unencrypted"
+                "applies only to `protocol` https or h2; this service uses {protocol_name}, which is \
+                 unencrypted"
             ),
         );
         return None;
@@ -141,7 +143,7 @@ fn endpoints(service: &Object<'_>, report: &mut Report) -> Vec<Endpoint> {
         if let Some(other) = seen.get(&address) {
             field.fail(
                 report,
-                format!("addresses are unique within a service; {other} has this one"),
+                format!("addresses must be unique within a service; {other} has this one"),
             );
             continue;
         }
@@ -155,7 +157,8 @@ fn endpoints(service: &Object<'_>, report: &mut Report) -> Vec<Endpoint> {
     endpoints
 }
 
-/// Never disabled: without it a connect would wait for as long as the kernel likes.
+/// Parses `connectTimeout`. It cannot be disabled, because connecting would then wait for the
+/// kernel's much longer timeout.
 fn connect_timeout(cursor: &Cursor<'_>, report: &mut Report) -> Option<Duration> {
     let limit = duration(cursor, report)?;
     if limit.is_zero() || limit > CONNECT_TIMEOUT_MAX {

@@ -1,4 +1,4 @@
-//! `tls` of a service.
+//! Parses the `tls` field of a service.
 
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
@@ -12,14 +12,14 @@ use crate::model::spec::service::Endpoint;
 use crate::model::spec::tls::{Authorities, ServiceTls, TlsVersion};
 use crate::model::{Name, pem};
 
-/// Bytes of a bundle: what a public list of CAs comes to, and no more.
+/// The maximum size of a CA bundle, enough for a list of all public CAs.
 const BUNDLE_BYTES_MAX: usize = 512 * 1024;
-/// CAs of a bundle.
+/// The maximum number of CAs in a bundle.
 const BUNDLE_AUTHORITIES_MAX: usize = 512;
 
 const VERSIONS: [(&str, TlsVersion); 2] = [("1.2", TlsVersion::V1_2), ("1.3", TlsVersion::V1_3)];
 
-/// The whole object.
+/// Parses a `tls` object.
 pub(super) fn tls(cursor: &Cursor<'_>, report: &mut Report) -> Option<ServiceTls> {
     let served = [
         "hostname",
@@ -49,7 +49,8 @@ pub(super) fn tls(cursor: &Cursor<'_>, report: &mut Report) -> Option<ServiceTls
     })
 }
 
-/// Warns of endpoints that hardly any certificate is for.
+/// Warns about IP endpoints without a `hostname`, because few certificates are issued for IP
+/// addresses.
 pub(super) fn check_names(
     cursor: &Cursor<'_>,
     tls: &ServiceTls,
@@ -66,8 +67,7 @@ pub(super) fn check_names(
     }
 }
 
-/// `Some(None)`: the field is not there. `None`: it cannot be read.
-/// `None`: it cannot be read. `Some(None)`: it is not there.
+/// Parses an optional field. Returns `Some(None)` if it is absent, and `None` if it is invalid.
 pub(super) fn optional<'a, T>(
     object: &Object<'a>,
     name: &'static str,
@@ -105,16 +105,17 @@ fn authorities(tls: &Object<'_>, report: &mut Report) -> Option<Authorities> {
     }
 }
 
-/// The CAs of a bundle. What an earlier version stored was read by lines, and stays good if it was good then.
+/// Reads the CAs of a bundle. Falls back to the line-based reader of earlier versions, so that
+/// stored bundles stay valid.
 fn bundle_of(pem: &str) -> Result<RootCertStore, String> {
     read_bundle(pem).or_else(|error| read_bundle_by_lines(pem).ok_or(error))
 }
 
-/// Checks a bundle that is to be stored: all of it must be read.
+/// Checks a bundle before it is stored. Every block must be readable.
 ///
 /// # Errors
 ///
-/// A sentence that names the error.
+/// Returns a message that describes the problem.
 pub fn check_bundle(pem: &str) -> Result<(), String> {
     read_bundle(pem).map(|_| ())
 }
@@ -145,7 +146,8 @@ fn read_bundle(text: &str) -> Result<RootCertStore, String> {
     }
 }
 
-/// Sees only blocks that begin at the beginning of a line. `None`: there is no such block, or one that cannot be used.
+/// Reads only the blocks that begin at the start of a line. Returns `None` if there are none, or if
+/// any is unusable.
 fn read_bundle_by_lines(pem: &str) -> Option<RootCertStore> {
     let mut authorities = RootCertStore::empty();
     for section in <(SectionKind, Vec<u8>)>::pem_slice_iter(pem.as_bytes()) {

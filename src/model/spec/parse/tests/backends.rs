@@ -1,4 +1,4 @@
-//! Filters of a `backendRef`.
+//! Tests for the filters of a `backendRef`.
 
 use super::*;
 
@@ -25,7 +25,11 @@ fn a_backend_has_filters_of_its_own() {
         json!([add, replace_prefix(), set]),
     );
     let rule = good_route(&document).spec.rules.remove(0);
-    assert_eq!(rule.filters.len(), 1, "the rule's stay apart");
+    assert_eq!(
+        rule.filters.len(),
+        1,
+        "the rule's filters are kept separately"
+    );
     let [
         Filter::ResponseHeaderModifier(add),
         Filter::UrlRewrite(rewrite),
@@ -66,7 +70,7 @@ fn a_backend_may_be_a_redirect() {
 }
 
 #[test]
-fn faults_of_a_backends_filters_are_named() {
+fn invalid_backend_filters_are_reported() {
     let at = "/rules/0/backendRefs/0/filters";
     let redirect = json!({"type": "RequestRedirect", "requestRedirect": {"hostname": "a.example"}});
     let table = [

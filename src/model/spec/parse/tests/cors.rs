@@ -1,4 +1,4 @@
-//! The `CORS` filter.
+//! Tests for the `CORS` filter.
 
 use super::*;
 
@@ -45,16 +45,20 @@ fn the_filter_is_read_with_its_defaults() {
         max_age: 600,
     };
     assert_eq!(cors, expected);
-    let least = cors_of(json!({"allowOrigins": ["*"]}));
+    let minimal = cors_of(json!({"allowOrigins": ["*"]}));
     assert_eq!(
-        (least.allow_origins, least.allow_credentials, least.max_age),
+        (
+            minimal.allow_origins,
+            minimal.allow_credentials,
+            minimal.max_age
+        ),
         (Origins::All, false, 5)
     );
     assert_eq!(
         [
-            least.allow_methods,
-            least.allow_headers,
-            least.expose_headers
+            minimal.allow_methods,
+            minimal.allow_headers,
+            minimal.expose_headers
         ],
         [Listed::Nothing, Listed::Nothing, Listed::Nothing]
     );
@@ -99,7 +103,7 @@ fn origins_are_compared_by_scheme_host_and_port() {
 }
 
 #[test]
-fn faults_of_the_filter_are_named() {
+fn invalid_cors_filters_are_reported() {
     let many: Vec<String> = (0..65).map(|n| format!("https://a{n}.example")).collect();
     let table = [
         (json!([]), "", "expected an object"),
@@ -251,7 +255,7 @@ fn faults_of_the_filter_are_named() {
 }
 
 #[test]
-fn a_match_that_leaves_options_out_is_a_warning() {
+fn a_match_that_excludes_options_gets_a_warning() {
     let warnings = |matches: Value| {
         let filters = json!([{"type": "CORS", "cors": {"allowOrigins": ["*"]}}]);
         good_route(&with_rule(json!({"matches": matches, "filters": filters}))).warnings

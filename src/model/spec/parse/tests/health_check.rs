@@ -1,4 +1,4 @@
-//! `healthCheck` of services.
+//! Tests for the `healthCheck` field of a service.
 
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ fn defaults_and_values_are_read() {
 }
 
 #[test]
-fn faults_name_field_and_fix() {
+fn errors_name_the_field_and_the_fix() {
     for (health_check, path, message) in [
         (
             json!({"active": {"path": "healthz"}}),

@@ -1,4 +1,4 @@
-//! Bounds of a rule.
+//! Tests for the `limits` field of a rule.
 
 use super::*;
 
@@ -27,7 +27,7 @@ fn a_body_has_a_size_in_bytes_or_with_a_unit() {
 }
 
 #[test]
-fn faults_of_bounds_are_named() {
+fn invalid_limits_are_reported() {
     for (limits, path, part) in [
         (json!([]), "", "expected an object"),
         (

@@ -1,4 +1,4 @@
-//! The `RequestMirror` filter.
+//! Tests for the `RequestMirror` filter.
 
 use super::*;
 
@@ -49,7 +49,7 @@ fn mirrors_are_read_and_may_repeat() {
 }
 
 #[test]
-fn faults_of_mirrors_are_named() {
+fn invalid_mirrors_are_reported() {
     let with = |name: &str, value: Value| json!({"backendRef": {"name": "a"}, name: value});
     let table = [
         (json!([]), "", "expected an object"),

@@ -1,13 +1,17 @@
-//! Tables: documents, and the faults or the specs that they give.
+//! Table-driven tests of documents and the specs or errors that they produce.
 
 mod backends;
 mod cors;
+mod discovery;
+mod filters;
 mod health_check;
 mod limits;
+mod matches;
 mod mirror;
 mod overload;
 mod policies;
 mod retry;
+mod services;
 mod tls;
 
 use std::time::Duration;
@@ -21,7 +25,7 @@ use super::{FieldError, canonical, parse_route, parse_service};
 use crate::model::Name;
 use crate::model::spec::*;
 
-/// Checks that `errors` are exactly `expected`: pairs of a pointer and a part of the message.
+/// Checks that `errors` match `expected`, a list of pointers and message substrings.
 fn assert_errors(document: &Value, errors: &[FieldError], expected: &[(&str, &str)]) {
     let found: Vec<_> = errors
         .iter()
@@ -54,7 +58,7 @@ fn assert_bad_service(document: &Value, expected: &[(&str, &str)]) {
     );
 }
 
-/// A route with one rule that has these fields and a backend.
+/// Builds a route with one rule that has these fields and a backend.
 fn with_rule(fields: Value) -> Value {
     let mut rule = json!({"backendRefs": [{"name": "a"}]});
     let (Value::Object(rule_fields), Value::Object(fields)) = (&mut rule, fields) else {
@@ -100,7 +104,7 @@ fn path_of(document: &Value) -> PathMatch {
 }
 
 #[test]
-fn faults_of_the_frame_are_named() {
+fn invalid_route_structure_is_reported() {
     let backend = json!([{"name": "a"}]);
     let seventeen: Vec<String> = (0..17).map(|n| format!("a{n}.b")).collect();
     let table: Vec<(Value, Vec<(&str, &str)>)> = vec![
@@ -217,7 +221,7 @@ fn host_names_are_checked() {
 }
 
 #[test]
-fn what_occurs_twice_has_no_meaning_and_is_told() {
+fn duplicates_are_ignored_with_a_warning() {
     let matches = json!([{"path": {"value": "/a"}}, {"path": {"value": "/a/"}}]);
     let parsed = good_route(&json!({
         "hostnames": ["a.b", "*.c", "a.b"], "listeners": ["a", "b", "a"],
@@ -245,7 +249,7 @@ fn what_occurs_twice_has_no_meaning_and_is_told() {
         parsed.warnings,
         ["/rules/1: matches exactly what /rules/0 matches, and is never used"]
     );
-    // Names of parameters and the order of headers tell nothing apart.
+    // Parameter names and the order of headers do not make matches different.
     let matches = [("{a}", ["X", "y"]), ("{b}", ["Y", "x"])].map(|(name, [first, second])| {
         let headers = [first, second].map(|name| json!({"name": name, "value": "1"}));
         json!({"path": {"type": "PathTemplate", "value": format!("/{name}")}, "headers": headers})
@@ -272,429 +276,7 @@ fn a_route_without_rules_has_one_that_matches_every_path() {
 }
 
 #[test]
-fn faults_of_matches_are_named() {
-    let header =
-        |name: &str, value: &str| with_match(json!({"headers": [{"name": name, "value": value}]}));
-    let seventeen = vec![json!({"name": "a", "value": "b"}); 17];
-    let table: Vec<(Value, Vec<(&str, &str)>)> = vec![
-        (
-            with_path("RegularExpression", "/a(.*"),
-            vec![("/rules/0/matches/0/path/value", "unclosed group at byte 2")],
-        ),
-        (
-            with_path("RegularExpression", ""),
-            vec![("/rules/0/matches/0/path/value", "must not be empty")],
-        ),
-        (
-            with_path("RegularExpression", &"a".repeat(1025)),
-            vec![("/rules/0/matches/0/path/value", "at most 1024 bytes")],
-        ),
-        (
-            with_path("RegularExpression", r"[\w]{1000}{100}"),
-            vec![("/rules/0/matches/0/path/value", "compiles to more than")],
-        ),
-        (
-            with_match(json!({"path": {"type": "RegularExpression"}})),
-            vec![("/rules/0/matches/0/path/value", "is required")],
-        ),
-        (
-            with_path("Prefix", "/a"),
-            vec![(
-                "/rules/0/matches/0/path/type",
-                "known are Exact, PathPrefix, PathTemplate",
-            )],
-        ),
-        (
-            with_match(json!({"path": "/a"})),
-            vec![("/rules/0/matches/0/path", "expected an object")],
-        ),
-        (
-            with_match(json!({"path": {"val": "/a"}})),
-            vec![("/rules/0/matches/0/path/val", "did you mean \"value\"?")],
-        ),
-        (
-            with_match(json!({"method": "get"})),
-            vec![("/rules/0/matches/0/method", "known are GET, HEAD")],
-        ),
-        (
-            with_match(json!({"headers": {}})),
-            vec![("/rules/0/matches/0/headers", "expected an array")],
-        ),
-        (
-            with_match(json!({"headers": seventeen})),
-            vec![("/rules/0/matches/0/headers", "at most 16")],
-        ),
-        (
-            with_match(json!({"queryParams": seventeen})),
-            vec![("/rules/0/matches/0/queryParams", "at most 16")],
-        ),
-        (
-            with_match(json!({"headers": [{}]})),
-            vec![
-                ("/rules/0/matches/0/headers/0/name", "is required"),
-                ("/rules/0/matches/0/headers/0/value", "is required"),
-            ],
-        ),
-        (
-            header("a b", "c"),
-            vec![("/rules/0/matches/0/headers/0/name", "RFC 9110")],
-        ),
-        (
-            header(":path", "c"),
-            vec![("/rules/0/matches/0/headers/0/name", "RFC 9110")],
-        ),
-        (
-            header("a", ""),
-            vec![("/rules/0/matches/0/headers/0/value", "must not be empty")],
-        ),
-        (
-            header("a", &"v".repeat(4097)),
-            vec![(
-                "/rules/0/matches/0/headers/0/value",
-                "at most 4096 bytes, found 4097",
-            )],
-        ),
-        (
-            with_match(
-                json!({"headers": [{"type": "RegularExpression", "name": "a", "value": "[b"}]}),
-            ),
-            vec![(
-                "/rules/0/matches/0/headers/0/value",
-                "unclosed character class",
-            )],
-        ),
-        (
-            with_match(
-                json!({"queryParams": [{"type": "RegularExpression", "name": "a", "value": "(?=b)"}]}),
-            ),
-            vec![("/rules/0/matches/0/queryParams/0/value", "look-around")],
-        ),
-        (
-            with_match(json!({"queryParams": [{"type": "Regex", "name": "a", "value": "b"}]})),
-            vec![(
-                "/rules/0/matches/0/queryParams/0/type",
-                "known are Exact, RegularExpression",
-            )],
-        ),
-    ];
-    for (document, expected) in table {
-        assert_bad_route(&document, &expected);
-    }
-}
-
-#[test]
-fn path_values_are_checked_and_normalised() {
-    let bad = [
-        ("Exact", "", "must not be empty"),
-        ("Exact", "a", "start with `/`"),
-        ("PathPrefix", "/a//b", "`//`"),
-        ("PathPrefix", "/a/./b", "`/./`"),
-        ("PathPrefix", "/a/../b", "`/../`"),
-        ("Exact", "/a/%2e%2E/b", "`/../`"),
-        ("Exact", "/a%2fb", "`%2f`"),
-        ("Exact", "/a%2Fb", "`%2f`"),
-        ("Exact", "/a#b", "`#`"),
-        ("Exact", "/a?b", "`?`"),
-        ("Exact", "/a/..", "end in `/..`"),
-        ("Exact", "/a/.", "end in `/.`"),
-        ("Exact", "/a/%2e", "end in `/.`"),
-        ("Exact", "/a b", "percent-encoded"),
-        ("Exact", "/é", "percent-encoded"),
-        ("Exact", "/%zz", "hexadecimal"),
-        ("Exact", "/%00", "%00"),
-        ("PathTemplate", "/{a}/{a}", "twice"),
-        ("PathTemplate", "/{*a}/b", "last"),
-        ("PathTemplate", "/x{a}", "whole element"),
-    ];
-    for (match_type, value, part) in bad {
-        assert_bad_route(
-            &with_path(match_type, value),
-            &[("/rules/0/matches/0/path/value", part)],
-        );
-    }
-    let long = format!("/{}", "a".repeat(1024));
-    assert_bad_route(
-        &with_path("Exact", &long),
-        &[("/rules/0/matches/0/path/value", "at most 1024 bytes")],
-    );
-    let good = [
-        ("Exact", "/", "/"),
-        ("Exact", "/a/", "/a/"),
-        ("Exact", "/%61%c3", "/a%C3"),
-        ("PathPrefix", "/", "/"),
-        ("PathPrefix", "/a/", "/a"),
-        ("PathPrefix", "/a/.b", "/a/.b"),
-        ("PathTemplate", "/%61/{x}/{*y}", "/a/{x}/{*y}"),
-    ];
-    for (match_type, value, normal) in good {
-        assert_eq!(
-            path_of(&with_path(match_type, value)).value,
-            normal,
-            "{match_type} {value}"
-        );
-    }
-}
-
-#[test]
-fn matches_are_counted_over_all_rules() {
-    let matches = |rule: usize, count: usize| -> Vec<Value> {
-        (0..count)
-            .map(|n| json!({"path": {"type": "Exact", "value": format!("/{rule}/{n}")}}))
-            .collect()
-    };
-    let rules = |counts: &[usize]| -> Value {
-        let rules: Vec<_> = counts
-            .iter()
-            .enumerate()
-            .map(|(rule, count)| json!({"matches": matches(rule, *count)}))
-            .collect();
-        json!({"rules": rules})
-    };
-    good_route(&rules(&[64, 64]));
-    assert_bad_route(
-        &rules(&[64, 64, 1]),
-        &[(
-            "/rules",
-            "at most 128 matches in all rules together, found 129",
-        )],
-    );
-    assert_bad_route(
-        &rules(&[65]),
-        &[("/rules/0/matches", "at most 64 elements, found 65")],
-    );
-    good_route(&rules(&[1; 16]));
-    assert_bad_route(
-        &rules(&[1; 17]),
-        &[("/rules", "at most 16 elements, found 17")],
-    );
-}
-
-#[test]
-fn faults_of_filters_are_named() {
-    let redirect = json!({"type": "RequestRedirect", "requestRedirect": {"hostname": "a.example"}});
-    let rewrite = json!({"type": "URLRewrite", "urlRewrite": {"hostname": "a.example"}});
-    let at = "/rules/0/filters/0";
-    let under = |rest: &str| format!("{at}{rest}");
-    let mut table: Vec<(Value, Vec<(String, &str)>)> = vec![
-        (
-            with_filter(json!({})),
-            vec![(under("/type"), "is required")],
-        ),
-        (
-            with_filter(json!({"type": "Redirect"})),
-            vec![(under("/type"), "known are RequestHeaderModifier")],
-        ),
-        (
-            with_filter(json!({"type": "URLRewrite"})),
-            vec![(under("/urlRewrite"), "is required")],
-        ),
-        (
-            with_filter(json!({"type": "URLRewrite", "urlRewrite": {}, "requestRedirect": {}})),
-            vec![(
-                under("/requestRedirect"),
-                "does not belong to type URLRewrite",
-            )],
-        ),
-        (
-            with_rule(json!({"filters": [rewrite, rewrite]})),
-            vec![(
-                "/rules/0/filters/1".into(),
-                "once; /rules/0/filters/0 is the other",
-            )],
-        ),
-        (
-            json!({"rules": [{"filters": [redirect, rewrite]}]}),
-            vec![("/rules/0/filters/1".into(), "cannot be combined")],
-        ),
-        (
-            with_filter(redirect.clone()),
-            vec![("/rules/0/backendRefs".into(), "cannot have backendRefs")],
-        ),
-        (
-            with_modifier(json!({"replace": []})),
-            vec![(under("/requestHeaderModifier/replace"), "unknown field")],
-        ),
-    ];
-    for (filter_type, field) in [
-        ("ExternalAuth", "externalAuth"),
-        ("ExtensionRef", "extensionRef"),
-    ] {
-        let expected = vec![
-            (under(&format!("/{field}")), "not supported yet"),
-            (under("/type"), "not supported yet"),
-        ];
-        table.push((
-            with_filter(json!({"type": filter_type, field: {}})),
-            expected,
-        ));
-    }
-    for (document, expected) in table {
-        let expected: Vec<_> = expected
-            .iter()
-            .map(|(path, part)| (path.as_str(), *part))
-            .collect();
-        assert_bad_route(&document, &expected);
-    }
-}
-
-#[test]
-fn faults_of_header_modifiers_are_named() {
-    let set = |name: &str, value: &str| json!({"set": [{"name": name, "value": value}]});
-    let table = [
-        (set("Connection", "close"), "/set/0/name", "gateway's own"),
-        (
-            set("transfer-encoding", "x"),
-            "/set/0/name",
-            "gateway's own",
-        ),
-        (set("Content-Length", "1"), "/set/0/name", "gateway's own"),
-        (
-            set("Raftgate-Revision", "1"),
-            "/set/0/name",
-            "gateway's own",
-        ),
-        (json!({"remove": ["Upgrade"]}), "/remove/0", "gateway's own"),
-        (json!({"remove": ["TE"]}), "/remove/0", "gateway's own"),
-        (
-            json!({"remove": ["Host"]}),
-            "/remove/0",
-            "exactly one `host`",
-        ),
-        (
-            json!({"add": [{"name": "Host", "value": "a"}]}),
-            "/add/0/name",
-            "exactly one `host`",
-        ),
-        (set("a b", "c"), "/set/0/name", "RFC 9110"),
-        (set("", "c"), "/set/0/name", "must not be empty"),
-        (set("a", "x\r\ny: z"), "/set/0/value", "control characters"),
-        (set("a", "\u{0}"), "/set/0/value", "control characters"),
-        (set("a", " b"), "/set/0/value", "white space"),
-        (set("a", ""), "/set/0/value", "must not be empty"),
-        (
-            json!({"set": [{"name": "a"}]}),
-            "/set/0/value",
-            "is required",
-        ),
-        (
-            json!({"set": [{"name": "a", "value": "1"}], "remove": ["A"]}),
-            "/remove/0",
-            "occurs twice",
-        ),
-        (
-            json!({"add": [{"name": "a", "value": "1"}, {"name": "A", "value": "2"}]}),
-            "/add/1/name",
-            "occurs twice",
-        ),
-        (
-            json!({"remove": (0..17).map(|n| format!("x-{n}")).collect::<Vec<_>>()}),
-            "/remove",
-            "at most 16",
-        ),
-    ];
-    for (modifier, path, part) in table {
-        let path = format!("/rules/0/filters/0/requestHeaderModifier{path}");
-        assert_bad_route(&with_modifier(modifier), &[(&path, part)]);
-    }
-    for host in ["a.example", "a.example:8080", "[::1]:80", "10.0.0.1"] {
-        good_route(&with_modifier(set("Host", host)));
-    }
-    for host in ["a b/c", "@", "x/y", "[::1", "x.org:99999", "u@a.example"] {
-        let path = "/rules/0/filters/0/requestHeaderModifier/set/0/value";
-        assert_bad_route(
-            &with_modifier(set("Host", host)),
-            &[(path, "a `host` is a name or an address")],
-        );
-    }
-}
-
-#[test]
-fn faults_of_redirects_and_rewrites_are_named() {
-    let table = [
-        (json!({"scheme": "ftp"}), "/scheme", "known are http, https"),
-        (json!({"hostname": "*.a"}), "/hostname", "wildcard"),
-        (json!({"hostname": ""}), "/hostname", "must not be empty"),
-        (json!({"hostname": "10.1.1.1"}), "/hostname", "IP address"),
-        (
-            json!({"hostname": "B.example"}),
-            "/hostname",
-            "lower case: \"b.example\"",
-        ),
-        (json!({"port": 0}), "/port", "from 1 to 65535, found 0"),
-        (json!({"port": 65536}), "/port", "from 1 to 65535"),
-        (
-            json!({"port": "80"}),
-            "/port",
-            "expected an integer, found a string",
-        ),
-        (json!({"port": 80.5}), "/port", "found 80.5"),
-        (json!({"port": -1}), "/port", "found -1"),
-        (
-            json!({"statusCode": 304}),
-            "/statusCode",
-            "must be 301, 302, 303, 307 or 308, found 304",
-        ),
-        (json!({"path": {}}), "/path/type", "is required"),
-        (
-            json!({"path": {"type": "Replace"}}),
-            "/path/type",
-            "known are ReplaceFullPath, ReplacePrefixMatch",
-        ),
-        (
-            json!({"path": {"type": "ReplaceFullPath"}}),
-            "/path/replaceFullPath",
-            "is required",
-        ),
-        (
-            json!({"path": {"type": "ReplaceFullPath", "replaceFullPath": "x"}}),
-            "/path/replaceFullPath",
-            "start with `/`",
-        ),
-        (
-            json!({"path": {"type": "ReplaceFullPath", "replaceFullPath": "/a?b"}}),
-            "/path/replaceFullPath",
-            "encoded",
-        ),
-        (
-            json!({"path": {"type": "ReplaceFullPath", "replaceFullPath": "/{id}"}}),
-            "/path/replaceFullPath",
-            "`{id}` is not",
-        ),
-        (
-            json!({"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/", "replaceFullPath": "/"}}),
-            "/path/replaceFullPath",
-            "does not belong",
-        ),
-    ];
-    for (redirect, path, part) in table {
-        let path = format!("/rules/0/filters/0/requestRedirect{path}");
-        assert_bad_route(&with_redirect(redirect), &[(&path, part)]);
-    }
-    let at = "/rules/0/filters/0/urlRewrite/path";
-    let full = |path: &str| json!({"type": "ReplaceFullPath", "replaceFullPath": path});
-    let table = [
-        ("/a/{id}", "/{other}", "`{other}` is not a parameter"),
-        ("/a/{id}", "/{id", "%7B"),
-        ("/a/{id}", "/id}", "%7B"),
-        ("/a/{id}", "/{*id}", "letters, digits"),
-        ("/a/{id}", "/../{id}", "`.` or `..`"),
-        ("/a/{id}", "/%2e/{id}", "`.` or `..`"),
-    ];
-    for (template, path, part) in table {
-        assert_bad_route(
-            &with_rewrite(template, full(path)),
-            &[(&format!("{at}/replaceFullPath"), part)],
-        );
-    }
-    let prefix = json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": "/x"});
-    assert_bad_route(
-        &with_rewrite("/a/{id}", prefix),
-        &[(at, "exactly one match")],
-    );
-}
-
-#[test]
-fn faults_of_backends_and_timeouts_are_named() {
+fn invalid_backends_and_timeouts_are_reported() {
     let at = "/rules/0/backendRefs/0";
     let table = [
         (json!({}), format!("{at}/name"), "is required"),
@@ -758,147 +340,6 @@ fn faults_of_backends_and_timeouts_are_named() {
             backend_request: Some(Duration::from_secs(2))
         }
     );
-}
-
-#[test]
-fn faults_of_services_are_named() {
-    let endpoint = |address: &str| json!({"endpoints": [{"address": address}]});
-    let table = [
-        (json!("x"), "", "expected an object"),
-        (
-            json!({"endpoint": []}),
-            "/endpoint",
-            "did you mean \"endpoints\"?",
-        ),
-        (json!({"discovery": {}}), "/discovery/source", "is required"),
-        (
-            json!({"protocol": "HTTP1"}),
-            "/protocol",
-            "known are http1, h2c, https, h2",
-        ),
-        (
-            json!({"loadBalancing": {"policy": "Random"}}),
-            "/loadBalancing/policy",
-            "not supported yet",
-        ),
-        (
-            json!({"loadBalancing": {"policy": "Best"}}),
-            "/loadBalancing/policy",
-            "known are RoundRobin",
-        ),
-        (
-            json!({"loadBalancing": {"hashOn": {}}}),
-            "/loadBalancing/hashOn",
-            "not supported yet",
-        ),
-        (
-            json!({"connectTimeout": "0s"}),
-            "/connectTimeout",
-            "from 1ms to 10m",
-        ),
-        (
-            json!({"connectTimeout": "11m"}),
-            "/connectTimeout",
-            "from 1ms to 10m",
-        ),
-        (
-            json!({"endpoints": [{"address": "a:1", "zone": "z"}]}),
-            "/endpoints/0/zone",
-            "not supported yet",
-        ),
-        (
-            json!({"endpoints": [{}]}),
-            "/endpoints/0/address",
-            "is required",
-        ),
-        (
-            json!({"endpoints": [{"address": "a:1", "weight": "1"}]}),
-            "/endpoints/0/weight",
-            "expected an integer",
-        ),
-        (
-            json!({"endpoints": [{"address": "A:1"}, {"address": "a:01"}]}),
-            "/endpoints/1/address",
-            "/endpoints/0/address has this one",
-        ),
-        (endpoint(""), "/endpoints/0/address", "must not be empty"),
-        (endpoint("a"), "/endpoints/0/address", "host:port"),
-        (endpoint("a:"), "/endpoints/0/address", "1 to 65535"),
-        (endpoint("a:0"), "/endpoints/0/address", "1 to 65535"),
-        (endpoint("a:65536"), "/endpoints/0/address", "1 to 65535"),
-        (endpoint("a:+80"), "/endpoints/0/address", "1 to 65535"),
-        (endpoint("::1:80"), "/endpoints/0/address", "brackets"),
-        (endpoint("[::1]"), "/endpoints/0/address", "1 to 65535"),
-        (endpoint("[::g]:80"), "/endpoints/0/address", "host:port"),
-        (
-            endpoint("[fe80::1%eth0]:80"),
-            "/endpoints/0/address",
-            "host:port",
-        ),
-        (endpoint(":80"), "/endpoints/0/address", "1 to 253"),
-        (
-            endpoint("10.0.0.300:80"),
-            "/endpoints/0/address",
-            "must not be a number",
-        ),
-        (
-            endpoint("http://a:80"),
-            "/endpoints/0/address",
-            "host:port, ip:port or [ip6]:port, without the scheme \"http://\"",
-        ),
-        (
-            endpoint("https://[::1]:80/"),
-            "/endpoints/0/address",
-            "without the scheme \"https://\"",
-        ),
-        (endpoint("a_b:80"), "/endpoints/0/address", "RFC 1123"),
-    ];
-    for (document, path, part) in table {
-        assert_bad_service(&document, &[(path, part)]);
-    }
-}
-
-#[test]
-fn good_services_are_resolved() {
-    let empty = parse_service(&json!({}))
-        .expect("a service may be empty")
-        .spec;
-    let protocol = Protocol::Http1;
-    let connect_timeout = Duration::from_secs(1);
-    assert_eq!(
-        empty,
-        ServiceSpec {
-            policies: Box::default(),
-            endpoints: vec![],
-            protocol,
-            tls: None,
-            connect_timeout,
-            health_check: None,
-            discovery: None,
-            overload: None
-        }
-    );
-    let document = json!({
-        "endpoints": [
-            {"address": "127.0.0.1:9001"}, {"address": "Backend.Local:080", "weight": 0}, {"address": "[0:0::1]:80", "weight": 5}
-        ],
-        "protocol": "http1", "loadBalancing": {"policy": "RoundRobin"}, "connectTimeout": "250ms",
-    });
-    let spec = parse_service(&document).expect("a good service").spec;
-    let endpoints: Vec<_> = spec
-        .endpoints
-        .iter()
-        .map(|endpoint| (endpoint.address.as_str(), endpoint.weight))
-        .collect();
-    assert_eq!(
-        endpoints,
-        [
-            ("127.0.0.1:9001", 1),
-            ("backend.local:80", 0),
-            ("[::1]:80", 5)
-        ]
-    );
-    assert_eq!(spec.connect_timeout, Duration::from_millis(250));
 }
 
 #[test]
@@ -969,7 +410,7 @@ fn a_good_route_is_resolved() {
 }
 
 #[test]
-fn redirects_are_resolved_and_vain_rules_warned_of() {
+fn redirects_are_resolved_and_useless_rules_get_a_warning() {
     let redirect = good_route(&with_redirect(
         json!({"scheme": "https", "port": 8443, "statusCode": 308, "hostname": "b.example",
         "path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/%6eew/"}}),
@@ -1045,10 +486,10 @@ fn expressions_are_counted_and_compiled() {
 }
 
 #[test]
-fn all_faults_are_collected_up_to_a_bound() {
+fn all_errors_are_collected_up_to_a_limit() {
     let document = json!({"hostnames": ["a_b"], "rules": [{"matches": [{"method": "X"}], "timeouts": {"request": "x"}, "backendRefs": [{}]}]});
     let paths: Vec<_> = parse_route(&document)
-        .expect_err("four faults")
+        .expect_err("four errors")
         .into_iter()
         .map(|error| error.path)
         .collect();
@@ -1129,13 +570,13 @@ fn any_json() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn no_document_panics_and_refusals_name_a_fault(document in any_json()) {
+    fn no_document_panics_and_every_rejection_has_an_error(document in any_json()) {
         prop_assert!(parse_route(&document).map_or_else(|errors| !errors.is_empty(), |_| true), "{}", document);
         prop_assert!(parse_service(&document).map_or_else(|errors| !errors.is_empty(), |_| true), "{}", document);
     }
 
     #[test]
-    fn canonical_documents_mean_the_same(value in "/[a-c%2eE.]{0,6}", weight in 0u32..=1_000_000) {
+    fn canonical_documents_parse_to_the_same_spec(value in "/[a-c%2eE.]{0,6}", weight in 0u32..=1_000_000) {
         let document = json!({"rules": [{"matches": [{"path": {"value": value}}], "backendRefs": [{"name": "a", "weight": weight}]}]});
         let again: Value = serde_json::from_slice(&canonical(&document).expect("canonical")).expect("JSON");
         prop_assert_eq!(parse_route(&again), parse_route(&document));

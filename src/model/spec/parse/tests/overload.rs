@@ -1,4 +1,4 @@
-//! `limits` and `breaker` of services.
+//! Tests for the `limits` and `breaker` fields of a service.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ fn limits_and_breakers_are_read() {
 }
 
 #[test]
-fn faults_of_limits_and_breakers_are_named() {
+fn invalid_limits_and_breakers_are_reported() {
     for (document, path, message) in [
         (
             json!({"limits": {"maxRequests": 0}}),

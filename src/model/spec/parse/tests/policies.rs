@@ -1,11 +1,11 @@
-//! Policies and consumers: slips are named with the fix.
+//! Tests that mistakes in policies and consumers are reported with their fix.
 
 use serde_json::{Value, json};
 
 use crate::model::spec::{FieldError, parse_consumer, parse_policy, parse_route, parse_service};
 
 #[track_caller]
-fn assert_fault(errors: Vec<FieldError>, path: &str, part: &str) {
+fn assert_error(errors: Vec<FieldError>, path: &str, part: &str) {
     assert!(
         errors.len() == 1 && errors[0].path == path && errors[0].message.contains(part),
         "{path} {part}: {errors:?}"
@@ -13,7 +13,7 @@ fn assert_fault(errors: Vec<FieldError>, path: &str, part: &str) {
 }
 
 #[test]
-fn slips_in_policies_are_named() {
+fn invalid_policies_are_reported() {
     for (document, path, part) in [
         (
             json!({"adresses": {}}),
@@ -132,12 +132,12 @@ fn slips_in_policies_are_named() {
         ),
         (json!({"listeners": ["Public"]}), "/listeners/0", "a-z"),
     ] {
-        assert_fault(parse_policy(&document).unwrap_err(), path, part);
+        assert_error(parse_policy(&document).unwrap_err(), path, part);
     }
     assert!(parse_policy(&json!({"enabled": false})).unwrap().warnings[0].contains("does nothing"));
     let policy =
         |settings: Value| json!({"rules": [{"filters": [{"type": "Policy", "policy": settings}]}]});
-    assert_fault(
+    assert_error(
         parse_route(&policy(json!({}))).unwrap_err(),
         "/rules/0/filters/0/policy/name",
         "is required",
@@ -145,7 +145,7 @@ fn slips_in_policies_are_named() {
     assert_eq!(
         parse_route(&policy(json!({"name": "a"}))).unwrap().warnings,
         [""; 0],
-        "it may respond"
+        "the policy may send the response"
     );
     assert!(
         parse_service(&json!({"policies": ["a", "a"]}))
@@ -156,7 +156,7 @@ fn slips_in_policies_are_named() {
 }
 
 #[test]
-fn slips_in_consumers_are_named() {
+fn invalid_consumers_are_reported() {
     let key = |key: &str| json!({"apiKeys": [{"name": "a", "key": key}]});
     let hash = |hash: &str| json!({"passwords": [{"username": "a", "hash": hash}]});
     let bcrypt = "$2y$05$c4WoMPo3SXsafkva.HHa6uXQZWr7oboPiC2bT/r7q1BB8I2s0BRqC";
@@ -233,9 +233,9 @@ fn slips_in_consumers_are_named() {
             "is required",
         ),
     ] {
-        assert_fault(parse_consumer(&document).unwrap_err(), path, part);
+        assert_error(parse_consumer(&document).unwrap_err(), path, part);
     }
-    // As the tools print them.
+    // The output of `htpasswd` and `openssl` is accepted unchanged.
     for text in [bcrypt.to_owned(), format!("a:{bcrypt}\n\n")] {
         assert!(parse_consumer(&hash(&text)).is_ok(), "{text}");
     }
@@ -252,7 +252,7 @@ fn slips_in_consumers_are_named() {
 }
 
 #[test]
-fn slips_in_issuers_are_named() {
+fn invalid_issuers_are_reported() {
     let issuer = "https://login.example.com";
     for (settings, path, part) in [
         (json!({}), "/issuer", "is required"),
@@ -298,13 +298,13 @@ fn slips_in_issuers_are_named() {
         ),
     ] {
         let path = format!("/authentication/jwt/0{path}");
-        assert_fault(
+        assert_error(
             parse_policy(&json!({"authentication": {"jwt": [settings]}})).unwrap_err(),
             &path,
             part,
         );
     }
-    // On the gateway's own machine nobody else answers, and a name suffices where the keys are given.
+    // Plain HTTP is safe on loopback, and the issuer need not be a URL if `jwksUrl` is set.
     for settings in [
         json!({"issuer": "http://localhost:1"}),
         json!({"issuer": "acme", "jwksUrl": "https://a/keys"}),
@@ -318,7 +318,7 @@ fn slips_in_issuers_are_named() {
 }
 
 #[test]
-fn only_the_prefix_of_an_authorization_service_loses_its_last_slash() {
+fn only_the_external_auth_prefix_loses_its_trailing_slash() {
     for (written, prefix, whole) in [
         ("", "", "/"),
         ("/", "", "/"),
@@ -370,7 +370,7 @@ fn inline_keys_without_a_usable_one_get_a_warning() {
 #[test]
 fn tls_of_an_issuer_needs_https() {
     let jwt = json!({"issuer": "http://localhost", "audiences": ["b"], "tls": {}});
-    assert_fault(
+    assert_error(
         parse_policy(&json!({"authentication": {"jwt": [jwt]}})).unwrap_err(),
         "/authentication/jwt/0/tls",
         "no effect",

@@ -1,4 +1,4 @@
-//! The retry stanza.
+//! Tests for the `retry` field of a rule.
 
 use super::*;
 
@@ -17,7 +17,7 @@ fn retry_of(retry: Value) -> Retry {
 }
 
 #[test]
-fn a_stanza_is_read_with_its_defaults() {
+fn retry_is_read_with_its_defaults() {
     let code = |code| StatusCode::from_u16(code).unwrap();
     let full = json!({"codes": [500, 502, 503, 504, 429], "attempts": 3, "backoff": "50ms"});
     let codes = vec![code(500), code(502), code(503), code(504), code(429)];
@@ -44,7 +44,7 @@ fn a_stanza_is_read_with_its_defaults() {
 }
 
 #[test]
-fn faults_of_a_stanza_are_named() {
+fn invalid_retry_settings_are_reported() {
     let table = [
         (json!([]), "", "expected an object"),
         (json!({"code": []}), "/code", "did you mean \"codes\"?"),

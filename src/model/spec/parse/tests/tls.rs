@@ -1,8 +1,8 @@
-//! `tls` of services.
+//! Tests for the `tls` field of a service.
 
 use super::*;
 
-/// A CA, as PEM.
+/// Generates a CA certificate in PEM.
 fn authority() -> String {
     let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -17,7 +17,7 @@ fn over_tls(tls: Value) -> Value {
 }
 
 #[test]
-fn faults_of_tls_are_named() {
+fn invalid_tls_settings_are_reported() {
     let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
     let broken = authority().replace("MII", "MIA");
     let table = [
@@ -156,7 +156,7 @@ fn good_tls_is_resolved() {
 }
 
 #[test]
-fn a_bundle_is_read_whole_and_what_is_stored_stays_good() {
+fn bundles_are_read_completely_and_stored_ones_stay_valid() {
     let one = authority();
     let other = authority();
     let one = one.trim_end();
@@ -179,7 +179,8 @@ fn a_bundle_is_read_whole_and_what_is_stored_stays_good() {
             "{bundle}"
         );
     }
-    // Versions that looked for blocks at the beginning of a line took these for one certificate.
+    // Earlier versions only found blocks at the start of a line, and read each of these bundles as
+    // one certificate.
     for bundle in [
         format!("{one}{}", other.replace("MII", "MIA")),
         format!("{one}{}", &other[..200]),
@@ -191,7 +192,7 @@ fn a_bundle_is_read_whole_and_what_is_stored_stays_good() {
 }
 
 #[test]
-fn what_is_hardly_meant_is_warned_of() {
+fn questionable_settings_get_a_warning() {
     let warnings = |address: &str, tls: Value| {
         let document = json!({"protocol": "h2", "endpoints": [{"address": address}], "tls": tls});
         parse_service(&document)

@@ -1,0 +1,427 @@
+//! The replicated state, and the queries on it. Commands are applied in [`apply`].
+
+mod apply;
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+
+use super::digest::{Digest, SetHash};
+use super::endpoints::Endpoints;
+use super::history::{Change, History, HistoryEntry};
+use super::idempotency::{IdempotencyMemory, Remembered};
+use super::ids::{NodeId, Revision, Timestamp};
+use super::record::StateRecord;
+use super::resource::{Kind, Name, Resource, ResourceKey};
+use super::staging::{StagedChunk, Staging, UploadId};
+
+/// All data that the cluster agrees on.
+///
+/// Its maps are persistent (structurally shared), so cloning costs O(1) and
+/// [`State::changes_since`] skips the parts that two states share.
+///
+/// Invariants: `revision` counts the transactions that changed something, and `hash` is the set
+/// hash of `resources`.
+#[derive(Debug, Clone, Default)]
+pub struct State {
+    revision: Revision,
+    clock: Timestamp,
+    feature_level: u32,
+    resources: OrdMap<ResourceKey, Arc<Resource>>,
+    hash: SetHash,
+    history: History,
+    idempotency: IdempotencyMemory,
+    /// The uploads that are waiting to be activated.
+    staging: Staging,
+    /// The removed members and their incarnations. Their ids are never reused.
+    removed_members: OrdMap<NodeId, [u8; 16]>,
+    /// The dynamic endpoints, which are not part of the configuration.
+    endpoints: Endpoints,
+    #[cfg(feature = "next-format")]
+    note: String,
+}
+
+/// A resource before and after an operation that changes it.
+pub(super) struct Effect {
+    pub(super) before: Option<Arc<Resource>>,
+    pub(super) after: Option<Arc<Resource>>,
+}
+
+impl State {
+    /// Returns the number of transactions that changed something.
+    pub fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    /// Returns the digest of all resources, covering kind, name, revisions, time and spec. It
+    /// changes only when the revision changes.
+    pub fn digest(&self) -> Digest {
+        self.hash.digest()
+    }
+
+    /// Returns the digest of the entire state. Nodes compare it at the same applied log id.
+    pub fn state_digest(&self) -> Digest {
+        let digest = Digest::of_parts([
+            self.revision.0.to_le_bytes().as_slice(),
+            self.clock.0.to_le_bytes().as_slice(),
+            self.feature_level.to_le_bytes().as_slice(),
+            self.hash.digest().0.as_slice(),
+            self.history.hash().0.as_slice(),
+            self.idempotency.next_sequence().to_le_bytes().as_slice(),
+            self.idempotency.hash().0.as_slice(),
+            self.removed_members_digest().0.as_slice(),
+        ]);
+        // Fields from later feature levels are included only when non-empty, so that all versions
+        // compute the same digest below that level.
+        let digest = match self.staging.is_empty() {
+            true => digest,
+            false => Digest::of_parts([digest.0.as_slice(), self.staging.digest().0.as_slice()]),
+        };
+        let digest = match self.endpoints.is_untouched() {
+            true => digest,
+            false => Digest::of_parts([digest.0.as_slice(), self.endpoints.digest().0.as_slice()]),
+        };
+        #[cfg(feature = "next-format")]
+        if !self.note.is_empty() {
+            return Digest::of_parts([digest.0.as_slice(), self.note.as_bytes()]);
+        }
+        digest
+    }
+
+    /// Returns the cluster's feature level, which every member supports.
+    pub fn feature_level(&self) -> u32 {
+        self.feature_level
+    }
+
+    /// Returns the incarnation of the member with this id, if it was removed.
+    pub fn removed_member(&self, id: NodeId) -> Option<[u8; 16]> {
+        self.removed_members.get(&id).copied()
+    }
+
+    /// Returns the highest id of any removed member.
+    pub fn last_removed_member(&self) -> Option<NodeId> {
+        self.removed_members.get_max().map(|(id, _)| *id)
+    }
+
+    /// Records permanently that a member was removed. Called while applying the membership change,
+    /// so that all nodes record it at the same log id.
+    pub fn remember_removed_member(&mut self, id: NodeId, incarnation: [u8; 16]) {
+        self.removed_members.insert(id, incarnation);
+    }
+
+    /// Returns the dynamic (registered or discovered) endpoints.
+    pub fn endpoints(&self) -> &Endpoints {
+        &self.endpoints
+    }
+
+    /// Replaces the endpoints, for a node that discovers them itself. The digests of the result are
+    /// meaningless.
+    pub fn with_endpoints(self, endpoints: Endpoints) -> State {
+        State { endpoints, ..self }
+    }
+
+    pub(super) fn endpoints_mut(&mut self) -> &mut Endpoints {
+        &mut self.endpoints
+    }
+
+    /// Returns the number of resources.
+    pub fn len(&self) -> usize {
+        self.resources.len()
+    }
+
+    /// Returns true if there are no resources.
+    pub fn is_empty(&self) -> bool {
+        self.resources.is_empty()
+    }
+
+    /// Returns the resource with this key.
+    pub fn get(&self, key: &ResourceKey) -> Option<&Arc<Resource>> {
+        self.resources.get(key)
+    }
+
+    /// Returns all resources, ordered by kind and then name.
+    pub fn resources(&self) -> impl DoubleEndedIterator<Item = &Arc<Resource>> {
+        self.resources.values()
+    }
+
+    /// Returns the resources after the key `after` (or all), ordered by kind and then name.
+    /// Starting costs O(log n).
+    pub fn resources_from(
+        &self,
+        after: Option<&ResourceKey>,
+    ) -> impl Iterator<Item = &Arc<Resource>> {
+        let start = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.clone()));
+        self.resources
+            .range((start, Bound::Unbounded))
+            .map(|(_, resource)| resource)
+    }
+
+    /// Returns the resources of one kind whose names sort after `after`, ordered by name. Starting
+    /// costs O(log n).
+    pub fn resources_after(
+        &self,
+        kind: Kind,
+        after: Option<&Name>,
+    ) -> impl Iterator<Item = &Arc<Resource>> {
+        let start = match after {
+            Some(name) => Bound::Excluded(ResourceKey::new(kind, name.clone())),
+            None => first_key(kind).map_or(Bound::Unbounded, Bound::Included),
+        };
+        self.resources
+            .range((start, Bound::Unbounded))
+            .map(|(_, resource)| resource)
+            .take_while(move |r| r.key.kind == kind)
+    }
+
+    /// Returns the number of operations in uploads that have not been activated yet.
+    pub fn staged_operation_count(&self) -> usize {
+        self.staging.operation_count()
+    }
+
+    /// Returns the retained history, oldest first.
+    pub fn history(&self) -> impl DoubleEndedIterator<Item = &HistoryEntry> {
+        self.history.iter()
+    }
+
+    /// Returns the history entry for `revision`, if it is still retained.
+    pub fn history_at(&self, revision: Revision) -> Option<&HistoryEntry> {
+        self.history.get(revision)
+    }
+
+    /// Returns the history entries before `end` (or all), oldest first.
+    pub fn history_before(
+        &self,
+        end: Option<Revision>,
+    ) -> impl DoubleEndedIterator<Item = &HistoryEntry> {
+        self.history.before(end)
+    }
+
+    /// Returns the net changes from revision `from` to the later or equal revision `to`, ordered by
+    /// kind and name.
+    ///
+    /// Returns `None` if the history no longer has all changes in between, or if `to` is in the
+    /// future. Costs O(changes in between).
+    pub fn difference(&self, from: Revision, to: Revision) -> Option<Vec<Change>> {
+        self.history.difference(from, to)
+    }
+
+    /// Returns the part of the state that can seed a new cluster: the resources and the history.
+    /// The rest is specific to this cluster's members, requests and clocks.
+    pub fn backup(&self) -> State {
+        State {
+            revision: self.revision,
+            feature_level: self.feature_level,
+            resources: self.resources.clone(),
+            hash: self.hash,
+            history: self.history.clone(),
+            ..State::default()
+        }
+    }
+
+    /// Returns a state with only the resources as they were at `revision`.
+    ///
+    /// Returns `None` if `revision` is in the future, or if the history lacks some later changes
+    /// (it does not keep those of a large upload). Costs O(changes since `revision`).
+    pub fn at(&self, revision: Revision) -> Option<State> {
+        let mut past = State {
+            revision,
+            resources: self.resources.clone(),
+            hash: self.hash,
+            ..State::default()
+        };
+        let mut present = self.revision;
+        for entry in self
+            .history
+            .iter()
+            .rev()
+            .take_while(|entry| entry.revision > revision)
+        {
+            if entry.omitted.is_some() {
+                return None;
+            }
+            entry.changes.iter().for_each(|change| past.undo(change));
+            present = Revision(entry.revision.0 - 1);
+        }
+        (present == revision).then_some(past)
+    }
+
+    fn undo(&mut self, change: &Change) {
+        if let Some(present) = self.resources.remove(&change.key) {
+            self.hash.remove(digest_of_resource(&present));
+        }
+        if let Some(before) = &change.before {
+            let resource = Resource {
+                key: change.key.clone(),
+                created_revision: before.created_revision,
+                revision: before.revision,
+                updated_at: before.updated_at,
+                spec: before.spec.clone(),
+            };
+            self.restore_resource(resource, None);
+        }
+    }
+
+    /// Returns the resources that differ between `old` and `self`, as (before, after) pairs. Costs
+    /// O(changes) instead of O(resources) if one state was derived from the other.
+    pub fn changes_since<'a>(
+        &'a self,
+        old: &'a State,
+    ) -> impl Iterator<Item = (Option<&'a Arc<Resource>>, Option<&'a Arc<Resource>>)> {
+        old.resources.diff(&self.resources).map(|item| match item {
+            DiffItem::Add(_, new) => (None, Some(new)),
+            DiffItem::Update {
+                old: (_, old),
+                new: (_, new),
+            } => (Some(old), Some(new)),
+            DiffItem::Remove(_, old) => (Some(old), None),
+        })
+    }
+
+    /// Returns the state as snapshot records, from header to footer. Call it on an O(1) clone, so
+    /// that the original can keep applying commands.
+    pub fn records(&self) -> impl Iterator<Item = StateRecord> + '_ {
+        let header = StateRecord::Header {
+            revision: self.revision,
+            clock: self.clock,
+            feature_level: self.feature_level,
+            idempotency_sequence: self.idempotency.next_sequence(),
+        };
+        let footer = StateRecord::Footer {
+            digest: self.digest(),
+            state_digest: self.state_digest(),
+        };
+        std::iter::once(header)
+            .chain(
+                self.resources
+                    .values()
+                    .map(|resource| StateRecord::Resource(resource.as_ref().clone())),
+            )
+            .chain(self.history.iter().map(|entry| match entry.omitted {
+                None => StateRecord::History(entry.clone()),
+                Some(omitted) => StateRecord::LargeRevision {
+                    entry: entry.clone(),
+                    omitted,
+                },
+            }))
+            .chain(
+                self.idempotency
+                    .iter()
+                    .map(|remembered| StateRecord::Remembered(remembered.clone())),
+            )
+            .chain(
+                self.removed_members
+                    .iter()
+                    .map(|(&id, &incarnation)| StateRecord::RemovedMember { id, incarnation }),
+            )
+            .chain(
+                self.staging
+                    .chunks()
+                    .map(|(upload, chunk)| StateRecord::StagedChunk {
+                        upload,
+                        chunk: chunk.clone(),
+                    }),
+            )
+            .chain(self.endpoint_records())
+            .chain(self.later_records())
+            .chain(std::iter::once(footer))
+    }
+
+    fn endpoint_records(&self) -> impl Iterator<Item = StateRecord> + '_ {
+        let header = (!self.endpoints.is_untouched()).then(|| {
+            let (version, term, versions) = self.endpoints.header();
+            StateRecord::EndpointsHeader {
+                version,
+                term,
+                versions,
+            }
+        });
+        let endpoints = self.endpoints.iter();
+        header
+            .into_iter()
+            .chain(endpoints.map(|(key, document)| StateRecord::Endpoint {
+                key: key.clone(),
+                document: document.clone(),
+            }))
+    }
+
+    /// Returns the records of unreleased feature levels.
+    fn later_records(&self) -> impl Iterator<Item = StateRecord> + '_ {
+        #[cfg(feature = "next-format")]
+        return (!self.note.is_empty())
+            .then(|| StateRecord::Note(self.note.clone()))
+            .into_iter();
+        #[cfg(not(feature = "next-format"))]
+        std::iter::empty()
+    }
+
+    /// Returns the note set by [`super::CommandBody::SetNote`].
+    #[cfg(feature = "next-format")]
+    pub fn note(&self) -> &str {
+        &self.note
+    }
+
+    #[cfg(feature = "next-format")]
+    pub(super) fn restore_note(&mut self, note: String) {
+        self.note = note;
+    }
+
+    fn removed_members_digest(&self) -> Digest {
+        let parts = self
+            .removed_members
+            .iter()
+            .map(|(id, incarnation)| [id.to_le_bytes().as_slice(), incarnation].concat());
+        Digest::of_parts(parts.collect::<Vec<_>>().iter().map(Vec::as_slice))
+    }
+
+    pub(super) fn restore_header(
+        &mut self,
+        revision: Revision,
+        clock: Timestamp,
+        feature_level: u32,
+        sequence: u64,
+    ) {
+        self.revision = revision;
+        self.clock = clock;
+        self.feature_level = feature_level;
+        self.idempotency.set_next_sequence(sequence);
+    }
+
+    /// Inserts a resource from a snapshot or the history. `digest` is its digest, if already
+    /// computed.
+    pub(super) fn restore_resource(&mut self, resource: Resource, digest: Option<Digest>) {
+        self.hash
+            .insert(digest.unwrap_or_else(|| digest_of_resource(&resource)));
+        self.resources
+            .insert(resource.key.clone(), Arc::new(resource));
+    }
+
+    pub(super) fn restore_history(&mut self, entry: HistoryEntry) {
+        self.history.push(entry);
+    }
+
+    pub(super) fn restore_staged(&mut self, upload: UploadId, chunk: StagedChunk) {
+        self.staging.restore(upload, chunk);
+    }
+
+    pub(super) fn restore_remembered(&mut self, remembered: Remembered) {
+        self.idempotency.restore(remembered);
+    }
+}
+
+fn first_key(kind: Kind) -> Option<ResourceKey> {
+    // "0" sorts before every other valid name.
+    Name::new("0").ok().map(|name| ResourceKey::new(kind, name))
+}
+
+pub(super) fn digest_of_resource(resource: &Resource) -> Digest {
+    Digest::of_parts([
+        u16::from(resource.key.kind).to_le_bytes().as_slice(),
+        resource.key.name.as_str().as_bytes(),
+        resource.created_revision.0.to_le_bytes().as_slice(),
+        resource.revision.0.to_le_bytes().as_slice(),
+        resource.updated_at.0.to_le_bytes().as_slice(),
+        resource.spec.as_ref(),
+    ])
+}
