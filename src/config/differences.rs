@@ -1,10 +1,10 @@
-//! Which keys two configurations have otherwise.
+//! Finds the keys whose values differ between two configurations.
 //!
-//! The structs are taken apart without a rest, so that a new key is not forgotten here.
+//! The structs are destructured without `..`, so that adding a key causes a compile error here.
 
 use super::{AccessLogConfig, AdminConfig, ClusterConfig, NodeConfig, SecretsConfig};
 
-/// Keys of `new` that differ from those of `old`. Listeners are left out.
+/// Returns the keys whose values differ between `old` and `new`, ignoring listeners.
 pub(super) fn of(old: &NodeConfig, new: &NodeConfig) -> Vec<&'static str> {
     let NodeConfig {
         node_id,

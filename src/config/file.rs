@@ -1,6 +1,5 @@
-//! The configuration's shape in TOML, before it is checked: one struct a section, every key optional unless nothing could stand for it.
-//!
-//! Planned keys are read too, so that [`super::validate`] can say so.
+//! The unvalidated TOML structure of the configuration, with one struct per section. Most keys are
+//! optional here; [`super::validate`] fills in defaults and reports missing or unsupported values.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

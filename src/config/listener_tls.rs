@@ -1,4 +1,5 @@
-//! `tls` of a listener: its shape in TOML, and what is checked of it. Names of suites and files are left to who uses them.
+//! Parses and validates a listener's `tls` key. Cipher suite names and files are checked by the
+//! code that uses them.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -9,7 +10,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::{ClientAuth, ConfigError, ListenerTlsConfig, TlsVersion};
 
-/// `tls` of a listener: `true`, `false`, or a section that says more.
+/// A listener's `tls` key: `true`, `false`, or a section with settings.
 #[derive(Debug)]
 pub(super) enum ListenerTlsFile {
     Switch(bool),
@@ -26,7 +27,7 @@ pub(super) struct ListenerTlsSection {
     session_tickets: Option<bool>,
 }
 
-/// By a visitor of its own: an untagged enum would forget which key is wrong.
+/// Uses a custom visitor, because an untagged enum would not report which key is wrong.
 impl<'de> Deserialize<'de> for ListenerTlsFile {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<ListenerTlsFile, D::Error> {
         struct SwitchOrSection;
@@ -52,7 +53,7 @@ impl<'de> Deserialize<'de> for ListenerTlsFile {
     }
 }
 
-/// A version of TLS, as text; a variable's `1.3` reads as a number.
+/// A TLS version. It may be a number, because `1.3` in an environment variable is parsed as one.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 enum TlsVersionChoice {
@@ -67,7 +68,7 @@ enum ClientAuthChoice {
     Request,
 }
 
-/// Checks the `tls` of a listener, which stands at `key`.
+/// Validates a listener's `tls`. `key` is its path, for error messages.
 pub(super) fn resolve(
     key: &str,
     file: Option<ListenerTlsFile>,
@@ -98,7 +99,7 @@ pub(super) fn resolve(
     if section.client_auth.is_some() && section.client_ca.is_none() {
         return Err(ConfigError::key(
             format!("{key}.client_auth"),
-            format!("needs `{key}.client_ca`, who signs certificates of clients"),
+            format!("needs `{key}.client_ca`, the CA that signs client certificates"),
         ));
     }
     Ok(Some(ListenerTlsConfig {

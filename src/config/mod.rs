@@ -1,15 +1,18 @@
-//! A node's configuration: what one process is told when it starts.
+//! The configuration of a single node.
 //!
-//! It is read when the process starts, and again for its listeners alone at SIGHUP, from three places that each override the one before: a TOML file, `RAFTGATE_...` variables of the environment,
-//! and flags. [`source`] merges them into one TOML value, [`mod@file`] gives that value its shape (an unknown key is an error that names
-//! the key), [`validate`] resolves it into the types below and refuses what cannot work or is not served yet. Nothing else in the
-//! program reads the environment or the file.
+//! It is read at startup, and again on SIGHUP to reload the listeners. There are three sources,
+//! each overriding the previous one: a TOML file, `RAFTGATE_...` environment variables, and flags.
+//! [`source`] merges them into one TOML value. [`mod@file`] deserialises that value and rejects
+//! unknown keys by name. [`validate`] converts it into the types in this module and rejects invalid
+//! or unsupported settings. No other part of the program reads the environment or the file.
 //!
-//! A variable's name is the key's path in upper case with two underscores between sections: `RAFTGATE_NODE_ID`,
-//! `RAFTGATE_ADMIN__ADDRESS`, `RAFTGATE_LISTENER__0__ADDRESS`. Its value is TOML where it reads as a number, a boolean, a quoted string,
-//! an array or an inline table, and the bare text otherwise. Variables that Kubernetes sets for Services named `raftgate...` are no keys
-//! ([`service_links`]).
+//! A variable's name is the key's path in upper case, with two underscores between sections:
+//! `RAFTGATE_NODE_ID`, `RAFTGATE_ADMIN__ADDRESS`, `RAFTGATE_LISTENER__0__ADDRESS`. Its value is
+//! parsed as TOML if it is a number, a boolean, a quoted string, an array or an inline table, and
+//! is plain text otherwise. Variables that Kubernetes sets for Services named `raftgate...` are
+//! ignored ([`service_links`]).
 
+mod addresses;
 mod differences;
 mod file;
 mod listener_tls;
@@ -38,49 +41,57 @@ pub(crate) use source::gives_key;
 
 pub use crate::model::path::EscapedSlashes;
 
-/// Everything that a node is told. Keys of the file have the fields' names, but for `listeners`, which is `[[listener]]` there.
+/// A node's complete configuration. The file's keys have the same names as the fields, except that
+/// `listeners` is written `[[listener]]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeConfig {
-    /// This node's id in its cluster; at least 1. A node that joins a running cluster may leave it out and gets one from the cluster.
+    /// This node's id in its cluster, at least 1. A node that joins a running cluster may omit it,
+    /// and the cluster then assigns one.
     pub node_id: Option<u64>,
-    /// Where everything that must survive stands. Default `data`.
+    /// The directory for persistent data. Default `data`.
     pub data_dir: PathBuf,
-    /// Its place among the other nodes.
+    /// The settings for cluster membership and Raft.
     pub cluster: ClusterConfig,
-    /// The admin API.
+    /// The settings of the admin API.
     pub admin: AdminConfig,
-    /// Where the proxy listens; never empty.
+    /// The proxy's listeners. Never empty.
     pub listeners: Vec<ListenerConfig>,
-    /// Allows peers in clear text, and an admin API in clear text or open to everybody, on addresses that are not loopback. Default false.
+    /// Whether to allow unencrypted peer traffic, and an unencrypted or unauthenticated admin API,
+    /// on non-loopback addresses. Default false.
     pub insecure: bool,
-    /// Proxy threads; 1 to 1,024. Default: the processor's cores.
+    /// The number of proxy threads, from 1 to 1,024. Default: the number of CPU cores.
     pub workers: usize,
-    /// How long a restarted node waits for recovery before it serves what its disk says was committed. Default 1 s.
+    /// The time that a restarted node waits for recovery before it serves the committed state from
+    /// its disk. Default 1 s.
     pub cold_start_wait: Duration,
-    /// How long a stopping node still accepts requests while `/readyz` is 503. Default 0 s; cut to the shortest `drain_timeout` of the listeners.
+    /// The time that a stopping node keeps accepting requests while `/readyz` returns 503. Default
+    /// 0 s; capped at the listeners' shortest `drain_timeout`.
     pub shutdown_delay: Duration,
-    /// The access log.
+    /// The settings of the access log.
     pub access_log: AccessLogConfig,
-    /// OpenTelemetry traces. Default: none.
+    /// The settings for OpenTelemetry traces. Default: no tracing.
     pub tracing: Option<TracingConfig>,
-    /// The keys that seal secrets of resources.
+    /// The keys that seal secrets in resources.
     pub secrets: SecretsConfig,
-    /// What happens after a storage error. Default [`OnStorageFailure::Serve`].
+    /// The node's behaviour after a storage error. Default [`OnStorageFailure::Serve`].
     pub on_storage_failure: OnStorageFailure,
-    /// Filter of the program's own log, as `tracing-subscriber` reads it. Default `info,openraft=warn`. Each warning of the Raft library passes
-    /// once a minute at most.
+    /// The log filter, in the syntax of `tracing-subscriber`. Default `info,openraft=warn`. Each
+    /// warning from the Raft library is logged at most once a minute.
     pub log: String,
 }
 
 impl NodeConfig {
-    /// Reads the file (if any), the environment and the flags, and checks the whole.
+    /// Reads and validates the configuration from the file (if any), the environment and the flags.
     ///
-    /// Errors: the file that cannot be read, or the first key that is unknown, of a wrong type, out of range, or not served yet.
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read, or at the first key that is unknown, has the wrong type,
+    /// is out of range or is not supported yet.
     pub fn load(path: Option<&Path>, overrides: Overrides) -> Result<NodeConfig, ConfigError> {
         source::load(path, source::environment(), overrides)
     }
 
-    /// Whether nothing is configured but, perhaps, the data directory by its flag.
+    /// Returns true if there is no configuration, apart from a possible `--data-dir` flag.
     pub fn is_absent(path: Option<&Path>, overrides: &Overrides) -> bool {
         path.is_none()
             && source::environment().is_empty()
@@ -90,16 +101,21 @@ impl NodeConfig {
             } == Overrides::default()
     }
 
-    /// A cluster of one node on loopback, for a start without a configuration.
+    /// Returns the configuration of a single-node cluster on loopback, for starting without a
+    /// configuration.
     ///
-    /// Errors: as of [`NodeConfig::load`].
+    /// # Errors
+    ///
+    /// Fails in the same cases as [`NodeConfig::load`].
     pub fn standalone(overrides: Overrides) -> Result<NodeConfig, ConfigError> {
         source::standalone(overrides)
     }
 
-    /// [`NodeConfig::load`], or [`NodeConfig::standalone`] if there is no configuration.
+    /// Calls [`NodeConfig::load`], or [`NodeConfig::standalone`] if there is no configuration.
     ///
-    /// Errors: as of those.
+    /// # Errors
+    ///
+    /// Fails in the same cases as [`NodeConfig::load`].
     pub fn load_or_standalone(
         path: Option<&Path>,
         overrides: Overrides,
@@ -111,65 +127,73 @@ impl NodeConfig {
         }
     }
 
-    /// Whether a file is meant as a node's configuration: by its extension, or because it is TOML.
+    /// Returns true if a file looks like a node's configuration: it has the extension `.toml` or
+    /// parses as TOML.
     pub fn is_in(path: &Path) -> bool {
         source::is_configuration(path)
     }
 
-    /// Keys beside the listeners that `other` has otherwise.
+    /// Returns the keys whose values differ in `other`, ignoring listeners.
     pub fn differences(&self, other: &NodeConfig) -> Vec<&'static str> {
         differences::of(self, other)
     }
 }
 
-/// A node among its peers.
+/// The `cluster` section: this node's membership and Raft timing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterConfig {
-    /// Nodes of a cluster with another name are refused. Default `raftgate`.
+    /// The cluster's name. Peers with a different name are refused. Default `raftgate`.
     pub name: String,
-    /// Where this node listens for its peers.
+    /// The address on which this node listens for its peers.
     pub peer_address: SocketAddr,
-    /// `host:port` under which peers reach this node when it joins a running cluster. Default: `peer_address`.
+    /// The `host:port` at which peers reach this node when it joins a running cluster. Default:
+    /// `peer_address`.
     pub advertise: Option<String>,
-    /// `host:port` of every member of a cluster that is to be formed, this node's own among them. Empty: this node joins a running cluster.
+    /// The `host:port` of every member of a new cluster, including this node. If empty, this node
+    /// joins a running cluster.
     pub initial_members: BTreeMap<u64, String>,
-    /// Peer address of any member of the cluster to join. Without it, and without initial members, an empty node waits until it is added.
-    /// A node that belongs to a cluster already has no more use for it.
+    /// The peer address of any member of the cluster to join. Without this and without initial
+    /// members, an empty node waits to be added. Ignored once the node belongs to a cluster.
     pub join: Option<String>,
-    /// Between a leader's signs of life. Default 50 ms.
+    /// The interval between the leader's heartbeats. Default 50 ms.
     pub heartbeat: Duration,
     /// The shortest time without a leader before an election. Default 150 ms.
     pub election_timeout_min: Duration,
     /// The longest time without a leader before an election, and the leader's lease. Default 250 ms.
     pub election_timeout_max: Duration,
-    /// Mutual TLS with the peers. All nodes have it or none; without it `peer_address` must be loopback, or `insecure` set.
+    /// The settings for mutual TLS between peers, which all nodes or none must use. Without it,
+    /// `peer_address` must be loopback or `insecure` must be set.
     pub tls: Option<PeerTlsConfig>,
 }
 
-/// `cluster.tls`: who this node is among its peers. Files are PEM; they are looked at every few seconds, and what changed holds for
-/// connections that are made from then on.
+/// The `cluster.tls` section: this node's identity among its peers. The PEM files are checked for
+/// changes every few seconds, and changes apply to new connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerTlsConfig {
-    /// The CAs of the cluster's nodes. More than one while a new CA takes over.
+    /// The CA certificates that sign the nodes' certificates. There may be several during a CA
+    /// rotation.
     pub ca: PathBuf,
-    /// This node's certificate, its chain after it. Its alternative names have the host by which peers reach this node, and the URI
-    /// `raftgate://CLUSTER/node/N` with `cluster.name` and `node_id`. A node that joins without `node_id` takes its id from there.
+    /// This node's certificate, followed by its chain. Its alternative names must include the host
+    /// at which peers reach this node, and the URI `raftgate://CLUSTER/node/N` with `cluster.name`
+    /// and `node_id`. A node that joins without `node_id` takes its id from that URI.
     pub cert: PathBuf,
-    /// The certificate's key.
+    /// The certificate's private key.
     pub key: PathBuf,
 }
 
-/// The admin API's address and callers.
+/// The `admin` section: the admin API's address and authentication.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdminConfig {
-    /// Where it listens.
+    /// The address on which the admin API listens.
     pub address: SocketAddr,
-    /// Who may call, by token. Empty, and without `tls.client_ca`: everybody who can reach the address.
+    /// The accepted bearer tokens. If there are none and `tls.client_ca` is not set, anyone who can
+    /// reach the address may use the API.
     pub tokens: Vec<AdminToken>,
-    /// `host:port` under which others reach it, for `/v1/cluster`. Default: the bound address or, where that is every address, its port at the host
-    /// under which peers reach this node.
+    /// The `host:port` at which clients reach the API, as shown by `/v1/cluster`. Default: the
+    /// bound address or, if that is a wildcard, the node's peer host with the API's port.
     pub advertise: Option<String>,
-    /// HTTPS in place of HTTP. Off loopback it is needed, and with it `tokens` or `client_ca`, unless `insecure` is set.
+    /// The settings for HTTPS. Unless `insecure` is set, a non-loopback address requires this,
+    /// together with `tokens` or `client_ca`.
     pub tls: Option<AdminTlsConfig>,
 }
 
@@ -189,26 +213,29 @@ impl AdminConfig {
     }
 }
 
-/// `admin.tls`: the admin API's certificate. Files are PEM, and looked at again as those of [`PeerTlsConfig`].
+/// The `admin.tls` section: the admin API's certificate. The PEM files are reloaded in the same way
+/// as those of [`PeerTlsConfig`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdminTlsConfig {
-    /// The certificate, its chain after it.
+    /// The certificate, followed by its chain.
     pub cert: PathBuf,
-    /// The certificate's key.
+    /// The certificate's private key.
     pub key: PathBuf,
-    /// The CAs of callers. A caller that shows a certificate of theirs needs no token, and history knows it by the certificate's common
-    /// name (or else its first name). One that shows none needs a token; health (`/livez`, `/readyz`) answers everybody.
+    /// The CAs that sign client certificates. A caller with such a certificate needs no token, and
+    /// appears in the history under the certificate's common name (or else its first name). Other
+    /// callers need a token, except for `/livez` and `/readyz`.
     pub client_ca: Option<PathBuf>,
 }
 
-/// A caller of the admin API, known by `Authorization: Bearer TOKEN`.
+/// A caller of the admin API, identified by `Authorization: Bearer TOKEN`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AdminToken {
-    /// Stands as the actor in history; unique.
+    /// The caller's unique name, which is recorded as the actor in the history.
     pub name: String,
-    /// The secret; visible ASCII.
+    /// The secret token, in visible ASCII.
     pub token: String,
-    /// The services whose endpoints its holder may register, and nothing else. `None`: it may do everything.
+    /// The services whose endpoints this token may register, which is then its only permission.
+    /// `None` grants full access.
     pub endpoints_of: Option<Vec<Name>>,
 }
 
@@ -220,77 +247,90 @@ impl fmt::Debug for AdminToken {
     }
 }
 
-/// A place where the proxy takes requests.
+/// A listener on which the proxy accepts requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListenerConfig {
-    /// What routes call it in `listeners`; unique. Default `default`.
+    /// The unique name that routes use in their `listeners` field. Default `default`.
     pub name: String,
-    /// Where it listens. Listeners that share an address differ in `hostname` and agree on what holds for a connection: whether there is
-    /// `tls`, `http2`, `proxy_protocol`, `trusted_proxies`, `connections_max`, `connections_per_address_max`, `header_bytes_max`, `body_rate_*` and
-    /// all timeouts.
+    /// The address to listen on. Listeners that share an address must differ in `hostname` and
+    /// agree on all connection-level settings: the presence of `tls`, `http2`, `proxy_protocol`,
+    /// `trusted_proxies`, `connections_max`, `connections_per_address_max`, `header_bytes_max`,
+    /// `body_rate_*` and all timeouts.
     pub address: SocketAddr,
-    /// Takes the requests for these hosts, where no listener of the address has a more specific one (Gateway API's listener isolation).
-    /// Default: all hosts.
+    /// The hosts that this listener handles, unless another listener on the same address has a more
+    /// specific hostname (Gateway API's listener isolation). Default: all hosts.
     pub hostname: Option<String>,
-    /// Speaks TLS alone, with the `Certificate` resources of the table. `tls = true` takes every default; a section `[listener.tls]` under the
-    /// listener says more. Default `false`: clear text.
+    /// The TLS settings. A TLS listener accepts only TLS and uses the `Certificate` resources.
+    /// `tls = true` selects all defaults, and a `[listener.tls]` section overrides them. Default
+    /// `false` (clear text).
     pub tls: Option<ListenerTlsConfig>,
-    /// Whether HTTP/2 is spoken beside HTTP/1.1: over TLS by ALPN, in clear text by prior knowledge (RFC 9113 3.3). Default true.
+    /// Whether HTTP/2 is offered in addition to HTTP/1.1: by ALPN over TLS, and by prior knowledge
+    /// in clear text (RFC 9113 3.3). Default true.
     pub http2: bool,
-    /// Demands a header of the PROXY protocol, version 1 or 2, of every connection, and takes the client's address from it: for a listener
-    /// that only load balancers reach. Default false.
+    /// Whether every connection must start with a PROXY protocol header (version 1 or 2), which
+    /// supplies the client's address. Use it only if the listener is reachable only by load
+    /// balancers. Default false.
     pub proxy_protocol: bool,
-    /// Adds `Raftgate-Revision` to every answer. Default false.
+    /// Whether to add `Raftgate-Revision` to every response. Default false.
     pub debug_headers: bool,
-    /// Honours `Raftgate-Min-Revision` of requests. Default false.
+    /// Whether to honour the `Raftgate-Min-Revision` request header. Default false.
     pub min_revision: bool,
-    /// Clients whose `X-Forwarded-*` are believed. Default none.
+    /// The networks of clients whose `X-Forwarded-*` headers are trusted. Default: none.
     pub trusted_proxies: Vec<IpNet>,
-    /// How long requests under way may take to end at shutdown. Default 30 s.
+    /// The time that requests in flight get to finish at shutdown. Default 30 s.
     pub drain_timeout: Duration,
-    /// What happens to `%2F` and `%5C` in paths. Default `"refuse"`.
+    /// The handling of `%2F` and `%5C` in paths. Default `"refuse"`.
     pub escaped_slashes: EscapedSlashes,
-    /// Bytes of a request's head at most; 4 KiB to 1 MiB. Default 64 KiB.
+    /// The maximum size of a request's headers, from 4 KiB to 1 MiB. Default 64 KiB.
     pub header_bytes_max: usize,
-    /// How long a client may take to send a request's head. Default 10 s.
+    /// The time that a client may take to send a request's headers. Default 10 s.
     pub header_read_timeout: Duration,
-    /// How long a connection may be idle between two requests. Default 620 s: a load balancer in front has to be the one that closes, or it sends a
-    /// request over a connection that ends just then. AWS's keep theirs for 60 s by default, Google's for 600 s in any case. While there are `connections_max` connections, those that have been idle for 60 s are closed for others.
+    /// The time that a connection may be idle between requests. Default 620 s.
+    ///
+    /// A load balancer in front must close first, or it may send a request on a connection that is
+    /// just closing. AWS load balancers keep connections for 60 s by default, and Google's always
+    /// for 600 s. At `connections_max`, connections that have been idle for 60 s are closed to make
+    /// room.
     pub idle_timeout: Duration,
-    /// How long an exchange may stand still, without a byte either way. Default 300 s.
+    /// The time that an exchange may go without any data in either direction. Default 300 s.
     pub stream_idle_timeout: Duration,
-    /// Bytes of a request's body at most, where the rule has no `limits.maxRequestBody` of its own. Default: no limit, for bodies are
-    /// streamed.
+    /// The maximum size of a request body, unless the rule sets `limits.maxRequestBody`. Default:
+    /// no limit, because bodies are streamed.
     pub body_bytes_max: Option<u64>,
-    /// Bytes a second that a client has to send of a request's body, and to take of an answer, while it alone is waited for; a slower one is
-    /// given up. gRPC calls and tunnels are exempt: they may be silent. `"240B"` is what Kestrel asks for, 500 what Apache does. Default: no
-    /// least rate, as in nginx, HAProxy and Envoy.
+    /// The minimum rate, in bytes per second, at which a client must send a request body or read a
+    /// response while the gateway is waiting only for that client. Slower clients are cut off. gRPC
+    /// calls and tunnels are exempt because they may be idle. Kestrel uses `"240B"` and Apache 500.
+    /// Default: no minimum, as in nginx, HAProxy and Envoy.
     pub body_rate_min: Option<u64>,
-    /// How far behind `body_rate_min` a client may be. Default 10 s.
+    /// The time by which a client may lag behind `body_rate_min`. Default 10 s.
     pub body_rate_window: Duration,
-    /// Connections open at once, at most. Default 16,384.
+    /// The maximum number of open connections. Default 16,384.
     pub connections_max: usize,
-    /// Connections open at once from one IPv4 address or one /64 of IPv6, at most. Default: no limit of its own.
+    /// The maximum number of open connections from one IPv4 address or one IPv6 /64. Default: no
+    /// separate limit.
     pub connections_per_address_max: Option<usize>,
 }
 
-/// How a listener speaks TLS. Which certificate it shows is not said here: that is the table's, by the name that the client asks for (SNI).
-/// Where listeners share an address, the one that this name selects decides by its own section.
+/// A listener's TLS settings. The certificate is not configured here: it is chosen from the route
+/// table by the client's server name (SNI). If listeners share an address, the settings of the
+/// listener selected by that name apply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListenerTlsConfig {
-    /// The least version that is spoken: `"1.2"` or `"1.3"`. Default `"1.2"`.
+    /// The minimum TLS version, `"1.2"` or `"1.3"`. Default `"1.2"`.
     pub min_version: TlsVersion,
-    /// Cipher suites by their IANA names, such as `TLS_AES_128_GCM_SHA256`. Empty (the default): all that are supported, each of which
-    /// is good. Among those that both sides know the client's order decides.
+    /// The allowed cipher suites, by IANA name, such as `TLS_AES_128_GCM_SHA256`. The default
+    /// (empty) allows all supported suites, which are all secure. The client's order of preference
+    /// is used.
     pub cipher_suites: Vec<String>,
-    /// Asks clients for a certificate that one of the CAs in this PEM file signed, and passes it on as `X-Forwarded-Client-Cert`. Read at
-    /// the start and at SIGHUP. Default: clients are not asked.
+    /// A PEM file of CAs. If set, clients are asked for a certificate signed by one of them, which
+    /// is passed on in `X-Forwarded-Client-Cert`. Read at startup and on SIGHUP. Default: no client
+    /// certificates.
     pub client_ca: Option<PathBuf>,
-    /// Whether a client may come without a certificate: `"require"` or `"request"`. One that is shown must be good either way. Needs
-    /// `client_ca`. Default `"require"`.
+    /// Whether a client certificate is mandatory (`"require"`) or optional (`"request"`). A
+    /// presented certificate must be valid in either case. Needs `client_ca`. Default `"require"`.
     pub client_auth: ClientAuth,
-    /// Lets clients resume sessions (RFC 8446 2.2, RFC 5077). The key of the tickets is made in the process and changes every six hours.
-    /// Default true.
+    /// Whether clients may resume sessions (RFC 8446 2.2, RFC 5077). The ticket key is generated in
+    /// the process and rotated every six hours. Default true.
     pub session_tickets: bool,
 }
 
@@ -309,92 +349,96 @@ impl Default for ListenerTlsConfig {
 /// A version of TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TlsVersion {
-    /// RFC 5246.
+    /// TLS 1.2 (RFC 5246).
     Tls12,
-    /// RFC 8446.
+    /// TLS 1.3 (RFC 8446).
     Tls13,
 }
 
 /// Whether clients of a listener need a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientAuth {
-    /// The handshake fails without one.
+    /// The handshake fails without a client certificate.
     Require,
-    /// It goes on without one.
+    /// The handshake continues without a client certificate.
     Request,
 }
 
-/// One JSON object a request, off by default.
+/// The settings of the access log, which has one JSON object per request. It is off by default.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessLogConfig {
-    /// The file that lines are appended to; `-` is the standard output. `None`: no access log.
+    /// The file to append to, or `-` for standard output. `None` disables the access log.
     pub path: Option<PathBuf>,
 }
 
-/// A span for each sampled request, sent by OTLP over gRPC.
+/// The settings for exporting one span per sampled request, using OTLP over gRPC.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TracingConfig {
-    /// The collector, as `http://HOST:PORT`: one beside the node, for spans go in clear text.
+    /// The collector's address as `http://HOST:PORT`. It should run next to the node, because spans
+    /// are sent unencrypted.
     pub otlp_endpoint: String,
-    /// Of a million requests without a `traceparent`, how many are sampled: `tracing.sample_ratio` (0 to 1, default 1) in millionths. Requests
-    /// with one are sampled where it says so.
+    /// The sampling rate for requests without a `traceparent`: `tracing.sample_ratio` (0 to 1,
+    /// default 1) in millionths. Other requests follow the sampling flag of their `traceparent`.
     pub sampled_per_million: u32,
-    /// `service.name` of the spans. Default `raftgate`.
+    /// The `service.name` of the spans. Default `raftgate`.
     pub service_name: String,
 }
 
-/// Files of sealing keys, each 32 random bytes as base64 or hexadecimal digits; `raftgate secrets new-key FILE` makes one. All nodes of a
-/// cluster need the same.
+/// The files of the sealing keys. Each contains 32 random bytes in base64 or hexadecimal, as
+/// created by `raftgate secrets new-key FILE`. All nodes of a cluster need the same keys.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SecretsConfig {
-    /// The key that seals. Without it a node takes no resources with secrets, and does not serve them. Default: none.
+    /// The key that seals new secrets. Without it, a node neither accepts nor serves resources with
+    /// secrets. Default: none.
     pub key_file: Option<PathBuf>,
-    /// Keys that were used before, which only open what was sealed with them. Default none.
+    /// Earlier keys, which are used only to open existing secrets. Default: none.
     pub previous_key_files: Vec<PathBuf>,
 }
 
-/// What a node does when its disk failed it.
+/// A node's behaviour after a storage failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OnStorageFailure {
-    /// The proxy goes on with its last table; Raft has stopped.
+    /// Raft stops, and the proxy keeps serving its last route table.
     #[default]
     Serve,
     /// The process drains and exits with status 1.
     Exit,
 }
 
-/// Why a configuration was refused.
+/// The reason why a configuration was rejected.
 #[derive(Debug, Error)]
 pub enum ConfigError {
     /// The file cannot be read.
     #[error("configuration file {path}: {source}")]
     Read {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// The file is not TOML.
+    /// The file is not valid TOML.
     #[error("configuration file {path}: {source}")]
     Syntax {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Where and why.
+        /// The syntax error and its position.
         source: toml::de::Error,
     },
-    /// The file configures Traefik.
+    /// The file is a Traefik configuration.
     #[error(
-        "configuration file {0}: this is a configuration of Traefik, which is not converted; see docs/migrating.md"
+        "configuration file {0}: this is a Traefik configuration, which raftgate cannot \
+         convert; see docs/migrating.md"
     )]
     Traefik(PathBuf),
-    /// A key is unknown, missing, or has a wrong value.
+    /// A key is unknown, missing, or has an invalid value.
     #[error("configuration key `{key}`{origin}: {message}")]
     Key {
-        /// Its path: `listener[0].address`.
+        /// The key's path, such as `listener[0].address`.
         key: String,
-        /// ` (from RAFTGATE_...)` where the environment gave it, else empty.
+        /// The suffix ` (from RAFTGATE_...)` if the value came from the environment, otherwise
+        /// empty.
         origin: String,
-        /// What is wrong.
+        /// A description of the problem.
         message: String,
     },
 }

@@ -1,4 +1,5 @@
-//! Where settings come from: file, environment, flags; the later overrides the earlier.
+//! Merges the settings from the file, the environment and the flags, in increasing order of
+//! priority.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,10 +11,10 @@ use toml::{Table, Value};
 use super::file::NodeFile;
 use super::{ConfigError, NodeConfig, service_links, validate};
 
-/// What every variable's name begins with.
+/// The prefix of all configuration variables.
 const PREFIX: &str = "RAFTGATE_";
 
-/// Variables that are read elsewhere: by the command line, and by programs that are built with known bugs.
+/// Variables that are read elsewhere: by the command line, or by builds with known bugs.
 const NOT_KEYS: &[&str] = &[
     "RAFTGATE_SERVER",
     "RAFTGATE_TOKEN",
@@ -27,31 +28,30 @@ const NOT_KEYS: &[&str] = &[
     "RAFTGATE_SYNC_DELAY_MS",
 ];
 
-/// How a message about a missing key begins: of what cannot be parsed without it, and of what cannot be run without it.
+/// The prefixes of messages about a missing key, from deserialisation and from validation.
 const MISSING: [&str; 2] = ["missing field", "is missing"];
 
-/// What is told beside it where there is no file that could have the key.
-const NO_FILE: &str =
-    "no configuration file was given, --config FILE (or RAFTGATE_CONFIG) names one";
+/// The hint that is added to a missing-key message if no file was given.
+const NO_FILE: &str = "no configuration file was given; pass --config FILE or set RAFTGATE_CONFIG";
 
-/// What flags of `serve` say.
+/// The settings given as flags of `serve`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Overrides {
-    /// `--node-id`.
+    /// The value of `--node-id`.
     pub node_id: Option<u64>,
-    /// `--data-dir`.
+    /// The value of `--data-dir`.
     pub data_dir: Option<PathBuf>,
-    /// `--join`.
+    /// The value of `--join`.
     pub join: Option<String>,
-    /// `--peer-address`.
+    /// The value of `--peer-address`.
     pub peer_address: Option<SocketAddr>,
-    /// `--admin-address`.
+    /// The value of `--admin-address`.
     pub admin_address: Option<SocketAddr>,
-    /// `--address`: the first listener's.
+    /// The value of `--address`, which applies to the first listener.
     pub listener_address: Option<SocketAddr>,
 }
 
-/// The variables of the process that give keys.
+/// Returns the environment variables that set configuration keys.
 pub(super) fn environment() -> BTreeMap<String, String> {
     std::env::vars_os()
         .filter_map(|(name, value)| {
@@ -64,13 +64,15 @@ pub(super) fn environment() -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Whether a variable gives a key of the configuration, be it one that there is or a misspelt one. All others are left out: those of other
-/// programs, of the command line, and of Kubernetes.
+/// Returns true if a variable sets a configuration key, even a misspelt one. Variables of other
+/// programs, the command line and Kubernetes are excluded.
 pub(crate) fn gives_key(name: &str, value: &str) -> bool {
-    name.starts_with(PREFIX) && !NOT_KEYS.contains(&name) && !service_links::is_one(name, value)
+    name.starts_with(PREFIX)
+        && !NOT_KEYS.contains(&name)
+        && !service_links::is_service_link(name, value)
 }
 
-/// Merges the three sources and checks the result.
+/// Merges the three sources and validates the result.
 pub(super) fn load(
     path: Option<&Path>,
     environment: BTreeMap<String, String>,
@@ -84,7 +86,8 @@ pub(super) fn load(
     )
 }
 
-/// The addresses are those of node 1 of `raftgate init`, so that its file can take over.
+/// Returns the single-node configuration. It uses the addresses of node 1 of `raftgate init`, so
+/// that the generated file can replace it later.
 pub(super) fn standalone(overrides: Overrides) -> Result<NodeConfig, ConfigError> {
     let root = toml::toml! {
         node_id = 1
@@ -105,7 +108,8 @@ pub(super) fn is_configuration(path: &Path) -> bool {
         || (is_small() && read(path).is_ok_and(|root| !root.is_empty()))
 }
 
-/// `root` is what the file at `path` holds.
+/// Applies the environment and the flags to `root`, the content of the file at `path`, and
+/// validates the result.
 fn merge(
     mut root: Table,
     path: Option<&Path>,
@@ -151,7 +155,7 @@ fn merge(
     })
 }
 
-/// Names the variable that was probably meant where a section and its key are joined by one underscore.
+/// Suggests the correct variable name if a section and its key are joined by only one underscore.
 fn with_hint(error: ConfigError) -> ConfigError {
     const SECTIONS: [&str; 6] = [
         "cluster",
@@ -250,7 +254,8 @@ fn without_values(text: &str) -> String {
     masked
 }
 
-/// Numbers, booleans, quoted strings, arrays and inline tables are TOML; everything else is text.
+/// Parses numbers, booleans, quoted strings, arrays and inline tables as TOML, and anything else as
+/// plain text.
 fn parse_variable(text: &str) -> Value {
     let parsed = format!("value = {text}")
         .parse::<Table>()
@@ -266,7 +271,7 @@ fn flags(overrides: Overrides) -> Vec<(&'static str, Value)> {
     let text = |address: SocketAddr| Value::String(address.to_string());
     let mut flags = Vec::new();
     if let Some(id) = overrides.node_id {
-        // An id beyond what TOML can hold becomes one that validation refuses.
+        // An id that is too large for TOML becomes -1, which validation rejects.
         flags.push(("node_id", Value::Integer(i64::try_from(id).unwrap_or(-1))));
     }
     if let Some(dir) = overrides.data_dir {
@@ -298,12 +303,13 @@ fn flags(overrides: Overrides) -> Vec<(&'static str, Value)> {
     flags
 }
 
-/// Puts `value` at `path`, making the tables and array elements on the way. Gives the key as errors write it: `listener[0].address`.
+/// Sets `value` at `path`, creating tables and array elements as needed. Returns the key as errors
+/// show it, such as `listener[0].address`.
 fn set(root: &mut Table, path: &[String], value: Value) -> Result<String, String> {
     let Some((first, rest)) = path.split_first() else {
         return Err("the key is empty".to_owned());
     };
-    // Nothing but `[[listener]]` is an array of tables that a path can go into.
+    // `[[listener]]` is the only array of tables that a path can index into.
     if first == "listener" && !rest.is_empty() {
         return set_listener(root, rest, value);
     }
@@ -311,7 +317,7 @@ fn set(root: &mut Table, path: &[String], value: Value) -> Result<String, String
     Ok(path.join("."))
 }
 
-/// Puts `value` at `path`, which goes through sections alone.
+/// Sets `value` at a `path` that contains no array indexes.
 fn insert(root: &mut Table, path: &[String], value: Value) -> Result<(), String> {
     let Some((last, sections)) = path.split_last() else {
         return Err("the key is empty".to_owned());
@@ -340,7 +346,7 @@ fn set_listener(root: &mut Table, path: &[String], value: Value) -> Result<Strin
     };
     let index: usize = index
         .parse()
-        .map_err(|_| format!("`{index}` is not a listener's number"))?;
+        .map_err(|_| format!("`{index}` is not a listener index"))?;
     if index > listeners.len() {
         return Err(format!("there is no listener {} before it", index - 1));
     }
@@ -358,12 +364,12 @@ fn resolve(root: Table) -> Result<NodeConfig, ConfigError> {
     let file: NodeFile = serde_path_to_error::deserialize(Value::Table(root)).map_err(|error| {
         let path = error.path().to_string();
         let mut message = error.inner().message().to_owned();
-        // A type error quotes the value.
+        // A type error would quote the value, which may be a token.
         if path.starts_with("admin.tokens") && message.starts_with("invalid ") {
             r#"invalid type: write tokens = [{ name = "NAME", token = "SECRET" }], with all values in quotes"#
                 .clone_into(&mut message);
         }
-        // A missing key has the path of its section: name the key itself.
+        // The error for a missing key has the path of its section, so append the key's name.
         let key = match (message.strip_prefix("missing field `").and_then(|rest| rest.strip_suffix('`')), path.as_str()) {
             (Some(missing), ".") => missing.to_owned(),
             (Some(missing), section) => format!("{section}.{missing}"),

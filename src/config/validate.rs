@@ -1,4 +1,5 @@
-//! From what was read to what can be run: defaults, ranges, and what does not go together.
+//! Validates the parsed configuration: fills in defaults, checks ranges and rejects conflicting
+//! keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -7,6 +8,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
+use super::addresses::{check_address_conflicts, check_exposure};
 use super::file::{
     AdminFile, AdminTlsFile, ClusterFile, EscapedSlashesChoice, ListenerFile, NodeFile,
     PeerTlsFile, SecretsFile, StorageFailureChoice, TokenFile, TracingFile,
@@ -22,15 +24,15 @@ use crate::model::hostname::to_ascii;
 use crate::model::secret_text::is_placeholder;
 use crate::model::spec::{canonical_network, hostname_or_wildcard};
 
-/// The longest span that any key takes: a day.
+/// The maximum duration that any key accepts.
 const SPAN_MAX: Duration = Duration::from_secs(86_400);
 
-/// Sealing keys that are kept beside the present one.
+/// The maximum number of previous sealing keys.
 const PREVIOUS_KEYS_MAX: usize = 16;
 
 type Checked<T> = Result<T, ConfigError>;
 
-/// Checks everything that one node can know by itself.
+/// Runs every check that does not need other nodes.
 pub(super) fn resolve(file: NodeFile) -> Checked<NodeConfig> {
     if file.node_id == Some(0) {
         return Err(ConfigError::key("node_id", "must be at least 1"));
@@ -73,8 +75,8 @@ pub(super) fn resolve(file: NodeFile) -> Checked<NodeConfig> {
         },
         log: file.log.unwrap_or_else(|| "info,openraft=warn".to_owned()),
     };
-    exposure(&config)?;
-    addresses_differ(&config)?;
+    check_exposure(&config)?;
+    check_address_conflicts(&config)?;
     Ok(config)
 }
 
@@ -94,7 +96,8 @@ fn tracing(file: TracingFile) -> Checked<TracingConfig> {
         .map(|rest| rest.strip_suffix('/').unwrap_or(rest));
     if address.is_none_or(|address| host_and_port("tracing.otlp_endpoint", address).is_err()) {
         return Err(refused(
-            "is not the address of a collector of OTLP over gRPC, such as http://127.0.0.1:4317",
+            "is not the address of a collector for OTLP over gRPC, such as \
+             http://127.0.0.1:4317",
         ));
     }
     let ratio = file.sample_ratio.unwrap_or(1.0);
@@ -124,15 +127,15 @@ fn tracing(file: TracingFile) -> Checked<TracingConfig> {
     })
 }
 
-/// Whether the files hold keys is seen when the node starts.
+/// Validates the `secrets` section. The key files themselves are read when the node starts.
 fn secrets(file: SecretsFile) -> Checked<SecretsConfig> {
     let SecretsFile {
         key_file,
         previous_key_files,
     } = file;
     if key_file.is_none() && !previous_key_files.is_empty() {
-        let message =
-            "only opens what was sealed before: `secrets.key_file` names the key that seals now";
+        let message = "only decrypts existing secrets: also set `secrets.key_file`, the key for new \
+             secrets";
         return Err(ConfigError::key("secrets.previous_key_files", message));
     }
     within(
@@ -174,8 +177,8 @@ fn cluster(file: ClusterFile, node_id: Option<u64>) -> Checked<ClusterConfig> {
         return Err(ConfigError::key("cluster.join", message));
     }
     if file.advertise.is_some() && !initial_members.is_empty() {
-        let message =
-            "is for a node that joins; the address of this node is in `cluster.initial_members`";
+        let message = "applies only to a node that joins; this node's address is already in \
+             `cluster.initial_members`";
         return Err(ConfigError::key("cluster.advertise", message));
     }
     let short = Duration::from_millis(5);
@@ -244,8 +247,9 @@ fn members(file: BTreeMap<String, String>, node_id: Option<u64>) -> Checked<BTre
             .parse::<u64>()
             .ok()
             .filter(|number| *number > 0 && number.to_string() == id);
-        let number =
-            number.ok_or_else(|| ConfigError::key(&key, "a member's id is a number from 1"))?;
+        let number = number.ok_or_else(|| {
+            ConfigError::key(&key, "a member's id must be a number, starting from 1")
+        })?;
         host_and_port(&key, &address)?;
         if !addresses.insert(address.clone()) {
             return Err(ConfigError::key(
@@ -357,13 +361,13 @@ fn tokens(file: Vec<TokenFile>) -> Checked<Vec<AdminToken>> {
     tokens.collect()
 }
 
-/// What a token with a role may do.
+/// Returns the services that a token's role restricts it to, or `None` for full access.
 fn endpoints_of(
     index: usize,
     role: Option<&str>,
     services: &[String],
 ) -> Checked<Option<Vec<Name>>> {
-    let fault = |key: &str, message: &str| {
+    let key_error = |key: &str, message: &str| {
         Err(ConfigError::key(
             format!("admin.tokens[{index}].{key}"),
             message,
@@ -371,21 +375,21 @@ fn endpoints_of(
     };
     match role {
         None | Some("admin") if services.is_empty() => Ok(None),
-        None | Some("admin") => fault(
+        None | Some("admin") => key_error(
             "services",
-            "is for `role = \"endpoints\"`; this token may do everything",
+            "applies only to `role = \"endpoints\"`; this token has full access",
         ),
-        Some("endpoints") if services.is_empty() => fault(
+        Some("endpoints") if services.is_empty() => key_error(
             "services",
-            "is missing: the services whose endpoints the token may register",
+            "is missing: list the services whose endpoints the token may register",
         ),
         Some("endpoints") => match services.iter().map(|name| Name::new(name)).collect() {
             Ok(names) => Ok(Some(names)),
-            Err(error) => fault("services", &error.to_string()),
+            Err(error) => key_error("services", &error.to_string()),
         },
-        Some(_) => fault(
+        Some(_) => key_error(
             "role",
-            "is \"admin\" (everything; the default) or \"endpoints\"",
+            "must be \"admin\" (full access, the default) or \"endpoints\"",
         ),
     }
 }
@@ -443,8 +447,8 @@ fn listener(index: usize, file: ListenerFile) -> Checked<ListenerConfig> {
     )?;
     let connections_max = file.connections_max.unwrap_or(16_384);
     within(&key("connections_max"), connections_max, 1, 1_000_000)?;
-    if let Some(most) = file.connections_per_address_max {
-        within(&key("connections_per_address_max"), most, 1, 1_000_000)?;
+    if let Some(limit) = file.connections_per_address_max {
+        within(&key("connections_per_address_max"), limit, 1, 1_000_000)?;
     }
     let body_rate_min = file.body_rate_min.map(|size| size.0);
     if body_rate_min == Some(0) {
@@ -497,150 +501,6 @@ fn listener(index: usize, file: ListenerFile) -> Checked<ListenerConfig> {
     })
 }
 
-/// Peers in clear text, and an admin API that shows tokens and changes to the network or asks nobody who they are, stay on loopback.
-fn exposure(config: &NodeConfig) -> Checked<()> {
-    if config.insecure {
-        return Ok(());
-    }
-    let peer = config.cluster.peer_address;
-    if !peer.ip().is_loopback() && config.cluster.tls.is_none() {
-        let message = format!(
-            "{peer} is not a loopback address, and traffic between nodes would be unencrypted: set `cluster.tls` (`raftgate certs` makes what it needs), or \
-             `insecure = true` to allow it"
-        );
-        return Err(ConfigError::key("cluster.peer_address", message));
-    }
-    let admin = &config.admin;
-    if admin.address.ip().is_loopback() {
-        return Ok(());
-    }
-    let message = match &admin.tls {
-        None => {
-            "is not a loopback address, and the admin API would be unencrypted: set `admin.tls`, or `insecure = true` to allow it"
-        }
-        Some(tls) if tls.client_ca.is_none() && admin.tokens.is_empty() => {
-            "is not a loopback address, and the admin API would accept unauthenticated requests: set `admin.tokens` or `admin.tls.client_ca`, or `insecure = true` to allow it"
-        }
-        Some(_) => return Ok(()),
-    };
-    Err(ConfigError::key(
-        "admin.address",
-        format!("{} {message}", admin.address),
-    ))
-}
-
-fn addresses_differ(config: &NodeConfig) -> Checked<()> {
-    let mut seen: BTreeMap<SocketAddr, &str> = BTreeMap::new();
-    let fixed = [
-        ("cluster.peer_address", config.cluster.peer_address),
-        ("admin.address", config.admin.address),
-    ];
-    for (key, address) in fixed.into_iter().filter(|(_, address)| address.port() != 0) {
-        if let Some(other) = seen.insert(address, key) {
-            return Err(ConfigError::key(
-                key,
-                format!("{address} is the address of `{other}` too"),
-            ));
-        }
-    }
-    for (index, listener) in config.listeners.iter().enumerate() {
-        if let Some(other) = seen.get(&listener.address) {
-            let message = format!("{} is the address of `{other}` too", listener.address);
-            return Err(ConfigError::key(
-                format!("listener[{index}].address"),
-                message,
-            ));
-        }
-        let mut earlier = config.listeners[..index]
-            .iter()
-            .enumerate()
-            .filter(|(_, other)| shares(listener, other));
-        earlier.try_for_each(|(place, other)| go_together(index, listener, place, other))?;
-    }
-    Ok(())
-}
-
-/// Whether two listeners stand on one socket.
-fn shares(listener: &ListenerConfig, other: &ListenerConfig) -> bool {
-    listener.address == other.address && listener.address.port() != 0
-}
-
-/// Listeners of one address differ in the hosts that they take, and agree on what is decided before a host is known.
-fn go_together(
-    index: usize,
-    listener: &ListenerConfig,
-    place: usize,
-    other: &ListenerConfig,
-) -> Checked<()> {
-    if listener.hostname == other.hostname {
-        let message = format!(
-            "{} is the address of `listener[{place}].address` too, with the same `hostname`",
-            listener.address
-        );
-        return Err(ConfigError::key(
-            format!("listener[{index}].address"),
-            message,
-        ));
-    }
-    let agreements = [
-        (
-            "trusted_proxies",
-            listener.trusted_proxies == other.trusted_proxies,
-        ),
-        ("tls", listener.tls.is_some() == other.tls.is_some()),
-        ("http2", listener.http2 == other.http2),
-        (
-            "proxy_protocol",
-            listener.proxy_protocol == other.proxy_protocol,
-        ),
-        (
-            "connections_max",
-            listener.connections_max == other.connections_max,
-        ),
-        (
-            "connections_per_address_max",
-            listener.connections_per_address_max == other.connections_per_address_max,
-        ),
-        (
-            "header_bytes_max",
-            listener.header_bytes_max == other.header_bytes_max,
-        ),
-        (
-            "body_rate_min",
-            listener.body_rate_min == other.body_rate_min,
-        ),
-        (
-            "body_rate_window",
-            listener.body_rate_window == other.body_rate_window,
-        ),
-        (
-            "header_read_timeout",
-            listener.header_read_timeout == other.header_read_timeout,
-        ),
-        ("idle_timeout", listener.idle_timeout == other.idle_timeout),
-        (
-            "stream_idle_timeout",
-            listener.stream_idle_timeout == other.stream_idle_timeout,
-        ),
-        (
-            "drain_timeout",
-            listener.drain_timeout == other.drain_timeout,
-        ),
-    ];
-    match agreements.into_iter().find(|(_, agrees)| !agrees) {
-        None => Ok(()),
-        Some((key, _)) => {
-            let message = format!(
-                "must be the same as in listener[{place}], because both use the same address"
-            );
-            Err(ConfigError::key(
-                format!("listener[{index}].{key}"),
-                message,
-            ))
-        }
-    }
-}
-
 fn address(key: &str, text: Option<String>) -> Checked<SocketAddr> {
     let text = text.ok_or_else(|| ConfigError::key(key, "is missing"))?;
     text.parse().map_err(|_| {
@@ -690,7 +550,7 @@ fn within(key: &str, value: usize, min: usize, max: usize) -> Checked<()> {
     } else {
         Err(ConfigError::key(
             key,
-            format!("{value} is not from {min} to {max}"),
+            format!("must be from {min} to {max}, found {value}"),
         ))
     }
 }
@@ -702,6 +562,6 @@ fn span(key: &str, value: Option<Duration>, default: Duration, min: Duration) ->
     }
     Err(ConfigError::key(
         key,
-        format!("{value:?} is not from {min:?} to 24h"),
+        format!("must be from {min:?} to 24h, found {value:?}"),
     ))
 }

@@ -1,4 +1,4 @@
-//! Values that TOML has no type for: spans of time and sizes.
+//! Value types that TOML lacks: durations and sizes.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use serde::de::{Deserialize, Deserializer, Error};
 
 use crate::model::spec::parse_size;
 
-/// A span of time, as `"250ms"`, `"10s"` or `"1h30m"`.
+/// A duration such as `"250ms"`, `"10s"` or `"1h30m"`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Span(pub(super) Duration);
 
@@ -21,7 +21,8 @@ impl<'de> Deserialize<'de> for Span {
     }
 }
 
-/// Parts in the order h, m, s, ms, each at most once, none with a fraction (the durations of Gateway API, GEP-2257).
+/// Parses a Gateway API duration (GEP-2257): whole numbers with the units h, m, s and ms, in that
+/// order and each at most once.
 fn parse_span(text: &str) -> Option<Duration> {
     const UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
     let mut rest = text;
@@ -46,7 +47,7 @@ fn parse_span(text: &str) -> Option<Duration> {
     (!text.is_empty()).then(|| Duration::from_millis(milliseconds))
 }
 
-/// A number of bytes: a bare number, or with `KiB`, `MiB` or `GiB`.
+/// A size in bytes, written as a bare number or with `KiB`, `MiB` or `GiB`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Size(pub(super) u64);
 
