@@ -1,22 +1,23 @@
-//! The data plane: from a client's connection to the response, by the live table alone.
+//! The data plane, which serves client requests using only the live routing table.
 //!
-//! [`bind`] creates the listeners' sockets, [`Proxy::start`] the workers. A *worker* is a thread with a current-thread runtime,
-//! its own `SO_REUSEPORT` socket of each listener and its own connections to backends: workers share nothing on the hot path but
-//! the table. A [`Publisher`] compiles each state into the next table and stores it in [`Live`](crate::table::Live). Nothing here
-//! uses Raft: without the cluster, the proxy serves the last table.
+//! [`bind`] creates the listeners' sockets, and [`Proxy::start`] starts the workers. A *worker* is
+//! a thread with a current-thread runtime, its own `SO_REUSEPORT` socket for each listener, and its
+//! own backend connections. On the hot path, workers share only the table. A [`Publisher`] compiles
+//! each state into the next table and stores it in [`Live`](crate::table::Live). Nothing here uses
+//! Raft, so without the cluster the proxy keeps serving the last table.
 //!
-//! | folder | purpose | to change |
+//! | folder | purpose | edit it to change |
 //! |---|---|---|
 //! | `worker` | the threads, and commands to them | how listeners are added and removed |
-//! | `listener` | accepts connections: limits, PROXY protocol | what a listener can be configured to do |
+//! | `listener` | accepts connections: limits, PROXY protocol | listener options |
 //! | `tls` | TLS handshakes with clients | certificates, client certificates |
-//! | `framing` | rejects ambiguous HTTP/1.1 requests before hyper reads them (RFC 9112) | what counts as malformed |
+//! | `framing` | rejects ambiguous HTTP/1.1 requests before hyper reads them (RFC 9112) | the checks for malformed requests |
 //! | `connection` | runs hyper (HTTP/1.1) or h2 (HTTP/2) with deadlines, and tunnels | timeouts, flood protection |
 //! | `exchange` | the phases of one request; read `exchange::run` | a step in the life of a request |
 //! | `message` | headers, paths, redirects, CORS, gRPC status, error responses | a filter |
 //!
-//! Imports between these folders are not layered: the worker and the connection are passed to most of them. `message` is the
-//! exception: it uses none of the others.
+//! Imports between these folders are not layered, because the worker and the connection are passed
+//! to most of them. The exception is `message`, which uses none of the others.
 
 mod connection;
 mod exchange;

@@ -1,16 +1,17 @@
 //! Compiles the replicated state into the live table.
 //!
-//! Its own thread receives states through a watch channel, so that a burst of changes becomes one table, and compiling never
-//! delays `apply` or a request. It builds the next snapshot from the differences and publishes it. Requests may hold old
-//! snapshots for as long as they need; the thread keeps those as well until it holds the last reference, and frees them there:
-//! dropping a million routes takes 0.3 s, which would stall a worker.
+//! A dedicated thread receives states through a watch channel, so that a burst of changes becomes
+//! one table, and compiling never delays `apply` or a request. It builds the next snapshot from the
+//! differences and publishes it. Requests may hold old snapshots for as long as they need. The
+//! thread keeps each one until it holds the last reference, and then frees it: dropping a million
+//! routes takes 0.3 s, which would stall a worker.
 //!
-//! Until the node may serve ([`Publisher::start`]) the thread compiles tables without publishing them. The first one then costs
-//! no more than the latest changes. With a million routes this saves two seconds at startup, because it overlaps with reading the
-//! log.
+//! Until the node is ready to serve ([`Publisher::start`]), the thread compiles tables without
+//! publishing them, so the first table only needs the latest changes. With a million routes this
+//! saves two seconds at startup, because it overlaps with reading the log.
 //!
-//! When idle, the thread compares the live table with one compiled from scratch, a few resources at a time. A difference raises
-//! the divergence alarm, and the table is rebuilt.
+//! When idle, the thread compares the live table with one compiled from scratch, a few resources at
+//! a time. A difference raises the divergence alarm, and the table is rebuilt.
 
 use std::io;
 use std::sync::Arc;
@@ -23,26 +24,29 @@ use crate::model::{Endpoints, ResourceKey, State};
 use crate::observe::{KnownBug, Metrics, crash_point};
 use crate::table::{Live, Snapshot};
 
-/// Between two publications of a burst at least: each table takes some of its changes, and costs one round of copied nodes for all.
+/// The minimum time between two tables during a burst of changes. Batching changes into one table
+/// copies its nodes only once.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(1);
-/// Revisions in one table from which on it is a burst. Whoever writes gets the response once the table is published, so that fewer writers than
-/// that write no faster for a pause, and would only wait for it.
+/// The number of revisions in one table that counts as a burst. Writers wait until their table is
+/// published, so with fewer concurrent writers a pause would only add latency.
 const BURST_REVISIONS: u64 = 8;
-/// How often retired snapshots are looked at, while there are any.
+/// The interval at which retired snapshots are checked and freed if unused.
 const RETIRED_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Between two pieces of the check.
+/// The interval between two batches of the consistency check.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a piece takes, which a change may wait for it: a hundredth of a core, however large the table is.
+/// The time limit of one batch, and so the longest delay for a change. The check uses 1% of a core,
+/// regardless of the table's size.
 const CHECK_TIME: Duration = Duration::from_millis(1);
-/// Resources of one piece at most.
+/// The maximum number of resources in one batch.
 const CHECK_RESOURCES: usize = 256;
-/// Resources between two looks at the clock. Of a large table, whose documents no cache holds, one takes 20 microseconds.
+/// The number of resources checked between two reads of the clock. In a large table, whose
+/// documents are not cached, each takes 20 microseconds.
 const CHECK_STEP: usize = 8;
-/// Between two passes of the check over the whole table.
+/// The pause between two complete passes of the consistency check.
 const CHECK_PAUSE: Duration = Duration::from_secs(2);
 
-/// The running publisher. It ends when the State's sender, or this handle, is gone.
+/// A handle to the publisher thread, which stops when this handle or the state's sender is dropped.
 #[derive(Debug)]
 pub struct Publisher {
     stop: Option<oneshot::Sender<()>>,
@@ -50,9 +54,12 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// Starts the thread. It publishes nothing before `begin` fires (the cold start's gate), then the present State at once.
+    /// Starts the thread. It publishes nothing until `begin` signals that the node is ready to
+    /// serve, and then immediately publishes the current state.
     ///
-    /// Errors: no thread or runtime could be made.
+    /// # Errors
+    ///
+    /// Returns an error if the thread or its runtime cannot be created.
     pub fn start(
         states: watch::Receiver<State>,
         begin: oneshot::Receiver<()>,
@@ -80,7 +87,7 @@ impl Publisher {
         })
     }
 
-    /// What the thread does, for who brings a task of his own: a simulation.
+    /// Runs the publisher on the caller's task instead of a thread, for simulations.
     pub async fn follow(
         states: watch::Receiver<State>,
         begin: oneshot::Receiver<()>,
@@ -121,17 +128,17 @@ struct PublisherTask {
     local_endpoints: watch::Receiver<Option<Endpoints>>,
     live: Arc<Live>,
     metrics: Metrics,
-    /// What the live snapshot was made of, or the prepared one.
+    /// The state from which the live or the prepared snapshot was built.
     published: State,
-    /// The table that is ready for when the first may be published.
+    /// The table that was compiled ahead of the first publication.
     prepared: Option<Snapshot>,
     retired: Vec<Arc<Snapshot>>,
     check: Check,
 }
 
-/// How far the check of the live table has come.
+/// The progress of the live table's consistency check.
 struct Check {
-    /// The resource that the last piece ended with.
+    /// The last resource of the previous batch.
     after: Option<ResourceKey>,
     due: tokio::time::Instant,
 }
@@ -187,7 +194,7 @@ impl PublisherTask {
         }
     }
 
-    /// Follows State with a table that is not published yet. False: it never will be.
+    /// Keeps an unpublished table up to date until `begin` fires. Returns false if it never will.
     async fn prepare_until(&mut self, mut begin: oneshot::Receiver<()>) -> bool {
         self.states.mark_changed();
         loop {
@@ -196,7 +203,7 @@ impl PublisherTask {
                 begun = &mut begin => return begun.is_ok(),
                 changed = self.states.changed() => match changed {
                     Ok(()) => self.prepare(),
-                    // Nothing changes any more, and what there is can still be served.
+                    // The state can no longer change, but the current one can still be served.
                     Err(_) => return begin.await.is_ok(),
                 },
             }
@@ -206,7 +213,7 @@ impl PublisherTask {
 
     fn prepare(&mut self) {
         let state = self.states.borrow_and_update().clone();
-        // An upload that changes most of it may be about to become live: then a table of what is before would be for nothing.
+        // A staged upload may be about to replace most of the state, which would waste this table.
         if state.is_empty() || state.staged_operation_count() > state.len() / 2 {
             return;
         }
@@ -217,10 +224,10 @@ impl PublisherTask {
         self.published = state;
     }
 
-    /// Makes the live table anew, with the node's present keys.
+    /// Rebuilds the live table with the node's current keys.
     fn rebuild(&mut self) {
         let live = self.live.load();
-        // Before the first table there is nothing to be made anew.
+        // There is nothing to rebuild before the first table is published.
         if live.published_at().is_some() {
             let next = live.rebuilt(&self.published);
             self.note_certificates(&live, &next);
@@ -236,7 +243,7 @@ impl PublisherTask {
 
     fn check(&mut self) {
         let live = self.live.load();
-        match self.check_piece(&live) {
+        match self.check_batch(&live) {
             Ok(after) => {
                 let pause = if after.is_some() {
                     CHECK_INTERVAL
@@ -260,8 +267,8 @@ impl PublisherTask {
         }
     }
 
-    /// Checks the next piece; gives where the one after it begins.
-    fn check_piece(&self, live: &Snapshot) -> Result<Option<ResourceKey>, String> {
+    /// Checks the next batch. Returns the key to continue after, or `None` at the end of the table.
+    fn check_batch(&self, live: &Snapshot) -> Result<Option<ResourceKey>, String> {
         let begun = Instant::now();
         let mut after = self.check.after.clone();
         for _ in 0..CHECK_RESOURCES / CHECK_STEP {
@@ -273,7 +280,7 @@ impl PublisherTask {
         Ok(after)
     }
 
-    /// Publishes the present State. Gives the number of revisions that went live with it.
+    /// Publishes the current state, and returns the number of revisions that became live.
     fn publish(&mut self) -> u64 {
         let started = Instant::now();
         let state = self.states.borrow_and_update().clone();
@@ -321,7 +328,7 @@ impl PublisherTask {
         revision_count
     }
 
-    /// Tells when the certificates expire that changed.
+    /// Updates the expiry metric for the certificates that changed.
     fn note_certificates(&self, old: &Snapshot, next: &Snapshot) {
         let expiry = &self.metrics.certificate_expiry;
         for (before, after) in next.certificate_changes(old) {
@@ -329,7 +336,7 @@ impl PublisherTask {
                 (_, Some(certificate)) => expiry
                     .with_label_values(&[certificate.name.as_str()])
                     .set(certificate.not_after),
-                // An error says that there was none.
+                // An error only means that the series did not exist.
                 (Some(certificate), None) => {
                     _ = expiry.remove_label_values(&[certificate.name.as_str()])
                 }

@@ -1,14 +1,14 @@
-//! What a connection, or a stream, may take its time for: looked at by the worker's clock.
+//! The timeouts of connections and streams, checked on each tick of the worker.
 
 use std::time::{Duration, Instant};
 
 use super::{ClientConnection, Phase, Protocol, REST_AFTER};
 use crate::upstream::BodyState;
 
-/// How long a connection may be idle while others may be waiting for its place.
+/// The idle timeout while the listener is full and other clients may be waiting.
 const IDLE_WHILE_FULL: Duration = Duration::from_secs(60);
 
-/// How long a connection may be idle that has been so for `idle_for`.
+/// Returns the idle timeout for a connection that has been idle for `idle_for`.
 fn idle_limit(
     idle_timeout: Duration,
     idle_for: Duration,
@@ -22,8 +22,10 @@ fn idle_limit(
 }
 
 impl ClientConnection {
-    /// Closes what is over its time. An exchange that stands still is told first, so that it can still answer, and closed after that;
-    /// an idle connection of HTTP/2 is told to leave first.
+    /// Closes the connection or stream if a timeout has expired.
+    ///
+    /// A stalled exchange is notified first, so that it can still send an error response. An idle
+    /// HTTP/2 connection gets a GOAWAY first.
     pub(in super::super) fn check_deadlines(&self, now: Instant) {
         if self
             .progress
@@ -35,16 +37,16 @@ impl ClientConnection {
         }
         if self.is_too_slow(now) {
             self.worker().metrics.slow_clients.inc();
-            // Once the answer has begun, there is no other way to say so.
+            // Once the response has started, closing is the only way to report an error.
             return if self.is_answered.get() {
                 self.close()
             } else {
-                self.give_up(now)
+                self.stall_or_close(now)
             };
         }
-        let still_for = now.saturating_duration_since(self.since.get());
+        let inactive_for = now.saturating_duration_since(self.since.get());
         if self.phase.get() == Phase::Idle
-            && still_for >= REST_AFTER
+            && inactive_for >= REST_AFTER
             && !self.is_to_rest.replace(true)
         {
             self.worker().note_rest(now);
@@ -57,20 +59,20 @@ impl ClientConnection {
             return self.end_for("header_read_timeout");
         }
         let limit = match self.phase.get() {
-            Phase::Idle => idle_limit(options.idle_timeout, still_for, || {
+            Phase::Idle => idle_limit(options.idle_timeout, inactive_for, || {
                 self.listener().is_full()
             }),
             Phase::Head => options.header_read_timeout,
-            // Its streams have deadlines of their own.
+            // Each stream has its own deadlines.
             Phase::Exchange if self.streams.get() > 0 => return,
             Phase::Exchange => options.stream_idle_timeout,
             Phase::Ending => return,
         };
-        if still_for < limit {
+        if inactive_for < limit {
             return;
         }
         match self.phase.get() {
-            Phase::Exchange => self.give_up(now),
+            Phase::Exchange => self.stall_or_close(now),
             Phase::Head => self.end_for("header_read_timeout"),
             Phase::Idle if self.is_leaving.get() => self.close(),
             Phase::Idle if self.protocol.get() == Protocol::Http2 => {
@@ -82,7 +84,7 @@ impl ClientConnection {
         }
     }
 
-    /// Ends the connection for a limit.
+    /// Closes the connection because it exceeded a limit, and counts the reason.
     fn end_for(&self, reason: &str) {
         self.count_end(reason);
         self.close();
@@ -96,7 +98,7 @@ impl ClientConnection {
             .inc();
     }
 
-    /// Whether a part of a head came, and the rest not in time.
+    /// Returns true if the request headers started to arrive but were not completed in time.
     pub(super) fn is_head_late(&self) -> bool {
         let waited = self
             .worker()
@@ -105,8 +107,9 @@ impl ClientConnection {
         self.phase.get() == Phase::Head && waited >= self.listener().options.header_read_timeout
     }
 
-    /// Lets the exchange answer that it stood still, and ends it the second time, or where the answer has begun.
-    fn give_up(&self, now: Instant) {
+    /// Marks the exchange as stalled, so that it sends an error response. Closes the connection
+    /// instead if it was already marked or the response has started.
+    fn stall_or_close(&self, now: Instant) {
         if self.is_stalled.replace(true) || self.is_answered.get() {
             return self.end_for("stream_idle_timeout");
         }
@@ -114,20 +117,21 @@ impl ClientConnection {
         self.wake();
     }
 
-    /// Whether the client of the present exchange is under the least rate.
+    /// Returns true if the client of the current exchange is below the minimum rate.
     fn is_too_slow(&self, now: Instant) -> bool {
         let Some(pace) = &self.pace else { return false };
         let progress = self.progress.borrow();
         let sent = progress
             .as_ref()
             .map_or(0, |progress| progress.take_bytes());
-        let is_to_send = progress
+        let is_clients_turn = progress
             .as_ref()
             .is_some_and(|progress| progress.state() == BodyState::Awaited);
-        pace.is_too_slow(sent, is_to_send, now) && self.phase.get() == Phase::Exchange
+        pace.is_too_slow(sent, is_clients_turn, now) && self.phase.get() == Phase::Exchange
     }
 
-    /// Whether the client is in the middle of a header block of HTTP/2, and whether it came to the end of anything in this read.
+    /// Updates the timer for HTTP/2 header blocks after a read. `is_open` is true within a block,
+    /// and `has_ended` is true if the read completed a block or another frame.
     pub(super) fn note_block(&self, is_open: bool, has_ended: bool) {
         match (is_open, self.block_since.get()) {
             (true, since) if since.is_none() || has_ended => {
@@ -144,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn idle_connections_make_room_where_there_is_none() {
+    fn idle_timeout_is_shorter_while_the_listener_is_full() {
         let long = Duration::from_secs(620);
         let short = Duration::from_secs(5);
         for (idle_timeout, idle_for, is_full, expected) in [

@@ -1,9 +1,13 @@
-//! Checks the bytes of an HTTP/1.1 client connection before hyper reads them: nothing with ambiguous framing passes.
+//! Checks the bytes of an HTTP/1.1 client connection before hyper reads them, and blocks ambiguous
+//! framing.
 //!
-//! If [`FramingChecker`] rejects something within a body, reading fails and the body is aborted. If it rejects something between
-//! two messages, hyper receives everything before it and then the end of the connection, so that it completes the exchanges in
-//! progress and stops silently; the error response is written after that ([`super::lingering_close`]). hyper abandons an exchange
-//! at the end of its input, so that end is reported only when every exchange is complete and its response is written.
+//! If [`FramingChecker`] rejects input within a body, the read fails and the body is aborted. If it
+//! rejects input between two messages, hyper receives the earlier bytes and then the end of input,
+//! so that it completes the exchanges in progress and stops silently. The error response is written
+//! after that ([`super::lingering_close`]).
+//!
+//! hyper abandons an exchange when its input ends, so the end is reported only after all responses
+//! are written.
 
 use std::io;
 use std::pin::Pin;
@@ -19,28 +23,29 @@ use super::ClientConnection;
 use super::io::Watched;
 use crate::upstream::write_field;
 
-/// A socket whose requests are followed.
+/// A socket wrapper that checks the framing of the requests read from it.
 #[derive(Debug)]
 pub(super) struct FramingGuard<I> {
     io: Watched<I>,
     connection: Rc<ClientConnection>,
-    follower: FramingChecker,
+    checker: FramingChecker,
     refusal: Option<Refusal>,
-    /// What was read and followed, and found no room in hyper's buffer because it is longer with its escapes. Boxed: it is rare.
+    /// Checked bytes that did not fit into hyper's buffer because escaping made them longer. Boxed
+    /// because this is rare.
     early: Option<Box<Bytes>>,
-    /// What is left of interim answers that began to go out.
+    /// The unwritten rest of the interim responses.
     interim: Bytes,
-    /// Exchanges that were over when everything written was last out.
+    /// The number of exchanges that had ended at the last complete flush.
     flushed: u64,
-    /// Whether the client sends no more.
+    /// Whether the client has closed its sending side.
     is_ended: bool,
-    /// Whether hyper was told that the client sends no more, because of a refusal.
-    is_told: bool,
+    /// Whether an end of input was reported to hyper because of a rejected message.
+    has_reported_eof: bool,
 }
 
 impl<I> FramingGuard<I> {
     pub(super) fn new(io: Watched<I>, connection: &Rc<ClientConnection>) -> FramingGuard<I> {
-        let follower = FramingChecker::new(connection.listener().options.header_bytes_max);
+        let checker = FramingChecker::new(connection.listener().options.header_bytes_max);
         let connection = Rc::clone(connection);
         let refusal = None;
         let early = None;
@@ -48,17 +53,17 @@ impl<I> FramingGuard<I> {
         FramingGuard {
             io,
             connection,
-            follower,
+            checker,
             refusal,
             early,
             interim,
             flushed: 0,
             is_ended: false,
-            is_told: false,
+            has_reported_eof: false,
         }
     }
 
-    /// The socket alone, for what is no HTTP/1.1.
+    /// Returns the underlying socket, for use by another protocol.
     pub(super) fn into_inner(self) -> Watched<I> {
         self.io
     }
@@ -67,26 +72,28 @@ impl<I> FramingGuard<I> {
         &mut self.io
     }
 
-    /// Whether bytes came that were not passed on.
+    /// Returns true if any received bytes were rejected.
     pub(super) fn has_refused(&self) -> bool {
         self.refusal.is_some()
     }
 
-    /// What is still to be answered: hyper has stopped because of it, and everything before is answered.
+    /// Returns the error that still needs a response, once hyper has stopped because of it and all
+    /// earlier responses are written.
     pub(super) fn unanswered(&self) -> Option<FramingError> {
         self.refusal
-            .filter(|_| self.is_told)
+            .filter(|_| self.has_reported_eof)
             .map(|refusal| refusal.flaw)
     }
 
-    /// Whether the client may be sending something that nobody is going to read.
+    /// Returns true if the client may still be sending bytes that will not be read.
     pub(super) fn may_have_more(&self) -> bool {
-        let is_unread = !self.follower.is_between_messages()
-            || self.follower.heads() > self.connection.exchanges_ended();
+        let is_unread = !self.checker.is_between_messages()
+            || self.checker.heads() > self.connection.exchanges_ended();
         !self.is_ended && (is_unread || self.has_refused())
     }
 
-    /// Reading goes no further. What hyper gets instead.
+    /// Returns the result of a read after a rejection: an error within a body, otherwise the end of
+    /// input.
     fn poll_refused(&mut self, refusal: Refusal) -> Poll<io::Result<()>> {
         if refusal.is_within_body {
             return Poll::Ready(Err(io::Error::new(
@@ -94,24 +101,25 @@ impl<I> FramingGuard<I> {
                 refusal.flaw.detail,
             )));
         }
-        // Woken by the flush that makes it true.
+        // `poll_flush` wakes the task once the last response is written.
         if !self.is_at_rest() {
             return Poll::Pending;
         }
-        self.is_told = true;
+        self.has_reported_eof = true;
         Poll::Ready(Ok(()))
     }
 
-    /// Passes on what was read into `buffer` behind its first `before` bytes. Characters of a target that hyper accepts only escaped are escaped.
+    /// Passes the bytes of `buffer` after the first `before` on to hyper, and escapes the
+    /// characters of a request target that hyper would reject.
     fn pass(&mut self, buffer: &mut ReadBuf<'_>, before: usize) {
-        if let Some(escaped) = self.follower.escaped(&buffer.filled()[before..]) {
+        if let Some(escaped) = self.checker.escaped(&buffer.filled()[before..]) {
             buffer.set_filled(before);
             self.early = Some(Box::new(escaped.into()));
             self.pass_early(buffer);
         }
     }
 
-    /// Passes on what waits for room; whether there was anything.
+    /// Moves pending escaped bytes into `buffer`. Returns false if there are none.
     fn pass_early(&mut self, buffer: &mut ReadBuf<'_>) -> bool {
         let Some(early) = &mut self.early else {
             return false;
@@ -124,14 +132,14 @@ impl<I> FramingGuard<I> {
         true
     }
 
-    /// Whether every request that was passed is answered, to the last byte.
+    /// Returns true if the responses to all accepted requests are completely written.
     pub(super) fn is_at_rest(&self) -> bool {
-        self.flushed == self.follower.heads()
+        self.flushed == self.checker.heads()
     }
 }
 
 impl<I: AsyncRead + AsyncWrite + Unpin> FramingGuard<I> {
-    /// Done once there is something to read, be it the end.
+    /// Waits until data or the end of input can be read.
     pub(super) async fn wait(&mut self) -> io::Result<()> {
         self.io.wait().await
     }
@@ -155,19 +163,19 @@ impl<I: AsyncRead + AsyncWrite + Unpin> AsyncRead for FramingGuard<I> {
         let read = &buffer.filled()[before..];
         this.is_ended = read.is_empty();
         this.connection.is_flushed.set(false);
-        let followed = this.follower.follow(read);
+        let followed = this.checker.follow(read);
         let is_unfinished = followed.map_or_else(
             |refusal| refusal.is_within_body,
-            |()| this.follower.is_in_body(),
+            |()| this.checker.is_in_body(),
         );
         this.connection
             .unfinished
-            .set(is_unfinished.then(|| this.follower.heads()));
+            .set(is_unfinished.then(|| this.checker.heads()));
         let has_begun_next =
-            followed.is_err() || !(is_unfinished || this.follower.is_between_messages());
+            followed.is_err() || !(is_unfinished || this.checker.is_between_messages());
         this.connection
             .messages_begun
-            .set(this.follower.heads() + u64::from(has_begun_next));
+            .set(this.checker.heads() + u64::from(has_begun_next));
         match followed {
             Ok(()) => {
                 this.pass(buffer, before);
@@ -189,7 +197,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> AsyncRead for FramingGuard<I> {
 }
 
 impl<I: AsyncWrite + Unpin> FramingGuard<I> {
-    /// Sends the rest of interim answers: nothing else may come between.
+    /// Writes the rest of the interim responses. This must finish before any other write.
     fn poll_interim(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.interim.is_empty() {
             match ready!(Pin::new(&mut self.io).poll_write(cx, &self.interim))? {
@@ -201,8 +209,8 @@ impl<I: AsyncWrite + Unpin> FramingGuard<I> {
     }
 }
 
-/// Interim answers as they are written. hyper writes none but 100.
-fn written(interim: &[Response<()>]) -> Bytes {
+/// Serialises interim responses, because hyper can only write 100 (Continue).
+fn serialize_interim(interim: &[Response<()>]) -> Bytes {
     let mut bytes = Vec::new();
     for head in interim {
         let status = head.status();
@@ -245,12 +253,13 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for FramingGuard<I> {
         self.io.is_write_vectored()
     }
 
-    /// hyper flushes once it has handed over everything that it has: what goes out now stands between two answers.
+    /// Flushes the socket and writes any queued interim responses. hyper flushes only after it has
+    /// written all of its buffer, so they cannot end up inside another response.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_interim(cx))?;
         if !self.connection.interim.borrow().is_empty() {
-            self.interim = written(&self.connection.interim.take());
-            // The answer waits for that (`ClientConnection::informed`).
+            self.interim = serialize_interim(&self.connection.interim.take());
+            // Wakes the final response, which waits in `ClientConnection::interim_responses_sent`.
             cx.waker().wake_by_ref();
             ready!(self.poll_interim(cx))?;
         }
@@ -264,12 +273,13 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for FramingGuard<I> {
             }
         }
         let is_flushed =
-            self.is_at_rest() && self.follower.is_between_messages() && !self.has_refused();
+            self.is_at_rest() && self.checker.is_between_messages() && !self.has_refused();
         self.connection.is_flushed.set(is_flushed);
         Poll::Ready(Ok(()))
     }
 
-    /// Not yet: there may be something to say still, and something to wait for (`ending`).
+    /// Does nothing, because `lingering_close` may still need to write a response and read the rest
+    /// of the request.
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }

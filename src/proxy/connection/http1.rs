@@ -1,4 +1,4 @@
-//! HTTP/1.1 on a client's connection (RFC 9112), and what may follow it there.
+//! Serves HTTP/1.1 (RFC 9112) on a client connection, and the tunnel that may follow an upgrade.
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -16,17 +16,18 @@ use super::io::Watched;
 use super::{ClientConnection, Protocol, lingering_close};
 use crate::upstream::ClientBody;
 
-/// Bytes that are read at once at most, where many come: a body of 64 KiB with its head. A longer head that is allowed needs more.
+/// The size that hyper's buffer may grow to: enough for a 64 KiB body and its headers. It is raised
+/// if the listener allows larger headers.
 const BUFFER_BYTES_MIN: usize = 80 * 1024;
 
-/// Serves requests, one after another, until the connection ends or becomes a tunnel; then the tunnel.
+/// Serves requests until the connection ends or is upgraded, and then runs the tunnel.
 pub(super) async fn serve<I>(connection: &Rc<ClientConnection>, io: Watched<I>)
 where
     I: AsyncRead + AsyncWrite + Unpin + 'static,
 {
     connection.protocol.set(Protocol::Http1);
     let mut framed = FramingGuard::new(io, connection);
-    // Boxed: it is large, and a connection at rest does without it.
+    // Boxed because the future is large and an idle connection does not need it.
     while let Some(resting) = Box::pin(serve_until_rest(connection, framed)).await {
         framed = resting;
         let waited = connection.unless_closed(pin!(framed.wait())).await;
@@ -38,8 +39,10 @@ where
     }
 }
 
-/// The same, until the connection is at rest: then hyper's buffers and what it keeps for an exchange are let go of, and the socket is given
-/// back. What few connections come to is boxed where it begins, for all others would take its room too.
+/// Serves requests until the connection has been idle for a while, then frees hyper's buffers and
+/// returns the socket. Returns `None` if the connection has ended.
+///
+/// Rare paths are boxed to keep this future small.
 async fn serve_until_rest<I>(
     connection: &Rc<ClientConnection>,
     framed: FramingGuard<I>,
@@ -49,9 +52,10 @@ where
 {
     let header_bytes_max = connection.listener().options.header_bytes_max;
     let mut builder = http1::Builder::new();
-    // The worker's clock bounds the head's arrival; hyper's own timer would cost an allocation a request.
+    // The worker's tick enforces this timeout. hyper's timer would allocate for each request.
     builder.header_read_timeout(None);
-    // Without `max_headers`: hyper's own bound is the follower's (FIELDS_MAX), and one that is set costs a walk over as many places.
+    // `max_headers` is not set: hyper's default equals the checker's `FIELDS_MAX`, and an explicit
+    // limit costs a loop over that many slots.
     builder.half_close(false).max_header_size(header_bytes_max);
     builder.max_buf_size(header_bytes_max.max(BUFFER_BYTES_MIN));
     let service = service_fn(|request| {
@@ -61,7 +65,8 @@ where
     let until_rest = pin!(poll_fn(|cx| {
         let mut served = Pin::new(&mut serving).poll(cx);
         if served.is_pending() && connection.is_body_just_asked() {
-            // hyper hands a body over once it is asked for, and most often has it already. A turn later it would have left the processor's cache.
+            // hyper delivers a body only after it is requested, but usually has it buffered
+            // already. Poll again now, while the bytes are still in the CPU cache.
             served = Pin::new(&mut serving).poll(cx);
         }
         match served {
@@ -81,7 +86,8 @@ where
     let parts = serving.into_parts();
     let framed = parts.io.into_inner();
     let Some(served) = served else {
-        // All that came is answered, so that hyper holds nothing of it; of a connection of which that is not true nothing is certain.
+        // All requests are complete, so hyper's buffer should be empty. If it is not, the state of
+        // the connection is unknown.
         if !parts.read_buf.is_empty() {
             return None;
         }
@@ -91,7 +97,8 @@ where
     if let Err(error) = &served {
         tracing::debug!(client = %connection.peer(), %error, "client connection ended");
         match error.is_parse() || error.is_parse_too_large() {
-            // hyper answered by itself, without a problem document: what it refuses should have been refused before.
+            // hyper sent its own error response, without a problem document. The framing guard
+            // should have rejected this request first.
             true => connection.count_refusal("library"),
             false if framed.has_refused() => {}
             false => return None,
@@ -104,8 +111,9 @@ where
         return None;
     };
     if !parts.read_buf.is_empty() || framed.has_refused() {
-        // Sent before the client could know that the protocol changes: it may be a request as well, for somebody else's eyes.
-        tracing::debug!(client = %connection.peer(), "bytes of another protocol came before it was agreed on");
+        // The client sent these bytes before it could know of the upgrade, so they may be a
+        // smuggled request.
+        tracing::debug!(client = %connection.peer(), "the client sent data before the upgrade was accepted");
         return None;
     }
     connection

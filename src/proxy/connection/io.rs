@@ -1,4 +1,4 @@
-//! What stands between a socket and the library that speaks HTTP on it.
+//! The wrapper between a client socket and the HTTP library.
 
 use std::io;
 use std::pin::Pin;
@@ -12,30 +12,32 @@ use super::http2::{Passing, reason_name};
 use super::{ClientConnection, Protocol};
 use crate::wire::poll_write_gathered;
 
-/// What a client that speaks HTTP/2 sends first (RFC 9113 3.4). Its first line is no request of HTTP/1.1.
+/// The HTTP/2 connection preface (RFC 9113 3.4). Its first line is not a valid HTTP/1.1 request.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Bytes that a connection at rest reads to wake up.
+/// The size of the read that wakes up an idle connection.
 const WAITING_BYTES: usize = 16;
 
-/// A socket that reports its bytes to the connection's deadlines and, over HTTP/2, what the library refuses by itself to the counters.
+/// A socket that reports its activity to the connection's deadlines. Over HTTP/2 it also counts the
+/// requests that h2 rejects by itself.
 #[derive(Debug)]
 pub(super) struct Watched<I> {
     io: I,
     connection: Rc<ClientConnection>,
-    /// What was read already and nobody took yet.
+    /// Bytes that were read ahead and not consumed yet.
     early: Bytes,
-    /// Over HTTP/2.
+    /// The frame inspectors, for HTTP/2 only.
     frames: Option<Box<Passing>>,
 }
 
 impl<I> Watched<I> {
-    /// From here on frames of HTTP/2 pass.
+    /// Starts inspecting the traffic as HTTP/2 frames.
     pub(super) fn follow_frames(&mut self, frames: Passing) {
         self.frames = Some(Box::new(frames));
     }
 
-    /// Follows what was read into `buffer` behind its first `before` bytes, and takes out what the library may not have.
+    /// Inspects the bytes of `buffer` after the first `before`, and removes those that h2 must not
+    /// read.
     fn follow(
         &mut self,
         cx: &Context<'_>,
@@ -90,7 +92,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Watched<I> {
         }
     }
 
-    /// Reads as much as is needed to tell the protocols apart, and keeps it for the next reader.
+    /// Reads enough bytes to detect the protocol, and keeps them for the next read.
     pub(super) async fn find_protocol(&mut self) -> io::Result<Protocol> {
         let mut read = BytesMut::new();
         let protocol = loop {
@@ -103,7 +105,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Watched<I> {
             let mut rest = [0; PREFACE.len()];
             let rest = &mut rest[read.len()..];
             match self.read(rest).await? {
-                // It ends in the middle: not for us to judge.
+                // The input ends within the preface. Leave that to the HTTP/1.1 code.
                 0 => break Protocol::Http1,
                 count => read.extend_from_slice(&rest[..count]),
             }
@@ -112,7 +114,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Watched<I> {
         Ok(protocol)
     }
 
-    /// Done once there is something to read, be it the end. What is read by that is kept for the next reader.
+    /// Waits until data or the end of input arrives. The bytes are kept for the next read.
     pub(super) async fn wait(&mut self) -> io::Result<()> {
         if self.early.is_empty() {
             let mut read = [0; WAITING_BYTES];
@@ -151,7 +153,8 @@ impl<I: AsyncRead + Unpin> AsyncRead for Watched<I> {
             .as_ref()
             .is_some_and(|frames| frames.blocks.are_ending())
         {
-            // The connection ends by what its task says to that (`http2`), in this very turn.
+            // The connection's task (`http2`) closes the connection in this same poll, so no
+            // wake-up is needed.
             return Poll::Pending;
         }
         let before = buffer.filled().len();
@@ -159,7 +162,8 @@ impl<I: AsyncRead + Unpin> AsyncRead for Watched<I> {
             let count = self.early.len().min(buffer.remaining());
             buffer.put_slice(&self.early.split_to(count));
             if self.early.is_empty() && buffer.remaining() > 0 {
-                // The rest of the head, most often, and one piece for who reads it. An error comes again.
+                // Usually the rest of the headers is available, so return it in the same read. An
+                // error can be ignored because the next read repeats it.
                 let _ = Pin::new(&mut self.io).poll_read(cx, buffer);
             }
             return self.follow(cx, buffer, before);

@@ -1,8 +1,8 @@
-//! Closes an HTTP/1.1 connection: error response to a rejected request, then a lingering close.
+//! Closes an HTTP/1.1 connection: writes any pending error response, then does a lingering close.
 //!
-//! If a socket is closed with unread bytes the kernel resets the connection, and the client may lose a response that it has not
-//! read yet (RFC 9112 9.6). The gateway therefore closes its sending side first, and reads and discards for a while what still
-//! arrives.
+//! If a socket is closed with unread bytes, the kernel resets the connection, and the client may
+//! lose a response that it has not read yet (RFC 9112 9.6). The gateway therefore closes its
+//! sending side first, and discards further input for a while.
 
 use std::io;
 use std::time::{Duration, SystemTime};
@@ -20,34 +20,36 @@ use crate::proxy::exchange::counters::Labels;
 use crate::proxy::message::error::ProxyError;
 use crate::proxy::message::headers::{RAFTGATE_REVISION, RequestId, X_REQUEST_ID};
 
-/// How long the client may take for what is left to say, and after that be silent.
+/// The timeout for writing the last bytes, and for each read after that.
 const LINGER: Duration = Duration::from_secs(2);
-/// How long it may go on to send: many clients read no answer before all of their request is out.
+/// The maximum time for which the client may keep sending. Many clients read the response only
+/// after sending the whole request.
 const LINGER_MAX: Duration = Duration::from_secs(30);
-/// How much of it is read at most.
+/// The maximum number of bytes that are read and discarded.
 const LINGER_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Ends the connection: says what is to be said, closes the writing side and, where the client may be sending still, lets it finish.
+/// Writes any pending error response, closes the sending side, and drains the input if the client
+/// may still be sending.
 pub(super) async fn end<I>(connection: &ClientConnection, mut framed: FramingGuard<I>)
 where
     I: AsyncRead + AsyncWrite + Unpin,
 {
-    let answer = framed
+    let response = framed
         .unanswered()
-        .map(|flaw| connection.answer_refused(&flaw));
+        .map(|flaw| connection.rejection_response(&flaw));
     let may_have_more = framed.may_have_more();
-    finish(connection, framed.io(), answer.as_deref(), may_have_more).await;
+    finish(connection, framed.io(), response.as_deref(), may_have_more).await;
 }
 
-/// Ends a connection whose time is over. Who owes the rest of a head hears of it (RFC 9110 15.5.9). Over TLS the end is told (RFC 8446 6.1) where
-/// nothing is cut off by it.
+/// Closes a connection that has timed out. A client with incomplete request headers gets 408 (RFC
+/// 9110 15.5.9). An idle TLS connection gets a `close_notify` alert (RFC 8446 6.1).
 pub(super) async fn part<I>(connection: &ClientConnection, mut framed: FramingGuard<I>)
 where
     I: AsyncRead + AsyncWrite + Unpin,
 {
     if connection.is_head_late() && framed.is_at_rest() {
-        let answer = connection.answer_refused(&HEAD_LATE);
-        return finish(connection, framed.io(), Some(&answer), false).await;
+        let response = connection.rejection_response(&HEAD_LATE);
+        return finish(connection, framed.io(), Some(&response), false).await;
     }
     if connection.secured().is_some()
         && connection.phase.get() == Phase::Idle
@@ -57,40 +59,41 @@ where
     }
 }
 
-/// Ends what never became a connection of HTTP: answers it as HTTP would where there is a `flaw` to tell, and lets the client finish.
+/// Closes a connection that failed before HTTP started. Writes an HTTP error response for `flaw`,
+/// if given, and drains the input.
 pub(super) async fn refuse<I>(connection: &ClientConnection, mut io: I, flaw: Option<FramingError>)
 where
     I: AsyncRead + AsyncWrite + Unpin,
 {
-    let answer = flaw.map(|flaw| connection.answer_refused(&flaw));
-    finish(connection, &mut io, answer.as_deref(), true).await;
+    let response = flaw.map(|flaw| connection.rejection_response(&flaw));
+    finish(connection, &mut io, response.as_deref(), true).await;
 }
 
 async fn finish<I>(
     connection: &ClientConnection,
     io: &mut I,
-    answer: Option<&[u8]>,
+    response: Option<&[u8]>,
     may_have_more: bool,
 ) where
     I: AsyncRead + AsyncWrite + Unpin,
 {
     connection.enter(Phase::Ending);
-    let telling = async {
-        if let Some(answer) = answer {
-            io.write_all(answer).await?;
+    let closing = async {
+        if let Some(response) = response {
+            io.write_all(response).await?;
         }
         io.shutdown().await
     };
-    let ended = match timeout(LINGER, telling).await {
+    let ended = match timeout(LINGER, closing).await {
         Ok(Ok(())) if may_have_more => timeout(LINGER_MAX, discard(io)).await.unwrap_or(Ok(())),
-        told => told.unwrap_or(Ok(())),
+        closed => closed.unwrap_or(Ok(())),
     };
     if let Err(error) = ended {
-        tracing::debug!(client = %connection.peer(), %error, "client connection not ended in peace");
+        tracing::debug!(client = %connection.peer(), %error, "client connection was not closed cleanly");
     }
 }
 
-/// Reads until the client is done or says nothing for a while, or it becomes too much.
+/// Discards input until the client closes its side, pauses, or exceeds the byte limit.
 async fn discard(io: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
     let mut bytes = [0; 4096];
     let mut left = LINGER_BYTES_MAX;
@@ -106,15 +109,16 @@ async fn discard(io: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
 }
 
 impl ClientConnection {
-    /// Counts a refusal within a body at once: its answer, if any, is the exchange's. One between messages counts once it is answered, for
-    /// what comes after the last request of a connection is nobody's concern.
+    /// Counts a rejection within a body immediately, because the exchange sends the response, if
+    /// any. A rejection between messages is counted only when its response is written, because
+    /// bytes after the last request of a connection do not matter.
     pub(super) fn note_refusal(&self, refusal: &Refusal) {
         if refusal.is_within_body {
             self.count_refusal(refusal.flaw.reason);
         }
     }
 
-    /// Counts what was refused before it was a request.
+    /// Counts a message that was rejected before it became a request.
     pub(in super::super) fn count_refusal(&self, reason: &str) {
         self.worker()
             .metrics
@@ -123,10 +127,11 @@ impl ClientConnection {
             .inc();
     }
 
-    /// The answer to a message that never became a request, as it goes over the wire. It is accounted for as far as it was understood.
-    fn answer_refused(&self, flaw: &FramingError) -> Vec<u8> {
-        let fault = ProxyError::refused(flaw);
-        let (mut headers, body) = fault.answer();
+    /// Returns the serialised error response for a message that never became a request, and records
+    /// it in the metrics and the access log.
+    fn rejection_response(&self, flaw: &FramingError) -> Vec<u8> {
+        let error = ProxyError::refused(flaw);
+        let (mut headers, body) = error.answer();
         let request_id = RequestId::Made(self.worker().random_id()).value();
         let revision = self.worker().live.load().revision.0;
         headers.insert(X_REQUEST_ID, request_id.clone());
@@ -137,14 +142,14 @@ impl ClientConnection {
         let metrics = &self.worker().metrics;
         metrics
             .proxy_errors
-            .with_label_values(&[fault.error()])
+            .with_label_values(&[error.error()])
             .inc();
         let labels = Labels {
             kind: "",
             route: None,
             service: None,
             method: "other",
-            status: fault.status(),
+            status: error.status(),
         };
         self.worker().counters.handle(labels).record(0.0);
         if let Some(log) = &self.worker().sinks.access_log {
@@ -154,19 +159,19 @@ impl ClientConnection {
                 client: self.peer().to_string(),
                 peer: self.peer().to_string(),
                 revision,
-                status: fault.status().as_u16(),
+                status: error.status().as_u16(),
                 bytes: body.len() as u64,
-                error: Some(fault.error().to_owned()),
-                error_detail: Some(fault.detail().to_owned()),
+                error: Some(error.error().to_owned()),
+                error_detail: Some(error.detail().to_owned()),
                 ..AccessEntry::default()
             });
         }
-        written(fault.status(), headers, &body)
+        serialize_response(error.status(), headers, &body)
     }
 }
 
-/// An answer as it goes over the wire (RFC 9112 4).
-fn written(status: StatusCode, mut headers: HeaderMap, body: &[u8]) -> Vec<u8> {
+/// Serialises a response (RFC 9112 4).
+fn serialize_response(status: StatusCode, mut headers: HeaderMap, body: &[u8]) -> Vec<u8> {
     headers.insert(CONTENT_LENGTH, HeaderValue::from(body.len()));
     if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now())) {
         headers.insert(DATE, date);

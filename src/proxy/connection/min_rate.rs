@@ -1,30 +1,31 @@
 //! Enforces a minimum transfer rate for clients (`body_rate_min`).
 //!
-//! A client that sends or reads one byte a minute is never idle, and occupies a backend connection all the time. Time counts only
-//! while the gateway waits for the client alone: while the backend would accept more of the request than has arrived, and while
-//! more of the response is available than the client reads. A stream on which neither side sends anything is not affected.
+//! A client that sends or reads one byte a minute is never idle, and occupies a backend connection
+//! all the time. Time counts only while the gateway is waiting for the client: while the backend
+//! would accept more of the request than has arrived, or while more of the response is available
+//! than the client reads. A stream on which neither side sends anything is not affected.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-/// The pace of one exchange at a time.
+/// The rate check for the current exchange of a connection.
 #[derive(Debug)]
 pub(super) struct MinRate {
-    /// Bytes a second.
+    /// The minimum rate in bytes per second.
     rate: u64,
-    /// Bytes that a client may owe.
+    /// The number of bytes by which a client may fall behind.
     slack: u64,
-    looked_at: Cell<Instant>,
+    checked_at: Cell<Instant>,
     sent: Debt,
     taken: Debt,
-    /// The last piece of the answer: it counts when it is handed over, and goes out after that.
-    piece: Cell<u64>,
-    /// Whether more of the answer is there than the client takes.
-    is_to_take: Cell<bool>,
+    /// The size of the latest response chunk, which is counted before it is written.
+    last_chunk: Cell<u64>,
+    /// Whether response data is waiting for the client to read it.
+    has_unread_response: Cell<bool>,
     is_exempt: Cell<bool>,
 }
 
-/// Bytes that should have passed and did not.
+/// The number of bytes by which a transfer is behind the minimum rate.
 #[derive(Debug, Default)]
 struct Debt(Cell<u64>);
 
@@ -39,71 +40,71 @@ impl Debt {
 }
 
 impl MinRate {
-    /// At least `rate` bytes a second, of which a client may be `window` behind.
+    /// Creates a check for `rate` bytes per second. A client may fall behind by `window`.
     pub(super) fn new(rate: u64, window: Duration, now: Instant) -> MinRate {
         MinRate {
             rate,
             slack: bytes_in(window, rate),
-            looked_at: Cell::new(now),
+            checked_at: Cell::new(now),
             sent: Debt::default(),
             taken: Debt::default(),
-            piece: Cell::new(0),
-            is_to_take: Cell::new(false),
+            last_chunk: Cell::new(0),
+            has_unread_response: Cell::new(false),
             is_exempt: Cell::new(false),
         }
     }
 
-    /// Another exchange begins.
+    /// Resets the state for a new exchange.
     pub(super) fn begin(&self) {
-        self.forgive();
-        self.piece.set(0);
-        self.is_to_take.set(false);
+        self.clear_debts();
+        self.last_chunk.set(0);
+        self.has_unread_response.set(false);
         self.is_exempt.set(false);
     }
 
-    /// Asks for no rate in this exchange.
+    /// Disables the check for the current exchange.
     pub(super) fn exempt(&self) {
         self.is_exempt.set(true);
     }
 
-    /// A piece of the answer is on its way to the client.
-    pub(super) fn note_answer(&self, bytes: usize) {
+    /// Records that a response chunk was passed on to be written.
+    pub(super) fn note_response_chunk(&self, bytes: usize) {
         self.taken.pay(bytes as u64);
-        self.piece.set(bytes as u64);
-        self.is_to_take.set(true);
+        self.last_chunk.set(bytes as u64);
+        self.has_unread_response.set(true);
     }
 
-    /// The client has taken all there is of the answer.
+    /// Records that the client has read all available response data.
     pub(super) fn note_answer_awaited(&self) {
-        self.is_to_take.set(false);
+        self.has_unread_response.set(false);
     }
 
-    /// Whether the client was too slow up to now. `sent` are bytes of the request since this was asked last; `is_to_send` says whether it
-    /// is the client's turn.
-    pub(super) fn is_too_slow(&self, sent: u64, is_to_send: bool, now: Instant) -> bool {
+    /// Returns true if the client has fallen too far behind. `sent` is the number of request bytes
+    /// since the last call, and `is_clients_turn` is true if the gateway is waiting for more.
+    pub(super) fn is_too_slow(&self, sent: u64, is_clients_turn: bool, now: Instant) -> bool {
         let due = bytes_in(
-            now.saturating_duration_since(self.looked_at.replace(now)),
+            now.saturating_duration_since(self.checked_at.replace(now)),
             self.rate,
         );
         if self.is_exempt.get() {
             return false;
         }
         self.sent.pay(sent);
-        if is_to_send {
+        if is_clients_turn {
             self.sent.grow(due);
         }
-        if self.is_to_take.get() {
+        if self.has_unread_response.get() {
             self.taken.grow(due);
         }
         let is_too_slow = self.sent.0.get() > self.slack
-            || self.taken.0.get() > self.slack.saturating_add(self.piece.get());
+            || self.taken.0.get() > self.slack.saturating_add(self.last_chunk.get());
         if is_too_slow {
-            self.forgive();
+            self.clear_debts();
         }
         is_too_slow
     }
 
-    fn forgive(&self) {
+    fn clear_debts(&self) {
         self.sent.0.set(0);
         self.taken.0.set(0);
     }
@@ -118,29 +119,30 @@ fn bytes_in(time: Duration, rate: u64) -> u64 {
 mod tests {
     use super::*;
 
-    /// Seconds until it is too slow, if it ever is within ten minutes; `step` gives what was sent in each second.
+    /// Returns the seconds until the client is too slow, or `None` if that takes over ten minutes.
+    /// `step` returns the bytes sent in each second.
     fn seconds(step: impl Fn(u64, &MinRate) -> (u64, bool)) -> Option<u64> {
         let start = Instant::now();
-        let pace = MinRate::new(1000, Duration::from_secs(10), start);
+        let min_rate = MinRate::new(1000, Duration::from_secs(10), start);
         (1..=600).find(|second| {
-            let (sent, is_to_send) = step(*second, &pace);
-            pace.is_too_slow(sent, is_to_send, start + Duration::from_secs(*second))
+            let (sent, is_clients_turn) = step(*second, &min_rate);
+            min_rate.is_too_slow(sent, is_clients_turn, start + Duration::from_secs(*second))
         })
     }
 
     #[test]
     fn time_counts_while_it_is_the_clients_turn() {
-        // Nothing at all, and a byte a second.
+        // No data at all, then one byte per second.
         assert_eq!(seconds(|_, _| (0, true)), Some(11));
         assert_eq!(seconds(|_, _| (1, true)), Some(11));
-        // As fast as asked; a burst now and then; the backend's turn.
+        // Exactly the minimum rate, occasional bursts, and waiting for the backend.
         assert_eq!(seconds(|_, _| (1000, true)), None);
         assert_eq!(
             seconds(|second, _| (if second % 9 == 0 { 9000 } else { 0 }, true)),
             None
         );
         assert_eq!(seconds(|_, _| (0, false)), None);
-        // A burst at the beginning buys no time.
+        // An initial burst earns no credit for later.
         assert_eq!(
             seconds(|second, _| (if second == 1 { 1_000_000 } else { 0 }, true)),
             Some(11)
@@ -148,25 +150,25 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_to_be_taken_as_fast() {
-        let of_answer = |bytes: usize, every: u64| {
-            seconds(move |second, pace| {
+    fn a_response_must_be_read_at_the_minimum_rate() {
+        let with_response = |bytes: usize, every: u64| {
+            seconds(move |second, min_rate| {
                 if second % every == 1 || every == 1 {
-                    pace.note_answer(bytes);
+                    min_rate.note_response_chunk(bytes);
                 }
                 (0, false)
             })
         };
-        // One piece of 64 kB may take its 64 s beside the slack, and the next is asked for.
-        assert_eq!(of_answer(64_000, 60), None);
-        assert_eq!(of_answer(64_000, 1000), Some(75));
-        assert_eq!(of_answer(1, 1), Some(11));
-        // What is not there cannot be taken.
-        let silent = seconds(|second, pace| {
+        // A 64 kB chunk may take 64 s plus the slack before the next one must be read.
+        assert_eq!(with_response(64_000, 60), None);
+        assert_eq!(with_response(64_000, 1000), Some(75));
+        assert_eq!(with_response(1, 1), Some(11));
+        // Time does not count while no response data is available.
+        let silent = seconds(|second, min_rate| {
             if second == 1 {
-                pace.note_answer(1);
+                min_rate.note_response_chunk(1);
             }
-            pace.note_answer_awaited();
+            min_rate.note_answer_awaited();
             (0, false)
         });
         assert_eq!(silent, None);
@@ -175,11 +177,11 @@ mod tests {
     #[test]
     fn an_exempt_exchange_owes_nothing_and_the_next_does() {
         let start = Instant::now();
-        let pace = MinRate::new(1000, Duration::from_secs(1), start);
-        pace.exempt();
-        assert!(!pace.is_too_slow(0, true, start + Duration::from_secs(5)));
-        pace.begin();
-        assert!(!pace.is_too_slow(0, true, start + Duration::from_secs(6)));
-        assert!(pace.is_too_slow(0, true, start + Duration::from_secs(7)));
+        let min_rate = MinRate::new(1000, Duration::from_secs(1), start);
+        min_rate.exempt();
+        assert!(!min_rate.is_too_slow(0, true, start + Duration::from_secs(5)));
+        min_rate.begin();
+        assert!(!min_rate.is_too_slow(0, true, start + Duration::from_secs(6)));
+        assert!(min_rate.is_too_slow(0, true, start + Duration::from_secs(7)));
     }
 }

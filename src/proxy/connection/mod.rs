@@ -1,15 +1,17 @@
-//! A client's connection: its protocol, and the deadlines that hyper lacks.
+//! Client connections: protocol detection, and the deadlines that hyper lacks.
 //!
-//! [`serve`] detects HTTP/1.1 or HTTP/2 and passes the connection to `http1` or `http2`. During a TLS handshake, before either,
-//! it is an [`Arrival`].
+//! [`serve`] detects HTTP/1.1 or HTTP/2 and passes the connection to `http1` or `http2`. Before
+//! that, during the TLS handshake, the connection is an [`Arrival`].
 //!
-//! Deadlines belong to the connection and not to the request. Over HTTP/1.1 there is one exchange at a time, and any byte read or
-//! written shows that it is alive. Over HTTP/2 each stream has a [`ClientConnection`] of its own in addition to that of the
-//! socket, because one stream may be idle while others are active; a frame of a body shows that it is alive. The worker's tick
-//! calls [`ClientConnection::check_deadlines`], so no timer is created for a request. `min_rate` enforces a minimum transfer rate
-//! if the listener has one.
+//! Deadlines belong to the connection, not to the request. Over HTTP/1.1 there is one exchange at a
+//! time, and any byte read or written counts as activity. Over HTTP/2 each stream has its own
+//! [`ClientConnection`] in addition to the socket's, because one stream may be idle while others
+//! are active, and body frames count as activity. The worker's tick calls
+//! [`ClientConnection::check_deadlines`], so no timer is created per request. `min_rate` enforces a
+//! minimum transfer rate if the listener has one.
 //!
-//! An HTTP/1.1 connection that is idle for half a second releases hyper's buffers until its next byte (`http1`).
+//! An HTTP/1.1 connection that is idle for half a second *rests*: it releases hyper's buffers until
+//! its next byte arrives (`http1`).
 
 mod deadlines;
 mod framing_guard;
@@ -41,10 +43,11 @@ use super::tls::Secured;
 use super::worker::Worker;
 use crate::upstream::{BodyProgress, BodyState};
 
-/// How long a connection of HTTP/1.1 is idle before it lets go of its buffers: most of what it would cost until its next request.
+/// The idle time after which an HTTP/1.1 connection frees its buffers, which are most of its
+/// memory.
 const REST_AFTER: Duration = Duration::from_millis(500);
 
-/// What is spoken on a connection.
+/// The HTTP version of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protocol {
     /// HTTP/1.1, RFC 9112.
@@ -53,20 +56,20 @@ pub(super) enum Protocol {
     Http2,
 }
 
-/// Where a connection stands.
+/// The state of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     /// Between requests.
     Idle,
-    /// Bytes of a head came, the end of it not yet.
+    /// The request headers have started to arrive but are incomplete.
     Head,
-    /// A request is being answered.
+    /// A request is being served.
     Exchange,
-    /// Everything is answered; what the client may still be sending is read and forgotten, which has bounds of its own.
+    /// All responses are sent. Remaining input is discarded, under separate limits.
     Ending,
 }
 
-/// What all exchanges of one connection know of their client.
+/// The client information shared by all exchanges of a connection.
 #[derive(Debug)]
 struct Peer {
     worker: Rc<Worker>,
@@ -74,7 +77,7 @@ struct Peer {
     address: IpAddr,
     is_trusted: bool,
     forwarded_for: HeaderValue,
-    /// `None`: in clear text.
+    /// The TLS session details, or `None` for cleartext.
     secured: Option<Secured>,
 }
 
@@ -100,45 +103,47 @@ impl Peer {
     }
 }
 
-/// What exchanges share with the connection that they run on (over HTTP/2: with their stream), and the worker's clock with both.
+/// The state shared between a connection (or HTTP/2 stream), its exchanges and the worker's tick.
 #[derive(Debug)]
 pub(super) struct ClientConnection {
     peer: Rc<Peer>,
-    /// The connection that this is a stream of.
+    /// The parent connection, if this is an HTTP/2 stream.
     parent: Option<Rc<ClientConnection>>,
     protocol: Cell<Protocol>,
     phase: Cell<Phase>,
-    /// Streams that are open, where this is a connection of HTTP/2.
+    /// The number of open streams (HTTP/2 only).
     streams: Cell<usize>,
-    /// Streams that were reset before their answer began, where this is a connection of HTTP/2.
+    /// The number of streams that were reset before their response started (HTTP/2 only).
     abandoned: Cell<u32>,
-    /// When the phase began or, in an exchange and while idle, when the last byte passed.
+    /// The start of the current phase or, while idle or in an exchange, the time of the last
+    /// activity.
     since: Cell<Instant>,
     is_stalled: Cell<bool>,
-    /// Whether it has been idle for so long that it should let go of its buffers; of HTTP/1.1 alone.
+    /// Whether the connection has been idle long enough to free its buffers (HTTP/1.1 only).
     is_to_rest: Cell<bool>,
-    /// Whether every request that came is answered, to the last byte, and no part of another came; of HTTP/1.1 alone.
+    /// Whether all responses are completely written and no further request has started (HTTP/1.1
+    /// only).
     is_flushed: Cell<bool>,
-    /// The message, by its number, of which a part of the body is still to come; of HTTP/1.1 alone.
+    /// The sequence number of the request whose body is incomplete (HTTP/1.1 only).
     unfinished: Cell<Option<u64>>,
-    /// The messages over HTTP/1.1 of which anything came.
+    /// The number of requests that have started to arrive (HTTP/1.1 only).
     messages_begun: Cell<u64>,
-    /// Since when the client sends a header block of HTTP/2.
+    /// The time at which the current HTTP/2 header block started to arrive.
     block_since: Cell<Option<Instant>>,
-    /// Whether a part of the present answer's body was handed over.
+    /// Whether part of the current response body has been passed on to be written.
     is_answered: Cell<bool>,
-    /// Whether no further request is taken; of HTTP/2 alone.
+    /// Whether the connection is shutting down with GOAWAY (HTTP/2 only).
     is_leaving: Cell<bool>,
     is_closed: Cell<bool>,
     exchanges_ended: Cell<u64>,
     waker: RefCell<Option<Waker>>,
-    /// Where the listener asks for a least rate.
+    /// The rate check, if the listener sets a minimum rate.
     pace: Option<Box<MinRate>>,
-    /// The body that the client of a stream sends, or whose rate is judged.
+    /// The progress of the request body, tracked for HTTP/2 streams and for the rate check.
     progress: RefCell<Option<Rc<BodyProgress>>>,
-    /// Interim answers of the present exchange that are still to go out.
+    /// The unsent interim responses of the current exchange.
     interim: RefCell<Vec<Response<()>>>,
-    /// What follows the present exchange, once both sides agreed to speak something else.
+    /// The tunnel that follows the current exchange after an upgrade.
     tunnel: RefCell<Option<Box<Tunnel>>>,
 }
 
@@ -191,22 +196,22 @@ impl ClientConnection {
         self.peer.address
     }
 
-    /// Whether the peer is one of the listener's trusted proxies.
+    /// Returns true if the peer is one of the listener's trusted proxies.
     pub(super) fn is_trusted(&self) -> bool {
         self.peer.is_trusted
     }
 
-    /// Whether the next answer is to be the last.
+    /// Returns true if the connection should close after the next response.
     pub(super) fn is_ending(&self) -> bool {
         self.worker().is_draining() || self.listener().is_ending()
     }
 
-    /// What the handshake agreed on, where the connection is not in clear text.
+    /// Returns the result of the TLS handshake, or `None` for cleartext.
     pub(super) fn secured(&self) -> Option<&Secured> {
         self.peer.secured.as_ref()
     }
 
-    /// The peer's address, as it stands in `X-Forwarded-For`.
+    /// Returns the peer's address as an `X-Forwarded-For` value.
     pub(super) fn forwarded_for(&self) -> &HeaderValue {
         &self.peer.forwarded_for
     }
@@ -215,19 +220,20 @@ impl ClientConnection {
         self.protocol.get()
     }
 
-    /// Whether this is a connection and no stream of one.
+    /// Returns true for a connection, and false for an HTTP/2 stream.
     pub(super) fn is_socket(&self) -> bool {
         self.parent.is_none()
     }
 
-    /// Whether nothing would be lost by closing it: no request, and no byte for two ticks (an answer may still be on its way out).
+    /// Returns true if the connection can be closed without loss: it has no request, and has been
+    /// inactive for two ticks, so that the last response has had time to be sent.
     pub(super) fn is_idle(&self) -> bool {
         self.phase.get() == Phase::Idle
             && self.worker().now().duration_since(self.since.get()) >= 2 * super::worker::TICK
     }
 
-    /// Whether the present exchange stood still for so long that it is to be answered with 504, or 408. Only the connection's own task asks,
-    /// and it is woken.
+    /// Returns true if the current exchange has been inactive for so long that it must fail with
+    /// 504 or 408. The connection's task, which is the only caller, is woken when this happens.
     pub(super) fn is_stalled(&self) -> bool {
         self.is_stalled.get()
     }
@@ -246,17 +252,17 @@ impl ClientConnection {
         self.progress.replace(None);
     }
 
-    /// Whether the connection has nothing to do, and has had nothing to do for a while.
+    /// Returns true if the connection has been idle long enough to free its buffers.
     fn is_at_rest(&self) -> bool {
         self.is_to_rest.get() && self.is_flushed.get() && self.phase.get() == Phase::Idle
     }
 
-    /// Whether a part of the present request is still to come; of HTTP/1.1 alone.
+    /// Returns true if part of the current request has not arrived yet (HTTP/1.1 only).
     pub(super) fn is_request_unfinished(&self) -> bool {
         self.unfinished.get() == Some(self.exchanges_ended() + 1)
     }
 
-    /// Whether every byte of the present request's body was asked for, as far as anybody follows it.
+    /// Returns true if the current request body was read completely, or if it is not tracked.
     pub(super) fn is_body_read(&self) -> bool {
         self.progress
             .borrow()
@@ -264,48 +270,50 @@ impl ClientConnection {
             .is_none_or(|progress| progress.state() == BodyState::Complete)
     }
 
-    /// Whether something came behind the present request; of HTTP/1.1 alone.
+    /// Returns true if more bytes have arrived after the current request (HTTP/1.1 only).
     pub(super) fn has_early_bytes(&self) -> bool {
         self.messages_begun.get() > self.exchanges_ended() + 1
     }
 
-    /// Everything of the last answer is out: what came of the next request already, without all of its head, has its time from here on. Of
-    /// HTTP/1.1 alone.
+    /// Starts the header timeout of a partly received pipelined request, once the previous response
+    /// is completely written (HTTP/1.1 only).
     fn note_next_head(&self) {
         if self.phase.get() == Phase::Idle && self.messages_begun.get() > self.exchanges_ended() {
             self.enter(Phase::Head);
         }
     }
 
-    /// How many exchanges came to their end.
+    /// Returns the number of finished exchanges.
     fn exchanges_ended(&self) -> u64 {
         self.exchanges_ended.get()
     }
 
-    /// Something of the exchange's bodies passed. Over HTTP/1.1 the bytes tell.
+    /// Records body activity on an HTTP/2 stream. Over HTTP/1.1 the socket reports activity
+    /// instead.
     pub(super) fn note_progress(&self) {
         if !self.is_socket() {
             self.since.set(self.worker().now());
         }
     }
 
-    /// A piece of an answer is on its way to the client.
+    /// Records that a response chunk was passed on to be written.
     pub(super) fn note_answered(&self, bytes: usize) {
         self.note_progress();
         self.is_answered.set(true);
         if let Some(pace) = &self.pace {
-            pace.note_answer(bytes);
+            pace.note_response_chunk(bytes);
         }
     }
 
-    /// There is no more of an answer than the client has.
+    /// Records that the client has read all available response data.
     pub(super) fn note_answer_awaited(&self) {
         if let Some(pace) = &self.pace {
             pace.note_answer_awaited();
         }
     }
 
-    /// Takes what comes of this body for signs of life, and judges its rate. Calls of gRPC may be silent.
+    /// Tracks a request body for the idle timeout and the minimum rate. gRPC calls are exempt from
+    /// the rate because they may pause.
     pub(super) fn follow(
         &self,
         progress: Option<Rc<BodyProgress>>,
@@ -317,7 +325,7 @@ impl ClientConnection {
         self.progress.replace(progress);
     }
 
-    /// Whether the present exchange began to ask for its request's body since this was asked last.
+    /// Returns true if the exchange has started to read its request body since the last call.
     fn is_body_just_asked(&self) -> bool {
         self.progress
             .borrow()
@@ -325,20 +333,21 @@ impl ClientConnection {
             .is_some_and(|progress| progress.is_just_asked())
     }
 
-    /// An interim answer came: the backend lives, whether the client can be told or not.
+    /// Records an interim response as activity, whether or not it is forwarded to the client.
     pub(super) fn note_informed(&self) {
         self.since.set(self.worker().now());
     }
 
-    /// Tells the client an interim answer of the present exchange.
+    /// Queues an interim response for the current exchange.
     pub(super) fn send_interim(&self, interim: Response<()>) {
         self.interim.borrow_mut().push(interim);
     }
 
-    /// Done once the client is told all of them, for none may follow the answer. Over HTTP/2 they go out before it in any case.
+    /// Waits until all interim responses are written, because none may follow the final response.
+    /// Over HTTP/2 they are always sent first.
     pub(super) async fn interim_responses_sent(&self) {
         if self.protocol.get() == Protocol::Http1 && !self.interim.borrow().is_empty() {
-            // The task that writes them is this one.
+            // No waker is needed, because this same task writes them.
             let informed = poll_fn(|_| {
                 if self.interim.borrow().is_empty() {
                     Poll::Ready(())
@@ -351,18 +360,19 @@ impl ClientConnection {
         }
     }
 
-    /// What the connection becomes once the head of the present answer is out.
+    /// Sets the tunnel that starts after the current response headers are sent.
     pub(super) fn set_tunnel(&self, tunnel: Tunnel) {
         self.tunnel.replace(Some(Box::new(tunnel)));
     }
 
-    /// Ends the connection at once.
+    /// Closes the connection immediately.
     pub(super) fn close(&self) {
         self.is_closed.set(true);
         self.wake();
     }
 
-    /// Takes no further request and ends the connection once those under way are answered, where the protocol can say so (GOAWAY).
+    /// Starts a graceful shutdown of an HTTP/2 connection: sends GOAWAY, and closes once the
+    /// requests in flight are complete. Does nothing for HTTP/1.1.
     pub(super) fn leave(&self) {
         if self.is_socket()
             && self.protocol.get() == Protocol::Http2
@@ -373,7 +383,7 @@ impl ClientConnection {
         }
     }
 
-    /// `future`'s output, or `None` once the connection is closed.
+    /// Returns the output of `future`, or `None` if the connection is closed first.
     async fn unless_closed<F: Future>(&self, mut future: Pin<&mut F>) -> Option<F::Output> {
         poll_fn(|cx| {
             if self.is_closed.get() {
@@ -385,7 +395,7 @@ impl ClientConnection {
         .await
     }
 
-    /// `future`'s output, or `None` once the exchange stood still for too long.
+    /// Returns the output of `future`, or `None` if the exchange stalls first.
     pub(super) async fn unless_stalled<F: Future>(
         &self,
         mut future: Pin<&mut F>,
@@ -418,10 +428,10 @@ impl ClientConnection {
 
     fn note_read(&self) {
         match (self.protocol.get(), self.phase.get()) {
-            // What is read may be of any stream, or of none.
+            // The bytes may belong to any stream, or to none.
             (Protocol::Http2, _) => {}
             (Protocol::Http1, Phase::Idle) => self.enter(Phase::Head),
-            // A head that comes byte by byte wins no time.
+            // Sending the headers byte by byte must not extend their timeout.
             (Protocol::Http1, Phase::Head | Phase::Ending) => {}
             (Protocol::Http1, Phase::Exchange) => self.since.set(self.worker().now()),
         }
@@ -440,7 +450,8 @@ impl ClientConnection {
     }
 }
 
-/// Serves one connection until either side is done with it. `secured` is what both sides agreed on already, if they did.
+/// Serves one connection until either side closes it. `secured` is the result of the TLS handshake,
+/// if there was one.
 pub(super) async fn serve<I>(
     worker: Rc<Worker>,
     listener: Rc<Listener>,
@@ -454,7 +465,8 @@ pub(super) async fn serve<I>(
     let Some(peer) = Peer::new(&worker, &listener, address, secured) else {
         return;
     };
-    // Until it is known otherwise: the first bytes are a head then.
+    // Assume HTTP/1.1 until the protocol is known, so that the first bytes start the header
+    // timeout.
     let connection = Rc::new(ClientConnection::new(peer, Protocol::Http1, None));
     let _registration = Registration::new(&connection);
     let mut io = Watched::new(io, &connection);
@@ -468,12 +480,12 @@ pub(super) async fn serve<I>(
     };
     match protocol {
         Protocol::Http1 => http1::serve(&connection, io).await,
-        // Boxed: it is large, and no part of what a connection of HTTP/1.1 costs.
+        // Boxed because the future is large, and HTTP/1.1 connections should not pay for it.
         Protocol::Http2 => Box::pin(http2::serve(&connection, io)).await,
     }
 }
 
-/// Takes a connection or a stream from the worker's clock however its task ends.
+/// A guard that unregisters a connection or stream from the worker's tick, however its task ends.
 #[derive(Debug)]
 pub(super) struct Registration {
     connection: Rc<ClientConnection>,
@@ -504,7 +516,7 @@ mod tests {
     use super::*;
     use crate::upstream::ClientBody;
 
-    /// The size of what a function gives.
+    /// Returns the size of a function's return type.
     fn size<A, B, C, D, E, R>(_function: impl FnOnce(A, B, C, D, E) -> R) -> usize {
         size_of::<R>()
     }
@@ -520,8 +532,8 @@ mod tests {
         let task = size(serve::<TcpStream>);
         let exchange = size_of_exchange(exchange::serve);
         let own = size_of::<ClientConnection>();
-        assert!(task + own <= 1536, "{task} bytes of a task, {own} beside");
-        // It is kept between the requests of a connection that is not at rest.
+        assert!(task + own <= 1536, "the task has {task} bytes and the connection {own}");
+        // A connection that is not resting keeps this memory between requests.
         assert!(exchange <= 5 * 1024, "{exchange} bytes of an exchange");
     }
 }

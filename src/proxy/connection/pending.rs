@@ -12,12 +12,13 @@ use super::super::listener::Listener;
 use super::super::worker::Worker;
 use super::{ClientConnection, Peer, Phase, Protocol, Registration, lingering_close};
 
-/// A connection before it speaks HTTP. It is under the worker's clock: it has `header_read_timeout` and ends with a drain.
+/// A connection before HTTP starts. The worker's tick closes it after `header_read_timeout` or
+/// during a drain.
 #[derive(Debug)]
 pub(in crate::proxy) struct Arrival(Registration);
 
 impl Arrival {
-    /// One from `address`.
+    /// Registers a new connection from `address`.
     pub(in crate::proxy) fn new(
         worker: &Rc<Worker>,
         listener: &Rc<Listener>,
@@ -32,7 +33,7 @@ impl Arrival {
         Some(Arrival(Registration::new(&connection)))
     }
 
-    /// What `future` gives, or `None` once its time is over.
+    /// Returns the output of `future`, or `None` if the connection times out first.
     pub(in crate::proxy) async fn in_time<F: Future + Unpin>(
         &self,
         mut future: F,
@@ -40,7 +41,8 @@ impl Arrival {
         self.0.connection.unless_closed(Pin::new(&mut future)).await
     }
 
-    /// Ends it: answers as HTTP would where there is a `flaw` to tell, and lets the client finish.
+    /// Closes the connection. Writes an HTTP error response for `flaw`, if given, and drains the
+    /// input.
     pub(in crate::proxy) async fn refuse(
         &self,
         io: impl AsyncRead + AsyncWrite + Unpin,

@@ -1,4 +1,4 @@
-//! What follows an exchange that changed the protocol: bytes both ways, until either side ends it.
+//! Copies bytes in both directions after a protocol upgrade, until either side closes.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -10,24 +10,25 @@ use super::ClientConnection;
 use crate::proxy::exchange::exchange_record::ExchangeRecord;
 use crate::upstream::Switched;
 
-/// The backend's end of a tunnel, and what is told of it in the end.
+/// The backend side of a tunnel, and the record of the exchange that opened it.
 #[derive(Debug)]
 pub(crate) struct Tunnel {
-    /// The backend's end.
+    /// The connection to the backend.
     pub(crate) upstream: Switched,
-    /// The exchange ends with the tunnel.
-    pub(crate) tally: Box<ExchangeRecord>,
+    /// The record of the exchange, which ends when the tunnel closes.
+    pub(crate) record: Box<ExchangeRecord>,
 }
 
 impl Tunnel {
-    /// Passes bytes between `client` and the backend. No sign of life for the listener's `stream_idle_timeout` ends it.
+    /// Copies bytes between `client` and the backend. Stops if the tunnel is idle for the
+    /// listener's `stream_idle_timeout`.
     pub(crate) async fn run<C>(self: Box<Self>, connection: &ClientConnection, client: C)
     where
         C: AsyncRead + AsyncWrite + Unpin,
     {
         let Tunnel {
             mut upstream,
-            mut tally,
+            mut record,
         } = *self;
         let mut client = Counted {
             io: client,
@@ -39,16 +40,16 @@ impl Tunnel {
             connection.unless_stalled(copying).await
         };
         drop(upstream);
-        tally.add_bytes(client.bytes);
+        record.add_bytes(client.bytes);
         match copied {
             Some(Ok(_)) => {}
             Some(Err(error)) => tracing::debug!(%error, "tunnel ended"),
-            None => tally.note_error("connection_timeout"),
+            None => record.note_error("connection_timeout"),
         }
     }
 }
 
-/// The client's end: signs of life, and bytes that went to the client.
+/// The client side of a tunnel, which reports activity and counts the bytes sent to the client.
 struct Counted<'a, C> {
     io: C,
     connection: &'a ClientConnection,

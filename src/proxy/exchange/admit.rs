@@ -1,4 +1,5 @@
-//! The first phase of an exchange: rejects ambiguous requests, and finds the listener and the normalised path.
+//! The first phase of an exchange: rejects ambiguous requests, and finds the listener and the
+//! normalised path.
 
 use std::borrow::Cow;
 
@@ -16,9 +17,9 @@ use crate::proxy::message::error::ProxyError;
 use crate::proxy::message::header_set::HeaderSet;
 use crate::proxy::message::headers;
 
-/// What a request means, once that is beyond doubt.
+/// The listener, host and path of a request that passed validation.
 pub(super) struct Admitted<'c> {
-    /// Those of the listener that takes it.
+    /// The options of the listener that accepts the request.
     pub(super) options: &'c ListenerOptions,
     pub(super) authority: Authority,
     pub(super) path: NormalPath,
@@ -34,7 +35,7 @@ pub(super) fn admit<'c>(
     }
     if head.version == Version::HTTP_2 {
         framing::check_head(head, connection.listener().options.header_bytes_max)
-            .map_err(|flaw| refused(connection, &flaw))?;
+            .map_err(|error| refused(connection, &error))?;
     }
     headers::check_framing(&head.headers, present)?;
     headers::check_expectation(&head.headers, present)?;
@@ -78,17 +79,22 @@ pub(super) fn admit<'c>(
     })
 }
 
-/// What over HTTP/1.1 is refused, and counted, before it is a request.
-fn refused(connection: &ClientConnection, flaw: &FramingError) -> ProxyError {
-    connection.count_refusal(flaw.reason);
-    ProxyError::refused(flaw)
+/// Counts and converts a framing error in an HTTP/2 request. Over HTTP/1.1 the framing guard
+/// rejects these earlier.
+fn refused(connection: &ClientConnection, error: &FramingError) -> ProxyError {
+    connection.count_refusal(error.reason);
+    ProxyError::refused(error)
 }
 
-/// Origin form, absolute form of the connection's own scheme, or `*` with OPTIONS (RFC 9112 3.2). hyper reads `GET foo` as an authority. HTTP/2 says all of it
-/// in parts (RFC 9113 8.3.1).
+/// Returns true if the target is in origin form, in absolute form with the connection's scheme, or
+/// `*` with OPTIONS (RFC 9112 3.2).
+///
+/// hyper parses `GET foo` as an authority. HTTP/2 sends the parts of the target separately (RFC
+/// 9113 8.3.1).
 fn is_target(head: &request::Parts, is_secured: bool) -> bool {
     let uri = &head.uri;
-    // `Uri::path` says `/` where there is a query alone, which only the absolute form may leave it to (RFC 9112 3.2.2).
+    // `Uri::path` returns `/` for a target with only a query, but only the absolute form may omit
+    // the path (RFC 9112 3.2.2).
     let is_path = match uri.scheme() {
         Some(_) if head.version != Version::HTTP_2 => uri.path().starts_with('/'),
         _ => uri
@@ -97,8 +103,8 @@ fn is_target(head: &request::Parts, is_secured: bool) -> bool {
     };
     let is_server = path::is_whole_server(&head.method, uri.path());
     match uri.scheme_str() {
-        // Of HTTP/2 either scheme of HTTP is taken over either kind of connection, as Envoy does: behind something that ends TLS and passes the
-        // bytes on, as below something that begins it, the client's own word is not that of its connection. Nothing goes by it.
+        // Like Envoy, accept both schemes over any HTTP/2 connection. If an intermediary adds or
+        // removes TLS, the client's scheme differs from the connection's. Nothing depends on it.
         scheme if head.version == Version::HTTP_2 => {
             let is_http = |scheme: &str| {
                 ["http", "https"]
@@ -112,7 +118,8 @@ fn is_target(head: &request::Parts, is_secured: bool) -> bool {
     }
 }
 
-/// Sets the headers that describe the client, before a rule is looked up: a rule that matches on them sees what is true, not what the client claims.
+/// Sets the headers that describe the client. This runs before routing, so that rules match the
+/// real values and not the client's claims.
 pub(super) fn set_client_headers(
     connection: &ClientConnection,
     head: &mut request::Parts,

@@ -1,4 +1,5 @@
-//! The body of an answer on its way to a client: streamed as it comes, under the exchange's deadline, and counted.
+//! The response body sent to a client. It is streamed, counted, and limited by the exchange's
+//! deadline.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -17,34 +18,37 @@ use crate::proxy::message::headers::remove_hop_by_hop;
 use crate::upstream::{ExchangeError, UpstreamBody};
 use crate::wire::Trailers;
 
-/// Bytes of an answer that its connection passes on before the worker's others have their turn. A fast backend and a client with much room
-/// would keep a worker for megabytes, and thousands of large answers that begin at once everybody else for seconds. With less, large answers
-/// cost more than they do alone.
+/// The number of response bytes after which a connection yields to the worker's other tasks.
+///
+/// Otherwise a fast backend and a fast client could occupy a worker for megabytes, and thousands of
+/// large responses could delay other requests for seconds. A smaller value makes large responses
+/// more expensive.
 const TURN_BYTES: usize = 512 * 1024;
 
-/// Why an answer's body ended before its end. The client's connection is closed: over HTTP/1.1 there is no other way to say so.
+/// The reason why a response body ended early. Over HTTP/1.1 the only way to report it is to close
+/// the client's connection.
 #[derive(Debug, Error)]
 pub(crate) enum BodyError {
-    /// The backend broke off.
+    /// The backend aborted the body.
     #[error("the response body was truncated")]
     Broken(#[source] ExchangeError),
-    /// It could not be compressed.
+    /// Compression failed.
     #[error("the response could not be compressed")]
     Compression(#[source] std::io::Error),
-    /// A timeout of the rule ran out.
+    /// A timeout of the rule expired.
     #[error("the response did not end in time")]
     Deadline,
 }
 
-/// The body of an answer. Its drop ends the exchange.
+/// A response body. Dropping it ends the exchange.
 #[derive(Debug)]
 pub(crate) struct ResponseBody {
     source: Source,
     trailers: Trailers,
     deadline: Option<Pin<Box<Sleep>>>,
     turn: Turn,
-    /// Absent where the exchange goes on as a tunnel.
-    tally: Option<Box<ExchangeRecord>>,
+    /// The record of the exchange, or `None` if the exchange continues as a tunnel.
+    record: Option<Box<ExchangeRecord>>,
 }
 
 #[derive(Debug)]
@@ -56,12 +60,12 @@ enum Source {
     Failed(BodyError),
 }
 
-/// The bytes that were passed on since others had their turn.
+/// The number of bytes sent since the task last yielded.
 #[derive(Debug)]
 struct Turn(usize);
 
 impl Turn {
-    /// Pending, once, where it is others' turn.
+    /// Yields once if the byte limit of this turn is reached.
     fn poll(&mut self, cx: &Context<'_>) -> Poll<()> {
         if self.0 < TURN_BYTES {
             return Poll::Ready(());
@@ -73,8 +77,8 @@ impl Turn {
 }
 
 impl ResponseBody {
-    /// The gateway's own.
-    pub(crate) fn whole(bytes: Bytes, tally: Box<ExchangeRecord>) -> ResponseBody {
+    /// Creates a body that the gateway generated itself.
+    pub(crate) fn whole(bytes: Bytes, record: Box<ExchangeRecord>) -> ResponseBody {
         let source = if bytes.is_empty() {
             Source::Nothing
         } else {
@@ -85,27 +89,28 @@ impl ResponseBody {
             trailers: Trailers::OfHead,
             deadline: None,
             turn: Turn(0),
-            tally: Some(tally),
+            record: Some(record),
         }
     }
 
-    /// None: the connection goes on as a tunnel.
+    /// Creates the empty body of a response that starts a tunnel.
     pub(crate) fn none() -> ResponseBody {
         ResponseBody {
             source: Source::Nothing,
             trailers: Trailers::OfHead,
             deadline: None,
             turn: Turn(0),
-            tally: None,
+            record: None,
         }
     }
 
-    /// A backend's. Its connection is kept where the body came to its end, and closed where it did not.
+    /// Creates a body that streams from a backend. The backend connection is reused if the body is
+    /// read to its end, and closed otherwise.
     pub(crate) fn backend(
         body: UpstreamBody,
         trailers: Trailers,
         deadline: Option<Instant>,
-        tally: Box<ExchangeRecord>,
+        record: Box<ExchangeRecord>,
     ) -> ResponseBody {
         if body.is_end_stream() {
             return ResponseBody {
@@ -113,7 +118,7 @@ impl ResponseBody {
                 trailers,
                 deadline: None,
                 turn: Turn(0),
-                tally: Some(tally),
+                record: Some(record),
             };
         }
         let deadline = deadline.map(|deadline| Box::pin(sleep_until(deadline)));
@@ -122,11 +127,11 @@ impl ResponseBody {
             trailers,
             deadline,
             turn: Turn(0),
-            tally: Some(tally),
+            record: Some(record),
         }
     }
 
-    /// The same, compressed on its way.
+    /// Compresses a backend's body with `coding`, if given.
     pub(crate) fn compressed(mut self, coding: Option<ContentCoding>) -> ResponseBody {
         let Some(coding) = coding else { return self };
         self.source = match self.source {
@@ -140,33 +145,35 @@ impl ResponseBody {
     }
 
     fn add_bytes(&mut self, bytes: usize) {
-        if let Some(tally) = &mut self.tally {
-            tally.add_bytes(bytes);
+        if let Some(record) = &mut self.record {
+            record.add_bytes(bytes);
         }
     }
 
-    /// Ends with this error, one turn later: it ends the connection or the stream at once, and the head and what came of the body go out before.
-    /// A call of gRPC is told in its own way that it took too long, where trailers can follow.
+    /// Fails the body with `error` on the next poll. The delay lets the headers and earlier data be
+    /// sent first, because an error closes the connection or stream immediately.
+    ///
+    /// A gRPC call that times out gets trailers with its status instead, if trailers are possible.
     fn fail(
         &mut self,
         error: BodyError,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        if let Some(tally) = &mut self.tally {
-            tally.note_error(match error {
+        if let Some(record) = &mut self.record {
+            record.note_error(match error {
                 BodyError::Broken(_) => "http_response_incomplete",
                 BodyError::Compression(_) => "proxy_internal_error",
                 BodyError::Deadline => "http_response_timeout",
             });
             if let BodyError::Broken(source) = &error {
                 let cause = source.detail();
-                tally.note_error_detail(&cause);
+                record.note_error_detail(&cause);
                 if source.is_malformed() {
-                    tally.log_bad_response(&cause);
+                    record.log_bad_response(&cause);
                 }
             }
         }
-        // What has a length is short of it.
+        // A body with a declared length is still incomplete, so trailers cannot end it.
         let is_open = self.size_hint().exact().is_none();
         if is_open
             && matches!(
@@ -231,14 +238,14 @@ impl Body for ResponseBody {
                 this.turn.0 += bytes;
                 this.add_bytes(bytes);
                 if let Some(trailers) = frame.trailers_mut() {
-                    if let Some(tally) = &mut this.tally {
-                        tally.note_trailers(trailers);
+                    if let Some(record) = &mut this.record {
+                        record.note_trailers(trailers);
                     }
                     let present = HeaderSet::of(trailers);
                     remove_hop_by_hop(trailers, present);
                     this.trailers.retain(trailers);
                     if trailers.is_empty() {
-                        // The end of the body says as much.
+                        // Empty trailers are equivalent to the end of the body.
                         this.source = Source::Nothing;
                         return Poll::Ready(None);
                     }
@@ -250,8 +257,8 @@ impl Body for ResponseBody {
             }
             Poll::Pending => {
                 this.turn = Turn(0);
-                if let Some(tally) = &this.tally {
-                    tally.note_awaiting();
+                if let Some(record) = &this.record {
+                    record.note_awaiting();
                 }
                 let is_over = this
                     .deadline
@@ -298,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_turn_ends_after_its_bytes_and_another_follows() {
+    fn a_turn_yields_once_at_its_byte_limit() {
         let woken = Arc::new(Count::default());
         let waker = Waker::from(Arc::clone(&woken));
         let cx = Context::from_waker(&waker);

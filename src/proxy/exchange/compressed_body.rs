@@ -1,4 +1,4 @@
-//! A backend's body, compressed as it comes. Whenever the backend pauses, the client gets all that came.
+//! Streaming compression of a backend's body. The encoder is flushed whenever the backend pauses.
 
 use std::io::{self, Write as _};
 use std::pin::Pin;
@@ -13,24 +13,24 @@ use super::body::BodyError;
 use crate::model::spec::ContentCoding;
 use crate::upstream::UpstreamBody;
 
-/// The fastest ones, as other gateways have them.
+/// The fastest compression level, as in other gateways. The same applies to gzip.
 const ZSTD_LEVEL: i32 = 1;
 const GZIP_LEVEL: u32 = 1;
-/// What a stream looks back at, as a power of two. More would cost megabytes for each.
+/// The base-2 logarithm of the zstd window size. A larger window would cost megabytes per response.
 const ZSTD_WINDOW_LOG: u32 = 17;
-/// Compressed bytes that are gathered before they go out.
-const PIECE_BYTES: usize = 16 * 1024;
-/// Bytes that are compressed before others have their turn.
+/// The number of compressed bytes that are buffered before they are sent.
+const CHUNK_BYTES: usize = 16 * 1024;
+/// The number of input bytes after which the task yields.
 const TURN_BYTES: usize = 256 * 1024;
 
-/// The response's body on its way to the client.
+/// A response body that is compressed while it streams.
 #[derive(Debug)]
 pub(super) struct CompressedBody {
     body: UpstreamBody,
-    /// `None`: all of it is out.
+    /// The encoder, or `None` once it has finished.
     encoder: Option<Encoder>,
-    /// Whether something came since the client got all.
-    is_behind: bool,
+    /// Whether the encoder has received input since the last flush.
+    needs_flush: bool,
     trailers: Option<Frame<Bytes>>,
 }
 
@@ -58,7 +58,7 @@ impl Encoder {
             ContentCoding::Zstd => {
                 let mut encoder = ZstdEncoder::new(Vec::new(), ZSTD_LEVEL)?;
                 encoder.window_log(ZSTD_WINDOW_LOG)?;
-                // A short one needs less memory.
+                // The encoder uses less memory if it knows that the body is short.
                 encoder.set_pledged_src_size(length)?;
                 Encoder::Zstd(Box::new(encoder))
             }
@@ -95,13 +95,13 @@ impl Encoder {
 }
 
 impl CompressedBody {
-    /// Errors: no encoder could be made.
+    /// Wraps `body` in an encoder. Fails if the encoder cannot be created.
     pub(super) fn new(body: UpstreamBody, coding: ContentCoding) -> io::Result<CompressedBody> {
         let encoder = Encoder::new(coding, body.size_hint().exact())?;
         Ok(CompressedBody {
             body,
             encoder: Some(encoder),
-            is_behind: false,
+            needs_flush: false,
             trailers: None,
         })
     }
@@ -133,9 +133,9 @@ impl Body for CompressedBody {
                 return this.end();
             };
             let frame = match Pin::new(&mut this.body).poll_frame(cx) {
-                Poll::Pending if !this.is_behind => return Poll::Pending,
+                Poll::Pending if !this.needs_flush => return Poll::Pending,
                 Poll::Pending => {
-                    this.is_behind = false;
+                    this.needs_flush = false;
                     let flushed = encoder
                         .flush()
                         .map(|()| Frame::data(std::mem::take(encoder.written()).into()));
@@ -156,11 +156,11 @@ impl Body for CompressedBody {
                     if let Err(error) = encoder.write(&bytes) {
                         return Poll::Ready(Some(Err(BodyError::Compression(error))));
                     }
-                    this.is_behind = true;
+                    this.needs_flush = true;
                     taken += bytes.len();
                 }
             }
-            if encoder.written().len() >= PIECE_BYTES {
+            if encoder.written().len() >= CHUNK_BYTES {
                 return Poll::Ready(Some(Ok(Frame::data(
                     std::mem::take(encoder.written()).into(),
                 ))));

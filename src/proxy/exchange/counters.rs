@@ -1,6 +1,8 @@
-//! One worker's handles to the counters that have labels, so that a request finds its own without locking the family.
+//! A per-worker cache of handles to labelled counters, so that requests do not lock the metric
+//! family.
 //!
-//! It is found by the names themselves. Short ones stand in place, in the rule that a request has just used and in the handle.
+//! Handles are looked up by name. Short names are stored inline, both in the matched rule and in
+//! the cache key.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -12,10 +14,11 @@ use http::{Method, StatusCode};
 use crate::model::{Name, known_method};
 use crate::observe::{CountedRoutes, Metrics, OTHER_ROUTES, RequestMetrics, RouteSeries};
 
-/// Handles of a kind that one worker keeps. Beyond, it starts anew: there are more in use than it can hold anyway.
+/// The maximum number of handles in each of a worker's maps. A full map is cleared, because the
+/// working set does not fit anyway.
 const HANDLES_MAX: usize = 65_536;
 
-/// What a request is counted under.
+/// The labels under which a request is counted.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Labels<'a> {
     pub(crate) kind: &'static str,
@@ -26,7 +29,7 @@ pub(crate) struct Labels<'a> {
 }
 
 impl Labels<'_> {
-    /// What tells them apart.
+    /// Returns the cache key for these labels.
     fn identity(&self) -> Identity {
         let Labels {
             kind,
@@ -54,7 +57,7 @@ struct Identity {
     status: StatusCode,
 }
 
-/// By what tells most of them apart: a route has few services, and is asked by few methods.
+/// Hashes only the most distinctive labels, because a route has few services and methods.
 impl Hash for Identity {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.route.as_ref().or(self.service.as_ref()).hash(state);
@@ -67,9 +70,9 @@ impl Hash for Identity {
 pub(crate) struct Counters {
     series: Arc<RouteSeries>,
     counted_routes: CountedRoutes,
-    /// Of the routes that are counted by name.
+    /// The handles for routes that are counted by name.
     named: RefCell<Handles>,
-    /// Of all others together: no route is part of what these are found by.
+    /// The handles shared by all other routes. Their keys contain no route.
     others: RefCell<Handles>,
 }
 
@@ -85,7 +88,7 @@ impl Counters {
         }
     }
 
-    /// Where requests with these labels are counted.
+    /// Returns the handle for requests with these labels.
     pub(crate) fn handle(&self, labels: Labels<'_>) -> RequestMetrics {
         if let Some(handle) = self
             .named
@@ -111,7 +114,8 @@ impl Counters {
         }
     }
 
-    /// The same but for the route's label, which is `route`.
+    /// Returns the handle for `labels` from `handles`, or creates it with `route` as the route
+    /// label.
     fn handle_in(&self, handles: &mut Handles, labels: Labels<'_>, route: &str) -> RequestMetrics {
         let identity = labels.identity();
         if let Some(handle) = handles.get(&identity).filter(|handle| !handle.is_freed()) {
@@ -139,7 +143,7 @@ impl Counters {
     }
 }
 
-/// The method as a label: one word for all that are not known.
+/// Returns the label for a method. All unknown methods share the label `other`.
 pub(crate) fn method_label(method: &Method) -> &'static str {
     known_method(method).unwrap_or("other")
 }
@@ -154,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_labels_are_one_counter_wherever_their_names_stand() {
+    fn equal_labels_share_a_counter_regardless_of_address() {
         let metrics = Metrics::new();
         let counters = Counters::new(&metrics);
         let count = |route: Option<&Name>, status| {
@@ -176,7 +180,7 @@ mod tests {
         count(Some(&one), StatusCode::NOT_FOUND);
         count(None, StatusCode::NOT_FOUND);
         assert_eq!(counters.named.borrow().len(), 3);
-        // One name after the other in one place, short and long: none is taken for the one before it.
+        // Short and long names that reuse the same address must not be confused.
         for number in 0..200 {
             let long = Name::new(&format!("{}-{}", "long".repeat(10), number % 100)).unwrap();
             let place = if number % 2 == 0 {

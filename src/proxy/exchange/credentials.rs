@@ -1,4 +1,4 @@
-//! Takes credentials out of requests: whoever is behind the gateway need not see them.
+//! Removes credentials from requests, so that backends do not see them.
 
 use http::header::COOKIE;
 use http::uri::PathAndQuery;
@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderValue, Uri};
 
 use crate::policy::{Hidden, cookie_value, parameter_value};
 
-/// Takes all of them out.
+/// Removes the headers, cookies and query parameters listed in `hidden`.
 pub(super) fn hide(hidden: &[Hidden], headers: &mut HeaderMap, uri: &mut Uri) {
     for hidden in hidden {
         match hidden {
@@ -22,14 +22,14 @@ pub(super) fn hide(hidden: &[Hidden], headers: &mut HeaderMap, uri: &mut Uri) {
 }
 
 fn remove_cookie(headers: &mut HeaderMap, name: &str) {
-    let is_meant = |cookie: &[u8]| cookie_value(cookie, name).is_some();
+    let has_name = |cookie: &[u8]| cookie_value(cookie, name).is_some();
     let cookies = headers
         .get_all(COOKIE)
         .iter()
         .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
     let rest = cookies
         .map(<[u8]>::trim_ascii)
-        .filter(|cookie| !is_meant(cookie))
+        .filter(|cookie| !has_name(cookie))
         .collect::<Vec<_>>()
         .join(&b"; "[..]);
     headers.remove(COOKIE);
@@ -41,16 +41,16 @@ fn remove_cookie(headers: &mut HeaderMap, name: &str) {
     }
 }
 
-/// `None`: it is not there.
+/// Returns `uri` without the query parameter `name`, or `None` if it has no such parameter.
 fn without_parameter(uri: &Uri, name: &str) -> Option<Uri> {
     let query = uri.query()?;
-    let is_meant = |parameter: &str| parameter_value(parameter, name).is_some();
-    if !query.split('&').any(is_meant) {
+    let has_name = |parameter: &str| parameter_value(parameter, name).is_some();
+    if !query.split('&').any(has_name) {
         return None;
     }
     let rest: Vec<&str> = query
         .split('&')
-        .filter(|parameter| !is_meant(parameter))
+        .filter(|parameter| !has_name(parameter))
         .collect();
     let target = match rest.is_empty() {
         true => uri.path().to_owned(),
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_parameter_is_taken_out_and_the_rest_stays() {
+    fn only_the_named_parameter_is_removed() {
         for (target, rest) in [
             ("/a?key=1", Some("/a")),
             ("/a?b=%20&key=1&c", Some("/a?b=%20&c")),
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cookie_is_taken_out_of_its_line() {
+    fn only_the_named_cookie_is_removed() {
         for (sent, rest) in [
             ("a=1; session=x; b=2", Some("a=1; b=2")),
             ("session=x; session =y", None),

@@ -1,5 +1,5 @@
-//! Collects what metrics, access log and trace need about one exchange. They are written when the record is dropped, however the
-//! exchange ends.
+//! Collects the data of one exchange for metrics, the access log and traces. The data is written
+//! when the record is dropped, however the exchange ends.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,20 +22,22 @@ use crate::proxy::message::headers::RequestId;
 use crate::table::{CompiledRule, Matched, Service, UsualCounter};
 use crate::upstream::{Admission, ClientBody};
 
-/// Bytes of one captured value in the access log and in traces; beyond, it is cut and ends in `…`. The whole stands in the path.
+/// The maximum size of a captured value in the access log and in traces. Longer values are
+/// truncated and end in `…`. The logged path contains the full value.
 const CAPTURE_BYTES_MAX: usize = 256;
 
-/// One exchange.
+/// The data collected about one exchange.
 #[derive(Debug)]
 pub(crate) struct ExchangeRecord {
     connection: Rc<ClientConnection>,
     started: Instant,
     method: &'static str,
-    /// Nginx's number for a client that went away before there was an answer.
+    /// The response status. It starts as 499, nginx's code for a client that disconnects before the
+    /// response.
     status: StatusCode,
     rule: Option<Arc<CompiledRule>>,
     service: Option<Arc<Service>>,
-    /// The table that was asked; before one is, none.
+    /// The revision of the routing table, or `None` before routing.
     revision: Option<Revision>,
     bytes: u64,
     attempts: u32,
@@ -44,18 +46,18 @@ pub(crate) struct ExchangeRecord {
     request_id: RequestId,
     trace: Option<Trace>,
     log: Option<Box<LogFields>>,
-    /// Counts the request as long as it is in progress.
+    /// The guard that counts the request against the service's limits while it is in progress.
     admission: Option<Box<Admission>>,
-    /// The outcome of the last attempt; a failure if the service had no endpoint for one.
+    /// The outcome of the last attempt, or a failure if the service had no endpoint.
     pub(super) outcome: Outcome,
 }
 
-/// What only the access log and traces ask for.
+/// The fields that only the access log and traces need.
 #[derive(Debug, Default)]
 struct LogFields {
     trace_id: Option<String>,
     trace_state: String,
-    /// Whom a trusted proxy names.
+    /// The client address reported by a trusted proxy.
     client: Option<IpAddr>,
     method: Method,
     error_detail: Option<String>,
@@ -72,7 +74,8 @@ struct LogFields {
 }
 
 impl ExchangeRecord {
-    /// A request arrived. Boxed, for it goes on with the answer's body, which the library passes on by value several times.
+    /// Starts the record for a new request. It is boxed because it travels with the response body,
+    /// which the HTTP library moves several times.
     pub(crate) fn begin(
         connection: &Rc<ClientConnection>,
         request: &Request<ClientBody>,
@@ -131,19 +134,19 @@ impl ExchangeRecord {
         })
     }
 
-    /// When the head was there.
+    /// Returns the time at which the request headers were complete.
     pub(crate) fn started(&self) -> Instant {
         self.started
     }
 
-    /// The host that is meant.
+    /// Records the requested host.
     pub(crate) fn note_host(&mut self, host: &str) {
         if let Some(log) = &mut self.log {
             log.host = host.to_owned();
         }
     }
 
-    /// The table that is asked, and the rule that answers.
+    /// Records the revision of the routing table and the matched rule.
     pub(crate) fn note_rule(&mut self, revision: Revision, matched: Option<&Matched>) {
         self.revision = Some(revision);
         self.rule = matched.map(|matched| Arc::clone(&matched.rule));
@@ -154,24 +157,24 @@ impl ExchangeRecord {
         }
     }
 
-    /// Tells the backend which trace the request belongs to, where traces are made.
+    /// Adds the trace context to the backend request if tracing is enabled.
     pub(crate) fn pass_trace_on(&self, headers: &mut HeaderMap) {
         if let Some(trace) = self.trace {
             trace::pass_on(trace, headers);
         }
     }
 
-    /// What the request is called, by the client or else by the gateway.
+    /// Returns the request ID, which the client sent or the gateway generated.
     pub(crate) fn request_id(&self) -> HeaderValue {
         self.request_id.value()
     }
 
-    /// The service that the request goes to.
+    /// Records the service that the request goes to.
     pub(crate) fn note_service(&mut self, service: &Arc<Service>) {
         self.service = Some(Arc::clone(service));
     }
 
-    /// Who asks.
+    /// Records the authenticated caller.
     pub(crate) fn note_caller(&mut self, caller: &Caller) {
         if let Some(log) = &mut self.log {
             log.consumer = caller
@@ -182,7 +185,7 @@ impl ExchangeRecord {
         }
     }
 
-    /// A policy does not let the request pass.
+    /// Records that a policy rejected the request.
     pub(crate) fn note_refusal(&mut self, refusal: &Refusal) {
         let section = refusal.section.map_or("missing", Section::as_str);
         let consumer = refusal
@@ -209,7 +212,7 @@ impl ExchangeRecord {
         }
     }
 
-    /// The service counts the request until its end.
+    /// Keeps the request counted against the service's limits until the exchange ends.
     pub(crate) fn keep_admission(&mut self, admission: Admission) {
         self.admission = Some(Box::new(admission));
     }
@@ -239,7 +242,7 @@ impl ExchangeRecord {
         };
     }
 
-    /// A try at an endpoint.
+    /// Records an attempt at the endpoint with this address.
     pub(crate) fn note_try(&mut self, address: &str) {
         self.attempts += 1;
         if let Some(log) = &mut self.log {
@@ -247,9 +250,9 @@ impl ExchangeRecord {
         }
     }
 
-    /// The head of a backend's answer came, this long after it was asked for.
-    pub(crate) fn note_upstream(&mut self, asked: Instant) {
-        let seconds = asked.elapsed().as_secs_f64();
+    /// Records the time from `sent_at` until the backend's response headers arrived.
+    pub(crate) fn note_upstream(&mut self, sent_at: Instant) {
+        let seconds = sent_at.elapsed().as_secs_f64();
         self.connection
             .worker()
             .metrics
@@ -258,12 +261,12 @@ impl ExchangeRecord {
         self.upstream_seconds = Some(seconds);
     }
 
-    /// What is answered.
+    /// Records the response status.
     pub(crate) fn note_status(&mut self, status: StatusCode) {
         self.status = status;
     }
 
-    /// The gateway's own error, by its RFC 9209 type.
+    /// Records an error that the gateway generated, by its RFC 9209 type.
     pub(crate) fn note_error(&mut self, error: &'static str) {
         self.error = Some(error);
         self.connection
@@ -274,14 +277,14 @@ impl ExchangeRecord {
             .inc();
     }
 
-    /// The cause of that error, for people.
+    /// Records a human-readable cause for the gateway's error.
     pub(crate) fn note_error_detail(&mut self, detail: &str) {
         if let Some(log) = &mut self.log {
             log.error_detail = Some(detail.to_owned());
         }
     }
 
-    /// The backend's response is refused. Logged once a minute for each service.
+    /// Logs that a backend's response was rejected, at most once a minute per service.
     #[cold]
     pub(crate) fn log_bad_response(&self, cause: &str) {
         static LOGGED: LazyLock<LogThrottle<Name>> = LazyLock::new(LogThrottle::default);
@@ -293,7 +296,7 @@ impl ExchangeRecord {
         }
     }
 
-    /// The table that was asked or, where the answer came before that, the live one.
+    /// Returns the revision used for routing, or the live revision if the request was not routed.
     pub(crate) fn revision(&mut self) -> Revision {
         *self
             .revision
@@ -305,18 +308,19 @@ impl ExchangeRecord {
         self.connection.note_answered(bytes);
     }
 
-    /// The client has all there is of the answer, and the backend is waited for.
+    /// Records that the client has read all available data and the gateway is waiting for the
+    /// backend.
     pub(crate) fn note_awaiting(&self) {
         self.connection.note_answer_awaited();
     }
 
-    /// The kind of the route that answers, if one does.
+    /// Returns the kind of the matched route, or an empty string if no route matched.
     fn kind(&self) -> &'static str {
         self.rule.as_ref().map_or("", |rule| rule.kind().as_str())
     }
 
-    /// One request to the access log and, where it is sampled, to its trace.
-    fn tell(&mut self, mut fields: LogFields, duration: f64) {
+    /// Writes the request to the access log and, if it is sampled, to its trace.
+    fn write_log_and_trace(&mut self, mut fields: LogFields, duration: f64) {
         let pattern = fields.pattern.take();
         let version = fields.version;
         let method = std::mem::take(&mut fields.method);
@@ -371,7 +375,8 @@ impl ExchangeRecord {
         }
     }
 
-    /// Whether its labels are those of most requests that `rule` answers: a GET that its only service answered with 200.
+    /// Returns true for the most common labels of `rule`: a GET with status 200 from its only
+    /// service.
     fn is_usual(&self, rule: &CompiledRule) -> bool {
         self.status == StatusCode::OK
             && self.method == "GET"
@@ -421,7 +426,8 @@ impl ExchangeRecord {
     }
 }
 
-/// What the parameters of a route's template took. The templates of a `GRPCRoute` are not the operator's words.
+/// Returns the values captured by a route's path template. Those of a `GRPCRoute` are omitted
+/// because the gateway generates its templates.
 fn logged_captures(matched: &Matched) -> BTreeMap<String, String> {
     let captures = matched
         .captures()
@@ -453,7 +459,7 @@ impl Drop for ExchangeRecord {
         worker.metrics.request_duration.observe(duration);
         self.count(&worker.counters, duration);
         if let Some(fields) = self.log.take() {
-            self.tell(*fields, duration);
+            self.write_log_and_trace(*fields, duration);
         }
         connection.end_exchange();
     }

@@ -1,7 +1,8 @@
-//! Asks an authorization service about a request, as services made for Traefik's `forwardAuth` and nginx's `auth_request` expect it.
+//! Checks a request with an authorization service, in the way of Traefik's `forwardAuth` and
+//! nginx's `auth_request`.
 //!
-//! The question has the request's method and header, without its content, and says in `X-Forwarded-*` what the client asked for. It goes over the worker's
-//! own connections to the service.
+//! The authorization request has the client's method and headers but no body, and describes the
+//! original target in `X-Forwarded-*`. It uses the worker's own connections to the service.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -34,13 +35,14 @@ use crate::upstream::{RequestBody, Reuse, UpstreamBody};
 
 const X_FORWARDED_METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
 const X_FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
-/// Bytes of a response that is passed on to the client: a login page.
+/// The maximum size of a response that is passed on to the client, such as a login page.
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 const TIMED_OUT: &str = "the authorization service did not respond in time";
-/// Attempts if no connection opens, or it closes before a response.
+/// The maximum number of attempts if connections fail to open or close before a response.
 const TRIES_MAX: usize = 3;
 
-/// The services of the table that a request was matched by.
+/// The client for authorization services, which are looked up in the table that matched the
+/// request.
 pub(super) struct AuthServices<'a> {
     pub(super) connection: &'a Rc<ClientConnection>,
     pub(super) head: &'a request::Parts,
@@ -59,7 +61,7 @@ impl AuthService for AuthServices<'_> {
 }
 
 impl AuthServices<'_> {
-    /// The limits and the breaker of the service hold for these requests too.
+    /// Sends the authorization request, subject to the service's limits and circuit breaker.
     async fn within_limits(
         &self,
         settings: &ExternalAuth,
@@ -99,8 +101,8 @@ impl AuthServices<'_> {
         outcome
     }
 
-    /// The request has no content and changes nothing, so it is retried whatever its method.
-    /// Sets `is_excused` if the client may have caused the failure.
+    /// Sends the authorization request. It has no body and no side effects, so it is retried
+    /// regardless of its method. Sets `is_excused` if the client may have caused the failure.
     async fn exchange(
         &self,
         service: &Arc<Service>,
@@ -119,7 +121,7 @@ impl AuthServices<'_> {
         loop {
             let endpoint = upstreams.endpoint(service, certificate, &tried);
             let endpoint =
-                endpoint.map_err(|_| "the authorization service has no endpoint that works")?;
+                endpoint.map_err(|_| "the authorization service has no healthy endpoint")?;
             tried.push(Rc::clone(&endpoint));
             let may_retry = |is_stale: bool| {
                 tried.len() < TRIES_MAX && (is_stale || upstreams.has_untried(service, &tried))
@@ -137,7 +139,7 @@ impl AuthServices<'_> {
             let request = self.request(settings, hidden);
             *is_excused = request.is_none();
             let request =
-                request.ok_or("the question for the authorization service is not valid")?;
+                request.ok_or("the request to the authorization service is not valid")?;
             let error = match timeout_at(
                 deadline,
                 connection.send(&endpoint, Box::new(request), |_| {}),
@@ -147,7 +149,7 @@ impl AuthServices<'_> {
                 Ok(Ok(response)) => {
                     note_status(upstreams, service, &endpoint, response.status());
                     *is_excused = is_provoked(response.status());
-                    return timeout_at(deadline, answer(settings, response))
+                    return timeout_at(deadline, interpret_response(settings, response))
                         .await
                         .unwrap_or(Err(TIMED_OUT));
                 }
@@ -170,7 +172,8 @@ impl AuthServices<'_> {
 
     fn request(&self, settings: &ExternalAuth, hidden: &[Hidden]) -> Option<Request<RequestBody>> {
         let head = self.head;
-        // In the form that rules match and the backend gets: a path that looks like another one would be judged as that one.
+        // Use the normalised path that rules match and the backend gets. Otherwise the service
+        // could authorize a different path from the one that is served.
         let path = self.admitted.path.of(&head.uri);
         let target = head
             .uri
@@ -190,7 +193,7 @@ impl AuthServices<'_> {
         }
         hide(hidden, &mut sent, &mut uri);
         let target = uri.path_and_query().map_or("/", PathAndQuery::as_str);
-        let asked = match &settings.path_override {
+        let auth_target = match &settings.path_override {
             Some(path) => path.to_string(),
             None => format!("{}{target}", settings.path),
         };
@@ -200,9 +203,9 @@ impl AuthServices<'_> {
         } else {
             head.method.clone()
         };
-        *request.uri_mut() = Uri::from(PathAndQuery::try_from(asked).ok()?);
+        *request.uri_mut() = Uri::from(PathAndQuery::try_from(auth_target).ok()?);
         headers::remove_hop_by_hop(&mut sent, HeaderSet::of(&head.headers));
-        // What is about content that is not sent.
+        // Remove the headers that relate to a body, because none is sent.
         for name in [
             CONTENT_LENGTH,
             CONTENT_TYPE,
@@ -234,8 +237,9 @@ impl AuthServices<'_> {
     }
 }
 
-/// What a response means: 2xx passes, 5xx is no answer, and all else is for the client.
-async fn answer(
+/// Interprets the service's response: 2xx allows the request, 1xx and 5xx are errors, and any other
+/// response goes to the client.
+async fn interpret_response(
     settings: &ExternalAuth,
     response: Response<UpstreamBody>,
 ) -> Result<AuthAnswer, &'static str> {
@@ -246,7 +250,7 @@ async fn answer(
     let (mut head, mut body) = response.into_parts();
     let mut content = BytesMut::new();
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|_| "the response of the authorization service broke off")?;
+        let frame = frame.map_err(|_| "the response of the authorization service was truncated")?;
         if let Some(data) = frame.data_ref() {
             content.extend_from_slice(data);
             if content.len() > RESPONSE_BYTES_MAX {
@@ -255,7 +259,7 @@ async fn answer(
         }
     }
     if status.is_success() {
-        let told = settings.allowed_response_headers.iter().flat_map(|name| {
+        let allowed = settings.allowed_response_headers.iter().flat_map(|name| {
             head.headers
                 .get_all(name)
                 .iter()
@@ -263,7 +267,7 @@ async fn answer(
         });
         let cookies = head.headers.get_all(SET_COOKIE).iter().cloned().collect();
         return Ok(AuthAnswer::Passes {
-            headers: told.collect(),
+            headers: allowed.collect(),
             cookies,
         });
     }

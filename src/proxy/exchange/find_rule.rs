@@ -1,4 +1,4 @@
-//! The matching phase of an exchange: which rule handles the request, and the responses that need no backend.
+//! The matching phase of an exchange: finds the rule, and builds responses that need no backend.
 
 use std::borrow::Cow;
 
@@ -18,7 +18,8 @@ use crate::proxy::message::redirect::ClientOrigin;
 use crate::proxy::message::{filter, redirect, rewrite};
 use crate::table::{Matched, RequestView};
 
-/// Loads the table: what follows uses its revision alone.
+/// Loads the routing table and finds the matching rule. The rest of the exchange uses only this
+/// revision.
 pub(super) fn find_rule(
     connection: &ClientConnection,
     head: &mut request::Parts,
@@ -58,7 +59,8 @@ pub(super) fn find_rule(
     Ok(matched)
 }
 
-/// The response of a `redirect` that the rule has or, with the filters `of_backend`, the backend that was chosen.
+/// Builds the response for a redirect filter of the rule or of the chosen backend. `of_backend`
+/// holds that backend's filters.
 pub(super) fn redirected(
     connection: &ClientConnection,
     head: &request::Parts,
@@ -89,7 +91,8 @@ pub(super) fn redirected(
     Ok(reply)
 }
 
-/// The response where the rule itself has one: a preflight's, a redirect, or that the content is too large.
+/// Returns the response if the rule needs no backend, for a CORS preflight or a redirect. Fails if
+/// the declared body is too large.
 pub(super) fn respond_directly(
     connection: &ClientConnection,
     head: &request::Parts,
@@ -106,7 +109,7 @@ pub(super) fn respond_directly(
         response_headers.share_by_rule(Sharing::of(cors, head));
     }
     let redirect = filter::redirect(&matched.rule.rule.filters);
-    // Of other rules the service may have more to say.
+    // For other rules the preflight is handled later, because the service may have a CORS policy.
     if (filter::cors(&matched.rule.rule.filters).is_some() || redirect.is_some())
         && let Some(reply) = response_headers.preflight()
     {
@@ -118,7 +121,7 @@ pub(super) fn respond_directly(
     }
 }
 
-/// The limit on the request's content: the rule's, or else the listener's.
+/// Returns the limit for the request body: the rule's if it has one, otherwise the listener's.
 pub(super) fn body_bytes_max(matched: &Matched, admitted: &Admitted<'_>) -> Option<u64> {
     matched
         .rule

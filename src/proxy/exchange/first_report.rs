@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::proxy::worker::Worker;
 use crate::table::Service;
 
-/// The longest wait of a request.
+/// The maximum time that a request waits.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Returns `service` with its first instances, or unchanged if they do not arrive in time.

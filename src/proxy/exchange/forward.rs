@@ -1,4 +1,5 @@
-//! Which backend a request goes to, and the fifth phase of an exchange: which endpoint, one try after another until there is an answer.
+//! Chooses the backend of a request, and runs the forwarding phase: tries endpoints until one
+//! responds.
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -27,13 +28,13 @@ use crate::upstream::{
     UpstreamBody,
 };
 
-/// Where a request goes.
+/// The backend chosen for a request.
 pub(crate) struct Backend<'a> {
-    /// By the services of the snapshot that the request was matched by.
+    /// The service, from the snapshot that matched the request.
     pub(crate) service: Arc<Service>,
-    /// What is shown to its endpoints, of the same snapshot.
+    /// The client certificate for the service's endpoints, from the same snapshot.
     certificate: Option<Arc<Certificate>>,
-    /// The filters of this share alone.
+    /// The filters that apply only to this backend.
     pub(crate) filters: &'a [Filter],
 }
 
@@ -43,11 +44,11 @@ impl Backend<'_> {
     }
 }
 
-/// The backend whose share this request falls into.
+/// Chooses one of the rule's backends by weight.
 pub(crate) fn choose_backend<'a>(
     connection: &ClientConnection,
     matched: &'a Matched,
-    tally: &mut ExchangeRecord,
+    record: &mut ExchangeRecord,
 ) -> Result<Backend<'a>, ProxyError> {
     let references = &matched.rule.rule.backend_refs;
     let index = match &**references {
@@ -73,7 +74,7 @@ pub(crate) fn choose_backend<'a>(
         .service(name)
         .cloned()
         .ok_or_else(|| ProxyError::missing_service(name))?;
-    tally.note_service(&service);
+    record.note_service(&service);
     if matched.rule.kind() == Kind::GrpcRoute && !service.spec.protocol.carries_grpc() {
         return Err(ProxyError::no_grpc(name));
     }
@@ -88,10 +89,10 @@ pub(crate) fn choose_backend<'a>(
     })
 }
 
-/// An answer, and until when its body may come.
+/// A backend's response and the deadline for its body.
 pub(crate) type Forwarded = (Response<UpstreamBody>, Option<Instant>);
 
-/// Sends `request` to endpoints of the backend's service until one answers, or until there is no further try.
+/// Sends `request` to endpoints of the backend's service until one responds or no attempt is left.
 pub(crate) async fn forward(
     connection: &Rc<ClientConnection>,
     rule: &Rule,
@@ -99,7 +100,7 @@ pub(crate) async fn forward(
     request: Box<Request<RequestBody>>,
     options: &SendOptions,
     admission: Option<&Admission>,
-    tally: &mut ExchangeRecord,
+    record: &mut ExchangeRecord,
 ) -> Result<Forwarded, ProxyError> {
     let Backend {
         service,
@@ -107,7 +108,7 @@ pub(crate) async fn forward(
         ..
     } = backend;
     let total =
-        earlier(rule.timeouts().request, options.timeout).map(|timeout| tally.started() + timeout);
+        earlier(rule.timeouts().request, options.timeout).map(|timeout| record.started() + timeout);
     let is_client_first = options
         .timeout
         .is_some_and(|own| rule.timeouts().request.is_none_or(|of_rule| own < of_rule));
@@ -115,7 +116,7 @@ pub(crate) async fn forward(
     let retries =
         Retries::new(rule.retry.as_deref(), total, backend.speaks_http2()).within(admission);
     let mut request = retries.keep(request);
-    let mut tries = Attempts {
+    let mut attempts = Attempts {
         connection,
         rule,
         backend,
@@ -133,31 +134,32 @@ pub(crate) async fn forward(
         let upstreams = &connection.worker().upstreams;
         let endpoint = upstreams.endpoint(service, certificate.as_ref(), &tried);
         let endpoint = endpoint.map_err(|none| ProxyError::no_endpoint(&service.id.name, none))?;
-        tally.note_try(endpoint.address());
+        record.note_try(endpoint.address());
         let reuse = match may_reuse {
-            // What could not be sent again goes over no connection that may end for being idle just as it comes.
+            // The body may become too large to replay, so avoid idle connections, which the backend
+            // may close just as the request arrives.
             true if request.method().is_idempotent() && request.body().may_outgrow() => {
                 Reuse::Shared
             }
             true => Reuse::Any,
-            // After a failure that may be that of a kept connection, none of them is trusted.
+            // The failure may have been a stale pooled connection, so open a new one.
             false => Reuse::No,
         };
-        let next = match tries.once(&endpoint, request, reuse, tally).await? {
-            Step::Answered(forwarded) => return Ok(forwarded),
+        let next = match attempts.once(&endpoint, request, reuse, record).await? {
+            Step::Responded(forwarded) => return Ok(forwarded),
             Step::Again(next) => {
                 tried.push(endpoint);
                 next
             }
             Step::NotConnected(request, failure) => {
                 tried.push(endpoint);
-                match tries.may_go_elsewhere() && upstreams.has_untried(service, &tried) {
+                match attempts.may_try_another_endpoint() && upstreams.has_untried(service, &tried) {
                     true => Next {
                         request,
                         wait: Duration::ZERO,
                         may_reuse: true,
                     },
-                    false => tries.without_connection(request, &failure)?,
+                    false => attempts.without_connection(request, &failure)?,
                 }
             }
         };
@@ -171,18 +173,18 @@ pub(crate) async fn forward(
     }
 }
 
-/// What a request asks of its sending, beside what it says to the backend.
+/// The options that control how a request is sent.
 #[derive(Debug, Default)]
 pub(crate) struct SendOptions {
-    /// To speak something else.
+    /// The protocol upgrade that the client requested.
     pub(crate) upgrade: Option<Upgrade>,
-    /// To be answered within this time (gRPC's `grpc-timeout`).
+    /// The client's timeout, from `grpc-timeout`.
     pub(crate) timeout: Option<Duration>,
-    /// Without word of interim answers, which no client of HTTP/1.0 knows (RFC 9110 15.2).
+    /// Whether the client uses HTTP/1.0 and must not get interim responses (RFC 9110 15.2).
     pub(crate) is_http10: bool,
 }
 
-/// The tries of one request.
+/// The state of the attempts for one request.
 struct Attempts<'a> {
     connection: &'a Rc<ClientConnection>,
     rule: &'a Rule,
@@ -190,25 +192,26 @@ struct Attempts<'a> {
     options: &'a SendOptions,
     /// The request's deadline.
     total: Option<Instant>,
-    /// The same deadline, if the client chose it.
+    /// The request's deadline if the client chose it.
     client_deadline: Option<Instant>,
     /// The start of the first attempt.
     first_started: Option<Instant>,
     retries: Retries<'a>,
-    /// Attempts that got no connection in time.
+    /// The number of attempts that timed out while connecting.
     connect_timeouts: u32,
-    /// Whether all tries ended in a connection that did not open or was closed.
+    /// Whether every attempt failed because its connection did not open or was closed.
     is_unreachable: bool,
 }
 
-/// Attempts that may get no connection in time before one that the rule's policy makes: each takes the service's whole `connectTimeout`.
+/// The number of connect timeouts after which only the rule's retry policy allows another attempt.
+/// Each one takes the service's whole `connectTimeout`.
 const CONNECT_TIMEOUTS_MAX: u32 = 2;
 
-/// What follows a try.
+/// The result of one attempt.
 enum Step {
-    Answered(Forwarded),
+    Responded(Forwarded),
     Again(Next),
-    /// Nothing was sent: another endpoint's turn, if there is one.
+    /// Nothing was sent, so another endpoint can be tried.
     NotConnected(Box<Request<RequestBody>>, SendFailure),
 }
 
@@ -218,22 +221,22 @@ impl Attempts<'_> {
         endpoint: &Rc<Endpoint>,
         request: Box<Request<RequestBody>>,
         reuse: Reuse,
-        tally: &mut ExchangeRecord,
+        record: &mut ExchangeRecord,
     ) -> Result<Step, ProxyError> {
         let progress = request.body().progress();
-        let asked = Instant::now();
+        let attempt_started = Instant::now();
         let deadline = earlier(
             self.total,
             self.rule
                 .timeouts()
                 .backend_request
-                .map(|timeout| asked + timeout),
+                .map(|timeout| attempt_started + timeout),
         );
-        let first_started = *self.first_started.get_or_insert(asked);
+        let first_started = *self.first_started.get_or_insert(attempt_started);
         let client = ClientInfluence {
             progress: progress.as_deref(),
             deadline: self.client_deadline,
-            started: asked,
+            started: attempt_started,
         };
         let is_client_deadline = self.client_deadline.is_some() && deadline == self.client_deadline;
         let opening = endpoint.connection(self.backend.service.spec.connect_timeout, reuse);
@@ -241,8 +244,8 @@ impl Attempts<'_> {
         let upstream = match opened {
             Some(Ok(upstream)) => upstream,
             Some(Err(failure @ SendFailure::ConnectionLimit { .. })) => {
-                // The limit is the whole service's, and slow clients can exhaust it.
-                self.note_outcome(tally, Outcome::Excused);
+                // The limit applies to the whole service, and slow clients can exhaust it.
+                self.note_outcome(record, Outcome::Excused);
                 let name = &self.backend.service.id.name;
                 self.connection
                     .worker()
@@ -254,20 +257,20 @@ impl Attempts<'_> {
             }
             Some(Err(failure)) => {
                 let is_excused = matches!(failure, SendFailure::TooMany { .. })
-                    || body_fault(client.progress).is_some();
-                self.note_failed(tally, is_excused);
+                    || body_error(client.progress).is_some();
+                self.note_failed(record, is_excused);
                 self.note_failure(&failure, progress.as_deref())?;
                 return Ok(Step::NotConnected(request, failure));
             }
             None => {
                 let is_short =
-                    is_client_deadline || !had_enough_time(first_started, tally.started());
-                self.note_failed(tally, is_short || endpoint.may_queue());
+                    is_client_deadline || !had_enough_time(first_started, record.started());
+                self.note_failed(record, is_short || endpoint.may_queue());
                 endpoint.give_up(self.backend.service.spec.connect_timeout);
-                return self.late(progress.as_deref(), FailedRequest::Unsent(request), true);
+                return self.timed_out(progress.as_deref(), FailedRequest::Unsent(request), true);
             }
         };
-        let remains = FailedRequest::Exposed(self.retries.copy(&request, upstream.gives_back()));
+        let failed_request = FailedRequest::Exposed(self.retries.copy(&request, upstream.gives_back()));
         let inform = |interim| self.send_interim(interim);
         let sent = within(
             self.connection,
@@ -277,10 +280,10 @@ impl Attempts<'_> {
         .await;
         match sent {
             Some(Ok(response)) => {
-                tally.note_upstream(asked);
+                record.note_upstream(attempt_started);
                 let upstreams = &self.connection.worker().upstreams;
                 self.note_outcome(
-                    tally,
+                    record,
                     judge_response(
                         upstreams,
                         &self.backend.service,
@@ -289,51 +292,51 @@ impl Attempts<'_> {
                         client,
                     ),
                 );
-                self.answered(response, deadline, remains)
+                self.handle_response(response, deadline, failed_request)
             }
             Some(Err(error)) => {
                 if let SendFailure::Protocol { source, .. } = &*error.failure {
-                    tally.log_bad_response(&source.detail());
+                    record.log_bad_response(&source.detail());
                 }
                 let is_excused = client.explains_failure(&error.failure);
-                self.note_failed(tally, is_excused);
+                self.note_failed(record, is_excused);
                 if error.is_of_endpoint() && !is_excused {
                     self.note_error(endpoint, &error.failure);
                 }
-                let remains = match error.request {
+                let failed_request = match error.request {
                     Some(request) if error.is_unsent => FailedRequest::Unsent(request),
                     Some(request) => FailedRequest::Sent(request),
-                    None => remains,
+                    None => failed_request,
                 };
-                self.failed(&error.failure, progress.as_deref(), remains)
+                self.failed(&error.failure, progress.as_deref(), failed_request)
             }
             None => {
-                let started = tally.started();
+                let started = record.started();
                 let is_to_blame = |sent| {
                     !is_client_deadline
                         && client
                             .complete_since(sent)
                             .is_some_and(|since| had_enough_time(since, started))
                 };
-                // The service had the time of all attempts, the endpoint only that of this one.
-                self.note_failed(tally, !is_to_blame(first_started));
-                if is_to_blame(asked) && !self.connection.is_stalled() {
+                // The service is judged by the time of all attempts, the endpoint only by this one.
+                self.note_failed(record, !is_to_blame(first_started));
+                if is_to_blame(attempt_started) && !self.connection.is_stalled() {
                     self.note_error(endpoint, &"no response in time");
                 }
-                self.late(progress.as_deref(), remains, false)
+                self.timed_out(progress.as_deref(), failed_request, false)
             }
         }
     }
 
     /// Records the outcome of an attempt. The breaker counts that of the last one.
-    fn note_outcome(&mut self, tally: &mut ExchangeRecord, outcome: Outcome) {
+    fn note_outcome(&mut self, record: &mut ExchangeRecord, outcome: Outcome) {
         self.retries.is_excused = matches!(outcome, Outcome::Excused);
-        tally.outcome = outcome;
+        record.outcome = outcome;
     }
 
-    fn note_failed(&mut self, tally: &mut ExchangeRecord, is_excused: bool) {
+    fn note_failed(&mut self, record: &mut ExchangeRecord, is_excused: bool) {
         self.note_outcome(
-            tally,
+            record,
             if is_excused {
                 Outcome::Excused
             } else {
@@ -349,13 +352,13 @@ impl Attempts<'_> {
             .note_error(&self.backend.service, endpoint, reason);
     }
 
-    /// Whether there is no response because of the client.
-    fn is_of_client(&self, progress: Option<&BodyProgress>) -> bool {
+    /// Returns true if the client is the reason for the missing response.
+    fn is_caused_by_client(&self, progress: Option<&BodyProgress>) -> bool {
         let is_awaited = progress.is_some_and(|progress| progress.state() == BodyState::Awaited);
-        is_awaited || self.connection.is_stalled() || body_fault(progress).is_some()
+        is_awaited || self.connection.is_stalled() || body_error(progress).is_some()
     }
 
-    /// Passes an interim answer on (RFC 9110 15.2).
+    /// Forwards an interim response to the client (RFC 9110 15.2).
     fn send_interim(&self, mut interim: Response<()>) {
         let status = match interim.status().as_u16() {
             102 => "102",
@@ -379,17 +382,17 @@ impl Attempts<'_> {
                 version,
                 [&self.rule.filters, self.backend.filters],
             );
-            // It has none, whatever it says (RFC 9110 8.6).
+            // An interim response has no body, so it must not have a length (RFC 9110 8.6).
             headers.remove(CONTENT_LENGTH);
             self.connection.send_interim(interim);
         }
     }
 
-    fn answered(
+    fn handle_response(
         &mut self,
         response: Response<UpstreamBody>,
         deadline: Option<Instant>,
-        remains: FailedRequest,
+        failed_request: FailedRequest,
     ) -> Result<Step, ProxyError> {
         let name = &self.backend.service.id.name;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -413,10 +416,10 @@ impl Attempts<'_> {
         let random = || self.connection.worker().random();
         match self
             .retries
-            .after_answer(response.status(), remains, Instant::now, random)
+            .after_answer(response.status(), failed_request, Instant::now, random)
         {
-            Decision::Stands => Ok(Step::Answered((response, deadline))),
-            // What is left of the response is not waited for: without it the connection is closed.
+            Decision::Stands => Ok(Step::Responded((response, deadline))),
+            // Drop the rest of the response instead of waiting for it. This closes its connection.
             Decision::Again(next) => {
                 self.is_unreachable = false;
                 Ok(Step::Again(next))
@@ -425,22 +428,23 @@ impl Attempts<'_> {
         }
     }
 
-    /// Whether another endpoint may be tried after one that could not be connected to, without a policy that says so.
-    fn may_go_elsewhere(&self) -> bool {
+    /// Returns true if another endpoint may be tried after a connect failure, even without a retry
+    /// policy.
+    fn may_try_another_endpoint(&self) -> bool {
         self.connect_timeouts < CONNECT_TIMEOUTS_MAX
             && self.total.is_none_or(|total| Instant::now() < total)
     }
 
-    /// Notes why a try failed. Error: it is the client's own fault.
+    /// Records why an attempt failed. Returns an error if the client caused the failure.
     fn note_failure(
         &mut self,
         failure: &SendFailure,
         progress: Option<&BodyProgress>,
     ) -> Result<(), ProxyError> {
-        if let Some(fault) = body_fault(progress) {
-            return Err(fault);
+        if let Some(error) = body_error(progress) {
+            return Err(error);
         }
-        tracing::debug!(service = %self.backend.service.id.name, error = failure as &dyn std::error::Error, "try failed");
+        tracing::debug!(service = %self.backend.service.id.name, error = failure as &dyn std::error::Error, "attempt failed");
         self.connect_timeouts += u32::from(matches!(
             failure,
             SendFailure::ConnectTimeout { .. } | SendFailure::ResolveTimeout { .. }
@@ -453,17 +457,17 @@ impl Attempts<'_> {
         &mut self,
         failure: &SendFailure,
         progress: Option<&BodyProgress>,
-        remains: FailedRequest,
+        failed_request: FailedRequest,
     ) -> Result<Step, ProxyError> {
         self.note_failure(failure, progress)?;
         let random = || self.connection.worker().random();
         let decision =
             self.retries
-                .after_failure(failure.delivery(), remains, Instant::now(), random);
+                .after_failure(failure.delivery(), failed_request, Instant::now(), random);
         self.decided(decision, failure).map(Step::Again)
     }
 
-    /// What follows if no endpoint that may be tried could be connected to.
+    /// Decides whether to retry after connecting to all eligible endpoints has failed.
     fn without_connection(
         &mut self,
         request: Box<Request<RequestBody>>,
@@ -473,7 +477,7 @@ impl Attempts<'_> {
         let decision =
             self.retries
                 .after_no_connection(failure.delivery(), request, Instant::now(), random);
-        // It says nothing against connections that are kept.
+        // A connect failure does not mean that pooled connections are stale.
         self.decided(decision, failure).map(|next| Next {
             may_reuse: true,
             ..next
@@ -492,34 +496,35 @@ impl Attempts<'_> {
         }
     }
 
-    /// No answer in time. It is another endpoint's turn only where a stanza says so, and where this one is to blame.
-    fn late(
+    /// Handles an attempt that timed out. It is retried only if the rule has a retry policy and the
+    /// client did not cause the timeout.
+    fn timed_out(
         &mut self,
         progress: Option<&BodyProgress>,
-        remains: FailedRequest,
+        failed_request: FailedRequest,
         is_unsent: bool,
     ) -> Result<Step, ProxyError> {
         self.is_unreachable = false;
-        let fault = late_fault(progress, self.total, &self.backend.service.id.name);
-        if self.rule.retry.is_none() || self.is_of_client(progress) {
-            return Err(fault);
+        let error = timeout_error(progress, self.total, &self.backend.service.id.name);
+        if self.rule.retry.is_none() || self.is_caused_by_client(progress) {
+            return Err(error);
         }
         let random = || self.connection.worker().random();
         match self
             .retries
-            .after_failure(Delivery::Unknown, remains, Instant::now(), random)
+            .after_failure(Delivery::Unknown, failed_request, Instant::now(), random)
         {
             Decision::Again(next) => Ok(Step::Again(Next {
                 may_reuse: next.may_reuse || is_unsent,
                 ..next
             })),
-            Decision::Stands | Decision::OutOfTime => Err(fault),
+            Decision::Stands | Decision::OutOfTime => Err(error),
         }
     }
 }
 
-/// What the client did to its own request, if that is why a try failed.
-fn body_fault(progress: Option<&BodyProgress>) -> Option<ProxyError> {
+/// Returns the error for a request body that is too large or was aborted by the client.
+fn body_error(progress: Option<&BodyProgress>) -> Option<ProxyError> {
     match progress?.state() {
         BodyState::TooLarge => Some(ProxyError::body_too_large()),
         BodyState::Broken => Some(ProxyError::body_broken()),
@@ -531,10 +536,11 @@ fn body_fault(progress: Option<&BodyProgress>) -> Option<ProxyError> {
     }
 }
 
-/// Whose fault it is that there is no answer in time: not the service's where the client still owes part of its request.
-fn late_fault(progress: Option<&BodyProgress>, total: Option<Instant>, name: &Name) -> ProxyError {
-    if let Some(fault) = body_fault(progress) {
-        return fault;
+/// Returns the error for a timeout. The client is blamed instead of the service if part of its
+/// request is still missing.
+fn timeout_error(progress: Option<&BodyProgress>, total: Option<Instant>, name: &Name) -> ProxyError {
+    if let Some(error) = body_error(progress) {
+        return error;
     }
     let is_awaited = progress.is_some_and(|progress| progress.state() == BodyState::Awaited);
     match total.is_some_and(|total| Instant::now() >= total) {
@@ -551,8 +557,10 @@ fn earlier<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
     }
 }
 
-/// `future`'s output, or `None` once the deadline passed or the connection stood still for too long. A timer is armed only for a
-/// deadline of the rule's own. The caller keeps the future: what an async function takes, it moves more than once.
+/// Returns the output of `future`, or `None` if the deadline passes or the connection stalls first.
+///
+/// A timer is created only if there is a deadline. The caller owns the future, because an async
+/// function moves its arguments more than once.
 async fn within<F: Future>(
     connection: &ClientConnection,
     deadline: Option<Instant>,

@@ -13,39 +13,39 @@ use crate::table::Live;
 
 const MIN_REVISION: &str = "raftgate-min-revision";
 const TIMEOUT: &str = "raftgate-timeout";
-/// Requests that wait in one worker at most.
+/// The maximum number of waiting requests per worker.
 pub(crate) const PARKED_MAX: usize = 1024;
-/// How long one waits where it does not say.
+/// The wait for a request without `Raftgate-Timeout`.
 const WAIT_DEFAULT: Duration = Duration::from_secs(5);
-/// How long one waits at most.
+/// The maximum wait, regardless of `Raftgate-Timeout`.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// The parked requests of one worker.
+/// The requests of one worker that are waiting for a revision.
 #[derive(Debug)]
 pub(crate) struct RevisionWaiters {
     published: watch::Receiver<Published>,
-    parked: Cell<usize>,
+    waiting: Cell<usize>,
 }
 
 impl RevisionWaiters {
     pub(crate) fn new(live: &Arc<Live>) -> RevisionWaiters {
         RevisionWaiters {
             published: live.published(),
-            parked: Cell::new(0),
+            waiting: Cell::new(0),
         }
     }
 
-    /// Returns at once for most requests; else when the revision that `headers` name is live.
+    /// Waits until the revision named in `headers` is live. Returns immediately if they name none.
     pub(crate) async fn wait(&self, headers: &HeaderMap) -> Result<(), ProxyError> {
         let Some(value) = headers.get(MIN_REVISION) else {
             return Ok(());
         };
-        let least = value
+        let min_revision = value
             .to_str()
             .ok()
             .and_then(|text| text.parse().ok())
             .map(Revision);
-        let least = least.ok_or(ProxyError::bad_request(
+        let min_revision = min_revision.ok_or(ProxyError::bad_request(
             "Raftgate-Min-Revision is not a number",
         ))?;
         let wait = match headers.get(TIMEOUT) {
@@ -58,28 +58,28 @@ impl RevisionWaiters {
                     "Raftgate-Timeout is not a duration (\"5s\", \"250ms\")",
                 ))?,
         };
-        if self.published.borrow().revision >= least {
+        if self.published.borrow().revision >= min_revision {
             return Ok(());
         }
         match self
             .wait_until(wait.min(WAIT_MAX), || {
-                self.published.borrow().revision >= least
+                self.published.borrow().revision >= min_revision
             })
             .await
         {
             true => Ok(()),
-            false => Err(ProxyError::revision_not_live(least)),
+            false => Err(ProxyError::revision_not_live(min_revision)),
         }
     }
 
-    /// Checks `condition` after each new table, and returns true once it holds.
+    /// Checks `condition` after each new table, and returns true once it is met.
     ///
     /// Returns false after `timeout`, or immediately if too many requests are waiting.
     pub(crate) async fn wait_until(&self, timeout: Duration, condition: impl Fn() -> bool) -> bool {
-        if self.parked.get() >= PARKED_MAX {
+        if self.waiting.get() >= PARKED_MAX {
             return false;
         }
-        let _place = WaiterGuard::take(&self.parked);
+        let _guard = WaiterGuard::take(&self.waiting);
         let mut published = self.published.clone();
         let reached = async {
             while !condition() {
@@ -91,13 +91,13 @@ impl RevisionWaiters {
     }
 }
 
-/// One parked request, also when its client goes away.
+/// A guard that counts one waiting request until it finishes or its client disconnects.
 struct WaiterGuard<'a>(&'a Cell<usize>);
 
 impl WaiterGuard<'_> {
-    fn take(parked: &Cell<usize>) -> WaiterGuard<'_> {
-        parked.set(parked.get() + 1);
-        WaiterGuard(parked)
+    fn take(waiting: &Cell<usize>) -> WaiterGuard<'_> {
+        waiting.set(waiting.get() + 1);
+        WaiterGuard(waiting)
     }
 }
 

@@ -1,10 +1,12 @@
 //! Mirrored requests (Gateway API `HTTPRequestMirrorFilter`).
 //!
-//! A request is mirrored once, not per attempt, as the rule's filters before the mirror left it; filters of the chosen backend do
-//! not apply. The mirrored request runs in a task of its own: the original never waits for it, and its response is read and
-//! discarded. Everything it can use is limited: how many run in total and per service (so that a service that hangs does not use
-//! up the others' share), how long each may take, how far its body may lag behind the original, how much of the response is read.
-//! What exceeds a limit is dropped and counted.
+//! A request is mirrored once, not per attempt. The copy reflects the rule's filters before the
+//! mirror, but not those of the chosen backend. It runs in its own task: the original never waits
+//! for it, and its response is read and discarded.
+//!
+//! There are limits on the number of copies in total and per service (so that a hanging service
+//! cannot crowd out the others), on their duration, on how far a body may lag behind the original,
+//! and on how much of the response is read. A copy that exceeds a limit is dropped and counted.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -24,28 +26,30 @@ use crate::proxy::worker::Worker;
 use crate::table::{Matched, Service};
 use crate::upstream::{Endpoint, RequestBody, Reuse, UpstreamBody};
 
-/// Copies under way in one worker.
+/// The maximum number of mirrored requests in flight per worker.
 const MIRRORS_MAX: usize = 128;
-/// Copies under way to one service in one worker.
+/// The maximum number of mirrored requests in flight per service and worker.
 pub(crate) const MIRRORS_OF_SERVICE_MAX: usize = 32;
-/// How long one may take, if the rule's timeouts are not shorter.
+/// The timeout of a mirrored request, unless the rule's timeouts are shorter.
 const TIME_MAX: Duration = Duration::from_secs(30);
-/// Bytes of an answer that are read, so that its connection can be kept.
-const ANSWER_BYTES_MAX: usize = 64 * 1024;
+/// The maximum number of response bytes that are read in order to reuse the connection.
+const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
-/// The copies under way in one worker. Dropping it ends them.
+/// The mirrored requests in flight in one worker. Dropping this cancels them.
 #[derive(Debug, Default)]
-pub(crate) struct Mirrors(RefCell<UnderWay>);
+pub(crate) struct Mirrors(RefCell<InFlight>);
 
 #[derive(Debug, Default)]
-struct UnderWay {
+struct InFlight {
     tasks: JoinSet<()>,
-    /// Shared by the copies to a service: its count of owners is one more than there are of them.
+    /// A token per service that each of its mirrored requests clones, so the reference count is
+    /// their number plus one.
     by_service: HashMap<Name, Rc<()>>,
 }
 
-impl UnderWay {
-    /// A place for one more copy to `service`, if there is one. It is taken for as long as it lives.
+impl InFlight {
+    /// Reserves a slot for a mirrored request to `service`, if one is free. Dropping the token
+    /// releases the slot.
     fn place(&mut self, service: &Name) -> Option<Rc<()>> {
         while self.tasks.try_join_next().is_some() {}
         if self.tasks.len() >= MIRRORS_MAX {
@@ -60,7 +64,8 @@ impl UnderWay {
     }
 }
 
-/// Whether a mirror stands before a filter that changes what is sent, and so sees less of it than the rule's backends do.
+/// Returns true if a mirror precedes a filter that changes the request, so that the mirror and the
+/// backends get different requests.
 pub(crate) fn is_before_others(filters: &[Filter]) -> bool {
     let first = filters
         .iter()
@@ -75,8 +80,10 @@ fn changes_request(filter: &Filter) -> bool {
     )
 }
 
-/// Begins a copy for each of the rule's mirrors that draws this request. Filters run in list order: `head` and `body` are as all of them
-/// made the request, `before` gives the head as those before the place of a mirror did, where later ones change it.
+/// Starts a mirrored request for each mirror of the rule that samples this request.
+///
+/// `head` and `body` are the request after all filters. If a filter after a mirror changes the
+/// request, `before` is called with the mirror's index to get the headers at that point.
 pub(crate) fn send_copies(
     worker: &Worker,
     matched: &Matched,
@@ -113,7 +120,7 @@ pub(crate) fn send_copies(
     }
 }
 
-/// One copy. Error: why there is none, as its label in the metrics.
+/// Starts one mirrored request. On failure, returns the reason as a metric label.
 fn begin(
     worker: &Worker,
     matched: &Matched,
@@ -121,8 +128,8 @@ fn begin(
     head: &request::Parts,
     body: &mut RequestBody,
 ) -> Result<(), &'static str> {
-    let mut under_way = worker.mirrors.0.borrow_mut();
-    let place = under_way.place(&mirror.service).ok_or("busy")?;
+    let mut in_flight = worker.mirrors.0.borrow_mut();
+    let place = in_flight.place(&mirror.service).ok_or("busy")?;
     let service = matched
         .snapshot
         .service(&mirror.service)
@@ -155,10 +162,10 @@ fn begin(
     };
     let limit = limit(matched.rule.rule.timeouts());
     let results = worker.metrics.mirrors.clone();
-    under_way.tasks.spawn_local(async move {
+    in_flight.tasks.spawn_local(async move {
         let _place = place;
         let name = copy.service.id.name.clone();
-        // A body that lags makes the sending fail too: what came first counts.
+        // A lagging body also makes the send fail, so check for the lag first.
         let result = tokio::select! {
             biased;
             () = watch.lagged() => "lagged",
@@ -176,14 +183,14 @@ fn limit(timeouts: Timeouts) -> Duration {
         .fold(TIME_MAX, Duration::min)
 }
 
-/// Where a copy goes.
+/// The destination of a mirrored request.
 struct MirroredRequest {
     service: Arc<Service>,
     endpoint: Rc<Endpoint>,
 }
 
 impl MirroredRequest {
-    /// Sends it and drops the answer; gives the result's label.
+    /// Sends the request, discards the response, and returns the result as a metric label.
     async fn send(self, request: Box<Request<RequestBody>>) -> &'static str {
         let opened = self
             .endpoint
@@ -194,25 +201,26 @@ impl MirroredRequest {
         };
         match upstream.send(&self.endpoint, request, |_| {}).await {
             Ok(response) => {
-                let_go(response).await;
+                discard_response(response).await;
                 "sent"
             }
             Err(error) => {
-                tracing::debug!(service = %self.service.id.name, error = &error.failure as &dyn std::error::Error, "copy failed");
+                tracing::debug!(service = %self.service.id.name, error = &error.failure as &dyn std::error::Error, "mirrored request failed");
                 "failed"
             }
         }
     }
 }
 
-/// Reads what is left of an answer, so that its connection can be kept. A longer one is cut off with its connection.
-async fn let_go(response: Response<UpstreamBody>) {
+/// Discards a response body so that its connection can be reused. If the body is too long, the
+/// connection is closed instead.
+async fn discard_response(response: Response<UpstreamBody>) {
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         return;
     }
     let mut body = response.into_body();
     let mut bytes = 0;
-    while !body.is_end_stream() && bytes <= ANSWER_BYTES_MAX {
+    while !body.is_end_stream() && bytes <= RESPONSE_BYTES_MAX {
         match body.frame().await {
             None | Some(Err(_)) => return,
             Some(Ok(frame)) => bytes += frame.data_ref().map_or(0, bytes::Bytes::len),

@@ -1,18 +1,18 @@
 //! Handles one proxied request up to its response headers. Start reading at [`run`].
 //!
-//! | phase | what happens | where |
+//! | phase | action | code |
 //! |---|---|---|
 //! | admit | reject ambiguous requests, find the listener, normalise the path | `admit` |
 //! | wait | wait for the revision in `Raftgate-Min-Revision` | `min_revision` |
 //! | match | load the table once: revision, rule and service all come from this load | `find_rule` |
-//! | answer | respond to CORS preflights and redirects without a backend | `respond_directly` |
-//! | ask policies | who may ask, responses of policies | `policies` |
+//! | respond directly | handle CORS preflights and redirects without a backend | `respond_directly` |
+//! | enforce policies | authenticate and authorize the client, send policy responses | `policies` |
 //! | prepare | choose the backend, apply filters, start mirrored requests | `prepare`, `mirror` |
 //! | forward | choose an endpoint, send, retry if that is safe | `forward`, `retry`, `outcome`; `overload` for services with limits |
 //! | respond | apply response filters | `respond` |
 //!
-//! Bodies are streamed in both directions independently of this. The exchange ends, and is counted, logged and traced, when its
-//! [`ResponseBody`] is dropped.
+//! Bodies are streamed in both directions independently of these phases. The exchange ends, and is
+//! counted, logged and traced, when its [`ResponseBody`] is dropped.
 
 mod admit;
 pub(super) mod body;
@@ -62,7 +62,8 @@ use super::message::{filter, headers};
 use crate::table::{Service, is_grpc};
 use crate::upstream::ClientBody;
 
-/// Handles one request. Never an error: every failure has a response, or ends the connection through the body.
+/// Handles one request. This never fails: an error becomes a response, or closes the connection
+/// through the body.
 pub(super) async fn serve(
     connection: Rc<ClientConnection>,
     request: Request<ClientBody>,
@@ -74,7 +75,7 @@ pub(super) async fn serve(
     let is_http10 = request.version() == Version::HTTP_10;
     let mut options = &connection.listener().options;
     let mut response_headers = ResponseHeaders::default();
-    let ran = run(
+    let result = run(
         &connection,
         request,
         present,
@@ -83,7 +84,7 @@ pub(super) async fn serve(
         &mut response_headers,
     )
     .await;
-    let (mut head, content) = match ran {
+    let (mut head, content) = match result {
         Ok(Reply { head, content }) => (head, content),
         Err(error) => {
             record.note_error(error.error());
@@ -97,7 +98,7 @@ pub(super) async fn serve(
     };
     connection.interim_responses_sent().await;
     let coding = match &content {
-        // What ends with its head may have no length, and is empty.
+        // A response that ends with its headers is empty, even without `Content-Length`.
         Content::Backend { body, .. } if body.is_end_stream() => {
             response_headers.compression(&mut head, Some(0))
         }
@@ -114,23 +115,24 @@ pub(super) async fn serve(
         );
     }
     if matches!(content, Content::Whole(_)) {
-        // A backend says itself what it answered to; nobody else says it of the gateway's own answers.
+        // Backends can echo the request ID themselves, so add it only to the gateway's own
+        // responses.
         head.headers_mut()
             .insert(headers::X_REQUEST_ID, record.request_id());
     }
     match connection.protocol() {
-        // It has no headers for the connection (RFC 9113 8.2.2): GOAWAY announces a drain.
+        // HTTP/2 forbids connection headers (RFC 9113 8.2.2). GOAWAY announces a drain instead.
         Protocol::Http2 => drop(head.headers_mut().remove(CONNECTION)),
         Protocol::Http1 if content.is_last(&connection, head.status(), is_chunked, is_http10) => {
-            let told = if head.headers().contains_key(UPGRADE) {
+            let connection_header = if head.headers().contains_key(UPGRADE) {
                 "close, upgrade"
             } else {
                 "close"
             };
             head.headers_mut()
-                .insert(CONNECTION, HeaderValue::from_static(told));
+                .insert(CONNECTION, HeaderValue::from_static(connection_header));
             if is_http10 {
-                // Else hyper says, to a client that asked, that it is kept.
+                // Otherwise hyper would confirm keep-alive to a client that requested it.
                 *head.version_mut() = Version::HTTP_10;
             }
         }
@@ -149,7 +151,7 @@ pub(super) async fn serve(
         Content::Tunnel(upstream) => {
             connection.set_tunnel(Tunnel {
                 upstream,
-                tally: record,
+                record,
             });
             ResponseBody::none()
         }
@@ -157,10 +159,10 @@ pub(super) async fn serve(
     Ok(head.map(|()| body))
 }
 
-/// The phases of the module page, in their order.
+/// Runs the phases listed in the module documentation.
 ///
-/// `options` become those of the listener that accepts the request, once its host is known; `response_headers` become
-/// what the rule and its policies say of every response.
+/// Sets `options` to those of the accepting listener once the host is known, and `response_headers`
+/// to the headers that the rule and its policies add to every response.
 async fn run<'c>(
     connection: &'c Rc<ClientConnection>,
     request: Request<ClientBody>,
@@ -224,7 +226,7 @@ async fn run<'c>(
     };
     let mut backend = backend?;
     if let Some(redirect) = filter::redirect(backend.filters) {
-        // In the place of this backend: nothing is sent, to mirrors either.
+        // The redirect replaces this backend, so nothing is forwarded or mirrored.
         return redirected(
             connection,
             &head,

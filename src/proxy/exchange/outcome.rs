@@ -30,7 +30,7 @@ pub(super) enum Outcome {
     Pending(Rc<Endpoint>),
 }
 
-/// The client's part in one attempt.
+/// The ways in which the client can affect one attempt.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ClientInfluence<'a> {
     /// The upload, if the request has a body.
@@ -75,7 +75,8 @@ impl ClientInfluence<'_> {
         is_of_upload || failure.is_of_request() || self.is_past_deadline()
     }
 
-    /// Returns the time since which the backend has had the whole request, if it has.
+    /// Returns the time at which the backend had the whole request, or `None` if the upload is
+    /// incomplete.
     pub(super) fn complete_since(&self, sent: Instant) -> Option<Instant> {
         self.progress.map_or(Some(sent), |progress| {
             Some(progress.completed_at()?.max(sent))
@@ -97,7 +98,7 @@ pub(super) fn is_provoked(status: StatusCode) -> bool {
     )
 }
 
-/// Judges the headers of a response, and updates the endpoint's health.
+/// Classifies a response by its headers, and updates the endpoint's health.
 pub(super) fn judge_response(
     upstreams: &Upstreams,
     service: &Service,

@@ -1,4 +1,5 @@
-//! The fifth phase of an exchange with a service that has limits or a breaker: whether the request may be sent, and what came of it.
+//! The forwarding phase for a service with limits or a circuit breaker: admits the request and
+//! records its outcome.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use crate::proxy::worker::Worker;
 use crate::table::Service;
 use crate::upstream::{Admission, Refused, RequestBody};
 
-/// Does what [`forward`] does, if the service may have another request.
+/// Calls [`forward`] if the service's limits and breaker admit the request.
 pub(super) async fn forward_limited(
     connection: &Rc<ClientConnection>,
     policy: &Arc<OverloadPolicy>,
@@ -49,12 +50,12 @@ pub(super) async fn forward_limited(
         Outcome::Excused => admission.excuse(),
         Outcome::Pending(_) => admission.note_headers(),
     }
-    // It is in progress until the end of the response.
+    // The request counts against the limits until its response ends.
     record.keep_admission(admission);
     forwarded
 }
 
-/// Waits until `service` may have another request. Refusals are counted.
+/// Waits until `service` can accept another request, and counts rejections.
 pub(super) async fn admit(
     worker: &Worker,
     service: &Service,
@@ -81,6 +82,7 @@ pub(super) async fn admit(
 
 pub(super) fn note_outcome(admission: &mut Admission, service: &Service, is_failure: bool) {
     if let Some(time) = admission.note_outcome(is_failure) {
-        tracing::warn!(service = %service.id.name, ?time, "too many requests failed: the breaker is open, and the service gets none");
+        tracing::warn!(service = %service.id.name, ?time, "too many requests failed: the breaker is open, and requests to the service are \
+             rejected");
     }
 }

@@ -1,4 +1,5 @@
-//! The phase of an exchange in which policies are asked, and what they say to backends and clients.
+//! The policy phase of an exchange: evaluates policies, and adds their headers to requests and
+//! responses.
 
 use std::rc::Rc;
 
@@ -25,20 +26,21 @@ use crate::proxy::message::rate_limit;
 use crate::proxy::message::security_headers::SecurityAdvice;
 use crate::table::{AttachedPolicy, Matched, Service, is_grpc};
 
-/// What every response of a rule says, the gateway's own too.
+/// The headers that a rule and its policies add to every response, including the gateway's own.
 #[derive(Debug, Default)]
 pub(super) struct ResponseHeaders {
     sharing: Option<Box<Sharing>>,
     is_shared_by_rule: bool,
     security: Option<Box<SecurityAdvice>>,
     compression: Option<Box<CompressionOffer>>,
-    /// Of authorization services.
+    /// The cookies set by authorization services.
     cookies: Vec<HeaderValue>,
     limits: Vec<LimitState>,
 }
 
 impl ResponseHeaders {
-    /// Writes them into a response. A page can tell its author what failed only if it may read the response.
+    /// Adds the headers to a response. Error responses need them too, because a web page can read
+    /// an error only if CORS allows it.
     pub(super) fn write(self, headers: &mut HeaderMap) {
         if let Some(sharing) = self.sharing {
             sharing.write(headers);
@@ -52,7 +54,8 @@ impl ResponseHeaders {
         }
     }
 
-    /// How a backend's response of `length` bytes is compressed, if it is. Its head says so afterwards.
+    /// Returns the coding for a backend response of `length` bytes if it should be compressed, and
+    /// updates its headers to match.
     pub(super) fn compression(
         &self,
         head: &mut Response<()>,
@@ -61,7 +64,7 @@ impl ResponseHeaders {
         self.compression.as_ref()?.apply(head, length)
     }
 
-    /// The response to a preflight, if the request is one that the gateway responds to.
+    /// Returns the response if the request is a CORS preflight that the gateway handles.
     pub(super) fn preflight(&self) -> Option<Reply> {
         let is_preflight = self
             .sharing
@@ -70,13 +73,13 @@ impl ResponseHeaders {
         is_preflight.then(|| Reply::without_body(StatusCode::NO_CONTENT))
     }
 
-    /// A `CORS` filter of the rule, which is nearer than any policy.
+    /// Applies the rule's `CORS` filter, which takes precedence over all policies.
     pub(super) fn share_by_rule(&mut self, sharing: Sharing) {
         self.sharing = Some(Box::new(sharing));
         self.is_shared_by_rule = true;
     }
 
-    /// Takes what the policies of `chain` say, in place of what was said before the service was known.
+    /// Applies the policies in `chain`, replacing the settings from before the service was known.
     fn take(&mut self, chain: &[AttachedPolicy], head: &request::Parts) {
         let mut specs = chain.iter().filter_map(AttachedPolicy::spec);
         if !self.is_shared_by_rule {
@@ -86,7 +89,7 @@ impl ResponseHeaders {
         let settings = specs.clone().find_map(|spec| spec.compression.as_ref());
         self.compression = settings.map(|settings| Box::new(CompressionOffer::of(settings, head)));
         let advice = specs.find_map(|spec| spec.security_headers);
-        // What a trusted proxy says of its client's connection counts.
+        // A trusted proxy may report that its client uses HTTPS.
         let is_secured = || {
             head.headers
                 .get(X_FORWARDED_PROTO)
@@ -96,7 +99,8 @@ impl ResponseHeaders {
     }
 }
 
-/// Notes what the policies of rule, route and listener say of responses: of redirects too, which nothing else of a policy concerns.
+/// Collects the response headers from the policies of the rule, route and listener. They also apply
+/// to redirects, which policies do not otherwise affect.
 pub(super) fn note_response_headers(
     matched: &Matched,
     admitted: &Admitted<'_>,
@@ -106,15 +110,15 @@ pub(super) fn note_response_headers(
     response_headers.take(&matched.policies(&admitted.options.name, None), head);
 }
 
-/// What the policies came to.
+/// The result of enforcing the policies.
 pub(super) enum Enforced {
-    /// The request goes on.
+    /// The request is allowed.
     Passes(Box<CallerHeaders>),
     /// The gateway responds.
     Responds(Reply),
 }
 
-/// Asks all policies that hold for the request, and takes credentials out of it.
+/// Evaluates all policies that apply to the request, and removes its credentials.
 pub(super) async fn enforce(
     connection: &Rc<ClientConnection>,
     head: &mut request::Parts,
@@ -177,7 +181,7 @@ pub(super) async fn enforce(
             record.note_refusal(&refusal);
             response_headers.limits = std::mem::take(&mut refusal.limits);
             return match refusal.reason {
-                // Calls of gRPC get a status.
+                // gRPC calls get a gRPC status instead of the policy's response.
                 reason if is_grpc(&head.method, &head.headers) => {
                     Err(ProxyError::refused_by_policy(&refusal.policy, &reason))
                 }

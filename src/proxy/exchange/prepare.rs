@@ -1,4 +1,5 @@
-//! The fourth phase of an exchange: what the backend and the mirrors will see, made of what the client sent.
+//! The preparation phase of an exchange: builds the requests for the backend and the mirrors from
+//! the client's request.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -27,7 +28,7 @@ use crate::wire::Trailers;
 
 /// A request that is ready to be forwarded.
 pub(super) struct Prepared {
-    /// Boxed, because it is passed on by value from here to the backend's connection.
+    /// The request, boxed because it is moved several times on its way to the backend connection.
     pub(super) request: Box<Request<RequestBody>>,
     pub(super) options: SendOptions,
     /// Whether the client accepts trailers.
@@ -37,7 +38,7 @@ pub(super) struct Prepared {
 /// Applies the filters of the rule and of the backend, and sends the mirrored requests.
 #[expect(
     clippy::too_many_arguments,
-    reason = "what the phases before have found"
+    reason = "needs the results of all earlier phases"
 )]
 pub(super) fn prepare(
     connection: &Rc<ClientConnection>,
@@ -61,7 +62,7 @@ pub(super) fn prepare(
     if let Some(caller) = &caller {
         caller.write(&mut head.headers);
     }
-    // Only chunks are followed by trailers, or frames of HTTP/2.
+    // Trailers are possible only with chunked encoding or HTTP/2.
     let may_end_in_trailers =
         head.version == Version::HTTP_2 || present.has(HeaderSet::TRANSFER_ENCODING);
     if present.has(HeaderSet::TRAILER) && (body.is_end_stream() || !may_end_in_trailers) {
@@ -84,7 +85,7 @@ pub(super) fn prepare(
             body_bytes_max(matched, admitted),
         );
         connection.follow(body.progress(), || is_grpc(&head.method, &head.headers));
-        // An offer that nobody has to take up keeps no request from its copies, which are sent without.
+        // A request with an optional upgrade is still mirrored, without the upgrade.
         if !upgrade.as_ref().is_some_and(Upgrade::is_needed) {
             let before = |place| filtered_up_to(place, untouched.clone()?, &admitted.path, matched);
             mirror::send_copies(connection.worker(), matched, &head, before, &mut body);
@@ -92,12 +93,12 @@ pub(super) fn prepare(
         (target, body)
     };
     apply_backend_filters(backend, &mut head, &admitted.path, matched, &target)?;
-    // The client's, or a filter's.
+    // `grpc-timeout` may come from the client or from a filter.
     let may_have_timeout = present.has(HeaderSet::GRPC_TIMEOUT)
         || !matched.rule.rule.filters.is_empty()
         || !backend.filters.is_empty();
-    // HTTP/2 has trailers in any case; of HTTP/1.1 they are asked for where the client asked.
-    // A call of gRPC without is refused, whatever its client takes (gRPC over HTTP/2, "Requests").
+    // HTTP/2 always supports trailers. Over HTTP/1.1, request them only if the client did. gRPC
+    // backends reject calls without `TE: trailers` (gRPC over HTTP/2, "Requests").
     let asks_for_trailers = match backend.speaks_http2() {
         true => takes_trailers || is_grpc(&head.method, &head.headers),
         false => takes_trailers && present.has(HeaderSet::TE),
@@ -119,18 +120,19 @@ pub(super) fn prepare(
     })
 }
 
-/// The path of a request in the form that is matched and sent on.
+/// The normalised path of a request, which is used for matching and forwarding.
 #[derive(Debug)]
 pub(crate) struct NormalPath(pub(crate) Option<String>);
 
 impl NormalPath {
-    /// `uri` is the request's own target, where that is normal already.
+    /// Returns the normalised path, or the path of `uri` if that needed no change.
     pub(crate) fn of<'a>(&'a self, uri: &'a Uri) -> &'a str {
         self.0.as_deref().unwrap_or(uri.path())
     }
 }
 
-/// Takes out of a head what is for the gateway. What the gateway has set no client's `Connection` removes.
+/// Removes the headers that are addressed to the gateway. A client's `Connection` header cannot
+/// remove headers that the gateway has set.
 fn remove_for_gateway(head: &mut request::Parts, present: HeaderSet) {
     headers::remove_hop_by_hop(&mut head.headers, present);
     if present.has(HeaderSet::EXPECT) {
@@ -140,7 +142,7 @@ fn remove_for_gateway(head: &mut request::Parts, present: HeaderSet) {
     headers::write_length_plainly(&mut head.headers);
 }
 
-/// A head as the filters before `place` make it; `None` where that cannot be sent.
+/// Returns `head` after the filters before index `place`, or `None` if the result is invalid.
 fn filtered_up_to(
     place: usize,
     mut head: request::Parts,
@@ -152,7 +154,8 @@ fn filtered_up_to(
     Some(head)
 }
 
-/// Turns the client's head into the backend's. The rule's filters come last, for they are the operator's word. Gives the client's target.
+/// Rewrites the client's request for the backend, and returns the original target. The rule's
+/// filters run last, so that the operator's settings take precedence.
 fn apply_rule_filters(
     filters: &[Filter],
     head: &mut request::Parts,
@@ -165,7 +168,8 @@ fn apply_rule_filters(
     Ok(std::mem::replace(&mut head.uri, sent_on))
 }
 
-/// The offer of another protocol that is passed on. One that nobody has to take up (RFC 9110 7.8) is passed over where the backend speaks HTTP/2.
+/// Returns the upgrade to forward. For an HTTP/2 backend, an optional upgrade (RFC 9110 7.8) is
+/// dropped and a required one is an error.
 fn forwarded_upgrade(
     backend: &Backend<'_>,
     upgrade: Option<Upgrade>,
@@ -179,7 +183,7 @@ fn forwarded_upgrade(
     }
 }
 
-/// What the backend is asked for beside the request itself.
+/// Adds the `Upgrade` or `TE` headers, and returns the options for sending the request.
 fn send_options(
     backend: &Backend<'_>,
     headers: &mut HeaderMap,
@@ -193,7 +197,7 @@ fn send_options(
     } else if asks_for_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
         if !backend.speaks_http2() {
-            // It concerns this connection alone (RFC 9110 10.1.4).
+            // `TE` applies only to this connection (RFC 9110 10.1.4).
             headers.insert(CONNECTION, HeaderValue::from_static("te"));
         }
     }
@@ -208,7 +212,8 @@ fn send_options(
     }
 }
 
-/// Passes `100-continue` on (RFC 9110 10.1.1): the client is asked for its body once the backend asks, for that is when it is read.
+/// Forwards `Expect: 100-continue` (RFC 9110 10.1.1). The body is not read until the backend
+/// requests it, and reading it sends 100 (Continue) to the client.
 fn wait_for_continue(
     mut head: request::Parts,
     mut body: RequestBody,
@@ -221,7 +226,7 @@ fn wait_for_continue(
     Box::new(Request::from_parts(head, body))
 }
 
-/// Runs the filters of the backend alone, after the rule's. `client_target` is what the client asked for.
+/// Applies the backend's own filters, after the rule's. `client_target` is the original target.
 fn apply_backend_filters(
     backend: &Backend<'_>,
     head: &mut request::Parts,
@@ -240,7 +245,7 @@ fn apply_backend_filters(
     Ok(())
 }
 
-/// Applies filters to the fields of a request; gives the new path where there is one.
+/// Applies filters to the request headers, and returns the new path if they rewrite it.
 fn apply<'a>(
     filters: &'a [Filter],
     headers: &mut HeaderMap,
@@ -260,7 +265,7 @@ fn apply<'a>(
     }))
 }
 
-/// The origin form that is sent on. The query stays as it came.
+/// Returns the origin-form target for the backend. The query is unchanged.
 fn target(uri: &Uri, new_path: Option<Cow<'_, str>>) -> Result<Uri, ProxyError> {
     let invalid = |_| ProxyError::configuration("the rewritten path is not valid");
     let path_and_query = match (new_path, uri.query()) {

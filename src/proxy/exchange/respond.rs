@@ -1,4 +1,5 @@
-//! The last phase of an exchange: the response that the client gets, from a backend or from the gateway itself.
+//! The last phase of an exchange: builds the client's response from a backend response or a gateway
+//! error.
 
 use std::time::Instant;
 
@@ -16,19 +17,22 @@ use crate::proxy::message::{grpc, headers};
 use crate::upstream::{Switched, UpstreamBody};
 use crate::wire::Trailers;
 
-/// Announces the trailers that end a call of gRPC, which no backend does: over HTTP/1.1 none is sent without.
+/// Adds a `Trailer` header for the trailers of a gRPC call. Backends omit it, but over HTTP/1.1
+/// only announced trailers are sent.
 fn announce_grpc(head: &mut Response<()>) {
     if matches!(Trailers::of(head.headers()), Trailers::OfGrpc) {
         head.headers_mut().append(TRAILER, grpc::TRAILERS);
     }
 }
 
-/// Which trailers may follow an answer. Over HTTP/1.1 hyper goes by its head.
+/// Returns the trailers that may follow a response. Over HTTP/1.1, hyper sends only those announced
+/// in the headers.
 pub(super) fn trailers_after(protocol: Protocol, head: &Response<()>) -> Trailers {
     match protocol {
         Protocol::Http1 if head.headers().contains_key(TRAILER) => {
             match Trailers::of(head.headers()) {
-                // Announced by the gateway itself, which may have to say how a call went.
+                // The gateway announced these itself, and may need them to report the call's
+                // status.
                 Trailers::OfGrpc => Trailers::OfGrpc,
                 _ => Trailers::OfHead,
             }
@@ -38,11 +42,11 @@ pub(super) fn trailers_after(protocol: Protocol, head: &Response<()>) -> Trailer
     }
 }
 
-/// The gateway's own answer: a problem or, to a gRPC request, a status of gRPC.
-pub(super) fn error_response(fault: &ProxyError, is_grpc: bool) -> (Response<()>, Bytes) {
-    let (status, (headers, body)) = match is_grpc && !fault.is_http_only() {
-        true => (StatusCode::OK, grpc::answer(fault)),
-        false => (fault.status(), fault.answer()),
+/// Builds the gateway's error response: a problem document, or a gRPC status for a gRPC request.
+pub(super) fn error_response(error: &ProxyError, is_grpc: bool) -> (Response<()>, Bytes) {
+    let (status, (headers, body)) = match is_grpc && !error.is_http_only() {
+        true => (StatusCode::OK, grpc::answer(error)),
+        false => (error.status(), error.answer()),
     };
     let mut response = Response::new(());
     *response.status_mut() = status;
@@ -50,7 +54,7 @@ pub(super) fn error_response(fault: &ProxyError, is_grpc: bool) -> (Response<()>
     (response, body)
 }
 
-/// The head of an answer and where its body comes from.
+/// The headers of a response and the source of its body.
 pub(super) struct Reply {
     pub(super) head: Response<()>,
     pub(super) content: Content,
@@ -77,7 +81,8 @@ pub(super) enum Content {
 }
 
 impl Content {
-    /// Whether the connection, of HTTP/1.1, ends with this answer of `status` to a request that `is_chunked`, or of HTTP/1.0.
+    /// Returns true if an HTTP/1.1 connection must close after this response. `is_chunked` and
+    /// `is_http10` describe the request.
     pub(super) fn is_last(
         &self,
         connection: &ClientConnection,
@@ -85,15 +90,16 @@ impl Content {
         is_chunked: bool,
         is_http10: bool,
     ) -> bool {
-        // The rest of a request is not waited for beyond its answer (RFC 9112 9.3), and of chunks that nobody reads hyper takes one.
+        // The gateway does not wait for the rest of a request after its response (RFC 9112 9.3),
+        // and hyper drains only one chunk of an unread body.
         let leaves_rest =
             connection.is_request_unfinished() || is_chunked && !connection.is_body_read();
         match self {
             Content::Tunnel(_) => false,
             _ if connection.is_ending() => true,
             Content::Whole(_) => leaves_rest || is_chunked,
-            // A response of unknown length may wait for the rest of the request, unless it rejects it. To HTTP/1.0 its end is that of the
-            // connection (RFC 9112 6.3).
+            // A successful response of unknown length may still read the rest of the request. For
+            // HTTP/1.0, only closing the connection marks its end (RFC 9112 6.3).
             Content::Backend { body, .. } if body.size_hint().exact().is_none() => {
                 is_http10 || leaves_rest && !status.is_success()
             }
@@ -102,7 +108,7 @@ impl Content {
     }
 }
 
-/// Turns the backend's response headers into the client's; they are moved, not copied.
+/// Converts the backend's response for the client. The headers are moved, not copied.
 pub(super) fn respond(
     connection: &ClientConnection,
     filters: [&[Filter]; 2],
@@ -114,10 +120,11 @@ pub(super) fn respond(
     let (mut head, body) = response.into_parts();
     let present = HeaderSet::of(&head.headers);
     if head.status == StatusCode::NO_CONTENT {
-        // It has no content, so no length (RFC 9110 8.6); over HTTP/2 the response would be malformed (RFC 9113 8.1.1).
+        // A 204 response must not have a length (RFC 9110 8.6). Over HTTP/2 it would be malformed
+        // (RFC 9113 8.1.1).
         head.headers.remove(CONTENT_LENGTH);
     }
-    // Only chunks are followed by trailers, or frames of HTTP/2, and only where the client takes them.
+    // Trailers require chunked encoding or HTTP/2, and a client that accepts them.
     let may_end_in_trailers =
         present.has(HeaderSet::TRANSFER_ENCODING) || head.version == Version::HTTP_2;
     if present.has(HeaderSet::TRAILER)
@@ -149,7 +156,7 @@ pub(super) fn respond(
     if let (Some(upgrade), Content::Tunnel(_)) = (upgrade, &reply.content) {
         if connection.has_early_bytes() {
             return Err(ProxyError::bad_request(
-                "bytes of another protocol came before it was agreed on",
+                "the client sent data before the upgrade was accepted",
             ));
         }
         upgrade.write_response_headers(&mut reply.head);

@@ -1,25 +1,29 @@
-//! Decides whether and when a request is retried. Apart from the bodies that it keeps it is pure: time and randomness are
-//! arguments.
+//! Decides whether and when a request is retried. Apart from buffering bodies this module is pure:
+//! time and randomness are arguments.
 //!
-//! Without a `retry` policy a request is retried immediately, if
+//! Without a `retry` policy, a request is retried immediately in these cases:
 //!
-//! | what happened | methods | retries |
+//! | failure | methods | retries |
 //! |---|---|---|
-//! | no byte of it was sent | all | 1 |
+//! | no byte of the request was sent | all | 1 |
 //! | the connection closed before the response began | idempotent (RFC 9110 9.2.2) | 1 |
-//! | the backend rejected it without processing it (RFC 9113 8.7) | all | 3 |
-//! | the backend closed the connection without an error, and had not processed it | all | 16 |
+//! | the backend rejected the request without processing it (RFC 9113 8.7) | all | 3 |
+//! | the backend closed the connection gracefully without processing the request | all | 16 |
 //!
 //! With a policy (Gateway API `HTTPRouteRetry`):
 //!
-//! - a response with one of its `codes` is discarded and the request retried, whatever the method;
-//! - a failure after bytes were sent is retried for idempotent methods; any other failure for all methods;
-//! - `backoff` is the minimum wait before each retry. If the wait would end after the request's deadline there is no further
-//!   attempt, and the response is a timeout (Gateway API, `timeouts.request`).
+//! - A response with one of its `codes` is discarded and the request is retried, for all methods.
+//! - A failure after bytes were sent is retried for idempotent methods, and any other failure for
+//!   all methods.
+//! - `backoff` is the minimum wait before each retry. If the wait would end after the request's
+//!   deadline, there is no further attempt and the response is a timeout (Gateway API,
+//!   `timeouts.request`).
 //!
-//! Failed connection attempts do not count: nothing was sent, so every other endpoint is tried once first (`forward`).
+//! Failed connection attempts do not count as retries. Nothing was sent, so every other endpoint is
+//! tried once first (`forward`).
 //!
-//! The body is sent again from its first byte, if the part that was sent is still buffered.
+//! A retry sends the body again from its first byte, so the part already sent must still be
+//! buffered.
 
 use std::mem;
 use std::time::{Duration, Instant};
@@ -29,26 +33,29 @@ use http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
 use crate::model::spec::Retry;
 use crate::upstream::{Admission, Delivery, Keep, RequestBody};
 
-/// Re-tries, where no stanza says otherwise.
+/// The number of retries without a retry policy.
 const RETRIES_DEFAULT: u32 = 1;
-/// The same of what backends refused. They may have too much to do, and are not to get much more.
+/// The number of retries for requests that a backend rejected. It is low because the backend may be
+/// overloaded.
 const RETRIES_REFUSED: u32 = 3;
-/// The same of what was left out when a connection ended without an error. Of a hundred requests at once over one that ends after fifty most are, again
-/// and again; for each the backend has no more work than a connection.
-const RETRIES_LEFT_OUT: u32 = 16;
-/// By how much the least wait is exceeded at most, however often a request was sent again.
+/// The number of retries for requests left unprocessed by a graceful connection shutdown.
+///
+/// It is high because a backend that closes each connection after 50 requests can turn the same
+/// requests away repeatedly under load. Each retry costs the backend at most a connection.
+const RETRIES_NOT_PROCESSED: u32 = 16;
+/// The maximum factor by which the backoff can grow.
 const GROWTH_MAX: u32 = 10;
-/// The longest wait, unless the stanza's least is longer.
+/// The maximum backoff, unless the policy's minimum is longer.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// What is left of a try, for the next one.
+/// The request of a failed attempt, as far as it is available for a retry.
 #[derive(Debug)]
 pub(crate) enum FailedRequest {
-    /// The request itself: no byte of it went out.
+    /// The original request, of which no byte was sent.
     Unsent(Box<Request<RequestBody>>),
-    /// The request itself, which may have gone out.
+    /// The original request, which may have been sent.
     Sent(Box<Request<RequestBody>>),
-    /// A copy of what may have gone out, if there is one.
+    /// A copy, if one was made, of a request that may have been sent.
     Exposed(Option<RequestCopy>),
 }
 
@@ -72,8 +79,10 @@ impl FailedRequest {
     }
 }
 
-/// A request to send again, where a failed one does not come back. Next to none is used, so its fields are a list: a map would be copied
-/// with its index, and made again only to be dropped.
+/// A copy of a request, for a retry if a failed attempt does not return the original.
+///
+/// Most copies are never used, so the headers are stored in a list, which is cheaper to clone and
+/// drop than a map with its index.
 #[derive(Debug)]
 pub(crate) struct RequestCopy {
     method: Method,
@@ -107,44 +116,44 @@ impl RequestCopy {
     }
 }
 
-/// A try that follows.
+/// The next attempt.
 #[derive(Debug)]
 pub(crate) struct Next {
-    /// What is sent.
+    /// The request to send.
     pub(crate) request: Box<Request<RequestBody>>,
-    /// How long to wait before.
+    /// The delay before the attempt.
     pub(crate) wait: Duration,
-    /// Whether the last try says nothing against connections that are kept.
+    /// Whether a pooled connection may be used. False if the last failure suggests a stale one.
     pub(crate) may_reuse: bool,
 }
 
-/// What follows a try that gave no response that stands.
+/// The decision whether to retry after an attempt.
 #[derive(Debug)]
 pub(crate) enum Decision {
-    /// Another try.
+    /// Retry the request.
     Again(Next),
-    /// Nothing: what the last try gave is the response.
+    /// Do not retry: the result of the last attempt is final.
     Stands,
-    /// Nothing, because the wait before another try would end after the request's deadline.
+    /// Do not retry, because the backoff would end after the request's deadline.
     OutOfTime,
 }
 
-/// The re-tries of one request.
+/// The retry state of one request.
 #[derive(Debug)]
 pub(crate) struct Retries<'a> {
     policy: Option<&'a Retry>,
     made: u32,
     deadline: Option<Instant>,
-    /// Whether a backend can say that it did nothing with a request: over HTTP/2.
-    may_be_told: bool,
-    /// Of a service that may limit retries.
+    /// Whether the backend can report that it did not process a request, which requires HTTP/2.
+    reports_unprocessed: bool,
+    /// The request's admission to a service that may have a retry budget.
     admission: Option<&'a Admission>,
-    /// Whether the client caused the last failure. Its retry then leaves the budget to others.
+    /// Whether the client caused the last failure. Such a retry is not charged to the retry budget.
     pub(super) is_excused: bool,
 }
 
 impl<'a> Retries<'a> {
-    /// None made yet. `policy` is the rule's stanza, `deadline` the request's.
+    /// Creates the state for a request with the rule's retry `policy` and the request's `deadline`.
     pub(crate) fn new(
         policy: Option<&'a Retry>,
         deadline: Option<Instant>,
@@ -154,23 +163,23 @@ impl<'a> Retries<'a> {
             policy,
             made: 0,
             deadline,
-            may_be_told: is_http2,
+            reports_unprocessed: is_http2,
             admission: None,
             is_excused: false,
         }
     }
 
-    /// The same within the budget of the service.
+    /// Applies the service's retry budget.
     pub(crate) fn within(self, admission: Option<&'a Admission>) -> Retries<'a> {
         Retries { admission, ..self }
     }
 
-    /// The request as the first try takes it: with a body that can be sent again, where that may be asked for.
+    /// Makes the request's body replayable if the request may be retried.
     pub(crate) fn keep(&self, mut request: Box<Request<RequestBody>>) -> Box<Request<RequestBody>> {
-        if self.policy.is_some() || self.may_be_told || request.method().is_idempotent() {
+        if self.policy.is_some() || self.reports_unprocessed || request.method().is_idempotent() {
             let body = mem::replace(request.body_mut(), RequestBody::Empty);
             *request.body_mut() = body.keep(match self.policy {
-                _ if self.may_be_told => Keep::Beginning,
+                _ if self.reports_unprocessed => Keep::Beginning,
                 Some(_) => Keep::Short,
                 None => Keep::Long,
             });
@@ -178,18 +187,19 @@ impl<'a> Retries<'a> {
         request
     }
 
-    /// A copy of what is about to be sent, where there may be a use for it: none, without a stanza, if a request that failed comes back.
+    /// Copies the request before it is sent, if a retry may need the copy. Without a policy, no
+    /// copy is needed if a failed attempt returns the original (`comes_back`).
     pub(crate) fn copy(
         &self,
         request: &Request<RequestBody>,
         comes_back: bool,
     ) -> Option<RequestCopy> {
-        let may_fail_safely = self.may_be_told || request.method().is_idempotent();
+        let may_fail_safely = self.reports_unprocessed || request.method().is_idempotent();
         let is_useful = match self.policy {
             Some(policy) => {
                 self.made < policy.attempts && (may_fail_safely || !policy.codes.is_empty())
             }
-            None => self.made < RETRIES_LEFT_OUT && may_fail_safely && !comes_back,
+            None => self.made < RETRIES_NOT_PROCESSED && may_fail_safely && !comes_back,
         };
         if is_useful {
             RequestCopy::of(request)
@@ -198,11 +208,11 @@ impl<'a> Retries<'a> {
         }
     }
 
-    /// What follows a response of this status.
+    /// Decides whether to retry after a response with `status`.
     pub(crate) fn after_answer(
         &mut self,
         status: StatusCode,
-        remains: FailedRequest,
+        failed_request: FailedRequest,
         now: impl FnOnce() -> Instant,
         random: impl FnOnce() -> u64,
     ) -> Decision {
@@ -212,48 +222,48 @@ impl<'a> Retries<'a> {
         {
             return Decision::Stands;
         }
-        remains.into_request().map_or(Decision::Stands, |request| {
+        failed_request.into_request().map_or(Decision::Stands, |request| {
             self.next(request, None, true, now(), random)
         })
     }
 
-    /// What follows if no connection was opened to any endpoint that could be tried.
+    /// Decides whether to retry after connecting to all eligible endpoints has failed.
     pub(crate) fn after_no_connection(
         &mut self,
-        fate: Delivery,
+        delivery: Delivery,
         request: Box<Request<RequestBody>>,
         now: Instant,
         random: impl FnOnce() -> u64,
     ) -> Decision {
-        match fate {
-            // There is nowhere else to go.
+        match delivery {
+            // All endpoints have been tried.
             Delivery::Unknown if self.policy.is_none() => Decision::Stands,
-            fate => self.after_failure(fate, FailedRequest::Unsent(request), now, random),
+            delivery => self.after_failure(delivery, FailedRequest::Unsent(request), now, random),
         }
     }
 
-    /// What follows a failure.
+    /// Decides whether to retry after a failed attempt.
     pub(crate) fn after_failure(
         &mut self,
-        fate: Delivery,
-        remains: FailedRequest,
+        delivery: Delivery,
+        failed_request: FailedRequest,
         now: Instant,
         random: impl FnOnce() -> u64,
     ) -> Decision {
-        let is_idempotent = remains.method().is_some_and(Method::is_idempotent);
-        let is_safe = match fate {
+        let is_idempotent = failed_request.method().is_some_and(Method::is_idempotent);
+        let is_safe = match delivery {
             Delivery::NotProcessed | Delivery::Rejected => true,
             Delivery::Closed => is_idempotent,
             Delivery::Unknown => is_idempotent && self.policy.is_some(),
         };
-        match remains.is_exposed() && !is_safe {
+        match failed_request.is_exposed() && !is_safe {
             true => Decision::Stands,
             false => {
-                // What no backend worked on costs none of them anything.
-                let costs = remains.is_exposed()
-                    && !matches!(fate, Delivery::NotProcessed | Delivery::Rejected);
-                remains.into_request().map_or(Decision::Stands, |request| {
-                    self.next(request, Some(fate), costs, now, random)
+                // Only requests that a backend may have processed are charged to the retry budget.
+                let uses_budget = failed_request.is_exposed()
+                    && !matches!(delivery, Delivery::NotProcessed | Delivery::Rejected);
+                failed_request.into_request().map_or(Decision::Stands, |request| {
+                    self.next(request, Some(delivery), uses_budget, now, random)
                 })
             }
         }
@@ -263,12 +273,12 @@ impl<'a> Retries<'a> {
         &mut self,
         request: Box<Request<RequestBody>>,
         failed: Option<Delivery>,
-        costs: bool,
+        uses_budget: bool,
         now: Instant,
         random: impl FnOnce() -> u64,
     ) -> Decision {
         let (allowed_always, may_reuse) = match failed {
-            Some(Delivery::NotProcessed) => (RETRIES_LEFT_OUT, true),
+            Some(Delivery::NotProcessed) => (RETRIES_NOT_PROCESSED, true),
             Some(Delivery::Rejected) => (RETRIES_REFUSED, true),
             Some(Delivery::Closed | Delivery::Unknown) => (RETRIES_DEFAULT, false),
             None => (RETRIES_DEFAULT, true),
@@ -283,7 +293,7 @@ impl<'a> Retries<'a> {
         if self.deadline.is_some_and(|deadline| now + wait >= deadline) {
             return Decision::OutOfTime;
         }
-        if costs
+        if uses_budget
             && !self.is_excused
             && self
                 .admission
@@ -300,8 +310,8 @@ impl<'a> Retries<'a> {
     }
 }
 
-/// The wait before a re-try, of which `made` were made before: from `least` up to a bound that doubles each time, taken evenly by
-/// `random`, so that clients that failed together do not come back together.
+/// Returns the backoff after `made` earlier retries. It is uniformly distributed between `least`
+/// and a bound that doubles each time, so that clients that failed together do not retry together.
 fn wait(least: Duration, made: u32, random: u64) -> Duration {
     let factor = 2_u32
         .checked_pow(made.saturating_add(1))
@@ -342,7 +352,7 @@ mod tests {
         }
     }
 
-    /// What is left after `request` went out.
+    /// Returns the state of a failed attempt whose request was already sent.
     fn exposed(retries: &Retries<'_>, method: Method) -> FailedRequest {
         FailedRequest::Exposed(retries.copy(&request(method), false))
     }
@@ -352,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_grow_up_to_a_cap_and_are_never_below_the_least() {
+    fn backoff_grows_from_the_minimum_up_to_a_cap() {
         let ms = Duration::from_millis;
         for (least, made, shortest, longest) in [
             (ms(50), 0, ms(50), ms(100)),
@@ -385,9 +395,9 @@ mod tests {
     }
 
     #[test]
-    fn without_a_stanza_one_re_try_where_it_is_safe() {
+    fn without_a_policy_only_safe_failures_are_retried() {
         let now = Instant::now();
-        for (method, fate, expected) in [
+        for (method, delivery, expected) in [
             (Method::GET, Delivery::Closed, true),
             (Method::PUT, Delivery::Closed, true),
             (Method::GET, Delivery::Unknown, false),
@@ -397,17 +407,17 @@ mod tests {
             (Method::POST, Delivery::NotProcessed, true),
         ] {
             let mut retries = Retries::new(None, None, true);
-            let remains = exposed(&retries, method.clone());
-            let next = retries.after_failure(fate, remains, now, || 0).again();
-            assert_eq!(next.is_some(), expected, "{method} {fate:?}");
+            let failed_request = exposed(&retries, method.clone());
+            let next = retries.after_failure(delivery, failed_request, now, || 0).again();
+            assert_eq!(next.is_some(), expected, "{method} {delivery:?}");
             let again = |retries: &mut Retries<'_>| {
-                let remains = exposed(retries, method.clone());
+                let failed_request = exposed(retries, method.clone());
                 retries
-                    .after_failure(fate, remains, now, || 0)
+                    .after_failure(delivery, failed_request, now, || 0)
                     .again()
                     .is_some()
             };
-            let more = match fate {
+            let more = match delivery {
                 Delivery::NotProcessed => 15,
                 Delivery::Rejected => 2,
                 Delivery::Closed | Delivery::Unknown => 0,
@@ -415,7 +425,7 @@ mod tests {
             assert_eq!(
                 (0..99).take_while(|_| again(&mut retries)).count(),
                 more,
-                "{method} {fate:?}"
+                "{method} {delivery:?}"
             );
         }
         let mut retries = Retries::new(None, None, false);
@@ -444,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_what_it_was_made_of() {
+    fn a_copy_equals_the_original() {
         let mut original = request(Method::GET);
         *original.uri_mut() = Uri::from_static("/a?b");
         for (name, value) in [("a", "1"), ("b", "2"), ("a", "3")] {
@@ -469,9 +479,9 @@ mod tests {
             (Method::GET, 502, false),
         ] {
             let mut retries = Retries::new(Some(&policy), None, false);
-            let remains = exposed(&retries, method.clone());
+            let failed_request = exposed(&retries, method.clone());
             let next = retries
-                .after_answer(StatusCode::from_u16(status).unwrap(), remains, || now, || 0)
+                .after_answer(StatusCode::from_u16(status).unwrap(), failed_request, || now, || 0)
                 .again();
             assert_eq!(
                 next.map(|next| next.wait),
@@ -486,10 +496,10 @@ mod tests {
             (Method::PATCH, false),
         ] {
             let mut retries = Retries::new(Some(&policy), None, false);
-            let remains = exposed(&retries, method.clone());
+            let failed_request = exposed(&retries, method.clone());
             assert_eq!(
                 retries
-                    .after_failure(Delivery::Unknown, remains, now, || 0)
+                    .after_failure(Delivery::Unknown, failed_request, now, || 0)
                     .again()
                     .is_some(),
                 expected,
@@ -506,15 +516,15 @@ mod tests {
     }
 
     #[test]
-    fn attempts_and_the_deadline_bound_the_re_tries() {
+    fn attempts_and_the_deadline_limit_retries() {
         let policy = policy(&[503], 2);
         let now = Instant::now();
         let mut retries = Retries::new(Some(&policy), None, false);
         for expected in [true, true, false] {
-            let remains = exposed(&retries, Method::GET);
+            let failed_request = exposed(&retries, Method::GET);
             assert_eq!(
                 retries
-                    .after_answer(StatusCode::SERVICE_UNAVAILABLE, remains, || now, || 0)
+                    .after_answer(StatusCode::SERVICE_UNAVAILABLE, failed_request, || now, || 0)
                     .again()
                     .is_some(),
                 expected

@@ -1,4 +1,4 @@
-//! W3C Trace Context: which trace a request belongs to, and what the backend is told of it.
+//! W3C Trace Context: reads the client's trace headers and writes those for the backend.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use itertools::Itertools as _;
@@ -9,11 +9,12 @@ use crate::proxy::worker::Worker;
 
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
-/// Limits of `tracestate` (Trace Context 3.3): its members, and key, `=` and value of one.
+/// The limits of `tracestate` (Trace Context 3.3): the number of members, and the size of one
+/// `key=value` member.
 const STATE_MEMBERS_MAX: usize = 32;
 const STATE_MEMBER_BYTES_MAX: usize = 513;
 
-/// What the caller says of its trace.
+/// The parsed `traceparent` header of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TraceParent {
     pub(crate) trace_id: TraceId,
@@ -23,7 +24,8 @@ pub(crate) struct TraceParent {
 }
 
 impl TraceParent {
-    /// Of a valid `traceparent` (version "-" trace id "-" parent id "-" flags), else nothing.
+    /// Parses `traceparent` (version "-" trace id "-" parent id "-" flags). Returns `None` if it is
+    /// absent or invalid.
     pub(crate) fn of(headers: &HeaderMap) -> Option<TraceParent> {
         let mut values = headers.get_all(TRACEPARENT).iter();
         let value = values.next()?.to_str().ok()?;
@@ -38,7 +40,7 @@ impl TraceParent {
             && is_hex(trace, 32)
             && is_hex(parent, 16)
             && is_hex(flags, 2);
-        // Later versions may append parts; the first may not.
+        // Later versions may append parts, but version 00 may not.
         let ends = version != "00" || parts.next().is_none();
         if !is_valid || !ends || values.next().is_some() {
             return None;
@@ -57,9 +59,9 @@ impl TraceParent {
     }
 }
 
-/// The trace of a request: the caller's, which has decided whether it is sampled, or a new one.
+/// Continues the client's trace with its sampling decision, or starts a new trace.
 pub(crate) fn begin(traces: &Traces, parent: Option<TraceParent>, worker: &Worker) -> Trace {
-    // Zero is no id.
+    // Zero is not a valid ID.
     let span_id = SpanId::from(worker.random().max(1));
     if let Some(TraceParent {
         trace_id,
@@ -86,7 +88,8 @@ pub(crate) fn begin(traces: &Traces, parent: Option<TraceParent>, worker: &Worke
     }
 }
 
-/// The caller's `tracestate`, for the span: all its lines as one list. It means nothing without a valid `traceparent`.
+/// Returns the client's `tracestate` lines as one list, for the span. The list is empty without a
+/// valid `traceparent`.
 pub(crate) fn state(trace: Trace, headers: &HeaderMap) -> String {
     let lines = headers
         .get_all(TRACESTATE)
@@ -100,13 +103,14 @@ pub(crate) fn state(trace: Trace, headers: &HeaderMap) -> String {
         .join(",")
 }
 
-/// Tells the backend its place in the trace. One of the caller's that gets no span here passes as it came.
+/// Sets `traceparent` for the backend. An unsampled trace from the client gets no span here, so its
+/// headers are forwarded unchanged.
 pub(crate) fn pass_on(trace: Trace, headers: &mut HeaderMap) {
     if !trace.is_sampled && trace.parent.is_some() {
         return;
     }
     if trace.parent.is_none() {
-        // It belongs to a traceparent that was none (Trace Context 3.3).
+        // `tracestate` must be dropped without a valid `traceparent` (Trace Context 3.3).
         headers.remove(TRACESTATE);
     }
     let value = format!(
@@ -133,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn the_flags_of_level_2_go_on_and_unknown_ones_do_not() {
+    fn level_2_flags_are_forwarded_and_unknown_flags_are_not() {
         for (flags, passed) in [("03", "-03"), ("01", "-01"), ("ff", "-03"), ("02", "-02")] {
             let mut headers = map(&[&format!(
                 "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-{flags}"
@@ -175,7 +179,7 @@ mod tests {
         let table = [
             (format!("00-{trace}-{parent}-01"), known(true)),
             (format!("00-{trace}-{parent}-00"), known(false)),
-            // Only the last bit says sampled (Trace Context 3.2.2.5).
+            // Only the lowest bit means sampled (Trace Context 3.2.2.5).
             (format!("00-{trace}-{parent}-fe"), known(false)),
             (format!("01-{trace}-{parent}-03-more"), known(true)),
             (format!("00-{trace}-{parent}-01-more"), None),

@@ -1,9 +1,9 @@
-//! A body in chunks (RFC 9112 7.1), up to its trailers.
+//! Checks a chunked body (RFC 9112 7.1) up to its trailers.
 
 use crate::proxy::message::framing_error::{self, FramingError};
 use crate::wire::{ChunkFlaw, ChunkFrame, Sizes};
 
-/// A body in chunks on its way.
+/// The parser state of a chunked body.
 #[derive(Debug)]
 pub(super) struct Chunks(ChunkFrame);
 
@@ -16,8 +16,8 @@ impl Chunks {
         self.0.is_over()
     }
 
-    /// Follows `bytes` up to the trailers; gives how many of them belong to the chunks. A flaw comes with how many bytes before it are
-    /// sound.
+    /// Checks `bytes` up to the trailers, and returns how many of them belong to the chunks. An
+    /// error includes the number of valid bytes before it.
     pub(super) fn follow(&mut self, bytes: &[u8]) -> Result<usize, (usize, FramingError)> {
         let mut at = 0;
         while at < bytes.len() && !self.is_done() {
@@ -26,7 +26,7 @@ impl Chunks {
                     .0
                     .pass(bytes[at])
                     .map(|()| 1)
-                    .map_err(|found| (at, told(found)))?,
+                    .map_err(|found| (at, to_framing_error(found)))?,
                 count => count,
             };
         }
@@ -34,7 +34,7 @@ impl Chunks {
     }
 }
 
-fn told(found: ChunkFlaw) -> FramingError {
+fn to_framing_error(found: ChunkFlaw) -> FramingError {
     match found {
         ChunkFlaw::Size => framing_error::CHUNK_SIZE,
         ChunkFlaw::BareLf => framing_error::BARE_LF,

@@ -1,4 +1,4 @@
-//! What is asked of the fields of HTTP/2, whose library leaves it to its user.
+//! Checks of HTTP/2 request headers that h2 leaves to its caller.
 
 use http::header::{CONTENT_LENGTH, COOKIE};
 use http::request;
@@ -8,18 +8,20 @@ use super::{FIELDS_MAX, TARGET_BYTES_MAX};
 use crate::proxy::message::framing_error::{self, FramingError};
 use crate::wire::is_malformed;
 
-/// What HTTP/2 counts of a field beside its name and value (RFC 9113 6.5.2).
+/// The bytes that HTTP/2 counts for a header in addition to its name and value (RFC 9113 6.5.2).
 const FIELD_OVERHEAD: usize = 32;
 
-/// Refuses a head that HTTP/1.1 would not bring here: one whose target is too long, one of more than `bytes_max` bytes, as HTTP/2 counts them
-/// without the pseudo fields, or of too many fields, one whose values begin or end with white space,
-/// which is malformed (RFC 9113 8.2.1), and one that was found to have a flaw as it came.
+/// Applies the HTTP/1.1 limits and checks to the headers of an HTTP/2 request.
+///
+/// Rejects a target that is too long, too many headers, and more than `bytes_max` bytes (as HTTP/2
+/// counts them, without pseudo-headers). Also rejects values with leading or trailing white space
+/// (RFC 9113 8.2.1), and requests that frame inspection marked as malformed.
 pub(in super::super) fn check_head(
     head: &request::Parts,
     bytes_max: usize,
 ) -> Result<(), FramingError> {
-    if let Some(flaw) = head.extensions.get::<FramingError>() {
-        return Err(*flaw);
+    if let Some(error) = head.extensions.get::<FramingError>() {
+        return Err(*error);
     }
     let headers = &head.headers;
     if head
@@ -36,12 +38,12 @@ pub(in super::super) fn check_head(
     if size > bytes_max {
         return Err(framing_error::HEAD_LONG);
     }
-    // h2 reads it only where a body follows.
+    // h2 parses `Content-Length` only if a body follows.
     if let Some(value) = headers.get(CONTENT_LENGTH) {
         let mut length = Length::Named;
         length.read(value.as_bytes()).and_then(|()| length.end())?;
     }
-    // A cookie that comes in pieces is one field (RFC 9113 8.2.3), and a browser may have a hundred.
+    // Split cookies count as one header (RFC 9113 8.2.3), because a browser may send a hundred.
     let is_over = headers.len() > FIELDS_MAX
         && headers.len() - headers.get_all(COOKIE).iter().skip(1).count() > FIELDS_MAX;
     match (is_over, is_malformed(headers)) {

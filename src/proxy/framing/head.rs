@@ -1,18 +1,20 @@
-//! A request's head (RFC 9112 2 to 5), and the trailers after chunks, which have the form of its fields.
+//! Checks the request line and headers (RFC 9112 2 to 5), and trailers, which have the same syntax
+//! as headers.
 //!
-//! Every byte is judged as it comes, so that nothing is passed on that the library would refuse in its own way.
+//! Every byte is checked on arrival, so that hyper never gets input that it would reject with its
+//! own error response.
 
 use super::values::{Codings, Length};
 use super::{FIELDS_MAX, TARGET_BYTES_MAX, octets};
 use crate::model::path;
 use crate::proxy::message::framing_error::{self, FramingError};
 
-/// The longest name that means anything here: `transfer-encoding`.
+/// The length of the longest header name that matters here, `transfer-encoding`.
 const NAME_BYTES_MAX: usize = 17;
 const VERSION: &[u8; 7] = b"HTTP/1.";
 const SCHEME: &[u8; 5] = b"https";
 
-/// The next byte's place in a head.
+/// The position of the next byte within the request line or headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ParserState {
     /// Before the request line, where empty lines are skipped (RFC 9112 2.2).
@@ -20,11 +22,11 @@ enum ParserState {
     StartLf,
     Method,
     Target(Target),
-    /// This many bytes of the version came.
+    /// Within the version, after this many bytes.
     Version(u8),
     LineEnd,
     LineLf,
-    /// Before a field or the empty line.
+    /// Before a header or the empty line.
     Field,
     Name,
     Value,
@@ -33,29 +35,29 @@ enum ParserState {
     Done,
 }
 
-/// Where in a request target (RFC 9112 3.2).
+/// The position within a request target (RFC 9112 3.2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Target {
     First,
     Asterisk,
-    /// A scheme or a host; how many bytes of `https` it is so far.
+    /// Within a scheme or a host. Holds the number of bytes that match `https`, if all do.
     Word(Option<u8>),
     /// After `scheme:` or `host:`.
     Colon(Option<u8>),
     Slash,
-    /// A host after `//`, at its first byte.
+    /// At the first byte of the host after `//`.
     HostFirst,
     Host,
-    /// Between brackets, with this many colons.
+    /// Within a bracketed IPv6 address, after this many colons.
     Address(u8),
     AddressEnd,
-    /// Digits; whether a path may follow.
+    /// Within a port. The flag is true if a path may follow.
     Port(bool),
     Path,
     Query,
 }
 
-/// A field whose value matters.
+/// The headers whose values affect framing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Known {
     Length,
@@ -63,7 +65,7 @@ enum Known {
     Other,
 }
 
-/// What follows a head.
+/// The framing of the body that follows the headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Content {
     Nothing,
@@ -71,11 +73,11 @@ pub(super) enum Content {
     Chunks,
 }
 
-/// Places in the bytes that are followed, in order.
+/// The ascending offsets of the characters that need escaping in the current input.
 #[derive(Debug, Default)]
 #[expect(
     clippy::box_collection,
-    reason = "every connection at rest has room for it, and few clients send what it is for"
+    reason = "keeps idle connections small, and few clients send unescaped characters"
 )]
 pub(super) struct Unescaped(Option<Box<Vec<usize>>>);
 
@@ -88,14 +90,14 @@ impl Unescaped {
         self.0 = None;
     }
 
-    /// Counts those behind the first `count` from `start` on.
+    /// Adds `start` to all offsets except the first `count`.
     pub(super) fn shift(&mut self, count: usize, start: usize) {
         if let Some(places) = &mut self.0 {
             places[count..].iter_mut().for_each(|place| *place += start);
         }
     }
 
-    /// Keeps those of the first `count` that stand before `end`.
+    /// Keeps only the first `count` offsets, and only those below `end`.
     pub(super) fn truncate(&mut self, count: usize, end: usize) {
         if let Some(places) = &mut self.0 {
             places.truncate(count);
@@ -108,12 +110,13 @@ impl Unescaped {
     }
 }
 
-/// A head on its way.
+/// The parser state for a request line and its headers, or for trailers.
 #[derive(Debug)]
 pub(super) struct Head {
     place: ParserState,
     known: Known,
-    /// A name that is split between two reads, as far as it came. A longer one means nothing.
+    /// The start of a header name that is split between reads. Longer names are not stored because
+    /// they do not affect framing.
     name: [u8; NAME_BYTES_MAX],
     name_bytes: usize,
     is_1_0: bool,
@@ -123,7 +126,7 @@ pub(super) struct Head {
     hosts: u8,
     length: Length,
     codings: Codings,
-    /// Where the bytes that are followed at present have a character of a target that the library accepts only escaped.
+    /// The offsets in the current input of target characters that hyper accepts only if escaped.
     pub(super) unescaped: Unescaped,
 }
 
@@ -145,7 +148,7 @@ impl Head {
         }
     }
 
-    /// Another head begins.
+    /// Resets the parser for the next request.
     pub(super) fn reset(&mut self) {
         self.place = ParserState::Start;
         self.name_bytes = 0;
@@ -158,7 +161,7 @@ impl Head {
         self.codings = Codings::default();
     }
 
-    /// Trailers begin.
+    /// Resets the parser to read trailers.
     pub(super) fn begin_trailers(&mut self) {
         self.reset();
         self.is_trailers = true;
@@ -169,7 +172,7 @@ impl Head {
         self.place == ParserState::Done
     }
 
-    /// Follows `bytes` up to the end of the head; gives how many of them belong to it.
+    /// Checks `bytes` up to the end of the headers, and returns how many of them it consumed.
     pub(super) fn follow(&mut self, bytes: &[u8]) -> Result<usize, FramingError> {
         let mut at = 0;
         while let Some(&byte) = bytes.get(at) {
@@ -210,7 +213,7 @@ impl Head {
         Ok(at)
     }
 
-    /// What follows the head (RFC 9112 6.3). The one place that decides about the framing of a body.
+    /// Determines the framing of the body (RFC 9112 6.3). No other code makes this decision.
     pub(super) fn content(&self) -> Result<Content, FramingError> {
         if self.hosts > 1 {
             return Err(framing_error::HOST_TWICE);
@@ -233,14 +236,14 @@ impl Head {
         self.codings.check().map(|()| Content::Chunks)
     }
 
-    /// One byte is taken, and the next stands at `place`.
+    /// Consumes one byte and moves to the given state.
     fn go(&mut self, place: ParserState) -> usize {
         self.place = place;
         1
     }
 
-    /// The way that most requests take: a sound request line in origin form that is there as a whole. Of anything else it takes nothing,
-    /// and the bytes are judged one by one.
+    /// Consumes a complete, valid request line in origin form, as a fast path. Returns 0 for any
+    /// other input, which is then checked byte by byte.
     fn whole_request_line(&mut self, bytes: &[u8]) -> usize {
         let method = octets::token(bytes);
         let Some(rest) = bytes
@@ -261,7 +264,7 @@ impl Head {
         method + b" /".len() + target + b" HTTP/1.1\r\n".len()
     }
 
-    /// The same of fields: those that are sound and there as a whole, and the empty line after them.
+    /// Consumes complete, valid header lines and the final empty line, as a fast path.
     fn whole_fields(&mut self, bytes: &[u8]) -> Result<usize, FramingError> {
         let mut at = 0;
         loop {
@@ -304,7 +307,8 @@ impl Head {
         }
     }
 
-    /// A part of a target of one kind of bytes, and the byte after it. `rest` begins at `at` of the bytes that are followed.
+    /// Consumes one part of a target and the byte after it. `at` is the offset of `rest` in the
+    /// current input.
     fn target(&mut self, target: Target, rest: &[u8], at: usize) -> Result<usize, FramingError> {
         let count = match target {
             Target::Path => octets::path(rest),
@@ -405,7 +409,7 @@ impl Head {
         Ok(count)
     }
 
-    /// Keeps a part of a name. Of one that is too long only the length is kept.
+    /// Stores part of a header name. If the name is too long, only its length is kept.
     fn keep_name(&mut self, part: &[u8]) {
         let end = self.name_bytes + part.len();
         if let Some(place) = self.name.get_mut(self.name_bytes..end) {
@@ -467,7 +471,7 @@ impl Head {
 }
 
 impl Target {
-    /// Whether `byte` belongs to this part, and the library accepts it only escaped.
+    /// Returns true if `byte` is allowed in this part but hyper accepts it only if escaped.
     fn is_unescaped(self, byte: u8) -> bool {
         match self {
             Target::Path => path::is_escaped_for_clients(byte, false),
@@ -476,7 +480,8 @@ impl Target {
         }
     }
 
-    /// What comes after `byte`, which is no space and not one of those that the present part is made of.
+    /// Returns the next state for `byte`, which is neither a space nor an ordinary character of the
+    /// current part.
     fn after(self, byte: u8) -> Result<Target, FramingError> {
         let is_word = octets::registered_name(&[byte]) == 1;
         let matches = |count: u8| {
@@ -517,7 +522,7 @@ impl Target {
     }
 }
 
-/// The flaw of a byte that cannot stand where it does: a line's end is told of by its own name.
+/// Returns the error for an unexpected byte: `BARE_LF` for a line feed, otherwise the given error.
 fn misplaced(byte: u8, otherwise: FramingError) -> FramingError {
     if byte == b'\n' {
         framing_error::BARE_LF

@@ -1,9 +1,10 @@
-//! The framing of a client's HTTP/1.1 connection, followed byte by byte before the library reads it.
+//! Checks the framing of a client's HTTP/1.1 connection, byte by byte, before hyper reads it.
 //!
-//! The library is lenient where RFC 9112 lets a server be: it takes bare LF, and drops a length beside chunks before anybody sees it. Two
-//! readers that differ about where a request ends are what request smuggling is made of, so a gateway refuses whatever could be
-//! read in two ways. A [`FramingChecker`] is given each piece of what comes from the client, and says which of it may be passed on. It holds
-//! no bytes back: what it needs to know of a head is a handful of numbers.
+//! hyper is lenient wherever RFC 9112 allows it: it accepts bare LF, and silently drops
+//! `Content-Length` from a chunked request. Request smuggling exploits parsers that disagree about
+//! where a request ends, so the gateway rejects all ambiguous input. A [`FramingChecker`] receives
+//! each read from the client and reports how much of it may be passed on. It buffers no input,
+//! because its state is only a few numbers.
 //!
 //! ```text
 //! Head --> (nothing follows) --> Head
@@ -11,11 +12,14 @@
 //!      --> Chunks --> Trailers -> Head
 //! ```
 //!
-//! `head` judges the bytes of a head and decides what follows it (RFC 9112 6.3), `chunks` those of a chunked body, `values` the two fields
-//! that matter to either. `message::framing_error` lists every reason for a refusal. What is about meaning and not about framing (whether a host is valid,
-//! which methods pass) is left to the exchange, which knows the listener.
+//! `head` checks the request line and headers, and determines the framing of the body (RFC 9112
+//! 6.3). `chunks` checks a chunked body, and `values` parses `Content-Length` and
+//! `Transfer-Encoding`. `message::framing_error` lists all reasons for a rejection. Semantic
+//! checks, such as valid hosts and allowed methods, are left to the exchange, which knows the
+//! listener.
 //!
-//! Of HTTP/2 only heads come here, once they are read (`fields`): its preface and its frames must not.
+//! For HTTP/2, only decoded request headers are checked here (`fields`). The preface and the frames
+//! must not be passed to the checker.
 
 mod chunks;
 mod fields;
@@ -34,32 +38,32 @@ use head::{Content, Head};
 
 use crate::model::path;
 
-/// Fields of a head at most, and trailers.
+/// The maximum number of headers, and of trailers, in a request.
 pub(super) const FIELDS_MAX: usize = 100;
-/// Bytes of a request's target at most.
+/// The maximum size of a request target in bytes.
 pub(super) const TARGET_BYTES_MAX: usize = 8 * 1024;
-/// How much longer an escape is than what it stands for.
+/// The number of bytes that percent-encoding adds to one character.
 const ESCAPE_GROWTH: usize = 2;
 
-/// Why a connection's bytes are not passed on any further.
+/// A rejection, after which no more bytes of the connection are passed on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Refusal {
-    /// How many of the bytes at hand may still be passed on.
+    /// The number of bytes of the current input that may still be passed on.
     pub passed: usize,
-    /// Whether they end within a body, whose reader must be told that it broke off. Else they end between two messages or, where a
-    /// head came in several pieces, within that head.
+    /// Whether the accepted bytes end within a body, whose reader must then get an error. Otherwise
+    /// they end between two messages, or within headers that arrived in several reads.
     pub is_within_body: bool,
-    /// What is wrong.
+    /// The reason for the rejection.
     pub flaw: FramingError,
 }
 
-/// Follows the bytes of one connection.
+/// A checker for the request framing of one connection.
 #[derive(Debug)]
 pub struct FramingChecker {
     part: Part,
     head: Head,
     head_bytes_max: usize,
-    /// Bytes that the present head, or the present trailers, may still have.
+    /// The remaining size limit in bytes for the current headers or trailers.
     room: usize,
     heads: u64,
 }
@@ -68,7 +72,7 @@ pub struct FramingChecker {
 #[derive(Debug)]
 enum Part {
     Head,
-    /// A body with this many bytes to come.
+    /// A body with this many bytes remaining.
     Body(u64),
     Chunks(Chunks),
     Trailers,
@@ -76,7 +80,8 @@ enum Part {
 }
 
 impl FramingChecker {
-    /// At the beginning of a connection. `head_bytes_max` bounds each head (over it, 431) and each set of trailers (400).
+    /// Creates a checker for a new connection. `head_bytes_max` limits the size of request headers
+    /// (431 if exceeded) and of trailers (400).
     pub fn new(head_bytes_max: usize) -> FramingChecker {
         FramingChecker {
             part: Part::Head,
@@ -87,10 +92,13 @@ impl FramingChecker {
         }
     }
 
-    /// Follows the next bytes. They may be split anywhere.
+    /// Checks the next bytes. The input may be split anywhere.
     ///
-    /// Errors: they are not sound. Of a message that began within `bytes` nothing is passed; of one that began before, what comes before
-    /// the flaw has to be. After a refusal nothing passes any more.
+    /// # Errors
+    ///
+    /// Returns a [`Refusal`] if the bytes are invalid. A message that started within `bytes` is
+    /// withheld completely. For a body that started earlier, the bytes before the error must still
+    /// be passed on. After a refusal all further input is rejected.
     pub fn follow(&mut self, bytes: &[u8]) -> Result<(), Refusal> {
         let mut began = None;
         let mut at = 0;
@@ -106,8 +114,8 @@ impl FramingChecker {
                     at = at + count;
                     unescaped = self.head.unescaped.places().len();
                 }
-                Err((sound, flaw)) => {
-                    let refusal = self.refuse(began, at + sound, flaw);
+                Err((valid, flaw)) => {
+                    let refusal = self.refuse(began, at + valid, flaw);
                     self.head.unescaped.truncate(unescaped, refusal.passed);
                     return Err(refusal);
                 }
@@ -116,8 +124,8 @@ impl FramingChecker {
         Ok(())
     }
 
-    /// What the library is to be given in place of `passed`: what passed of the bytes that were followed last. Clients send some characters of a target
-    /// unescaped that the library accepts only escaped. `None` if there are none.
+    /// Returns a copy of `passed` in which the target characters that hyper would reject are
+    /// escaped, or `None` if there are none. `passed` is the accepted part of the last input.
     pub fn escaped(&self, passed: &[u8]) -> Option<Vec<u8>> {
         let places = self.head.unescaped.places();
         if places.is_empty() {
@@ -134,22 +142,23 @@ impl FramingChecker {
         Some(escaped)
     }
 
-    /// How many heads came to their end and passed.
+    /// Returns the number of requests whose headers were complete and accepted.
     pub fn heads(&self) -> u64 {
         self.heads
     }
 
-    /// Whether the next byte is the first of a message.
+    /// Returns true if the next byte starts a new message.
     pub fn is_between_messages(&self) -> bool {
         matches!(self.part, Part::Head) && self.room == self.head_bytes_max
     }
 
-    /// Whether the head of the last message that began is through, and not all that follows it.
+    /// Returns true if the current message's headers are complete but its body or trailers are not.
     pub fn is_in_body(&self) -> bool {
         matches!(self.part, Part::Body(_) | Part::Chunks(_) | Part::Trailers)
     }
 
-    /// One part of a message, as far as `bytes` has it. A flaw comes with how many bytes before it are sound.
+    /// Checks as much of the current message part as `bytes` contains. An error includes the number
+    /// of valid bytes before it.
     fn step(&mut self, bytes: &[u8]) -> Result<usize, (usize, FramingError)> {
         match &mut self.part {
             Part::Head | Part::Trailers => self.fields(bytes).map_err(|flaw| (0, flaw)),
@@ -174,12 +183,12 @@ impl FramingChecker {
         }
     }
 
-    /// A head or trailers.
+    /// Checks headers or trailers, and enforces their size limit.
     fn fields(&mut self, bytes: &[u8]) -> Result<usize, FramingError> {
         let is_head = matches!(self.part, Part::Head);
         let unescaped = self.head.unescaped.places().len();
         let count = self.head.follow(&bytes[..bytes.len().min(self.room)])?;
-        // The library counts what it is given.
+        // Count the escaped length, because hyper applies its limit to that.
         let length = count + ESCAPE_GROWTH * (self.head.unescaped.places().len() - unescaped);
         self.room = self
             .room
@@ -220,11 +229,11 @@ impl FramingChecker {
     fn begin_trailers(&mut self) {
         self.part = Part::Trailers;
         self.head.begin_trailers();
-        // One less: the library takes as many bytes for too many already.
+        // Subtract one, because hyper already rejects trailers of exactly the limit.
         self.room = self.head_bytes_max.saturating_sub(1);
     }
 
-    fn refuse(&mut self, began: Option<usize>, sound: usize, flaw: FramingError) -> Refusal {
+    fn refuse(&mut self, began: Option<usize>, valid: usize, flaw: FramingError) -> Refusal {
         let is_head = matches!(self.part, Part::Head | Part::Refused(_));
         self.part = Part::Refused(flaw);
         if began.is_some() && !is_head {
@@ -236,14 +245,14 @@ impl FramingChecker {
                 is_within_body: false,
                 flaw,
             },
-            // Of a head that began earlier the library has a part; the rest is of no use to it.
+            // hyper already has the start of these headers, and has no use for the rest.
             None if is_head => Refusal {
                 passed: 0,
                 is_within_body: false,
                 flaw,
             },
             None => Refusal {
-                passed: sound,
+                passed: valid,
                 is_within_body: true,
                 flaw,
             },

@@ -1,11 +1,11 @@
-//! Which bytes may stand where, and scans over them.
+//! Character classes of HTTP syntax, and functions that scan for them.
 
 const TOKEN: u8 = 1;
 const PATH: u8 = 2;
 const QUERY: u8 = 4;
 const HOST: u8 = 8;
 
-/// A bit for each class that a byte belongs to.
+/// The classes of each byte, as a bit set.
 const CLASSES: [u8; 256] = classes();
 
 const fn classes() -> [u8; 256] {
@@ -36,8 +36,8 @@ const fn classes() -> [u8; 256] {
         {
             class |= TOKEN;
         }
-        // More than RFC 3986 3.3 and 3.4 allow, for browsers send it: less than that of HTML's URLs, and never a byte outside of ASCII, `#`,
-        // `<` or `>`.
+        // Browsers send more than RFC 3986 3.3 and 3.4 allow. This set is still narrower than
+        // HTML's URLs, and never includes non-ASCII bytes, `#`, `<` or `>`.
         if matches!(byte, 0x21 | 0x24..=0x3b | b'=' | 0x40..=0x5f | 0x61..=0x7e) {
             class |= PATH | QUERY;
         }
@@ -67,22 +67,23 @@ fn span(bytes: &[u8], class: u8) -> usize {
         .unwrap_or(bytes.len())
 }
 
-/// How many bytes of a token (RFC 9110 5.6.2) `bytes` begins with.
+/// Returns the length of the token (RFC 9110 5.6.2) at the start of `bytes`.
 pub(super) fn token(bytes: &[u8]) -> usize {
     span(bytes, TOKEN)
 }
 
-/// How many bytes of a target's path `bytes` begins with.
+/// Returns the number of path characters at the start of `bytes`.
 pub(super) fn path(bytes: &[u8]) -> usize {
     span(bytes, PATH)
 }
 
-/// How many bytes of a target's query `bytes` begins with.
+/// Returns the number of query characters at the start of `bytes`.
 pub(super) fn query(bytes: &[u8]) -> usize {
     span(bytes, QUERY)
 }
 
-/// How many bytes of a registered name without escapes (RFC 3986 3.2.2) `bytes` begins with.
+/// Returns the length of the registered name without escapes (RFC 3986 3.2.2) at the start of
+/// `bytes`.
 pub(super) fn registered_name(bytes: &[u8]) -> usize {
     span(bytes, HOST)
 }
@@ -90,7 +91,8 @@ pub(super) fn registered_name(bytes: &[u8]) -> usize {
 const LANES: u64 = 0x0101_0101_0101_0101;
 const HIGH: u64 = LANES << 7;
 
-/// How many bytes of a field's value (RFC 9110 5.5) `bytes` begins with: all but control characters; tab is none of these.
+/// Returns the length of the header value (RFC 9110 5.5) at the start of `bytes`. It ends at the
+/// first control character other than tab.
 pub(super) fn value(bytes: &[u8]) -> usize {
     let mut at = 0;
     loop {
@@ -102,12 +104,14 @@ pub(super) fn value(bytes: &[u8]) -> usize {
     }
 }
 
-/// How many bytes before the first control character. Eight at a time: the most of a head's bytes are looked at here.
+/// Returns the number of bytes before the first control character. Checks eight bytes at a time,
+/// because most header bytes pass through here.
 fn plain(bytes: &[u8]) -> usize {
     let mut at = 0;
     while let Some(eight) = bytes.get(at..).and_then(<[u8]>::first_chunk::<8>) {
         let word = u64::from_le_bytes(*eight);
-        // A lane's high bit: below 0x20, or equal to 0x7f. A borrow can only mark lanes above a true one, and the lowest counts.
+        // Set the high bit of each byte that is below 0x20 or equal to 0x7f. A borrow can only mark
+        // bytes above a real match, and only the lowest match is used.
         let low = word.wrapping_sub(LANES * 0x20) & !word;
         let delete = (word ^ (LANES * 0x7f)).wrapping_sub(LANES) & !(word ^ (LANES * 0x7f));
         let found = (low | delete) & HIGH;
@@ -147,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_target_may_hold_is_known_to_the_library() {
+    fn target_characters_match_the_http_crate() {
         for byte in 0..=255_u8 {
             for (text, class) in [
                 ([b'/', byte].as_slice(), PATH),

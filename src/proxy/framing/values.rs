@@ -1,8 +1,9 @@
-//! The values that decide about a body's framing, read as they come, however they are split.
+//! Incremental parsers for `Content-Length` and `Transfer-Encoding`. The input may be split
+//! anywhere.
 
 use crate::proxy::message::framing_error::{self, FramingError};
 
-/// Lengths above are refused. More than any body, and within what everybody can count.
+/// The maximum `Content-Length`. It exceeds any real body, and fits a signed 64-bit integer.
 const LENGTH_MAX: u64 = i64::MAX as u64;
 const CHUNKED: &[u8; 7] = b"chunked";
 
@@ -10,14 +11,15 @@ fn is_space(byte: u8) -> bool {
     byte == b' ' || byte == b'\t'
 }
 
-/// `Content-Length` (RFC 9110 8.6): digits, with optional white space around.
+/// The parser state for `Content-Length` (RFC 9110 8.6): digits with optional surrounding white
+/// space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Length {
     Absent,
-    /// The field's name was read.
+    /// The header name was read.
     Named,
     Digits(u64),
-    /// White space after digits.
+    /// White space after the digits.
     Ended(u64),
 }
 
@@ -56,7 +58,7 @@ impl Length {
             .ok_or(framing_error::LENGTH)
     }
 
-    /// The line is over.
+    /// Checks at the end of the line that the value was not empty.
     pub(super) fn end(&self) -> Result<(), FramingError> {
         if *self == Length::Named {
             Err(framing_error::LENGTH)
@@ -65,7 +67,7 @@ impl Length {
         }
     }
 
-    /// `None` where there is no such field.
+    /// Returns the length, or `None` if the header is absent.
     pub(super) fn bytes(&self) -> Option<u64> {
         match *self {
             Length::Absent | Length::Named => None,
@@ -74,11 +76,12 @@ impl Length {
     }
 }
 
-/// `Transfer-Encoding` (RFC 9112 6.1): what its elements are, not which.
+/// A summary of `Transfer-Encoding` (RFC 9112 6.1), which only distinguishes `chunked` from other
+/// codings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Codings {
     lines: u8,
-    /// Elements, and those that are `chunked`.
+    /// The number of list elements. The next field counts those that are `chunked`.
     elements: u8,
     chunked: u8,
     has_empty: bool,
@@ -86,16 +89,16 @@ pub(super) struct Codings {
     element: Element,
 }
 
-/// Where in an element of the list.
+/// The position within a list element.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Element {
     #[default]
     Before,
-    /// This many bytes of `chunked`.
+    /// The element matches this many bytes of `chunked`.
     Matches(u8),
-    /// White space after this many.
+    /// White space after this many matching bytes.
     After(u8),
-    /// Something else.
+    /// The element is not `chunked`.
     Differs,
 }
 
@@ -127,7 +130,7 @@ impl Codings {
         }
     }
 
-    /// An element is over.
+    /// Ends the current list element.
     pub(super) fn end(&mut self) {
         let is_chunked = matches!(self.element, Element::Matches(7) | Element::After(7));
         self.has_empty |= self.element == Element::Before;
@@ -141,12 +144,12 @@ impl Codings {
         self.lines == 0
     }
 
-    /// Whether it is one `chunked` and nothing else.
+    /// Checks that the only coding is a single `chunked`.
     pub(super) fn check(&self) -> Result<(), FramingError> {
         if self.lines > 1 || self.chunked > 1 {
             return Err(framing_error::CODING_TWICE);
         }
-        // Without chunks at its end a body has no length (RFC 9112 6.3, 4).
+        // The length of the body is unknown unless `chunked` comes last (RFC 9112 6.3, item 4).
         if !self.ends_chunked || self.has_empty {
             return Err(framing_error::CODING);
         }
@@ -175,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn one_chunked_and_nothing_else() {
+    fn only_a_single_chunked_coding_is_accepted() {
         let table: &[(&[&str], Result<(), FramingError>)] = &[
             (&["chunked"], Ok(())),
             (&[" ChunkeD \t"], Ok(())),

@@ -1,6 +1,8 @@
-//! A listener's sockets, before anybody accepts from them: reserved first ([`bind`]), so that a port in use is an error at the start, and
-//! listening once there is something to serve ([`BoundListener::listen`]). In between the kernel refuses connections, and a load balancer
-//! that checks the port sees that the node is not up.
+//! Creates a listener's sockets in two steps.
+//!
+//! [`bind`] reserves the port, so that a port in use is an error at startup.
+//! [`BoundListener::listen`] follows once the node is ready to serve. In between the kernel refuses
+//! connections, so a load balancer's port check sees that the node is not up.
 
 use std::io;
 use std::net::{Shutdown, SocketAddr};
@@ -14,10 +16,10 @@ use super::per_address_limit::PerAddressLimit;
 use super::{Listener, ListenerOptions};
 use crate::table::Live;
 
-/// Connections that wait to be accepted, for each socket.
+/// The maximum number of connections that wait to be accepted on each socket.
 const BACKLOG: i32 = 1024;
 
-/// A listener whose port is reserved: one socket for each worker. Others may share it.
+/// A listener whose port is reserved, with one socket per worker. Other listeners may share it.
 #[derive(Debug)]
 pub struct BoundListener {
     pub(in crate::proxy) options: ListenerOptions,
@@ -29,35 +31,40 @@ pub struct BoundListener {
 }
 
 impl BoundListener {
-    /// Where it listens, the port resolved.
+    /// Returns the bound address, with the actual port.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Adds a listener with another hostname to the address. What holds for a connection as a whole (limits of the head and of
-    /// connections, timeouts, trusted proxies, whether TLS is spoken) stays that of the first; how TLS is spoken is each one's own.
+    /// Adds a listener with another hostname to this address.
+    ///
+    /// The first listener's settings for whole connections still apply: header and connection
+    /// limits, timeouts, trusted proxies, and whether TLS is used. Each listener has its own TLS
+    /// settings.
     pub fn share(&mut self, options: ListenerOptions) {
         self.sharing.push(options);
     }
 
-    /// Replaces its options, and the listeners that share its address.
+    /// Replaces the options, and the listeners that share the address.
     pub fn set(&mut self, options: ListenerOptions, sharing: Vec<ListenerOptions>) {
         self.options = options;
         self.sharing = sharing;
     }
 
-    /// Lets clients connect. The proxy does this when it starts to serve the listener; calling it before then reports an error early.
+    /// Starts listening. The proxy does this when it starts to serve the listener, but calling it
+    /// earlier reports errors sooner.
     ///
     /// # Errors
     ///
-    /// The kernel refuses.
+    /// Returns an error if the kernel refuses to listen on a socket.
     pub fn listen(&self) -> Result<(), BindError> {
         let listening = self
             .sockets
             .iter()
             .map(SockRef::from)
             .try_for_each(|socket| {
-                // Connections inherit it. Without it, those that are closed would block the port for the next process for a minute.
+                // Connections inherit this option. Without it, closed connections would block the
+                // port for the next process for a minute.
                 socket.set_reuse_address(true)?;
                 socket.listen(BACKLOG)
             });
@@ -68,7 +75,7 @@ impl BoundListener {
         })
     }
 
-    /// What a worker gets of it: each once.
+    /// Takes one socket and builds the listener for `worker`. Call this once per worker.
     pub(in crate::proxy) fn part(
         &mut self,
         worker: usize,
@@ -79,24 +86,26 @@ impl BoundListener {
     }
 }
 
-/// Why a listener cannot be bound.
+/// An error binding a listener to its address.
 #[derive(Debug, Error)]
 #[error("listener {name:?}: cannot listen on {address}")]
 pub struct BindError {
-    /// The listener.
+    /// The name of the listener.
     pub name: String,
-    /// Where it should listen.
+    /// The requested address.
     pub address: SocketAddr,
-    /// What the system said.
+    /// The operating system's error.
     #[source]
     pub source: io::Error,
 }
 
-/// Reserves `address` for `workers` workers; port 0 takes any free one. Clients are refused until [`BoundListener::listen`].
+/// Reserves `address` for `workers` workers. Port 0 selects a free port. Clients are refused until
+/// [`BoundListener::listen`].
 ///
 /// # Errors
 ///
-/// Another process has the address, even if it only reserved it, or this user may not use it.
+/// Returns an error if another process uses or has reserved the address, or if permission is
+/// denied.
 pub fn bind(
     options: ListenerOptions,
     address: SocketAddr,
@@ -105,11 +114,11 @@ pub fn bind(
     bind_with(options, address, workers, socket)
 }
 
-/// As [`bind`], for an IPv6 address that leaves IPv4 clients to another listener.
+/// Like [`bind`], but for an IPv6 address that leaves IPv4 clients to another listener.
 ///
 /// # Errors
 ///
-/// As of [`bind`].
+/// Returns the same errors as [`bind`].
 pub fn bind_ipv6_only(
     options: ListenerOptions,
     address: SocketAddr,
@@ -151,13 +160,16 @@ fn bind_with(
     }
 }
 
-/// Binds a socket for each worker, none of which listens.
+/// Binds one socket per worker, and reserves the port without listening on it.
 ///
-/// That alone would not keep others out. With `SO_REUSEPORT` a second node of the same user could take half of the connections, and with
-/// `SO_REUSEADDR` it could reserve the same port; without `SO_REUSEADDR`, connections that the last process closed would block the port.
-/// Therefore the first socket binds with `SO_REUSEADDR`, listens for a moment, and clears the option meanwhile: from then on the kernel
-/// refuses the address to every socket without `SO_REUSEPORT`, with which this function never begins. `shutdown` ends the listening and
-/// keeps the port.
+/// Binding alone would not exclude other processes. With `SO_REUSEPORT`, a second node of the same
+/// user could take half of the connections. With `SO_REUSEADDR` it could reserve the same port, but
+/// without that option, closed connections of the previous process would block the port.
+///
+/// The first socket therefore binds with `SO_REUSEADDR`, listens briefly, and clears the option
+/// while it listens. From then on the kernel refuses the address to any socket without
+/// `SO_REUSEPORT`, which includes this function's first socket in another process. `shutdown` stops
+/// the listening but keeps the port.
 fn reserve(
     address: SocketAddr,
     workers: usize,
@@ -189,7 +201,8 @@ fn reserve(
     ))
 }
 
-/// A free port, and a socket that keeps it until another one has bound it: `shutdown` would release a port that the kernel chose.
+/// Returns a free port, and a socket that holds it until another socket has bound it. This is
+/// needed because `shutdown` releases a port that the kernel chose.
 fn choose_port(address: SocketAddr) -> io::Result<(SocketAddr, std::net::TcpListener)> {
     let socket = socket(address)?;
     socket.bind(&address.into())?;
@@ -226,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_reserved_without_listening_and_nobody_else_gets_it() {
+    fn a_port_is_reserved_exclusively_without_listening() {
         for address in ["127.0.0.1:0", "[::1]:0", "0.0.0.0:0"]
             .map(|address| address.parse::<SocketAddr>().unwrap())
         {
@@ -285,7 +298,7 @@ mod tests {
                 .iter()
                 .find_map(|socket| socket.accept().ok())
                 .unwrap();
-            // The side that closes first is the one that remembers the connection.
+            // The side that closes first keeps the connection in TIME_WAIT.
             drop(accepted);
         }
     }

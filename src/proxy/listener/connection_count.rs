@@ -6,11 +6,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-/// Of this many connections of the least loaded worker, another may have one more than it before new ones are handed over. What the
-/// kernel does to many connections is even enough.
+/// The tolerated imbalance: a worker may have one extra connection for this many of the least
+/// loaded worker before it hands new ones over. With many connections, the kernel distributes them
+/// evenly enough.
 const UNEVENNESS: usize = 8;
 
-/// The connections of one address. What is told is only counted, so that the counts themselves order nothing.
+/// The connection counts of one address. They do not synchronise other data, so relaxed ordering is
+/// enough.
 #[derive(Debug, Clone)]
 pub(crate) struct ConnectionCounts(Arc<Counts>);
 
@@ -18,11 +20,11 @@ pub(crate) struct ConnectionCounts(Arc<Counts>);
 struct Counts {
     all: AtomicUsize,
     by_worker: Box<[AtomicUsize]>,
-    /// Told when a connection ended, or when another number of them is allowed.
+    /// Notified when a connection ends or the limit changes.
     changed: Notify,
 }
 
-/// One connection that counts, until it is dropped.
+/// A guard that counts one connection until it is dropped.
 #[derive(Debug)]
 pub(crate) struct CountedConnection {
     loads: ConnectionCounts,
@@ -52,7 +54,7 @@ impl ConnectionCounts {
         self.counted(worker)
     }
 
-    /// Counts a connection, unless there are `most` of them.
+    /// Counts a connection, or returns `None` if there are already `most`.
     pub(crate) fn add_below(&self, worker: usize, most: usize) -> Option<CountedConnection> {
         let added = self
             .0
@@ -63,7 +65,7 @@ impl ConnectionCounts {
         added.ok().map(|_| self.counted(worker))
     }
 
-    /// Whether there are `most` connections, so that others may be waiting.
+    /// Returns true if there are at least `most` connections, so that clients may be waiting.
     pub(crate) fn are_at(&self, most: usize) -> bool {
         self.0.all.load(Ordering::Relaxed) >= most
     }
@@ -78,17 +80,17 @@ impl ConnectionCounts {
         }
     }
 
-    /// Done when it is time to ask again whether a connection may be added.
+    /// Returns a future that completes when there may be room for another connection.
     pub(crate) fn changed(&self) -> Notified<'_> {
         self.0.changed.notified()
     }
 
-    /// Whoever waits asks again.
+    /// Wakes all tasks that are waiting for room.
     pub(crate) fn tell_changed(&self) {
         self.0.changed.notify_waiters();
     }
 
-    /// The worker that a new connection is better off with.
+    /// Returns the least loaded worker if `worker` should hand a new connection over to it.
     pub(crate) fn less_loaded_than(&self, worker: usize) -> Option<usize> {
         let own = self.of(worker);
         let (other, least) = (0..self.0.by_worker.len())
@@ -99,7 +101,7 @@ impl ConnectionCounts {
 }
 
 impl CountedConnection {
-    /// The worker that it counts for.
+    /// Returns the worker that the connection is counted for.
     pub(crate) fn worker(&self) -> usize {
         self.worker
     }
@@ -120,10 +122,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_connections_are_even_and_many_nearly_so() {
+    fn connections_are_balanced_between_workers() {
         let loads = ConnectionCounts::new(2);
         let mut held = Vec::new();
-        // The kernel gives all of them to the first.
+        // Assume that the kernel gives all connections to the first worker.
         for count in 1..=40 {
             let other = loads.less_loaded_than(0).unwrap_or(0);
             held.push(loads.add(other));
@@ -143,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bound_is_that_of_all_workers_together() {
+    fn the_limit_applies_to_all_workers_together() {
         let loads = ConnectionCounts::new(2);
         let mut held: Vec<_> = (0..5)
             .map(|count| loads.add_below(usize::from(count > 3), 5).unwrap())

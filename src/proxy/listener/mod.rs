@@ -1,4 +1,4 @@
-//! Listeners: what one is set to ([`options`]), its sockets ([`mod@bind`]), and accepting from them.
+//! Listeners: their settings ([`options`]), their sockets ([`mod@bind`]), and the accept loop.
 
 mod bind;
 pub(super) mod connection_count;
@@ -29,26 +29,28 @@ use crate::descriptors;
 use crate::model::hostname;
 use crate::table::Live;
 
-/// How long to wait after a failed accept (no more file descriptors, above all).
+/// The pause after a failed accept, which usually means that file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Bytes that the system takes for a client and has not sent. With as many as its buffers hold (4 MiB), a client that reads 100 kB a second
-/// takes nothing new for ten seconds at a time, and looks as if it stood still.
+/// The maximum number of unsent bytes that the kernel buffers for a client. With its full 4 MiB
+/// buffer, a client that reads 100 kB per second would accept no writes for ten seconds at a time,
+/// and look stalled.
 const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 
-/// A listener, with those that share its address, as one worker has it.
+/// One worker's view of a listener, including the listeners that share its address.
 #[derive(Debug)]
 pub(super) struct Listener {
-    /// What holds for connections.
+    /// The options that apply to whole connections.
     pub(super) options: ListenerOptions,
     sharing: Vec<ListenerOptions>,
     pub(super) address: SocketAddr,
     addresses: PerAddressLimit,
     pub(super) loads: ConnectionCounts,
     worker: usize,
-    /// Whether other options took its place. Its connections end with their next answer, so that clients come back to those.
+    /// Whether new options have replaced this listener. Its connections then close after their next
+    /// response, so that clients reconnect with the new options.
     is_replaced: Cell<bool>,
-    /// When the place was closed; of all listeners that stood there. Connections end with their next answer, and after `drain_timeout` in
-    /// any case.
+    /// The time at which the address was closed, shared by all successive listeners on it.
+    /// Connections close after their next response, and at the latest after `drain_timeout`.
     drained: Arc<OnceLock<Instant>>,
 }
 
@@ -76,7 +78,7 @@ impl Listener {
         }
     }
 
-    /// The same place with other options; what is counted goes on.
+    /// Returns a replacement with new options, which keeps the address and the connection counts.
     pub(super) fn replaced_by(
         &self,
         options: ListenerOptions,
@@ -101,18 +103,18 @@ impl Listener {
         }
     }
 
-    /// When the drain of its connections began, if it did.
+    /// Returns the time at which the drain started, if it has.
     pub(super) fn drained_since(&self) -> Option<Instant> {
         self.drained.get().copied()
     }
 
-    /// Whether answers end their connections.
+    /// Returns true if connections should close after their next response.
     pub(super) fn is_ending(&self) -> bool {
         self.is_replaced.get() || self.drained.get().is_some()
     }
 
-    /// The listener that takes requests for `host`: the one with the most specific hostname. `None`: none takes it. No host at all (a client
-    /// without SNI) is taken by the one without a hostname.
+    /// Returns the listener with the most specific hostname that matches `host`, if any. An empty
+    /// host (a client without SNI) matches the listener without a hostname.
     pub(super) fn of_host(&self, host: &str) -> Option<&ListenerOptions> {
         hostname::taking(
             std::iter::once(&self.options).chain(&self.sharing),
@@ -121,13 +123,15 @@ impl Listener {
         )
     }
 
-    /// Whether it has as many connections as it may.
+    /// Returns true if the listener has reached its connection limit.
     pub(super) fn is_full(&self) -> bool {
         self.loads.are_at(self.options.connections_max)
     }
 
-    /// Counts another connection for the worker that is to serve it: this one, or one that has fewer, for the kernel spreads few connections
-    /// unevenly, and each of HTTP/2 may carry the work of many. `None`: there are as many as there may be.
+    /// Counts a new connection for this worker or a less loaded one. Returns `None` at the limit.
+    ///
+    /// Balancing is needed because the kernel spreads a few connections unevenly, and one HTTP/2
+    /// connection may carry the load of many.
     pub(super) fn add(&self) -> Option<CountedConnection> {
         let worker = self
             .loads
@@ -137,7 +141,7 @@ impl Listener {
     }
 }
 
-/// A connection that one worker accepted and another is to serve.
+/// A connection that one worker accepted and hands over to another.
 #[derive(Debug)]
 pub(super) struct Handed {
     pub(super) place: SocketAddr,
@@ -146,53 +150,55 @@ pub(super) struct Handed {
     load: CountedConnection,
 }
 
-/// Accepts until the drain begins or the place is closed, then whatever already waits, and closes the socket.
+/// Accepts connections until a drain starts or the address is closed. Then accepts those already
+/// waiting, and closes the socket.
 pub(super) async fn accept_all(
     worker: Rc<Worker>,
-    place: Rc<ListenerSlot>,
+    slot: Rc<ListenerSlot>,
     socket: std::net::TcpListener,
     mut draining: watch::Receiver<bool>,
 ) {
     let socket = match TcpListener::from_std(socket) {
         Ok(socket) => socket,
         Err(error) => {
-            return tracing::error!(listener = place.listener().options.name, %error, "listener not served");
+            return tracing::error!(listener = slot.listener().options.name, %error, "cannot serve the listener");
         }
     };
-    let held_back = &worker.metrics.connections_held_back;
+    let delayed = &worker.metrics.connections_held_back;
     let mut accepted = None;
     loop {
         let room = async {
             if accepted.is_none() {
                 accepted = Some(socket.accept().await?);
             }
-            io::Result::Ok(place.room(held_back).await)
+            io::Result::Ok(slot.room(delayed).await)
         };
         let room = tokio::select! {
             biased;
-            // A sender that is gone means the handle is gone: the same as a drain.
+            // A dropped sender means that the proxy handle is gone. Treat that as a drain.
             _ = draining.wait_for(|draining| *draining) => {
                 worker.begin_drain();
                 break;
             }
-            () = place.is_to_close() => break,
+            () = slot.is_to_close() => break,
             room = room => room,
         };
         match room {
             Ok(load) => {
                 if let Some((stream, peer)) = accepted.take() {
-                    begin_where_counted(&worker, &place.listener(), stream, peer, load);
+                    begin_where_counted(&worker, &slot.listener(), stream, peer, load);
                 }
             }
             Err(error) => {
-                tracing::warn!(listener = place.listener().options.name, %error, "connection not accepted");
+                tracing::warn!(listener = slot.listener().options.name, %error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
     }
-    let listener = place.listener();
+    let listener = slot.listener();
     listener.drained.get_or_init(Instant::now);
-    // Asked by the system's own call: tokio's may say that there is nothing before it has looked.
+    // Use the system call directly, because tokio may report no connection before it has polled the
+    // socket.
     let socket = socket.into_std();
     let waiting = std::iter::from_fn(|| {
         let (stream, peer) = socket.as_ref().ok()?.accept().ok()?;
@@ -207,10 +213,10 @@ pub(super) async fn accept_all(
         begin(&worker, &listener, stream, peer, load);
     }
     drop(socket);
-    place.note_closed();
+    slot.note_closed();
 }
 
-/// Serves a new connection here, or hands it to the worker that it counts for.
+/// Serves a new connection on this worker, or hands it to the worker that it is counted for.
 fn begin_where_counted(
     worker: &Rc<Worker>,
     listener: &Rc<Listener>,
@@ -247,12 +253,12 @@ fn begin_where_counted(
     }
 }
 
-/// Serves what another worker accepted.
+/// Serves a connection that another worker accepted.
 pub(super) fn take_over(worker: &Rc<Worker>, listener: &Rc<Listener>, handed: Handed) {
     match TcpStream::from_std(handed.stream) {
         Ok(stream) => begin(worker, listener, stream, handed.peer, handed.load),
         Err(error) => {
-            tracing::warn!(listener = listener.options.name, %error, "connection not served")
+            tracing::warn!(listener = listener.options.name, %error, "cannot take over a connection from another worker")
         }
     }
 }
@@ -264,7 +270,7 @@ fn begin(
     peer: SocketAddr,
     load: CountedConnection,
 ) {
-    // One that stands idle to a backend makes room for it.
+    // If file descriptors are scarce, close an idle backend connection to make room.
     if descriptors::is_kept_from_clients(&stream) && !worker.upstreams.close_idle() {
         return worker
             .metrics
@@ -290,7 +296,7 @@ fn begin(
     });
 }
 
-/// Serves one connection, once it is known whose it is.
+/// Serves one connection, after reading the PROXY header and checking the per-address limit.
 async fn serve(
     worker: Rc<Worker>,
     listener: Rc<Listener>,
@@ -333,7 +339,7 @@ async fn serve(
     };
     match listener.options.tls {
         None => connection::serve(worker, listener, stream, address, None).await,
-        // Apart, for connections in clear text would take its room too.
+        // Boxed so that cleartext connections do not pay for the size of the TLS future.
         Some(_) => Box::pin(tls::serve(worker, listener, stream, address)).await,
     }
     drop(admission);

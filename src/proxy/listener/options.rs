@@ -1,4 +1,4 @@
-//! What one listener is set to.
+//! The settings of a listener.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,46 +9,51 @@ use crate::model::path::EscapedSlashes;
 use crate::proxy::tls::Tls;
 use crate::table::Live;
 
-/// What one listener is set to.
+/// The settings of one listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListenerOptions {
-    /// Its name, which routes bind to.
+    /// The name that routes use to attach to the listener.
     pub name: String,
-    /// The hosts that it takes, as in Gateway API's `Listener`; `None`: all.
+    /// The hostname that the listener accepts, as in Gateway API's `Listener`. `None` accepts all
+    /// hosts.
     pub hostname: Option<String>,
-    /// How TLS is spoken; `None`: clear text is.
+    /// The TLS settings, or `None` for cleartext.
     pub tls: Option<Tls>,
-    /// Whether HTTP/2 is spoken beside HTTP/1.1.
+    /// Whether HTTP/2 is supported in addition to HTTP/1.1.
     pub http2: bool,
-    /// Whether every connection begins with a header of the PROXY protocol.
+    /// Whether every connection must start with a PROXY protocol header.
     pub proxy_protocol: bool,
-    /// Whether answers carry `Raftgate-Revision`.
+    /// Whether responses include `Raftgate-Revision`.
     pub debug_headers: bool,
-    /// Whether `Raftgate-Min-Revision` is heeded.
+    /// Whether requests with `Raftgate-Min-Revision` wait for that revision.
     pub min_revision: bool,
-    /// Networks (address and prefix length in bits) whose `X-Forwarded-*` are believed.
+    /// The networks (address and prefix length in bits) whose `X-Forwarded-*` headers are trusted.
     pub trusted_proxies: Vec<(IpAddr, u8)>,
-    /// How long a drain lets exchanges go on.
+    /// The time that requests in flight get to finish during a drain.
     pub drain_timeout: Duration,
-    /// What becomes of `%2f` and `%5c` in paths.
+    /// The handling of `%2f` and `%5c` in paths.
     pub escaped_slashes: EscapedSlashes,
-    /// Bytes of a request's head at most; at least 8 KiB are allowed.
+    /// The maximum size of the request line and headers in bytes. At least 8 KiB are allowed.
     pub header_bytes_max: usize,
-    /// From the first byte of a request to the end of its head.
+    /// The time allowed from the first byte of a request to the end of its headers.
     pub header_read_timeout: Duration,
-    /// Bytes of a request's body at most.
+    /// The maximum size of a request body in bytes.
     pub body_bytes_max: Option<u64>,
-    /// Bytes a second that a client has to send of a request's body and to take of an answer, while it alone is waited for.
+    /// The minimum rate in bytes per second at which a client must send request bodies and read
+    /// responses, while the gateway is waiting for it.
     pub body_rate_min: Option<u64>,
-    /// How far behind that a client may be.
+    /// The time by which a client may fall behind `body_rate_min`.
     pub body_rate_window: Duration,
-    /// Connections open at once at most; each worker takes its part. More wait in the backlog.
+    /// The maximum number of open connections across all workers. Further clients wait in the
+    /// backlog.
     pub connections_max: usize,
-    /// Connections from one IPv4 address or one /64 of IPv6 at most, over all workers. More are closed.
+    /// The maximum number of connections from one IPv4 address or IPv6 /64, across all workers.
+    /// Further connections are closed.
     pub connections_per_address_max: Option<usize>,
-    /// How long a connection may wait for its next request: a minute at most while there are `connections_max`.
+    /// The time that a connection may wait for its next request. It is capped at a minute while
+    /// `connections_max` is reached.
     pub idle_timeout: Duration,
-    /// How long an exchange may stand still, without a byte either way.
+    /// The time that an exchange may go without a byte in either direction.
     pub stream_idle_timeout: Duration,
 }
 
@@ -79,7 +84,7 @@ impl Default for ListenerOptions {
 }
 
 impl ListenerOptions {
-    /// The same, with the certificates of the live table to show.
+    /// Returns a copy whose TLS settings use the certificates of the live table.
     pub(in crate::proxy) fn with_certificates_of(&self, live: &Arc<Live>) -> ListenerOptions {
         let tls = self.tls.clone().map(|tls| tls.with_certificates_of(live));
         ListenerOptions {
@@ -88,7 +93,7 @@ impl ListenerOptions {
         }
     }
 
-    /// Whether `peer` is one of the trusted proxies.
+    /// Returns true if `peer` is a trusted proxy.
     pub(in crate::proxy) fn trusts(&self, peer: IpAddr) -> bool {
         belongs_to(&self.trusted_proxies, peer)
     }

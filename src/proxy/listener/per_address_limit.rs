@@ -1,19 +1,20 @@
-//! Limits the number of connections per client address (`connections_per_address_max`). All workers of a listener share the
-//! counts, because the kernel distributes connections among them.
+//! Limits the number of connections per client address (`connections_per_address_max`). All workers
+//! of a listener share the counts, because the kernel distributes connections among them.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Bits of an IPv6 address that name one site; the rest is for its owner to choose.
+/// The length of the IPv6 prefix that identifies a site. Its owner can choose the remaining bits
+/// freely.
 const IPV6_SITE_BITS: u32 = 64;
 
-/// The connections of one listener by address.
+/// The number of a listener's connections per client address.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PerAddressLimit(Arc<Mutex<HashMap<IpAddr, usize>>>);
 
-/// One connection that counts, until it is dropped.
+/// A guard that counts one connection until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Permit {
     addresses: PerAddressLimit,
@@ -21,7 +22,7 @@ pub(crate) struct Permit {
 }
 
 impl PerAddressLimit {
-    /// Counts a connection from `address`; `None` where it has `connections_max` already.
+    /// Counts a connection from `address`, or returns `None` if it already has `connections_max`.
     pub(crate) fn admit(&self, address: IpAddr, connections_max: usize) -> Option<Permit> {
         let site = site_of(address);
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,7 +1,8 @@
-//! The PROXY protocol, versions 1 and 2: a load balancer before the gateway says who connected to it.
+//! The PROXY protocol, versions 1 and 2, with which a load balancer reports the client's address.
 //!
-//! A listener with `proxy_protocol = true` demands it of every connection, for whoever may leave it out may also make it up: such a
-//! listener is not for clients to reach.
+//! A listener with `proxy_protocol = true` requires the header on every connection. It is not
+//! optional, because a client that connects directly could forge it. Such a listener must be
+//! reachable only by the load balancer.
 
 use std::io;
 use std::net::IpAddr;
@@ -11,32 +12,33 @@ use ppp::{v1, v2};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// Bytes of a header of version 1 at most, the line's end among them.
+/// The maximum size of a version 1 header, including the line ending.
 const V1_BYTES_MAX: usize = 107;
-/// Bytes of a header of version 2 before its addresses.
+/// The size of a version 2 header before its addresses.
 const V2_BYTES_MIN: usize = 16;
-/// Bytes of addresses and extensions that are read.
+/// The maximum size of the addresses and extensions in a version 2 header.
 const V2_REST_BYTES_MAX: usize = 4096;
-/// Bytes of an extension of version 2 before its value: its type and its length.
+/// The size of the type and length of a version 2 extension.
 const EXTENSION_BYTES_MIN: usize = 3;
-/// What tells version 2 from version 1, which is never that short.
+/// The signature of version 2. Every version 1 header is longer, so this much can always be read.
 const V2_SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
 
-/// Why a connection is closed before its first request.
+/// An error reading the PROXY header, which closes the connection.
 #[derive(Debug, Error)]
 pub(crate) enum HeaderError {
-    /// It ended, or broke.
+    /// The connection ended or failed.
     #[error("no PROXY header")]
     Read(#[from] io::Error),
-    /// It begins with something else.
+    /// The data is not a valid PROXY header.
     #[error("not a PROXY header")]
     Invalid,
-    /// It claims to be longer than what is read.
+    /// The header exceeds the size limit.
     #[error("the PROXY header is too long")]
     TooLong,
 }
 
-/// Reads the header, to its last byte and not further, and gives the client's address: `peer` where the header does not say.
+/// Reads exactly the PROXY header and returns the client's address, or `peer` if the header has
+/// none.
 pub(crate) async fn read_client<I: AsyncRead + Unpin>(
     io: &mut I,
     peer: IpAddr,
@@ -67,7 +69,7 @@ async fn read_v1<I: AsyncRead + Unpin>(
     let header = v1::Header::try_from(text).map_err(|_| HeaderError::Invalid)?;
     Ok(match header.addresses {
         v1::Addresses::Unknown => peer,
-        // The library reads ports as the language does, which takes a sign.
+        // The library parses ports with Rust's integer parser, which wrongly accepts a sign.
         _ if text.contains('+') => return Err(HeaderError::Invalid),
         v1::Addresses::Tcp4(addresses) => addresses.source_address.into(),
         v1::Addresses::Tcp6(addresses) => IpAddr::V6(addresses.source_address).to_canonical(),
@@ -97,7 +99,7 @@ async fn read_v2<I: AsyncRead + Unpin>(
     }
     Ok(match header.addresses {
         v2::Addresses::IPv4(_) | v2::Addresses::IPv6(_)
-            if !are_extensions_sound(bytes, &header) =>
+            if !are_extensions_valid(bytes, &header) =>
         {
             return Err(HeaderError::Invalid);
         }
@@ -107,8 +109,9 @@ async fn read_v2<I: AsyncRead + Unpin>(
     })
 }
 
-/// Whether all extensions are whole and the checksum, where one is among them, is that of the header (2.2.3 of the protocol's text).
-fn are_extensions_sound(bytes: &[u8], header: &v2::Header<'_>) -> bool {
+/// Returns true if all extensions are complete and the checksum, if present, is correct (section
+/// 2.2.3 of the specification).
+fn are_extensions_valid(bytes: &[u8], header: &v2::Header<'_>) -> bool {
     let mut at = V2_BYTES_MIN + header.address_bytes().len();
     header.tlvs().all(|extension| {
         let Ok(extension) = extension else {
@@ -120,7 +123,7 @@ fn are_extensions_sound(bytes: &[u8], header: &v2::Header<'_>) -> bool {
     })
 }
 
-/// Whether these bytes are the checksum of all, with themselves taken for zero.
+/// Returns true if the bytes at `place` are the CRC32C of `bytes`, computed with them set to zero.
 fn is_checksum(bytes: &[u8], place: Range<usize>) -> bool {
     let (Some(before), Some(after)) = (bytes.get(..place.start), bytes.get(place.end..)) else {
         return false;
@@ -146,7 +149,8 @@ mod tests {
         .concat()
     }
 
-    /// The client and how many bytes were left, or nothing where the header is refused.
+    /// Returns the client address and the number of unread bytes, or `None` if the header is
+    /// rejected.
     async fn read(bytes: &[u8]) -> Option<(String, usize)> {
         let mut rest = bytes;
         let client = read_client(&mut rest, "192.0.2.9".parse().unwrap())
@@ -156,7 +160,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn headers_say_who_connected() {
+    async fn the_client_address_is_read_from_the_header() {
         let ipv4 = [10, 0, 0, 1, 10, 0, 0, 2, 0, 80, 1, 187];
         let ipv6 = [[0x20, 1, 0xd, 0xb8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]; 2].concat();
         let summed = |sum: [u8; 4]| {

@@ -1,4 +1,5 @@
-//! An address on which a worker accepts connections: its current listener, and a pending request to close it.
+//! An address on which a worker accepts connections, with its current listener and any pending
+//! request to close it.
 
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
@@ -10,12 +11,12 @@ use super::connection_count::CountedConnection;
 use super::{Listener, ListenerOptions};
 use crate::observe::Counter;
 
-/// One address as one worker has it.
+/// The state of one listening address in one worker.
 #[derive(Debug)]
 pub(crate) struct ListenerSlot {
     listener: RefCell<Rc<Listener>>,
     close: Notify,
-    /// Dropped once the socket is closed.
+    /// A sender that is dropped once the socket is closed.
     closing: RefCell<Option<oneshot::Sender<()>>>,
     is_closed: Cell<bool>,
 }
@@ -31,26 +32,26 @@ impl ListenerSlot {
         })
     }
 
-    /// What new connections are served by.
+    /// Returns the listener that serves new connections.
     pub(crate) fn listener(&self) -> Rc<Listener> {
         Rc::clone(&self.listener.borrow())
     }
 
-    /// Serves new connections by other options from now on.
+    /// Replaces the options for new connections.
     pub(crate) fn set(&self, options: ListenerOptions, sharing: Vec<ListenerOptions>) {
         let replaced = self.listener().replaced_by(options, sharing);
         self.listener.replace(Rc::new(replaced));
-        // Whoever waits for room: there may be more now.
+        // Wake the tasks that are waiting for room, because the limit may have been raised.
         self.listener().loads.tell_changed();
     }
 
-    /// Accepts no more. `closed` is dropped once the socket is closed.
+    /// Stops accepting connections. `closed` is dropped once the socket is closed.
     pub(crate) fn close(&self, closed: oneshot::Sender<()>) {
         self.closing.replace(Some(closed));
         self.close.notify_one();
     }
 
-    /// Done once it is to accept no more.
+    /// Waits until the socket should be closed.
     pub(crate) async fn is_to_close(&self) {
         self.close.notified().await;
     }
@@ -60,21 +61,22 @@ impl ListenerSlot {
         drop(self.closing.take());
     }
 
-    /// Whether nothing is accepted here any more, and nothing is open.
+    /// Returns true if the socket is closed and `worker` has no connections left from it.
     pub(crate) fn is_over(&self, worker: usize) -> bool {
         self.is_closed.get() && self.listener().loads.of(worker) == 0
     }
 
-    /// Counts another connection, once there is room for it. Where that is not at once, it is told by `held_back`.
-    pub(crate) async fn room(&self, held_back: &Counter) -> CountedConnection {
+    /// Waits for room under the connection limit, and counts a new connection. Increments `delayed`
+    /// if it has to wait.
+    pub(crate) async fn room(&self, delayed: &Counter) -> CountedConnection {
         if let Some(load) = self.listener().add() {
             return load;
         }
-        held_back.inc();
+        delayed.inc();
         let loads = self.listener().loads.clone();
         loop {
             let mut changed = pin!(loads.changed());
-            // Before it is asked: what changes after that is told.
+            // Register before checking, so that no change is missed.
             changed.as_mut().enable();
             if let Some(load) = self.listener().add() {
                 return load;

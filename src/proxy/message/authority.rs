@@ -1,4 +1,4 @@
-//! Which host a request means. One function, for routing and for forwarding alike.
+//! Determines the host of a request. Routing and forwarding both use the same result.
 
 use http::header::HOST;
 use http::{HeaderValue, Version, request};
@@ -9,18 +9,18 @@ use crate::model::hostname::{host_of, without_dot};
 /// A request's authority.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Authority {
-    /// As it goes on in `Host`: as sent, port included.
+    /// The `Host` value to forward: as the client sent it, including the port.
     pub(crate) field: HeaderValue,
-    /// How many bytes of it are the host.
+    /// The length of the host within `field`.
     host_bytes: usize,
-    /// The host in lower case, where it was not sent so.
+    /// The host in lower case, if the client used upper-case letters.
     lower: Option<Box<str>>,
-    /// Whether the request's `Host` says just this.
+    /// Whether the value came from the request's `Host` header.
     pub(crate) is_host: bool,
 }
 
 impl Authority {
-    /// `host` is the host that `field` begins with.
+    /// Creates an authority from `field`, which must start with `host`.
     fn new(field: HeaderValue, host: &str, is_host: bool) -> Authority {
         let host = without_dot(host);
         let lower = host
@@ -35,7 +35,7 @@ impl Authority {
         }
     }
 
-    /// The host in lower case, without port and without the dot of a fully qualified name.
+    /// Returns the host in lower case, without the port or a trailing dot.
     pub(crate) fn host(&self) -> &str {
         match &self.lower {
             Some(lower) => lower,
@@ -49,8 +49,11 @@ impl Authority {
     }
 }
 
-/// The authority of a request. Over HTTP/1.1 (RFC 9112 3.2): exactly one valid `Host`, and over it the authority of an absolute-form
-/// target. Over HTTP/2 (RFC 9113 8.3.1): `:authority`, or else `Host`, and the same where both are there.
+/// Returns the authority of a request.
+///
+/// HTTP/1.1 (RFC 9112 3.2) requires exactly one valid `Host`, but an absolute-form target takes
+/// precedence. HTTP/2 (RFC 9113 8.3.1) uses `:authority` or else `Host`, which must match if both
+/// are present.
 pub(crate) fn authority(head: &request::Parts) -> Result<Authority, ProxyError> {
     let is_http2 = head.version == Version::HTTP_2;
     let mut fields = head.headers.get_all(HOST).iter();
@@ -60,7 +63,7 @@ pub(crate) fn authority(head: &request::Parts) -> Result<Authority, ProxyError> 
     }
     let host_text = host.map(|host| host.to_str().ok().and_then(host_of));
     if host_text == Some(None) {
-        return Err(ProxyError::bad_request("Host is not a host and port"));
+        return Err(ProxyError::bad_request("Host is not a valid host with an optional port"));
     }
     match (head.uri.authority(), host) {
         (None, None) => Err(ProxyError::bad_request(if is_http2 {
@@ -80,7 +83,7 @@ pub(crate) fn authority(head: &request::Parts) -> Result<Authority, ProxyError> 
                     .as_bytes()
                     .eq_ignore_ascii_case(authority.as_str().as_bytes()) =>
         {
-            Err(ProxyError::bad_request("Host is not what :authority says"))
+            Err(ProxyError::bad_request("Host does not match :authority"))
         }
         (Some(authority), _) => match (
             HeaderValue::from_str(authority.as_str()),
@@ -88,7 +91,7 @@ pub(crate) fn authority(head: &request::Parts) -> Result<Authority, ProxyError> 
         ) {
             (Ok(field), Some(host)) => Ok(Authority::new(field, host, false)),
             _ => Err(ProxyError::bad_request(
-                "the target's authority is not a host and port",
+                "the target's authority is not a valid host with an optional port",
             )),
         },
     }
@@ -111,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn one_authority_is_meant_or_none() {
+    fn http1_requires_one_valid_authority() {
         type Case<'a> = (&'a str, &'a [&'a str], Option<(&'a str, &'a str)>);
         let table: &[Case<'_>] = &[
             ("/", &["a.example"], Some(("a.example", "a.example"))),
@@ -157,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn over_http2_the_authority_is_said_once_or_twice_the_same() {
+    fn http2_host_must_match_the_authority() {
         let table: &[(&str, &[&str], Option<&str>)] = &[
             ("http://a.example/p", &[], Some("a.example")),
             (

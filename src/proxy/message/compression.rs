@@ -1,4 +1,4 @@
-//! Whether a response is compressed, and what its header says then (RFC 9110 8.4, 12.5.3).
+//! Decides whether a response is compressed, and adjusts its headers (RFC 9110 8.4, 12.5.3).
 
 use std::sync::Arc;
 
@@ -10,18 +10,18 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Ver
 
 use crate::model::spec::{Compression, ContentCoding};
 
-/// Digests of the bytes that the backend sent, and not of what they become.
+/// The headers with digests of the uncompressed body, which compression invalidates.
 const DIGESTS: [HeaderName; 3] = [
     HeaderName::from_static("content-digest"),
     HeaderName::from_static("digest"),
     HeaderName::from_static("content-md5"),
 ];
 
-/// What a client takes, and what a policy says of it.
+/// The client's compression preferences, together with the policy's settings.
 #[derive(Debug)]
 pub(crate) struct CompressionOffer {
     settings: Arc<Compression>,
-    /// The best that the client takes.
+    /// The best coding that the client accepts.
     coding: Option<ContentCoding>,
     is_head: bool,
     /// The entity tags in the client's `If-None-Match`.
@@ -31,7 +31,7 @@ pub(crate) struct CompressionOffer {
 impl CompressionOffer {
     /// Reads the offer from a request.
     pub(crate) fn of(settings: &Arc<Compression>, head: &request::Parts) -> CompressionOffer {
-        // HTTP/1.0 has no chunks.
+        // HTTP/1.0 has no chunked encoding, which a compressed body of unknown length needs.
         let is_possible = head.version != Version::HTTP_10;
         CompressionOffer {
             settings: Arc::clone(settings),
@@ -53,7 +53,7 @@ impl CompressionOffer {
     /// Sets the headers of a backend's response, and returns the coding to apply to its body.
     ///
     /// `length` is the length of the body, if known. A response to HEAD and a 304 get the headers
-    /// of the 200 that they stand for, because caches update the stored response with them.
+    /// of the corresponding 200, because caches update the stored response with them.
     pub(crate) fn apply(
         &self,
         head: &mut Response<()>,
@@ -75,7 +75,8 @@ impl CompressionOffer {
         for name in DIGESTS {
             headers.remove(name);
         }
-        // The bytes differ but mean the same (RFC 9110 8.8.1).
+        // The compressed body is equivalent but not identical, so its tag must be weak (RFC 9110
+        // 8.8.1).
         let strong = headers
             .get(ETAG)
             .filter(|tag| tag.as_bytes().starts_with(b"\""));
@@ -138,8 +139,9 @@ impl CompressionOffer {
     }
 }
 
-/// Lets a backend recognise its own entity tags, which were made weak: many compare them byte by byte, and a change is never made on condition of a weak
-/// one (RFC 9110 13.1.1).
+/// Restores the strong form of entity tags that compression made weak, so that the backend
+/// recognises them. Many backends compare tags byte by byte, and `If-Match` never matches a weak
+/// tag (RFC 9110 13.1.1).
 pub(crate) fn offer_strong_tags(headers: &mut HeaderMap) {
     if let Some(tags) = headers
         .get(IF_MATCH)
@@ -189,7 +191,7 @@ fn has_word(headers: &HeaderMap, name: &HeaderName, word: &str) -> bool {
         .any(|found| found.trim().eq_ignore_ascii_case(word))
 }
 
-/// The coding with the greatest weight; of equal ones the first that is offered.
+/// Returns the offered coding with the highest weight, or the first one if several are tied.
 fn best(offered: &[ContentCoding], headers: &HeaderMap) -> Option<ContentCoding> {
     let values = headers
         .get_all(ACCEPT_ENCODING)
@@ -222,7 +224,7 @@ fn best(offered: &[ContentCoding], headers: &HeaderMap) -> Option<ContentCoding>
     found.map(|(coding, _)| coding)
 }
 
-/// A member of `Accept-Encoding`, with its weight in thousandths.
+/// Parses a member of `Accept-Encoding` into its name and its weight in thousandths.
 fn weighted(member: &str) -> (&str, u16) {
     let mut parts = member.split(';').map(str::trim);
     let name = parts.next().unwrap_or_default();
@@ -239,7 +241,7 @@ mod tests {
     use crate::model::client_info::tests::{map, text};
 
     #[test]
-    fn the_client_has_the_choice() {
+    fn the_coding_follows_accept_encoding() {
         use ContentCoding::{Gzip, Zstd};
         for (accepted, expected) in [
             ("gzip, deflate, br, zstd", Some(Zstd)),
@@ -258,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_go_on_in_both_forms() {
+    fn weak_tags_are_also_forwarded_as_strong_tags() {
         for (sent, expected) in [
             (
                 "If-None-Match: W/\"a\", \"b\"",

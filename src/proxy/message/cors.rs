@@ -1,9 +1,10 @@
-//! What an answer says of pages of other origins: the CORS protocol of the Fetch standard, as Gateway API's `HTTPCORSFilter` has it.
+//! CORS response headers, as defined by the Fetch standard and Gateway API's `HTTPCORSFilter`.
 //!
-//! The gateway alone says it for a rule that has the filter: what a backend says is replaced. An origin that is not allowed gets the same
-//! answer without a word of sharing, and its browser keeps the answer from the page. A preflight (an OPTIONS with `Origin` and
-//! `Access-Control-Request-Method`) is answered by the gateway with 204, and never sent on. With credentials browsers do not take `*`:
-//! then the fields repeat what the request asks for.
+//! For a rule with this filter, the gateway replaces the backend's CORS headers. A disallowed
+//! origin gets the same response without CORS headers, so its browser hides the response from the
+//! page. The gateway responds to a preflight (OPTIONS with `Origin` and
+//! `Access-Control-Request-Method`) with 204, and never forwards it. Browsers do not accept `*`
+//! together with credentials, so in that case the headers echo the request's values.
 
 use http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
@@ -18,20 +19,21 @@ const ALL: HeaderValue = HeaderValue::from_static("*");
 const TRUE: HeaderValue = HeaderValue::from_static("true");
 const VARY_ORIGIN: HeaderValue = HeaderValue::from_static("Origin");
 
-/// What the answer to one request will say.
+/// The CORS headers for the response to one request.
 #[derive(Debug)]
 pub(crate) struct Sharing {
-    /// `Access-Control-Allow-Origin`; `None` where the request has no origin, or one that is not allowed.
+    /// The value of `Access-Control-Allow-Origin`, or `None` if the origin is absent or not
+    /// allowed.
     allow_origin: Option<HeaderValue>,
     allow_credentials: bool,
-    /// Whether another origin would get another answer.
+    /// Whether the response depends on the origin.
     varies: bool,
     expose_headers: Listed,
-    /// `None`: the request is no preflight.
+    /// The preflight headers, if the request is a preflight.
     preflight: Option<Preflight>,
 }
 
-/// What the response to a preflight says beside.
+/// The additional headers of a preflight response.
 #[derive(Debug)]
 struct Preflight {
     allow_methods: Option<HeaderValue>,
@@ -40,26 +42,26 @@ struct Preflight {
 }
 
 impl Sharing {
-    /// Of the request with this head.
+    /// Computes the CORS headers for a request.
     pub(crate) fn of(cors: &Cors, head: &request::Parts) -> Sharing {
         let repeats_origin = cors.allow_credentials || cors.allow_origins != Origins::All;
         let mut origins = head.headers.get_all(ORIGIN).iter();
         let origin = origins.next().filter(|_| origins.next().is_none());
         let allowed = origin.filter(|origin| cors.allow_origins.contain(origin));
-        let asked_method = head.headers.get(ACCESS_CONTROL_REQUEST_METHOD);
-        let preflight = match (&head.method, origin, asked_method) {
-            (&Method::OPTIONS, Some(_), Some(asked_method)) => {
-                let asked_headers = head.headers.get(ACCESS_CONTROL_REQUEST_HEADERS);
+        let requested_method = head.headers.get(ACCESS_CONTROL_REQUEST_METHOD);
+        let preflight = match (&head.method, origin, requested_method) {
+            (&Method::OPTIONS, Some(_), Some(requested_method)) => {
+                let requested_headers = head.headers.get(ACCESS_CONTROL_REQUEST_HEADERS);
                 Some(Preflight {
                     allow_methods: allow_list(
                         &cors.allow_methods,
                         cors.allow_credentials,
-                        Some(asked_method),
+                        Some(requested_method),
                     ),
                     allow_headers: allow_list(
                         &cors.allow_headers,
                         cors.allow_credentials,
-                        asked_headers,
+                        requested_headers,
                     ),
                     max_age: cors.max_age,
                 })
@@ -75,19 +77,19 @@ impl Sharing {
         }
     }
 
-    /// Whether the gateway answers the request itself.
+    /// Returns true if the request is a preflight, which the gateway handles itself.
     pub(crate) fn is_preflight(&self) -> bool {
         self.preflight.is_some()
     }
 
-    /// Puts it into the head of the answer, in place of what a backend says.
+    /// Writes the CORS headers into a response, replacing those of the backend.
     pub(crate) fn write(self, headers: &mut HeaderMap) {
-        let said: Vec<HeaderName> = headers
+        let existing: Vec<HeaderName> = headers
             .keys()
             .filter(|name| is_sharing(name))
             .cloned()
             .collect();
-        for name in said {
+        for name in existing {
             headers.remove(name);
         }
         if self.varies && !varies_by_origin(headers) {
@@ -100,9 +102,10 @@ impl Sharing {
         if self.allow_credentials {
             headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, TRUE);
         }
-        // Browsers look for it in the response to the actual request. Gateway API's conformance tests expect it in that to a preflight too.
+        // Browsers read `Access-Control-Expose-Headers` only in the actual response, but Gateway
+        // API's conformance tests also expect it in a preflight response.
         let names = match (&self.preflight, self.expose_headers) {
-            // It would name the headers of a response that no page reads.
+            // The list would name the preflight response's own headers, which no page can read.
             (Some(_), Listed::All) if self.allow_credentials => None,
             (_, expose_headers) => expose_list(expose_headers, self.allow_credentials, headers),
         };
@@ -124,21 +127,23 @@ fn is_sharing(name: &HeaderName) -> bool {
     name.as_str().starts_with("access-control-")
 }
 
-/// The value of an `Access-Control-Allow-` field. All of something means all that is asked for, where `*` cannot be said.
+/// Returns the value of an `Access-Control-Allow-*` header. With credentials, `*` is replaced by
+/// the requested value.
 fn allow_list(
     listed: &Listed,
     has_credentials: bool,
-    asked: Option<&HeaderValue>,
+    requested: Option<&HeaderValue>,
 ) -> Option<HeaderValue> {
     match listed {
         Listed::Nothing => None,
         Listed::Names(names) => Some(names.clone()),
-        Listed::All if has_credentials => asked.cloned(),
+        Listed::All if has_credentials => requested.cloned(),
         Listed::All => Some(ALL),
     }
 }
 
-/// The value of `Access-Control-Expose-Headers`. All means the names of all fields of the answer, where `*` cannot be said.
+/// Returns the value of `Access-Control-Expose-Headers`. With credentials, `*` is replaced by the
+/// names of the response's headers.
 fn expose_list(listed: Listed, has_credentials: bool, headers: &HeaderMap) -> Option<HeaderValue> {
     match listed {
         Listed::Nothing => None,

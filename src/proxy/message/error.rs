@@ -1,7 +1,7 @@
-//! The gateway's own error responses: one constructor for each cause.
+//! The gateway's own error responses, with one constructor for each cause.
 //!
-//! Each response has a `Proxy-Status` header (RFC 9209) with a registered error type, and a problem document as content (RFC
-//! 9457).
+//! Each response has a `Proxy-Status` header (RFC 9209) with a registered error type, and a problem
+//! document (RFC 9457) as its body.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -21,22 +21,22 @@ const PROXY_STATUS: HeaderName = HeaderName::from_static("proxy-status");
 const PROBLEM: HeaderValue = HeaderValue::from_static("application/problem+json");
 const METHODS: HeaderValue =
     HeaderValue::from_static("GET, HEAD, POST, PUT, DELETE, OPTIONS, TRACE, PATCH");
-/// Characters of a detail that go into a field.
+/// The maximum number of characters of the detail in `Proxy-Status`.
 const DETAIL_CHARS_MAX: usize = 300;
 
-/// Why a request is not answered by a backend.
+/// An error for which the gateway responds instead of a backend.
 #[derive(Debug)]
 pub(crate) struct ProxyError {
     status: StatusCode,
     error: &'static str,
     detail: Cow<'static, str>,
-    /// Whether what follows on the connection cannot be relied on.
+    /// Whether the connection must close because further input cannot be trusted.
     ends_connection: bool,
-    /// Whether a gRPC client is told in HTTP's form too: gRPC had no part in it.
+    /// Whether gRPC clients also get an HTTP error, because the problem is below the gRPC layer.
     is_http_only: bool,
-    /// What helps the client to ask again.
+    /// The headers that help the client to retry, such as `Retry-After`.
     help: Vec<(HeaderName, HeaderValue)>,
-    /// Whose limit is exceeded.
+    /// The policy whose rate limit was exceeded.
     violated_policy: Option<Name>,
 }
 
@@ -65,12 +65,13 @@ impl ProxyError {
         }
     }
 
-    /// What came is not a request that can be passed on without doubt.
+    /// Returns 400 for a request that is invalid or ambiguous.
     pub(crate) fn bad_request(detail: &'static str) -> ProxyError {
         ProxyError::of_client(StatusCode::BAD_REQUEST, detail)
     }
 
-    /// The framing of what came is not sound. A head that is only too large is understood.
+    /// Converts a framing error. Oversized headers can still be parsed, so gRPC clients get a gRPC
+    /// status for them.
     pub(crate) fn refused(flaw: &FramingError) -> ProxyError {
         let is_http_only = flaw.status != StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
         ProxyError {
@@ -79,51 +80,53 @@ impl ProxyError {
         }
     }
 
-    /// Known to the standard, not to this gateway.
+    /// Returns 501 for a standard feature that the gateway does not support.
     pub(crate) fn not_implemented(detail: &'static str) -> ProxyError {
         ProxyError::of_client(StatusCode::NOT_IMPLEMENTED, detail)
     }
 
-    /// A WebSocket of a version that is not known; the client is told which is (RFC 6455 4.2.2).
+    /// Returns 400 for an unsupported WebSocket version, and names the supported one (RFC 6455
+    /// 4.2.2).
     pub(crate) fn websocket_version() -> ProxyError {
-        let known = (SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+        let supported = (SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
         ProxyError {
-            help: vec![known],
+            help: vec![supported],
             ..ProxyError::bad_request("Sec-WebSocket-Version is not 13")
         }
     }
 
-    /// An expectation that nobody meets.
+    /// Returns 417 for an unsupported `Expect` header.
     pub(crate) fn expectation_failed() -> ProxyError {
         ProxyError::of_client(
             StatusCode::EXPECTATION_FAILED,
-            "only 100-continue can be expected",
+            "the only supported expectation is 100-continue",
         )
     }
 
-    /// A method that is not passed on.
+    /// Returns the error for a method that the gateway does not forward.
     pub(crate) fn method(refusal: MethodRefusal) -> ProxyError {
         ProxyError::of_client(refusal.status(), refusal.detail())
     }
 
-    /// The body is over the rule's `maxRequestBody` or the listener's `body_bytes_max`.
+    /// Returns 413 for a body that exceeds the rule's `maxRequestBody` or the listener's
+    /// `body_bytes_max`.
     pub(crate) fn body_too_large() -> ProxyError {
-        let fault = ProxyError::of_client(
+        let error = ProxyError::of_client(
             StatusCode::PAYLOAD_TOO_LARGE,
             "the request's body is over the limit",
         );
         ProxyError {
             is_http_only: false,
-            ..fault
+            ..error
         }
     }
 
-    /// The body broke off.
+    /// Returns 400 for a truncated or malformed request body.
     pub(crate) fn body_broken() -> ProxyError {
-        ProxyError::bad_request("the request's body broke off or is malformed")
+        ProxyError::bad_request("the request body is truncated or malformed")
     }
 
-    /// No rule matches.
+    /// Returns 404 for a request that matches no rule.
     pub(crate) fn no_route() -> ProxyError {
         ProxyError::new(
             StatusCode::NOT_FOUND,
@@ -132,14 +135,15 @@ impl ProxyError {
         )
     }
 
-    /// Backends may read the path as a guarded one. The client is not told which.
+    /// Returns 400 for a path that backends could interpret as a protected path. The response does
+    /// not reveal which one.
     pub(crate) fn ambiguous_path() -> ProxyError {
         let detail =
             "the path is ambiguous: check its letter case, slashes, parameters and escapes";
         ProxyError::new(StatusCode::BAD_REQUEST, "http_request_error", detail)
     }
 
-    /// No listener of the address takes the host.
+    /// Returns 404 for a host that no listener on the address accepts.
     pub(crate) fn no_listener() -> ProxyError {
         ProxyError::new(
             StatusCode::NOT_FOUND,
@@ -148,11 +152,13 @@ impl ProxyError {
         )
     }
 
-    /// The host is another listener's than the one that this connection of TLS was made to (RFC 9110 15.5.20). A client that shares a connection
-    /// between hosts asks again over one of its own.
+    /// Returns 421 for a host that belongs to a different listener than the TLS handshake selected
+    /// (RFC 9110 15.5.20). A client that shares a connection between hosts then retries on a new
+    /// one.
     pub(crate) fn misdirected() -> ProxyError {
         let detail =
-            "the connection was made to another listener than the one that accepts this host";
+            "this host belongs to a different listener than the TLS connection; open a new \
+             connection";
         ProxyError {
             is_http_only: true,
             ..ProxyError::new(
@@ -163,7 +169,7 @@ impl ProxyError {
         }
     }
 
-    /// The table was not there in time.
+    /// Returns 503 for a requested revision that did not become live in time.
     pub(crate) fn revision_not_live(least: Revision) -> ProxyError {
         let detail = format!("revision {least} is not live on this node");
         ProxyError::new(
@@ -173,7 +179,7 @@ impl ProxyError {
         )
     }
 
-    /// The rule cannot be served as it is written.
+    /// Returns 500 for a rule that cannot be served as configured.
     pub(crate) fn configuration(detail: impl Into<Cow<'static, str>>) -> ProxyError {
         ProxyError::new(
             StatusCode::INTERNAL_SERVER_ERROR,
@@ -182,19 +188,19 @@ impl ProxyError {
         )
     }
 
-    /// The rule names a service that does not exist.
+    /// Returns 500 for a rule that refers to a missing service.
     pub(crate) fn missing_service(name: &Name) -> ProxyError {
         ProxyError::configuration(format!("service {name} does not exist"))
     }
 
-    /// The service shows a certificate that this node does not serve.
+    /// Returns 500 for a service whose client certificate is not available on this node.
     pub(crate) fn missing_certificate(service: &Name, certificate: &Name) -> ProxyError {
         ProxyError::configuration(format!(
             "service {service}: its client certificate {certificate} does not exist or cannot be used"
         ))
     }
 
-    /// The service speaks no protocol that gRPC goes over.
+    /// Returns 503 for a gRPC call to a service whose protocol does not support gRPC.
     pub(crate) fn no_grpc(name: &Name) -> ProxyError {
         let detail = format!("service {name} uses HTTP/1.1, which does not support gRPC");
         ProxyError::new(
@@ -204,7 +210,7 @@ impl ProxyError {
         )
     }
 
-    /// The service has nowhere to go.
+    /// Returns 503 for a service without a usable endpoint.
     pub(crate) fn no_endpoint(name: &Name, none: NoEndpoint) -> ProxyError {
         let detail = match none {
             NoEndpoint::None => format!("service {name} has no endpoint"),
@@ -217,11 +223,11 @@ impl ProxyError {
         )
     }
 
-    /// The service has as much to do as its policy allows.
+    /// Returns 503 for a service that is at its request limit or has an open breaker.
     pub(crate) fn over_limit(name: &Name, refused: Refused) -> ProxyError {
         let (detail, wait) = match refused {
             Refused::Requests => (
-                format!("service {name} has as many requests in progress as its limits allow"),
+                format!("service {name} has reached its limit of requests in progress"),
                 Duration::ZERO,
             ),
             Refused::Breaker(time) => (
@@ -239,7 +245,8 @@ impl ProxyError {
         }
     }
 
-    /// A policy does not let the request pass. The client learns no more than what helps it to ask again: the rest is for the log.
+    /// Returns the error for a request that a policy rejected. The client learns only enough to
+    /// retry, and the details go to the log.
     pub(crate) fn refused_by_policy(policy: &Name, reason: &Reason) -> ProxyError {
         let denied =
             |status, detail: &'static str| ProxyError::new(status, "http_request_denied", detail);
@@ -250,7 +257,7 @@ impl ProxyError {
             Reason::Address(_) => {
                 denied(StatusCode::FORBIDDEN, "the client's address is not allowed")
             }
-            // A status of gRPC, which has no content.
+            // Only gRPC calls get here. They receive a status instead of the fixed response's body.
             Reason::Responds(response) => denied(
                 response.status_code,
                 "the gateway responds to these requests itself",
@@ -284,7 +291,7 @@ impl ProxyError {
                     ..denied(StatusCode::TOO_MANY_REQUESTS, "too many requests")
                 }
             }
-            // Only gRPC is told so: over HTTP the response is passed on as it is.
+            // Only gRPC calls get here. Other clients receive the authorization service's response.
             Reason::Denied(response) if response.status().is_redirection() => {
                 denied(StatusCode::UNAUTHORIZED, DENIED)
             }
@@ -292,7 +299,7 @@ impl ProxyError {
             Reason::NoAnswer(_) | Reason::NoKeys => ProxyError::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "proxy_internal_error",
-                "credentials cannot be checked at present",
+                "credentials cannot be checked right now; try again later",
             ),
             Reason::Busy => ProxyError::new(
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -306,7 +313,7 @@ impl ProxyError {
         }
     }
 
-    /// No head of an answer in time.
+    /// Returns 504 for a backend that did not send response headers in time.
     pub(crate) fn no_answer_in_time(name: &Name) -> ProxyError {
         ProxyError::new(
             StatusCode::GATEWAY_TIMEOUT,
@@ -315,32 +322,32 @@ impl ProxyError {
         )
     }
 
-    /// The rule's time ran out while the client's own body was still to come. The rule promises a timeout's answer (Gateway API, HTTPRoute
-    /// timeouts).
+    /// Returns 504 if the rule's timeout expires while the request body is still arriving, as
+    /// Gateway API's HTTPRoute timeouts require.
     pub(crate) fn request_incomplete() -> ProxyError {
         let detail = "the request did not complete within timeouts.request";
         ProxyError::new(StatusCode::GATEWAY_TIMEOUT, "http_response_timeout", detail)
     }
 
-    /// The client's own body stood still for too long, or came too slowly (RFC 9110 15.5.9).
+    /// Returns 408 for a request body that stalled or arrived too slowly (RFC 9110 15.5.9).
     pub(crate) fn request_timeout() -> ProxyError {
-        let fault = ProxyError::of_client(
+        let error = ProxyError::of_client(
             StatusCode::REQUEST_TIMEOUT,
-            "the request's body did not come in time",
+            "the request body did not arrive in time",
         );
         ProxyError {
             is_http_only: false,
-            ..fault
+            ..error
         }
     }
 
-    /// The service speaks no protocol that upgrades go over.
+    /// Returns 502 for an upgrade request to a service whose protocol does not support upgrades.
     pub(crate) fn no_upgrade(name: &Name) -> ProxyError {
-        let detail = format!("service {name} uses HTTP/2, where connections are not upgraded");
+        let detail = format!("service {name} uses HTTP/2, which does not support connection upgrades");
         ProxyError::new(StatusCode::BAD_GATEWAY, "http_upgrade_failed", detail)
     }
 
-    /// A backend switched protocols without being asked.
+    /// Returns 502 for a backend that switched protocols without an upgrade request.
     pub(crate) fn unexpected_upgrade(name: &Name) -> ProxyError {
         ProxyError::new(
             StatusCode::BAD_GATEWAY,
@@ -349,15 +356,16 @@ impl ProxyError {
         )
     }
 
-    /// A backend switched to something else than it was asked to.
+    /// Returns 502 for a 101 response that does not match the upgrade request.
     pub(crate) fn wrong_upgrade(name: &Name) -> ProxyError {
         let detail = format!(
-            "service {name} sent a 101 response that does not fit the request: Upgrade or Sec-WebSocket-Accept is missing or wrong"
+            "service {name} sent a 101 response that does not match the request: Upgrade or \
+             Sec-WebSocket-Accept is missing or wrong"
         );
         ProxyError::new(StatusCode::BAD_GATEWAY, "http_upgrade_failed", detail)
     }
 
-    /// A backend took CONNECT for a request like others, and answered it.
+    /// Returns 502 for a backend that treated an extended CONNECT as an ordinary request.
     pub(crate) fn not_upgraded(name: &Name, status: StatusCode) -> ProxyError {
         let detail = format!(
             "service {name} responded with {} and did not switch protocols",
@@ -366,9 +374,10 @@ impl ProxyError {
         ProxyError::new(StatusCode::BAD_GATEWAY, "http_upgrade_failed", detail)
     }
 
-    /// A try failed. The cause, with addresses, goes to the log and not to the client.
+    /// Returns the error for a failed attempt. The full cause, which contains addresses, goes only
+    /// to the log.
     pub(crate) fn upstream(name: &Name, failure: &SendFailure) -> ProxyError {
-        let (status, error, what) = match failure {
+        let (status, error, cause) = match failure {
             SendFailure::Resolve { .. } => (
                 StatusCode::BAD_GATEWAY,
                 "dns_error",
@@ -380,22 +389,22 @@ impl ProxyError {
                 "the connection was refused",
             ),
             SendFailure::TooMany { .. } => {
-                let what = "this node has as many connections as its limit of open files allows";
+                let cause = "this node has reached its limit of open files";
                 (
                     StatusCode::SERVICE_UNAVAILABLE,
                     "connection_limit_reached",
-                    what,
+                    cause,
                 )
             }
             SendFailure::ConnectionLimit { .. } => (
                 StatusCode::SERVICE_UNAVAILABLE,
                 "connection_limit_reached",
-                "its maxConnections are in use",
+                "its maxConnections limit is reached",
             ),
             SendFailure::Connect { .. } => (
                 StatusCode::BAD_GATEWAY,
                 "destination_unavailable",
-                "no connection",
+                "cannot connect",
             ),
             SendFailure::ResolveTimeout { .. } => (
                 StatusCode::GATEWAY_TIMEOUT,
@@ -405,7 +414,7 @@ impl ProxyError {
             SendFailure::ConnectTimeout { .. } => (
                 StatusCode::GATEWAY_TIMEOUT,
                 "connection_timeout",
-                "no connection in time",
+                "the connection attempt timed out",
             ),
             SendFailure::Tls { problem, .. } => return ProxyError::no_tls(name, *problem),
             SendFailure::Terminated { .. } => (
@@ -414,11 +423,11 @@ impl ProxyError {
                 "closed before a response",
             ),
             SendFailure::Protocol { source, .. } if source.is_head_size() => {
-                let what = "the response headers are over 80 KiB or 100 fields";
+                let cause = "the response headers are over 80 KiB or 100 fields";
                 (
                     StatusCode::BAD_GATEWAY,
                     "http_response_header_section_size",
-                    what,
+                    cause,
                 )
             }
             SendFailure::Protocol { source, .. } if source.is_head_truncated() => (
@@ -432,10 +441,11 @@ impl ProxyError {
                 &*source.detail(),
             ),
         };
-        ProxyError::new(status, error, format!("service {name}: {what}"))
+        ProxyError::new(status, error, format!("service {name}: {cause}"))
     }
 
-    /// The rule's retries are used up, and not one of the tries got further than to a connection that did not open or was closed.
+    /// Returns 503 if all retries are used up and every attempt failed because its connection did
+    /// not open or was closed.
     pub(crate) fn unreachable(name: &Name, failure: &SendFailure) -> ProxyError {
         ProxyError {
             status: StatusCode::SERVICE_UNAVAILABLE,
@@ -443,7 +453,7 @@ impl ProxyError {
         }
     }
 
-    /// A try failed for want of TLS.
+    /// Returns the error for a failed TLS handshake with a backend.
     fn no_tls(name: &Name, problem: TlsProblem) -> ProxyError {
         let (status, error) = match problem {
             TlsProblem::Certificate(_) => (StatusCode::BAD_GATEWAY, "tls_certificate_error"),
@@ -461,7 +471,7 @@ impl ProxyError {
         self.status
     }
 
-    /// The type of RFC 9209, 2.3.
+    /// Returns the proxy error type (RFC 9209 2.3).
     pub(crate) fn error(&self) -> &'static str {
         self.error
     }
@@ -474,7 +484,7 @@ impl ProxyError {
         &self.detail
     }
 
-    /// The fields of every answer: what went wrong, and whether the connection ends.
+    /// Returns the headers that HTTP and gRPC error responses share, such as `Proxy-Status`.
     pub(crate) fn fields(&self) -> HeaderMap {
         let mut headers = HeaderMap::with_capacity(6);
         let detail: String = self
@@ -499,7 +509,7 @@ impl ProxyError {
         headers
     }
 
-    /// Fields and body of the answer.
+    /// Returns the headers and body of the HTTP error response.
     pub(crate) fn answer(&self) -> (HeaderMap, Bytes) {
         let mut headers = self.fields();
         headers.insert(CONTENT_TYPE, PROBLEM);
@@ -529,9 +539,9 @@ impl ProxyError {
 /// The problem type of draft-ietf-httpapi-ratelimit-headers.
 const QUOTA_EXCEEDED: &str = "https://iana.org/assignments/http-problem-types#quota-exceeded";
 
-const DENIED: &str = "the authorization service does not allow it";
+const DENIED: &str = "the authorization service denied the request";
 
-/// `Retry-After`, from a second to a minute.
+/// Returns a `Retry-After` header, clamped to between a second and a minute.
 fn retry_after(wait: Duration) -> (HeaderName, HeaderValue) {
     let seconds = wait.as_millis().div_ceil(1000).clamp(1, 60) as u64;
     (RETRY_AFTER, HeaderValue::from(seconds))
@@ -542,9 +552,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn details_cannot_break_out_of_the_field() {
-        let fault = ProxyError::configuration("a \"b\" \\ \r\n\u{e9} c");
-        let (headers, body) = fault.answer();
+    fn details_cannot_break_out_of_the_header() {
+        let error = ProxyError::configuration("a \"b\" \\ \r\n\u{e9} c");
+        let (headers, body) = error.answer();
         let expected = "raftgate; error=proxy_configuration_error; details=\"a \\\"b\\\" \\\\  c\"";
         assert_eq!(headers[PROXY_STATUS], expected);
         let problem: serde_json::Value = serde_json::from_slice(&body).unwrap();

@@ -1,11 +1,12 @@
-//! The filters of a rule and of its backends, by what they do.
+//! Applies and looks up the filters of a rule and of its backends.
 
 use http::header::{HOST, InvalidHeaderValue};
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::model::spec::{Cors, Filter, HeaderModifier, RequestRedirect, UrlRewrite};
 
-/// Applies every `RequestHeaderModifier`, and the host of a `URLRewrite`, in list order. Error: that host is not a value of a field.
+/// Applies every `RequestHeaderModifier`, and the hostname of a `URLRewrite`, in list order. Fails
+/// if that hostname is not a valid header value.
 pub(crate) fn modify_request(
     filters: &[Filter],
     headers: &mut HeaderMap,
@@ -25,7 +26,7 @@ pub(crate) fn modify_request(
     Ok(())
 }
 
-/// Whether a `RequestHeaderModifier` sets, adds or removes this field.
+/// Returns true if a `RequestHeaderModifier` sets, adds or removes this header.
 pub(crate) fn names_request_field(filters: &[Filter], name: &HeaderName) -> bool {
     filters.iter().any(|filter| match filter {
         Filter::RequestHeaderModifier(modifier) => {
@@ -49,7 +50,7 @@ pub(crate) fn modify_response(filters: &[Filter], headers: &mut HeaderMap) {
     }
 }
 
-/// The redirect, if there is one.
+/// Returns the redirect filter, if there is one.
 pub(crate) fn redirect(filters: &[Filter]) -> Option<&RequestRedirect> {
     filters.iter().find_map(|filter| match filter {
         Filter::RequestRedirect(redirect) => Some(redirect),
@@ -57,7 +58,7 @@ pub(crate) fn redirect(filters: &[Filter]) -> Option<&RequestRedirect> {
     })
 }
 
-/// Who may share the answers, if the rule says so.
+/// Returns the CORS filter, if there is one.
 pub(crate) fn cors(filters: &[Filter]) -> Option<&Cors> {
     filters.iter().find_map(|filter| match filter {
         Filter::Cors(cors) => Some(&**cors),
@@ -65,7 +66,7 @@ pub(crate) fn cors(filters: &[Filter]) -> Option<&Cors> {
     })
 }
 
-/// The rewrite, if there is one.
+/// Returns the URL rewrite filter, if there is one.
 pub(crate) fn url_rewrite(filters: &[Filter]) -> Option<&UrlRewrite> {
     filters.iter().find_map(|filter| match filter {
         Filter::UrlRewrite(rewrite) => Some(rewrite),
@@ -117,7 +118,7 @@ mod tests {
         assert_eq!(
             headers.len(),
             4,
-            "a filter of requests leaves answers alone"
+            "a request filter does not change responses"
         );
         modify_request(&filters, &mut headers).unwrap();
         let named = ["x-a", "x-b", "accept", "x-c"]

@@ -1,7 +1,8 @@
-//! The gateway's own errors in the form that gRPC clients read: status 200, and the outcome in the fields ("Trailers-Only").
+//! The gateway's own errors in gRPC form: status 200, with the gRPC status in the headers
+//! ("Trailers-Only").
 //!
-//! gRPC over HTTP/2, "Responses"; the codes are those that Gateway API asks for, and else what gRPC's "HTTP to gRPC Status Code
-//! Mapping" gives.
+//! See "Responses" in gRPC over HTTP/2. The codes follow Gateway API if it specifies one, and
+//! otherwise gRPC's "HTTP to gRPC Status Code Mapping".
 
 use std::time::Duration;
 
@@ -17,14 +18,14 @@ pub(crate) const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status"
 const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
-/// How a call went.
+/// The `Trailer` value that announces the status trailers of a gRPC call.
 pub(crate) const TRAILERS: HeaderValue =
     HeaderValue::from_static("grpc-status, grpc-message, grpc-status-details-bin");
 
-/// What a message escapes: all but printable ASCII, and `%`.
+/// The characters that `grpc-message` escapes: `%` and everything except printable ASCII.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
-/// A status code of gRPC.
+/// A gRPC status code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Code {
     Unknown = 2,
@@ -36,21 +37,21 @@ enum Code {
     Unauthenticated = 16,
 }
 
-/// Fields and body of the answer to a gRPC request that failed.
-pub(crate) fn answer(fault: &ProxyError) -> (HeaderMap, Bytes) {
-    let code = code_of(fault.status());
-    let mut headers = fault.fields();
+/// Returns the headers and body of the error response to a gRPC request.
+pub(crate) fn answer(error: &ProxyError) -> (HeaderMap, Bytes) {
+    let code = code_of(error.status());
+    let mut headers = error.fields();
     headers.insert(CONTENT_TYPE, GRPC);
     headers.insert(GRPC_STATUS, HeaderValue::from(code as u16));
-    let message = utf8_percent_encode(fault.detail(), ESCAPED).to_string();
+    let message = utf8_percent_encode(error.detail(), ESCAPED).to_string();
     if let Ok(message) = HeaderValue::try_from(message) {
         headers.insert(GRPC_MESSAGE, message);
     }
     (headers, Bytes::new())
 }
 
-/// What ends an answer that has begun and did not come to its end in time. It may stand in the middle of a message: no client takes that for
-/// whole.
+/// Returns the trailers for a response that timed out after it started. They may follow a partial
+/// message, which no client mistakes for a complete one.
 pub(crate) fn late() -> HeaderMap {
     let message = HeaderValue::from_static("the response did not end in time");
     HeaderMap::from_iter([
@@ -62,7 +63,7 @@ pub(crate) fn late() -> HeaderMap {
     ])
 }
 
-/// Until when the client waits (gRPC over HTTP/2, "Requests": `Timeout`). What is no timeout of gRPC's says nothing.
+/// Parses `grpc-timeout` (gRPC over HTTP/2, "Requests"). Returns `None` if it is absent or invalid.
 pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(GRPC_TIMEOUT)?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
@@ -104,7 +105,7 @@ mod tests {
     use crate::upstream::NoEndpoint;
 
     #[test]
-    fn faults_have_the_codes_of_grpc() {
+    fn errors_map_to_grpc_codes() {
         let name = Name::new("s").unwrap();
         let table = [
             (ProxyError::no_route(), Some(12)),
@@ -120,15 +121,15 @@ mod tests {
             (ProxyError::bad_request("x"), None),
             (ProxyError::expectation_failed(), None),
         ];
-        for (fault, code) in table {
-            let (headers, _) = answer(&fault);
+        for (error, code) in table {
+            let (headers, _) = answer(&error);
             let found: u16 = headers[GRPC_STATUS].to_str().unwrap().parse().unwrap();
-            assert_eq!((!fault.is_http_only()).then_some(found), code, "{fault:?}");
+            assert_eq!((!error.is_http_only()).then_some(found), code, "{error:?}");
         }
     }
 
     #[test]
-    fn timeouts_are_those_of_grpc() {
+    fn grpc_timeout_is_parsed() {
         let table = [
             ("1H", Some(Duration::from_secs(3600))),
             ("99999999M", Some(Duration::from_secs(5_999_999_940))),

@@ -1,5 +1,5 @@
-//! A bit set of the headers that the gateway looks for: one pass over the names replaces some twenty look-ups of headers that are
-//! usually absent.
+//! A bit set of the headers that the gateway looks for. One pass over the names replaces about
+//! twenty lookups of headers that are usually absent.
 
 use http::header::{
     CONNECTION, COOKIE, EXPECT, FORWARDED, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER,
@@ -9,14 +9,16 @@ use http::{HeaderMap, HeaderName};
 
 use crate::model::client_info::{is_claim, is_consumer_claim};
 
-/// A set of headers: those of a message when it was read, not what was removed or set since.
+/// The headers that were present when a message was read. Later changes are not reflected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HeaderSet(u16);
 
 impl HeaderSet {
-    /// What concerns one connection only (RFC 9110 7.6.1) and has no flag of its own, and what belongs to the gateway.
+    /// Hop-by-hop headers (RFC 9110 7.6.1) without their own flag, and headers reserved for the
+    /// gateway.
     pub(crate) const OTHER_HOP_BY_HOP: HeaderSet = HeaderSet(1);
-    /// What a sender says of itself or of those before it: `X-Forwarded-*`, `Forwarded`, `X-Real-IP`, `Via`.
+    /// Headers that describe the client or earlier proxies: `X-Forwarded-*`, `Forwarded`,
+    /// `X-Real-IP` and `Via`.
     pub(crate) const FORWARDING: HeaderSet = HeaderSet(1 << 1);
     pub(crate) const CONNECTION: HeaderSet = HeaderSet(1 << 2);
     pub(crate) const COOKIE: HeaderSet = HeaderSet(1 << 3);
@@ -29,22 +31,22 @@ impl HeaderSet {
     pub(crate) const VIA: HeaderSet = HeaderSet(1 << 10);
     pub(crate) const CLIENT_CERTIFICATE: HeaderSet = HeaderSet(1 << 11);
     pub(crate) const GRPC_TIMEOUT: HeaderSet = HeaderSet(1 << 12);
-    /// What says which consumer asks.
+    /// Headers that identify the consumer, such as `X-Consumer`.
     pub(crate) const CONSUMER: HeaderSet = HeaderSet(1 << 13);
 
-    /// Those that stand in `headers`.
+    /// Returns the set for the names in `headers`.
     pub(crate) fn of(headers: &HeaderMap) -> HeaderSet {
         headers
             .keys()
             .fold(HeaderSet(0), |seen, name| seen.and(HeaderSet::by(name)))
     }
 
-    /// Whether `field`, or one of what it stands for, is there.
+    /// Returns true if any header of `field` is present.
     pub(crate) fn has(self, field: HeaderSet) -> bool {
         self.0 & field.0 != 0
     }
 
-    /// What one name stands for.
+    /// Returns the flags for one header name.
     pub(crate) fn by(name: &HeaderName) -> HeaderSet {
         match *name {
             CONNECTION => HeaderSet::CONNECTION,
@@ -61,12 +63,12 @@ impl HeaderSet {
         }
     }
 
-    /// The same of names that the library does not know. They are in lower case.
+    /// Returns the flags for a lower-case name that the `http` crate has no constant for.
     fn by_text(name: &str) -> HeaderSet {
         match name.as_bytes() {
             b"x-request-id" => HeaderSet::REQUEST_ID,
             b"keep-alive" | b"proxy-connection" | b"http2-settings" => HeaderSet::OTHER_HOP_BY_HOP,
-            // Some backends take it for the gateway's own.
+            // Some backends treat this as the gateway's `X-Request-Id`.
             b"x_request_id" => HeaderSet::OTHER_HOP_BY_HOP,
             b"grpc-timeout" => HeaderSet::GRPC_TIMEOUT,
             b"x-forwarded-client-cert" => HeaderSet::CLIENT_CERTIFICATE,
@@ -89,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_known_in_any_spelling_and_others_are_nothing() {
+    fn known_names_set_their_flags_in_any_spelling() {
         let table: [(&str, &[HeaderSet]); 30] = [
             ("Connection", &[HeaderSet::CONNECTION]),
             ("TE", &[HeaderSet::TE]),

@@ -1,4 +1,4 @@
-//! Which fields pass, and which the gateway sets.
+//! Removes, checks and adds the headers of forwarded messages.
 
 use http::header::{
     CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, MAX_FORWARDS, TE, TRANSFER_ENCODING, UPGRADE,
@@ -11,14 +11,15 @@ use super::header_set::HeaderSet;
 use crate::model::client_info;
 use crate::model::spec::Filter;
 
-/// Identifies a request across services.
+/// The header that identifies a request across services.
 pub(crate) const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
-/// The revision that answered, where a listener shows it.
+/// The header with the revision that served a request, on listeners with `debug_headers`.
 pub(crate) const RAFTGATE_REVISION: HeaderName = HeaderName::from_static("raftgate-revision");
-/// Bytes of a client's request id that are passed on.
+/// The maximum size of a client's request ID. Longer IDs are replaced.
 const REQUEST_ID_BYTES_MAX: usize = 256;
 
-/// Removes what concerns one connection only (RFC 9110 7.6.1) and what belongs to the gateway, in either direction.
+/// Removes hop-by-hop headers (RFC 9110 7.6.1) and the gateway's reserved headers from a request or
+/// response.
 pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap, present: HeaderSet) {
     if present.has(HeaderSet::CONNECTION) {
         remove_listed(headers);
@@ -45,7 +46,8 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap, present: HeaderSet) {
     }
 }
 
-/// What a backend demands in its 426, which says nothing without (RFC 9110 15.5.22).
+/// Returns the `Upgrade` value of a backend's 426 response, which is meaningless without it (RFC
+/// 9110 15.5.22).
 pub(crate) fn demanded_upgrade(status: StatusCode, headers: &HeaderMap) -> Option<HeaderValue> {
     if status != StatusCode::UPGRADE_REQUIRED || !headers.contains_key(UPGRADE) {
         return None;
@@ -58,7 +60,7 @@ pub(crate) fn demanded_upgrade(status: StatusCode, headers: &HeaderMap) -> Optio
     HeaderValue::from_bytes(&lines.join(&b", "[..])).ok()
 }
 
-/// Makes of the fields of a backend's answer, which came in this `version` of HTTP, what the client is to see.
+/// Prepares a backend's response headers for the client. `version` is the backend's HTTP version.
 pub(crate) fn prepare_answer(
     headers: &mut HeaderMap,
     present: HeaderSet,
@@ -74,14 +76,14 @@ pub(crate) fn prepare_answer(
         .for_each(|filters| filter::modify_response(filters, headers));
 }
 
-/// Removes what `Connection` lists, but for what nobody may take away by listing it: a client could otherwise hide its address or
-/// its credentials from the backend, or break the framing.
+/// Removes the headers that `Connection` lists, except for protected ones. Otherwise a client could
+/// hide its address or credentials from the backend, or break the framing.
 fn remove_listed(headers: &mut HeaderMap) {
     let listed = headers
         .get_all(CONNECTION)
         .iter()
         .flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    // What most say, and what is removed in any case.
+    // Skip `keep-alive`: it is the most common value, and that header is removed anyway.
     let listed = listed
         .map(<[u8]>::trim_ascii)
         .filter(|name| !name.eq_ignore_ascii_case(b"keep-alive"));
@@ -121,7 +123,8 @@ fn is_protected(name: &HeaderName) -> bool {
     name.as_str().starts_with("x-forwarded-") || fixed.contains(&name.as_str())
 }
 
-/// Refuses framing that hyper lets pass: any coding but one `chunked` (RFC 9112 6.1, 6.3).
+/// Rejects any transfer coding other than a single `chunked`, which hyper would accept (RFC 9112
+/// 6.1, 6.3).
 pub(crate) fn check_framing(headers: &HeaderMap, present: HeaderSet) -> Result<(), ProxyError> {
     if !present.has(HeaderSet::TRANSFER_ENCODING) {
         return Ok(());
@@ -143,7 +146,7 @@ pub(crate) fn check_framing(headers: &HeaderMap, present: HeaderSet) -> Result<(
     }
 }
 
-/// Refuses expectations but `100-continue` (RFC 9110 10.1.1).
+/// Rejects expectations other than `100-continue` (RFC 9110 10.1.1).
 pub(crate) fn check_expectation(headers: &HeaderMap, present: HeaderSet) -> Result<(), ProxyError> {
     match !present.has(HeaderSet::EXPECT)
         || headers
@@ -156,7 +159,8 @@ pub(crate) fn check_expectation(headers: &HeaderMap, present: HeaderSet) -> Resu
     }
 }
 
-/// Counts `Max-Forwards` down, which binds OPTIONS and TRACE (RFC 9110 7.6.2). False where it is used up: the gateway answers itself.
+/// Decrements `Max-Forwards` for OPTIONS and TRACE (RFC 9110 7.6.2). Returns false if it is zero,
+/// in which case the gateway must respond itself.
 pub(crate) fn count_down(method: &Method, headers: &mut HeaderMap) -> bool {
     if !matches!(*method, Method::OPTIONS | Method::TRACE) {
         return true;
@@ -174,7 +178,8 @@ pub(crate) fn count_down(method: &Method, headers: &mut HeaderMap) -> bool {
     }
 }
 
-/// Whether trailers may follow the answer (RFC 9110 6.5.1); over HTTP/1.1 the same test as hyper's, which leaves them out otherwise.
+/// Returns true if the client accepts trailers (RFC 9110 6.5.1). For HTTP/1.1 this is the same test
+/// that hyper uses to decide whether to send them.
 pub(crate) fn takes_trailers(head: &request::Parts, present: HeaderSet) -> bool {
     match head.version {
         Version::HTTP_2 => true,
@@ -185,7 +190,8 @@ pub(crate) fn takes_trailers(head: &request::Parts, present: HeaderSet) -> bool 
     }
 }
 
-/// Writes a length without leading zeros: a backend that took them for another base would read another body.
+/// Removes leading zeros from `Content-Length`, because a backend could parse the number as octal
+/// and misread the body.
 pub(crate) fn write_length_plainly(headers: &mut HeaderMap) {
     let Some(length) = headers.get(CONTENT_LENGTH) else {
         return;
@@ -200,7 +206,7 @@ pub(crate) fn write_length_plainly(headers: &mut HeaderMap) {
     }
 }
 
-/// Makes one line of a cookie that HTTP/2 may bring in pieces (RFC 9113 8.2.3).
+/// Joins the `Cookie` headers that HTTP/2 clients may send separately (RFC 9113 8.2.3).
 pub(crate) fn join_cookies(headers: &mut HeaderMap, present: HeaderSet) {
     if !present.has(HeaderSet::COOKIE) {
         return;
@@ -217,17 +223,17 @@ pub(crate) fn join_cookies(headers: &mut HeaderMap, present: HeaderSet) {
     }
 }
 
-/// What a request is called across services.
+/// The ID of a request across services.
 #[derive(Debug, Clone)]
 pub(crate) enum RequestId {
-    /// As the client sent it.
+    /// An ID that the client sent.
     Sent(HeaderValue),
-    /// Made here. A number until somebody asks: most often nobody does.
+    /// An ID that the gateway generated. It is formatted only when it is needed.
     Made(u128),
 }
 
 impl RequestId {
-    /// The client's, where it is usable, or one made of `random`.
+    /// Returns the client's ID if it is usable, and otherwise generates one with `random`.
     pub(crate) fn of(
         headers: &HeaderMap,
         present: HeaderSet,
@@ -245,7 +251,7 @@ impl RequestId {
         }
     }
 
-    /// As it stands in `X-Request-Id`.
+    /// Returns the ID as an `X-Request-Id` value.
     pub(crate) fn value(&self) -> HeaderValue {
         let number = match self {
             RequestId::Sent(value) => return value.clone(),
@@ -271,7 +277,7 @@ mod tests {
     use crate::model::client_info::tests::{map, text};
 
     #[test]
-    fn removes_what_concerns_one_connection() {
+    fn removes_hop_by_hop_headers() {
         let table = [
             ("Connection: close\nAccept: a", "accept: a"),
             (
@@ -302,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_framing_and_expectations_that_it_does_not_know() {
+    fn rejects_unknown_codings_and_expectations() {
         let table = [
             ("Transfer-Encoding: chunked", 0),
             ("Transfer-Encoding: Chunked", 0),
@@ -324,7 +330,7 @@ mod tests {
             let checked = check_framing(&headers, present)
                 .and_then(|()| check_expectation(&headers, present));
             assert_eq!(
-                checked.err().map_or(0, |fault| fault.status().as_u16()),
+                checked.err().map_or(0, |error| error.status().as_u16()),
                 expected,
                 "{fields}"
             );
@@ -332,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn makes_a_request_id_where_there_is_no_usable_one() {
+    fn generates_a_request_id_if_none_is_usable() {
         let long = format!("X-Request-Id: {}", "x".repeat(REQUEST_ID_BYTES_MAX + 1));
         let made = "0000000000000000000000000000002a";
         for (before, after) in [

@@ -1,4 +1,4 @@
-//! Works on the headers of one message: what passes, what is added, changed or rejected. Pure functions without I/O, and without
+//! Checks and changes the headers of one message. These are pure functions, with no I/O and no
 //! access to the worker or the connection. To add a filter, start in [`filter`].
 
 pub(super) mod authority;

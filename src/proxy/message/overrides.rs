@@ -1,7 +1,7 @@
 //! Headers with which a client can make a server act on another method, host or path.
 //!
-//! A guard judges the request line. These headers are removed wherever they could make a backend
-//! or an authorization service see a different request.
+//! Policies check the request line. These headers are removed wherever they could make a backend or
+//! an authorization service see a different request.
 
 use http::{HeaderMap, HeaderName};
 
@@ -12,7 +12,7 @@ const METHOD_OVERRIDES: [&str; 3] = [
     "x-http-method",
     "x-method-override",
 ];
-/// Other headers from which authorization services read the request to judge or return to.
+/// Other headers from which authorization services read the URL to check or to redirect back to.
 const TARGETS: [&str; 7] = [
     "forwarded",
     "x-host",
@@ -22,14 +22,14 @@ const TARGETS: [&str; 7] = [
     "x-url-scheme",
     "x-auth-request-redirect",
 ];
-/// Prefixes of further such headers.
+/// The prefixes of other headers that describe the request target.
 const TARGET_PREFIXES: [&str; 4] = [
     "x-forwarded-",
     "x-original-",
     "x-envoy-original-",
     "x-rewrite-",
 ];
-/// Headers with such a prefix that describe the client's connection and not its request.
+/// Headers that match `TARGET_PREFIXES` but describe the client's connection, not its request.
 const ABOUT_THE_CONNECTION: [&str; 3] = [
     "x-forwarded-for",
     "x-forwarded-proto",

@@ -1,7 +1,9 @@
-//! `RateLimit-Policy` and `RateLimit`: what the limits of a request give, and what is left of it (draft-ietf-httpapi-ratelimit-headers).
+//! The `RateLimit-Policy` and `RateLimit` headers, which report each limit's quota and how much of
+//! it remains (draft-ietf-httpapi-ratelimit-headers).
 //!
-//! Versions of the draft up to 11 name what is left `r` and the seconds until there is more `t`; version 12 has `a` and `w`. Each lets unknown
-//! parameters pass, so that one item says both.
+//! Up to version 11, the draft uses `r` for the remaining quota and `t` for the seconds until it
+//! increases. Version 12 uses `a` and `w`. Both ignore unknown parameters, so each item contains
+//! both forms.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -11,7 +13,7 @@ use crate::policy::LimitState;
 const RATE_LIMIT: HeaderName = HeaderName::from_static("ratelimit");
 const RATE_LIMIT_POLICY: HeaderName = HeaderName::from_static("ratelimit-policy");
 
-/// Adds what these limits said to the fields, behind what a backend says of its own.
+/// Appends the headers for `limits`, after any that the backend sent.
 #[inline]
 pub(crate) fn write(limits: &[LimitState], headers: &mut HeaderMap) {
     if limits.is_empty() {
@@ -45,7 +47,7 @@ pub(crate) fn write(limits: &[LimitState], headers: &mut HeaderMap) {
     }
 }
 
-/// A list of RFC 9651 with one item for each limit. A policy's name needs no escapes.
+/// Writes an RFC 9651 list with one item per limit. Policy names need no escaping.
 fn write_list<const N: usize>(
     text: &mut Vec<u8>,
     limits: &[LimitState],

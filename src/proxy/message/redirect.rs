@@ -1,7 +1,8 @@
-//! Where a redirect points (Gateway API `HTTPRequestRedirectFilter`).
+//! Builds the `Location` of a redirect (Gateway API `HTTPRequestRedirectFilter`).
 //!
-//! What the filter leaves out is as in the URL that the client used. That is not what this process sees of it: a load balancer may end TLS, and a container's
-//! port may be mapped to another. `Host` names the port that the client used, and a trusted proxy says what it got itself.
+//! Parts that the filter omits come from the URL that the client used. This may differ from the
+//! gateway's own scheme and port, because a load balancer may terminate TLS and a container's port
+//! may be remapped. The values therefore come from `Host` and from the headers of trusted proxies.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
@@ -9,19 +10,20 @@ use crate::model::client_info::{X_FORWARDED_HOST, X_FORWARDED_PORT, X_FORWARDED_
 use crate::model::hostname::{host_of, without_dot};
 use crate::model::spec::{RedirectScheme, RequestRedirect};
 
-/// The beginning of the URL that a client used.
+/// The scheme, host and port of the URL that a client used.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ClientOrigin {
     is_https: bool,
-    /// In lower case, an IPv6 address in brackets.
+    /// The host in lower case. An IPv6 address includes its brackets.
     host: String,
-    /// `None`: the well-known one of the scheme.
+    /// The port, or `None` for the scheme's default.
     port: Option<u16>,
 }
 
 impl ClientOrigin {
-    /// Of a request whose `X-Forwarded-*` are set already ([`set_forwarded`](crate::model::client_info::set_forwarded)), so that they can be believed.
-    /// Where several proxies have added to a list, the first value is the client's.
+    /// Reads the origin from headers that
+    /// [`set_forwarded`](crate::model::client_info::set_forwarded) has already made trustworthy. If
+    /// several proxies have added to a list, the first value is the client's.
     pub(crate) fn of(headers: &HeaderMap, is_secured: bool) -> ClientOrigin {
         let is_https = match first(headers, &X_FORWARDED_PROTO) {
             Some(scheme) if scheme.eq_ignore_ascii_case("https") => true,
@@ -63,7 +65,7 @@ fn port(text: &str) -> Option<u16> {
     text.parse().ok().filter(|port| *port > 0)
 }
 
-/// The `Location` for a client that came by `client`. `path` and `query` are those that it is to ask for.
+/// Returns the `Location` for a redirect from the origin `client` to `path` and `query`.
 pub(crate) fn location(
     redirect: &RequestRedirect,
     client: &ClientOrigin,
@@ -78,7 +80,7 @@ pub(crate) fn location(
     } else {
         ("http", 80)
     };
-    // An explicit port; else the well-known one of an explicit scheme; else the one that the client used.
+    // Use the filter's port, else the default port of the filter's scheme, else the client's port.
     let port = redirect
         .port
         .or(if redirect.scheme.is_some() {
@@ -92,7 +94,7 @@ pub(crate) fn location(
     if port != well_known {
         location.push_str(&format!(":{port}"));
     }
-    // A URL of the whole server (`OPTIONS *`) has no path (RFC 9112 3.2.4).
+    // The target of `OPTIONS *` has no path (RFC 9112 3.2.4).
     location.push_str(if path == "*" { "/" } else { path });
     if let Some(query) = query {
         location.push('?');
@@ -123,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_out_is_as_the_client_had_it() {
+    fn omitted_parts_come_from_the_client_url() {
         use RedirectScheme::{Http, Https};
         let client = |is_https, port| ClientOrigin {
             is_https,
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn the_url_that_the_client_used_is_put_together() {
+    fn the_client_origin_is_read_from_the_headers() {
         let table = [
             ("Host: A.example", false, (false, "a.example", None)),
             (

@@ -1,11 +1,11 @@
-//! Paths that change on the way.
+//! Rewrites request paths.
 
 use std::borrow::Cow;
 
 use crate::model::spec::PathModifier;
 use crate::table::Captures;
 
-/// `path` as `modifier` makes it. `prefix` is the value of the `PathPrefix` match that held.
+/// Applies `modifier` to `path`. `prefix` is the value of the `PathPrefix` that matched.
 pub(crate) fn modified_path<'a>(
     modifier: &'a PathModifier,
     path: &str,
@@ -14,7 +14,7 @@ pub(crate) fn modified_path<'a>(
 ) -> Cow<'a, str> {
     match modifier {
         PathModifier::ReplaceFullPath(replacement) => fill(replacement, captures),
-        // The whole server has no path, and so no prefix of one.
+        // The target of `OPTIONS *` has no path, so it has no prefix to replace.
         PathModifier::ReplacePrefixMatch(_) if path == "*" => Cow::Borrowed("*"),
         PathModifier::ReplacePrefixMatch(replacement) => {
             Cow::Owned(replace_prefix(path, prefix, replacement))
@@ -22,7 +22,7 @@ pub(crate) fn modified_path<'a>(
     }
 }
 
-/// Joins replacement and rest: neither a slash twice nor none between replacement and rest.
+/// Replaces `prefix`, leaving exactly one slash between the replacement and the rest of the path.
 fn replace_prefix(path: &str, prefix: &str, replacement: &str) -> String {
     let prefix = prefix.strip_suffix('/').unwrap_or(prefix);
     let rest = path.strip_prefix(prefix).unwrap_or(path);
@@ -33,7 +33,7 @@ fn replace_prefix(path: &str, prefix: &str, replacement: &str) -> String {
     }
 }
 
-/// Puts captured values in place of `{name}`; a name without a value stays as it is.
+/// Replaces each `{name}` with its captured value. Names without a value are left unchanged.
 fn fill<'a>(replacement: &'a str, captures: Captures<'_>) -> Cow<'a, str> {
     if captures.is_empty() || !replacement.contains('{') {
         return Cow::Borrowed(replacement);
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replaces_a_prefix_as_the_standard_tables_it() {
+    fn replaces_a_prefix_as_gateway_api_specifies() {
         let table = [
             ("/foo/bar", "/foo", "/xyz", "/xyz/bar"),
             ("/foo/bar", "/foo", "/xyz/", "/xyz/bar"),

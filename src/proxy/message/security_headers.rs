@@ -1,4 +1,4 @@
-//! Header fields that browsers take advice from: the section `securityHeaders` of a policy.
+//! Browser security headers, from the `securityHeaders` section of a policy.
 
 use http::header::{
     REFERRER_POLICY, STRICT_TRANSPORT_SECURITY, X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
@@ -7,14 +7,15 @@ use http::{HeaderMap, HeaderValue};
 
 use crate::model::spec::SecurityHeaders;
 
-/// What one response says.
+/// The security headers for one response.
 #[derive(Debug)]
 pub(crate) struct SecurityAdvice {
     strict_transport_security: Option<HeaderValue>,
 }
 
 impl SecurityAdvice {
-    /// For a client that `is_secured`: over clear text nobody may ask for TLS this way (RFC 6797 7.2).
+    /// Builds the headers. HSTS is included only if `is_secured`, because it is forbidden over
+    /// cleartext (RFC 6797 7.2).
     pub(crate) fn of(advice: &SecurityHeaders, is_secured: bool) -> SecurityAdvice {
         let age = advice.strict_transport_security.as_secs();
         let scope = if advice.include_subdomains {
@@ -29,7 +30,7 @@ impl SecurityAdvice {
         }
     }
 
-    /// Adds what the response does not say itself.
+    /// Adds the headers that the response does not already have.
     pub(crate) fn write(self, headers: &mut HeaderMap) {
         let fixed = [
             (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),

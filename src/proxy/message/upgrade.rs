@@ -1,8 +1,10 @@
-//! Requests to speak something else from here on: `Upgrade` of HTTP/1.1 (RFC 9110 7.8) and extended CONNECT of HTTP/2 (RFC 8441).
+//! Protocol upgrades: `Upgrade` in HTTP/1.1 (RFC 9110 7.8) and extended CONNECT in HTTP/2 (RFC
+//! 8441).
 //!
-//! Both become one thing, which is matched and filtered as the GET that it is over HTTP/1.1, and sent to the backend as an `Upgrade`. The
-//! connection changes only once the backend itself said 101 to the protocol that was asked for (CVE-2026-2833), and all content of the request is
-//! sent: `docker exec` has some.
+//! Both forms are matched and filtered like the HTTP/1.1 request, and sent to the backend with
+//! `Upgrade`. The connection switches only after the backend has responded with 101 for the
+//! requested protocol (CVE-2026-2833) and the whole request body is sent. Some upgrade requests
+//! have a body, such as that of `docker exec`.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -20,21 +22,22 @@ use super::header_set::HeaderSet;
 const WEBSOCKET: &str = "websocket";
 const UPGRADE_TOKEN: HeaderValue = HeaderValue::from_static("upgrade");
 const VERSION_13: HeaderValue = HeaderValue::from_static("13");
-/// Appended to the key by RFC 6455 4.2.2.
+/// The GUID that is appended to a WebSocket key (RFC 6455 4.2.2).
 const ACCEPT_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
-/// What a client asks to speak.
+/// A client's request to switch protocols.
 #[derive(Debug)]
 pub(crate) struct Upgrade {
     protocol: HeaderValue,
-    /// What the backend has to answer to the key of a WebSocket.
+    /// The `Sec-WebSocket-Accept` value that the backend must return, for a WebSocket.
     accept: Option<String>,
-    /// Whether the client asked by CONNECT.
+    /// Whether the client used extended CONNECT.
     is_connect: bool,
 }
 
 impl Upgrade {
-    /// What this request asks for, if anything. CONNECT with a protocol is turned into the GET that means the same.
+    /// Returns the upgrade that the request asks for, if any. An extended CONNECT is rewritten to
+    /// the equivalent GET.
     pub(crate) fn of(
         head: &mut request::Parts,
         present: HeaderSet,
@@ -71,9 +74,9 @@ impl Upgrade {
             return Err(ProxyError::websocket_version());
         }
         if head.headers.contains_key(CONTENT_LENGTH) {
-            // What follows belongs to the tunnel (RFC 9110 9.3.6).
+            // All following data belongs to the tunnel (RFC 9110 9.3.6).
             return Err(ProxyError::bad_request(
-                "CONNECT must not have content or Content-Length",
+                "CONNECT must not have a body or Content-Length",
             ));
         }
         head.method = Method::GET;
@@ -93,8 +96,8 @@ impl Upgrade {
 
     fn by_field(head: &request::Parts) -> Result<Option<Upgrade>, ProxyError> {
         let headers = &head.headers;
-        let mut asked = headers.get_all(UPGRADE).iter();
-        let Some(protocol) = asked.next().filter(|_| lists_upgrade(headers)) else {
+        let mut requested = headers.get_all(UPGRADE).iter();
+        let Some(protocol) = requested.next().filter(|_| lists_upgrade(headers)) else {
             return Ok(None);
         };
         let is_websocket = is_websocket(protocol);
@@ -104,12 +107,13 @@ impl Upgrade {
                     .get(CONTENT_LENGTH)
                     .is_some_and(|length| length != "0")
         };
-        if asked.next().is_some()
+        if requested.next().is_some()
             || !is_one_protocol(protocol)
             || is_http2(protocol)
             || is_websocket && has_content()
         {
-            // Nobody has to take an offer up (RFC 9110 7.8). That of a WebSocket has no content.
+            // A server may ignore an upgrade (RFC 9110 7.8). A WebSocket handshake cannot have a
+            // body.
             return Ok(None);
         }
         let accept = match is_websocket {
@@ -123,42 +127,45 @@ impl Upgrade {
         }))
     }
 
-    /// Whether the client can do nothing with an answer that does not take it up.
+    /// Returns true if the request is useless without the upgrade, which is the case for
+    /// WebSockets.
     pub(crate) fn is_needed(&self) -> bool {
         self.accept.is_some()
     }
 
-    /// Asks the backend. Called after the fields of the client's connection were removed.
+    /// Adds the upgrade headers for the backend. Call this after removing the hop-by-hop headers.
     pub(crate) fn write_request_headers(&self, headers: &mut HeaderMap) {
         headers.insert(CONNECTION, UPGRADE_TOKEN);
         headers.insert(UPGRADE, self.protocol.clone());
     }
 
-    /// Whether a backend's answer takes it up: 101, the same protocol, and over a WebSocket the right answer to the key.
-    pub(crate) fn is_taken_up<B>(&self, answer: &Response<B>) -> bool {
-        let headers = answer.headers();
-        let is_same = headers.get(UPGRADE).is_some_and(|told| {
-            told.as_bytes()
+    /// Returns true if the backend accepted the upgrade: status 101, the same protocol, and for a
+    /// WebSocket the correct `Sec-WebSocket-Accept`.
+    pub(crate) fn is_taken_up<B>(&self, response: &Response<B>) -> bool {
+        let headers = response.headers();
+        let is_same = headers.get(UPGRADE).is_some_and(|value| {
+            value.as_bytes()
                 .eq_ignore_ascii_case(self.protocol.as_bytes())
         });
         let is_accepted = match &self.accept {
             None => true,
             Some(accept) => headers
                 .get(SEC_WEBSOCKET_ACCEPT)
-                .is_some_and(|told| told.as_bytes() == accept.as_bytes()),
+                .is_some_and(|value| value.as_bytes() == accept.as_bytes()),
         };
-        answer.status() == StatusCode::SWITCHING_PROTOCOLS && is_same && is_accepted
+        response.status() == StatusCode::SWITCHING_PROTOCOLS && is_same && is_accepted
     }
 
-    /// Whether this answer of a backend, passed on as it is, would tell the client that it was taken up though it was not: to CONNECT any 2xx
-    /// does (RFC 8441 5), and a backend means by it what it means to the GET that it got.
+    /// Returns true if the client would mistake `status` for an accepted upgrade. Any 2xx accepts a
+    /// CONNECT (RFC 8441 5), but the backend was responding to an ordinary GET.
     pub(crate) fn is_mistaken_for(&self, status: StatusCode) -> bool {
         self.is_connect && status.is_success()
     }
 
-    /// Turns the backend's 101 into the client's answer. Called after the fields of the backend's connection were removed.
+    /// Converts the backend's 101 into the client's response. Call this after removing the
+    /// hop-by-hop headers.
     pub(crate) fn write_response_headers(&self, head: &mut Response<()>) {
-        // What follows is no content, whatever the backend says of its length (RFC 9110 8.6).
+        // The following data is not a body, so drop any length from the backend (RFC 9110 8.6).
         head.headers_mut().remove(CONTENT_LENGTH);
         if self.is_connect {
             *head.status_mut() = StatusCode::OK;
@@ -179,7 +186,8 @@ fn lists_upgrade(headers: &HeaderMap) -> bool {
         .any(|token| token.trim().eq_ignore_ascii_case("upgrade"))
 }
 
-/// A list would leave the choice to the backend, and us to compare.
+/// Returns true if `value` names a single protocol. Lists are not supported, because the backend's
+/// choice would have to be checked against them.
 fn is_one_protocol(value: &HeaderValue) -> bool {
     value
         .to_str()
@@ -192,7 +200,7 @@ fn is_websocket(protocol: &HeaderValue) -> bool {
         .eq_ignore_ascii_case(WEBSOCKET.as_bytes())
 }
 
-/// HTTP/2 is agreed on with the gateway, never with a backend through it.
+/// Returns true for HTTP/2, which clients negotiate with the gateway and never with a backend.
 fn is_http2(protocol: &HeaderValue) -> bool {
     protocol
         .as_bytes()
@@ -201,10 +209,10 @@ fn is_http2(protocol: &HeaderValue) -> bool {
         || protocol.as_bytes().starts_with(b"HTTP/")
 }
 
-/// The key of a handshake that is right otherwise too (RFC 6455 4.2.1).
+/// Validates a WebSocket handshake and returns its key (RFC 6455 4.2.1).
 fn websocket_key(head: &request::Parts) -> Result<&[u8], ProxyError> {
     if head.method != Method::GET {
-        return Err(ProxyError::bad_request("a WebSocket begins with GET"));
+        return Err(ProxyError::bad_request("a WebSocket handshake must use GET"));
     }
     if head
         .headers
@@ -222,7 +230,7 @@ fn websocket_key(head: &request::Parts) -> Result<&[u8], ProxyError> {
     match (key, keys.next()) {
         (Some(key), None) => Ok(key.as_bytes()),
         _ => Err(ProxyError::bad_request(
-            "Sec-WebSocket-Key is not one key of 16 bytes",
+            "Sec-WebSocket-Key must be a single key of 16 bytes",
         )),
     }
 }
@@ -251,18 +259,19 @@ mod tests {
         request.body(()).unwrap().into_parts().0
     }
 
-    /// `None`: refused; `Some("")`: no upgrade.
-    fn asked(method: &str, fields: &str) -> Option<String> {
+    /// Returns the requested protocol, an empty string for no upgrade, or `None` if the request is
+    /// rejected.
+    fn requested(method: &str, fields: &str) -> Option<String> {
         let mut head = head(method, fields);
         let present = HeaderSet::of(&head.headers);
-        let asked = Upgrade::of(&mut head, present, || 0).ok()?;
-        Some(asked.map_or(String::new(), |upgrade| {
+        let requested = Upgrade::of(&mut head, present, || 0).ok()?;
+        Some(requested.map_or(String::new(), |upgrade| {
             upgrade.protocol.to_str().unwrap().to_owned()
         }))
     }
 
     #[test]
-    fn a_client_is_told_no_length_of_a_tunnel() {
+    fn an_upgrade_response_has_no_content_length() {
         for (is_connect, expected) in [
             (true, StatusCode::OK),
             (false, StatusCode::SWITCHING_PROTOCOLS),
@@ -286,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_clear_offer_is_passed_on() {
+    fn only_an_unambiguous_upgrade_is_forwarded() {
         let websocket =
             format!("Connection: Upgrade\nUpgrade: websocket\nSec-WebSocket-Version: 13\n{KEY}");
         let table = [
@@ -356,7 +365,7 @@ mod tests {
         ];
         for (method, fields, expected) in table {
             assert_eq!(
-                asked(method, &fields).as_deref(),
+                requested(method, &fields).as_deref(),
                 expected,
                 "{method} {fields}"
             );
@@ -364,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_right_answer_opens_the_tunnel() {
+    fn only_a_matching_response_opens_the_tunnel() {
         let fields =
             format!("Connection: Upgrade\nUpgrade: websocket\nSec-WebSocket-Version: 13\n{KEY}");
         let upgrade = Upgrade::of(&mut head("GET", &fields), HeaderSet::UPGRADE, || 0)
@@ -379,9 +388,9 @@ mod tests {
             (101, right.replace("WebSocket\n", "other\n"), false),
         ];
         for (status, fields, expected) in table {
-            let mut answer = Response::builder().status(status).body(()).unwrap();
-            *answer.headers_mut() = head("GET", &fields).headers;
-            assert_eq!(upgrade.is_taken_up(&answer), expected, "{status} {fields}");
+            let mut response = Response::builder().status(status).body(()).unwrap();
+            *response.headers_mut() = head("GET", &fields).headers;
+            assert_eq!(upgrade.is_taken_up(&response), expected, "{status} {fields}");
         }
     }
 }

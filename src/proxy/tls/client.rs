@@ -1,8 +1,8 @@
-//! Who a client is, by its certificate: an element of `X-Forwarded-Client-Cert`, in the form that Envoy gives it.
+//! Describes a client certificate as an element of `X-Forwarded-Client-Cert`, in Envoy's format.
 //!
-//! `Hash=...;Subject="...";URI=...;DNS=...`: the SHA-256 of the certificate, its subject as RFC 4514 writes it, and its names. The certificate was
-//! verified before, but whoever it was signed for may have chosen its names. So nothing in them can end a value: what could is written
-//! as an escape of the form that it stands in.
+//! The element is `Hash=...;Subject="...";URI=...;DNS=...`: the certificate's SHA-256 hash, its
+//! subject in RFC 4514 form, and its alternative names. The certificate is verified, but its owner
+//! may have chosen the names, so all characters that could end a value are escaped.
 
 use std::fmt::Write as _;
 
@@ -16,10 +16,11 @@ use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 
 use crate::policy::ClientCertificate;
 
-/// Bytes of an element at most; above, the names are left out, and the hash alone says who it is.
+/// The maximum size of an element. A longer one is reduced to the hash.
 const ELEMENT_BYTES_MAX: usize = 4096;
 
-/// Attributes that OpenSSL, and so Envoy, names otherwise than the parser's registry, or that the registry lacks.
+/// The OpenSSL (and Envoy) names of attributes that the parser's registry lacks or names
+/// differently.
 const ATTRIBUTE_NAMES: [(&str, &str); 12] = [
     ("1.2.840.113549.1.9.1", "emailAddress"),
     ("0.9.2342.19200300.100.1.1", "UID"),
@@ -35,11 +36,11 @@ const ATTRIBUTE_NAMES: [(&str, &str); 12] = [
     ("2.5.4.65", "pseudonym"),
 ];
 
-/// The element that tells of `certificate`.
+/// Returns the `X-Forwarded-Client-Cert` element for `certificate`.
 pub(super) fn element(certificate: &CertificateDer<'_>) -> HeaderValue {
     let mut hash = String::from("Hash=");
     for byte in Sha256::digest(certificate) {
-        // Writing into a string does not fail.
+        // Writing to a string cannot fail.
         let _ = write!(hash, "{byte:02x}");
     }
     let whole = match X509Certificate::from_der(certificate) {
@@ -54,7 +55,7 @@ pub(super) fn element(certificate: &CertificateDer<'_>) -> HeaderValue {
     HeaderValue::try_from(element).expect("every value is of visible ASCII and spaces")
 }
 
-/// What policies go by.
+/// Extracts the certificate's properties that policies can match.
 pub(super) fn certificate_of(certificate: &CertificateDer<'_>) -> ClientCertificate {
     let sha256 = Sha256::digest(certificate)
         .iter()
@@ -102,7 +103,8 @@ fn names(certificate: &X509Certificate<'_>) -> String {
     names
 }
 
-/// RFC 4514: the last part first, parts with a comma between, attributes of one part with a plus.
+/// Formats a name as in RFC 4514: its parts in reverse order and separated by commas, with `+`
+/// between the attributes of one part.
 fn subject(name: &X509Name<'_>) -> String {
     let part = |attributes: Vec<String>| attributes.join("+");
     let parts: Vec<String> = name
@@ -142,7 +144,8 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     written
 }
 
-/// A name, in quotes where it holds what separates values. What no URI and no host may hold is escaped as in a URI.
+/// Formats an alternative name. Quotes it if it contains a separator, and percent-encodes
+/// characters that are invalid in URIs and hosts.
 fn value(text: &str) -> String {
     let mut written = String::with_capacity(text.len());
     for byte in text.bytes() {
@@ -164,7 +167,7 @@ mod tests {
 
     use super::*;
 
-    fn told(subject: &[(DnType, &str)], names: Vec<SanType>) -> String {
+    fn element_without_hash(subject: &[(DnType, &str)], names: Vec<SanType>) -> String {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         for (kind, value) in subject {
@@ -232,16 +235,16 @@ mod tests {
             ),
         ];
         for (subject, names, expected) in table {
-            assert_eq!(told(subject, names), expected);
+            assert_eq!(element_without_hash(subject, names), expected);
         }
         let many = (0..500)
             .map(|number| dns(&format!("host-{number}.example")))
             .collect();
-        assert_eq!(told(&organised, many), "");
+        assert_eq!(element_without_hash(&organised, many), "");
     }
 
     #[test]
-    fn what_cannot_be_read_is_told_by_its_hash() {
+    fn an_unparsable_certificate_is_described_by_its_hash() {
         let element = element(&CertificateDer::from(vec![1, 2, 3]));
         assert_eq!(
             element,

@@ -1,8 +1,9 @@
-//! The handshake of one connection, and what becomes of those that fail.
+//! The TLS handshake of one connection.
 //!
-//! It has `header_read_timeout`, as a head has, and counts for the bounds on connections from its first byte on. One that fails is answered
-//! with an alert of TLS and counted by its reason, and the connection ends like any other: an alert is lost where the socket is closed with
-//! bytes unread.
+//! The handshake must finish within `header_read_timeout`, and counts against the connection limits
+//! from its first byte. A failed handshake gets a TLS alert and is counted by reason. The
+//! connection then ends with a lingering close, because closing a socket with unread bytes would
+//! lose the alert.
 
 use std::io;
 use std::net::IpAddr;
@@ -25,34 +26,34 @@ use super::client::{certificate_of, element};
 use super::settings::ALPN_HTTP2;
 use super::{Secured, SecuredClient};
 
-/// What every handshake begins with: the type of its records (RFC 8446 5.1).
+/// The record type that is the first byte of every handshake (RFC 8446 5.1).
 const HANDSHAKE_RECORD: u8 = 22;
-/// A fatal alert before anything is agreed on: unrecognized_name (RFC 6066 3). The library would say access_denied.
+/// A fatal `unrecognized_name` alert (RFC 6066 3). rustls would send `access_denied` instead.
 const UNRECOGNIZED_NAME: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
 
-/// A request in clear text.
+/// The error for a cleartext request to a TLS port.
 const PLAIN_HTTP: FramingError = FramingError {
     status: StatusCode::BAD_REQUEST,
     reason: "plain_http",
     detail: "this port requires HTTPS, and the request was unencrypted",
 };
 
-/// Why a client did not get a connection.
+/// The reason why a handshake failed.
 #[derive(Debug, Error)]
 enum Failure {
-    /// It speaks something else.
-    #[error("what came is not TLS")]
+    /// The client uses a protocol other than TLS.
+    #[error("the client did not start a TLS handshake")]
     NotTls,
-    /// It speaks HTTP in clear text.
+    /// The client sent cleartext HTTP.
     #[error("the client sent unencrypted HTTP")]
     PlainHttp,
-    /// The table has nothing to show it.
+    /// The table has no certificate for the requested name.
     #[error("no certificate for this name")]
     NoCertificate,
-    /// It went away.
+    /// The client disconnected.
     #[error("the connection ended")]
     Closed(#[source] io::Error),
-    /// One side refuses what the other is or says.
+    /// One side rejected the other's certificate or messages.
     #[error("the handshake failed")]
     Refused(#[from] rustls::Error),
 }
@@ -65,7 +66,7 @@ impl Failure {
         }
     }
 
-    /// As it is counted.
+    /// Returns the metric label for this failure.
     fn reason(&self) -> &'static str {
         use rustls::Error as Tls;
         match self {
@@ -89,10 +90,10 @@ impl Failure {
     }
 }
 
-/// A handshake that failed, with the socket where it is still there.
+/// A failed handshake, with the socket if it is still available.
 type Failed = (Failure, Option<TcpStream>);
 
-/// Serves one connection of a listener that speaks TLS.
+/// Serves one connection of a TLS listener.
 pub(in crate::proxy) async fn serve(
     worker: Rc<Worker>,
     listener: Rc<Listener>,
@@ -104,13 +105,13 @@ pub(in crate::proxy) async fn serve(
     };
     let failures = &worker.metrics.tls_handshake_failures;
     let (stream, secured) = match arrival
-        .in_time(Box::pin(shake_hands(&worker, &listener, stream)))
+        .in_time(Box::pin(run_handshake(&worker, &listener, stream)))
         .await
     {
-        Some(Ok(shaken)) => shaken,
+        Some(Ok(handshake)) => handshake,
         Some(Err((failure, stream))) => {
             failures.with_label_values(&[failure.reason()]).inc();
-            tracing::debug!(listener = listener.options.name, client = %address, error = &failure as &dyn std::error::Error, "no TLS");
+            tracing::debug!(listener = listener.options.name, client = %address, error = &failure as &dyn std::error::Error, "TLS handshake failed");
             let refusal = matches!(failure, Failure::PlainHttp).then_some(PLAIN_HTTP);
             if let Some(stream) = stream {
                 arrival.refuse(stream, refusal).await;
@@ -123,7 +124,7 @@ pub(in crate::proxy) async fn serve(
     connection::serve(worker, listener, stream, address, Some(secured)).await;
 }
 
-async fn shake_hands(
+async fn run_handshake(
     worker: &Worker,
     listener: &Listener,
     mut stream: TcpStream,
@@ -144,7 +145,7 @@ async fn shake_hands(
         .server_name()
         .map(str::to_ascii_lowercase);
     let selected = listener.of_host(name.as_deref().unwrap_or_default());
-    // Where none takes the name, nothing is served on the connection but 421 and 404, by whichever settings.
+    // If no listener accepts the name, requests only get 421 or 404, so any settings will do.
     let Some(tls) = selected.unwrap_or(&listener.options).tls.as_ref() else {
         return Err((Failure::NotTls, Some(start.io)));
     };
@@ -154,15 +155,16 @@ async fn shake_hands(
         .certificate_for(name.as_deref())
         .is_none()
     {
-        // Whether it arrives or not, the connection ends.
+        // The connection closes whether or not the alert is delivered.
         let _ = start.io.write_all(&UNRECOGNIZED_NAME).await;
         return Err((Failure::NoCertificate, Some(start.io)));
     }
-    let shaken = start.into_stream(tls.config()).into_fallible().await;
-    let mut stream = shaken.map_err(|(error, stream)| (Failure::of(error), Some(stream)))?;
+    let handshake = start.into_stream(tls.config()).into_fallible().await;
+    let mut stream = handshake.map_err(|(error, stream)| (Failure::of(error), Some(stream)))?;
     let is_resumed = stream.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed);
     if is_resumed && let Err(error) = tls.verify_again(stream.get_ref().1.peer_certificates()) {
-        // Told by the end of the session: what came of it before is not answered.
+        // The handshake is already complete, so reject the client by closing the session before any
+        // request is read.
         let _ = stream.shutdown().await;
         return Err((Failure::Refused(error), Some(stream.into_inner().0)));
     }
@@ -171,14 +173,14 @@ async fn shake_hands(
         .tls_handshakes
         .with_label_values(&[if is_resumed { "resumed" } else { "full" }])
         .inc();
-    let secured = agreed(
+    let secured = negotiated(
         stream.get_ref().1,
         selected.map(|options| options.name.clone()),
     );
     Ok((stream, secured))
 }
 
-/// The first byte, which stays where it is.
+/// Returns the first byte without consuming it.
 async fn first_byte(stream: &mut TcpStream) -> io::Result<u8> {
     let mut byte = [0];
     match stream.peek(&mut byte).await? {
@@ -187,17 +189,17 @@ async fn first_byte(stream: &mut TcpStream) -> io::Result<u8> {
     }
 }
 
-fn agreed(session: &ServerConnection, listener: Option<String>) -> Secured {
+fn negotiated(session: &ServerConnection, listener: Option<String>) -> Secured {
     let protocol = match session.alpn_protocol() {
         Some(ALPN_HTTP2) => Protocol::Http2,
-        // Without ALPN (RFC 9112 is what a client speaks that has said nothing).
+        // A client without ALPN uses HTTP/1.1 (RFC 9112).
         _ => Protocol::Http1,
     };
     let certificate = session.peer_certificates().and_then(|chain| chain.first());
-    let client = certificate.map(|shown| {
+    let client = certificate.map(|leaf| {
         Box::new(SecuredClient {
-            element: element(shown),
-            certificate: certificate_of(shown),
+            element: element(leaf),
+            certificate: certificate_of(leaf),
         })
     });
     Secured {

@@ -1,21 +1,24 @@
-//! TLS on listeners: what is checked at the start, and the handshake of each connection.
+//! TLS on listeners: the settings, which are validated at startup, and the handshake of each
+//! connection.
 //!
 //! ```text
-//! socket -> [PROXY header] -> ClientHello -> name (SNI) -> listener of the address, certificate of the live table
+//! socket -> [PROXY header] -> ClientHello -> name (SNI) -> listener and live certificate
 //!                                                               |
-//!            connection of HTTP/1.1 or HTTP/2 (ALPN)  <-  handshake by that listener's settings
+//!         HTTP/1.1 or HTTP/2 connection (ALPN)  <-  handshake with that listener's settings
 //! ```
 //!
-//! [`Tls`] is what a listener's configuration says, loaded and checked before any address is bound. `handshake` runs on the worker's thread, as
-//! everything of a connection does. It asks the live table for a certificate each time, so that a change of one is there for the next
-//! client, with the table and at once; connections that stand keep what they have. `client` says who a client is, by its certificate, in the
-//! words of a header field.
+//! [`Tls`] holds a listener's settings, which are loaded and checked before any address is bound.
+//! `handshake` runs on the worker's thread, like the rest of the connection. It looks the
+//! certificate up in the live table each time, so a new certificate applies to the next client,
+//! while open connections keep theirs. `client` describes a client certificate as a header value.
 //!
-//! What HTTP needs to know of it afterwards is little: [`Secured`]. A request is taken only by the listener that the name selected
-//! (`exchange`, *admit*): HTTP/2 clients use a connection for every host that its certificate names (RFC 9113 9.1.1), and a host may be
-//! another listener's, with other routes and another demand on clients.
+//! [`Secured`] is the result that the HTTP layer needs. A request is accepted only by the listener
+//! that SNI selected (`exchange`, *admit*), because HTTP/2 clients reuse a connection for every
+//! host in its certificate (RFC 9113 9.1.1), and a host may belong to a listener with other routes
+//! and client certificate requirements.
 //!
-//! Absent on purpose: early data (0-RTT), which can be replayed; stapled OCSP answers, for which nobody asks any more.
+//! Deliberately unsupported: early data (0-RTT), which can be replayed, and OCSP stapling, which is
+//! no longer in demand.
 
 mod client;
 mod handshake;
@@ -29,22 +32,23 @@ use crate::policy::ClientCertificate;
 pub(super) use handshake::serve;
 pub use settings::{Tls, TlsError};
 
-/// What a handshake agreed on.
+/// The result of a TLS handshake.
 #[derive(Debug)]
 pub(super) struct Secured {
-    /// By ALPN; without it HTTP/1.1.
+    /// The protocol negotiated with ALPN, or HTTP/1.1 without ALPN.
     pub(super) protocol: Protocol,
-    /// The name of the listener that the client's SNI selected; `None`: none of the address takes that name.
+    /// The name of the listener that the client's SNI selected, or `None` if no listener on the
+    /// address accepts that name.
     pub(super) listener: Option<String>,
-    /// Whose certificate was verified.
+    /// The verified client certificate, if the client presented one.
     pub(super) client: Option<Box<SecuredClient>>,
 }
 
-/// A client that showed a certificate.
+/// The details of a verified client certificate.
 #[derive(Debug)]
 pub(super) struct SecuredClient {
-    /// As it stands in `X-Forwarded-Client-Cert`.
+    /// The certificate as an `X-Forwarded-Client-Cert` element.
     pub(super) element: HeaderValue,
-    /// What policies go by.
+    /// The certificate's properties that policies can match.
     pub(super) certificate: ClientCertificate,
 }

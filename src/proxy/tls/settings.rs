@@ -1,4 +1,4 @@
-//! What a listener's configuration says of TLS, loaded and checked.
+//! Loads and validates a listener's TLS settings.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,71 +20,71 @@ use crate::config::{ClientAuth, ListenerTlsConfig, TlsVersion};
 use crate::model::pem::{self, PemError};
 use crate::table::Live;
 
-/// The protocol of ALPN (RFC 7301) that means HTTP/2.
+/// The ALPN identifier (RFC 7301) of HTTP/2.
 pub(super) const ALPN_HTTP2: &[u8] = b"h2";
-/// The one that means HTTP/1.1.
+/// The ALPN identifier of HTTP/1.1.
 const ALPN_HTTP1: &[u8] = b"http/1.1";
 
-/// Why a listener cannot speak TLS as it is told.
+/// An error in a listener's TLS settings.
 #[derive(Debug, Error)]
 pub enum TlsError {
-    /// No suite has this name.
-    #[error("`{name}` is not a supported cipher suite: {known}")]
+    /// A cipher suite name is unknown.
+    #[error("`{name}` is not a supported cipher suite; valid values are {known}")]
     Suite {
-        /// As it was written.
+        /// The configured name.
         name: String,
-        /// Those that there are.
+        /// The supported names, separated by commas.
         known: String,
     },
-    /// The suites are of versions that are not spoken.
-    #[error("none of these is of TLS {0} or later")]
+    /// No configured cipher suite works with the enabled TLS versions.
+    #[error("none of these cipher suites supports TLS {0} or later")]
     NoSuite(&'static str),
-    /// The file of the clients' CAs cannot be read.
+    /// The client CA file cannot be read.
     #[error("cannot read PEM from {path}: {source}")]
     ClientCa {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// A block in it is cut off or damaged.
+    /// A PEM block in the client CA file is truncated or damaged.
     #[error("{path} is not PEM: {source}")]
     ClientCaPem {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Where, and why.
+        /// The location and cause of the error.
         #[source]
         source: PemError,
     },
-    /// There is no CA in it.
+    /// The client CA file contains no certificate.
     #[error("{0} contains no certificate in PEM")]
     NoClientCa(PathBuf),
-    /// A certificate in it is not one.
+    /// The client CA file contains an invalid certificate.
     #[error("{path} contains a certificate that cannot be a CA: {source}")]
     ClientCaContent {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: rustls::Error,
     },
-    /// The CAs cannot be used.
-    #[error("clients cannot be verified by {path}: {source}")]
+    /// No verifier can be built from the client CAs.
+    #[error("cannot use {path} to verify clients: {source}")]
     Verifier {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: VerifierBuilderError,
     },
-    /// The system gives no random key for tickets.
-    #[error("no key for session tickets: {0}")]
+    /// The system's random number generator could not provide a session ticket key.
+    #[error("cannot generate a key for session tickets: {0}")]
     Tickets(#[source] rustls::Error),
 }
 
 impl TlsError {
-    /// Which key of the listener's `tls` section is wrong.
+    /// Returns the key in the listener's `tls` section that caused the error.
     pub fn key(&self) -> &'static str {
         match self {
             TlsError::Suite { .. } | TlsError::NoSuite(_) => "cipher_suites",
@@ -98,8 +98,10 @@ impl TlsError {
     }
 }
 
-/// How one listener speaks TLS. All its clones share the key of the tickets, which no other listener has: a session of one cannot be resumed
-/// at another, which may ask more of its clients.
+/// The TLS settings of one listener.
+///
+/// Clones share a session ticket key that no other listener has. A session therefore cannot be
+/// resumed on another listener, which may have stricter client requirements.
 #[derive(Debug, Clone)]
 pub struct Tls {
     config: Arc<ServerConfig>,
@@ -107,16 +109,16 @@ pub struct Tls {
     origin: Arc<Origin>,
 }
 
-/// What a [`Tls`] was made of.
+/// The inputs from which a [`Tls`] was built.
 #[derive(Debug, PartialEq, Eq)]
 struct Origin {
     config: ListenerTlsConfig,
     http2: bool,
-    /// What the file of the clients' CAs held.
+    /// The certificates that were read from the client CA file.
     authorities: Vec<CertificateDer<'static>>,
 }
 
-/// Two are equal where the same was read for both; each has ticket keys of its own even so.
+/// Compares the settings and the loaded CAs. Session ticket keys are ignored.
 impl PartialEq for Tls {
     fn eq(&self, other: &Tls) -> bool {
         self.origin == other.origin
@@ -125,7 +127,7 @@ impl PartialEq for Tls {
 
 impl Eq for Tls {}
 
-/// Who verifies certificates of clients.
+/// The settings for verifying client certificates.
 #[derive(Debug, Clone)]
 struct Clients {
     verifier: Arc<dyn ClientCertVerifier>,
@@ -133,11 +135,13 @@ struct Clients {
 }
 
 impl Tls {
-    /// Loads what `config` names. `http2`: whether ALPN offers it.
+    /// Builds the settings from `config` and the files that it names. If `http2` is true, ALPN
+    /// offers HTTP/2.
     ///
     /// # Errors
     ///
-    /// A name that is unknown, or a file that is not what it should be.
+    /// Returns an error if the cipher suites are unknown or unusable, or the client CA file is
+    /// unreadable or invalid.
     pub fn new(config: &ListenerTlsConfig, http2: bool) -> Result<Tls, TlsError> {
         let mut provider = crypto::ring::default_provider();
         if !config.cipher_suites.is_empty() {
@@ -148,14 +152,14 @@ impl Tls {
                 .collect::<Result<_, _>>()?;
         }
         let provider = Arc::new(provider);
-        let (versions, least): (&[&SupportedProtocolVersion], _) = match config.min_version {
+        let (versions, min_version): (&[&SupportedProtocolVersion], _) = match config.min_version {
             TlsVersion::Tls12 => (&[&TLS12, &TLS13], "1.2"),
             TlsVersion::Tls13 => (&[&TLS13], "1.3"),
         };
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(versions);
-        // The provider is sound otherwise: a version without a suite is all that can be wrong.
-        let builder = builder.map_err(|_| TlsError::NoSuite(least))?;
+        // With this provider, the only possible error is that no suite matches the versions.
+        let builder = builder.map_err(|_| TlsError::NoSuite(min_version))?;
         let mut authorities = Vec::new();
         let clients = match &config.client_ca {
             None => None,
@@ -171,16 +175,16 @@ impl Tls {
             None => builder.with_no_client_auth(),
             Some(clients) => builder.with_client_cert_verifier(Arc::clone(&clients.verifier)),
         };
-        let mut made = builder.with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
-        made.alpn_protocols = match http2 {
+        let mut server_config = builder.with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
+        server_config.alpn_protocols = match http2 {
             true => vec![ALPN_HTTP2.to_vec(), ALPN_HTTP1.to_vec()],
             false => vec![ALPN_HTTP1.to_vec()],
         };
-        // Tickets hold all that is needed, and are sealed: nothing is kept for clients that never come back.
-        made.session_storage = Arc::new(NoServerSessionStorage {});
+        // Encrypted tickets contain the whole session, so the server stores nothing per client.
+        server_config.session_storage = Arc::new(NoServerSessionStorage {});
         match config.session_tickets {
-            true => made.ticketer = crypto::ring::Ticketer::new().map_err(TlsError::Tickets)?,
-            false => made.send_tls13_tickets = 0,
+            true => server_config.ticketer = crypto::ring::Ticketer::new().map_err(TlsError::Tickets)?,
+            false => server_config.send_tls13_tickets = 0,
         }
         let origin = Arc::new(Origin {
             config: config.clone(),
@@ -188,13 +192,14 @@ impl Tls {
             authorities,
         });
         Ok(Tls {
-            config: Arc::new(made),
+            config: Arc::new(server_config),
             clients,
             origin,
         })
     }
 
-    /// The same, with the certificates of the live table; without them there is none to show.
+    /// Makes the settings use the certificates of the live table. Until then they have no
+    /// certificate.
     pub(in crate::proxy) fn with_certificates_of(self, live: &Arc<Live>) -> Tls {
         let mut config = Arc::unwrap_or_clone(self.config);
         config.cert_resolver = Arc::new(LiveCertificates(Arc::clone(live)));
@@ -204,16 +209,16 @@ impl Tls {
         }
     }
 
-    /// What handshakes are made with.
+    /// Returns the rustls configuration for handshakes.
     pub(super) fn config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.config)
     }
 
-    /// Verifies once more what a resumed session brought along: its certificate may have expired since.
+    /// Verifies the client certificate of a resumed session again, because it may have expired.
     ///
     /// # Errors
     ///
-    /// It does not hold any more, or there is none and there must be.
+    /// Returns an error if the certificate is no longer valid, or is required but absent.
     pub(super) fn verify_again(
         &self,
         chain: Option<&[CertificateDer<'_>]>,
@@ -231,7 +236,7 @@ impl Tls {
     }
 }
 
-/// The suite with this IANA name.
+/// Returns the cipher suite with this IANA name.
 fn suite(provider: &CryptoProvider, name: &str) -> Result<SupportedCipherSuite, TlsError> {
     let found = provider
         .cipher_suites
@@ -246,7 +251,7 @@ fn suite(provider: &CryptoProvider, name: &str) -> Result<SupportedCipherSuite, 
     })
 }
 
-/// The library marks suites of TLS 1.3 where IANA does not.
+/// Returns the IANA name of a suite. rustls uses the prefix `TLS13_` where IANA uses `TLS_`.
 fn iana_name(suite: &SupportedCipherSuite) -> String {
     let name = suite.suite().as_str().unwrap_or_default();
     name.strip_prefix("TLS13_")
@@ -264,7 +269,7 @@ fn read(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     })
 }
 
-/// `path` is where the authorities come from.
+/// Builds a client certificate verifier for `authorities`. `path` is their file, for errors.
 fn verifier(
     provider: &Arc<CryptoProvider>,
     path: &Path,
@@ -297,12 +302,12 @@ fn verifier(
     })
 }
 
-/// The certificates of the live table.
+/// A certificate resolver that uses the live table.
 struct LiveCertificates(Arc<Live>);
 
 impl fmt::Debug for LiveCertificates {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The table may be large.
+        // Omit the table, which may be large.
         f.write_str("LiveCertificates")
     }
 }
@@ -321,7 +326,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_ca_of_clients_is_read_however_the_files_were_joined() {
+    fn every_client_ca_is_read_from_concatenated_files() {
         let authority = || {
             let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
             params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

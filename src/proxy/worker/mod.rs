@@ -1,7 +1,8 @@
-//! A worker: a thread that serves, and the orders that it takes.
+//! A worker thread and the commands that it accepts.
 //!
-//! It runs one coarse clock for all of its deadlines: a tick every [`TICK`] looks at each connection, instead of a timer for each
-//! request. What needs precision (a rule's timeouts) has timers of its own.
+//! A worker uses one coarse clock instead of a timer per request: every [`TICK`] it checks the
+//! deadlines of each connection. Timeouts that need precision, such as a rule's, have their own
+//! timers.
 
 pub(super) mod workers;
 
@@ -28,21 +29,25 @@ use crate::table::Live;
 use crate::upstream::balance::Points;
 use crate::upstream::{EndpointRegistry, TlsClients, Upstreams};
 
-/// The step of a worker's clock.
+/// The interval at which a worker updates its clock and checks deadlines.
 pub(super) const TICK: Duration = Duration::from_millis(100);
-/// Ticks between two sweeps of the pools.
+/// The number of ticks between two sweeps of the connection pools.
 const SWEEP_TICKS: u64 = 10;
-/// mimalloc keeps what was freed for a second before it may go back to the system.
-const FREED_KEPT: Duration = Duration::from_millis(1100);
-/// So much is a page of its own to mimalloc, which looks for what may go back where such a page is freed.
+/// The delay before freed memory can be returned to the system. mimalloc keeps it for a second.
+const PURGE_DELAY: Duration = Duration::from_millis(1100);
+/// An allocation size that gets its own page in mimalloc. Freeing such a page makes mimalloc return
+/// unused memory to the system.
 const OWN_PAGE_BYTES: usize = 1024 * 1024;
-/// How long idle connections stay open after a drain began, so that a request that is on its way is still answered. Over HTTP/2 requests are taken for as
-/// long; then the client is told which was the last, and has the same time to say that it knows.
+/// The time for which idle connections stay open after a drain starts, so that requests in transit
+/// are still served.
+///
+/// HTTP/2 connections accept requests for this long, then get the final GOAWAY and the same time
+/// again to acknowledge it.
 pub(super) const DRAIN_GRACE: Duration = Duration::from_secs(1);
-/// How much the worker threads yield to Raft and the rest: the kernel's nice value is raised by this.
+/// The increase in the nice value of worker threads, so that Raft and other threads take priority.
 const NICENESS: i32 = 5;
 
-/// What a worker is started with.
+/// The resources that a worker starts with.
 pub(super) struct Setup {
     pub(super) index: usize,
     pub(super) sockets: Vec<(Listener, std::net::TcpListener)>,
@@ -54,24 +59,26 @@ pub(super) struct Setup {
     pub(super) checks: Arc<Checks>,
     pub(super) draining: watch::Receiver<bool>,
     pub(super) orders: mpsc::UnboundedReceiver<Order>,
-    /// Where each worker takes its orders.
+    /// The command channels of all workers.
     pub(super) workers: Arc<[mpsc::UnboundedSender<Order>]>,
 }
 
-/// What a worker is asked to do while it runs.
+/// A command for a running worker.
 #[derive(Debug)]
 pub(super) enum Order {
-    /// Accept here too.
+    /// Accept connections on an additional socket.
     Listen(Box<(Listener, std::net::TcpListener)>),
-    /// Serve new connections of the address by these options: the first's hold for connections.
+    /// Replace the listeners of an address for new connections. The first one's options apply to
+    /// whole connections.
     Set(SocketAddr, Box<(ListenerOptions, Vec<ListenerOptions>)>),
-    /// Accept no more at the address, and drain its connections. The sender is dropped once the socket is closed.
+    /// Stop accepting on the address, and drain its connections. The sender is dropped once the
+    /// socket is closed.
     Close(SocketAddr, oneshot::Sender<()>),
-    /// Serve what another worker accepted.
+    /// Serve a connection that another worker accepted.
     Serve(Handed),
 }
 
-/// Starts the thread. What is given is done once the worker ended.
+/// Starts a worker thread. The returned receiver completes when the worker has stopped.
 pub(super) fn start_worker(setup: Setup) -> io::Result<oneshot::Receiver<()>> {
     let index = setup.index;
     let (end, ended) = oneshot::channel();
@@ -86,9 +93,10 @@ pub(super) fn start_worker(setup: Setup) -> io::Result<oneshot::Receiver<()>> {
             Ok(runtime) => runtime,
             Err(error) => return drop(started.send(Err(error))),
         };
-        // The calling thread's priority only, on Linux. Where it is not allowed, the worker runs as it is.
+        // On Linux this affects only the calling thread. If it fails, the worker keeps its
+        // priority.
         if let Err(error) = rustix::process::nice(NICENESS) {
-            tracing::debug!(%error, "priority of a proxy worker not lowered");
+            tracing::debug!(%error, "could not lower the priority of a proxy worker");
         }
         drop(started.send(Ok(())));
         runtime.block_on(run_worker(setup));
@@ -103,7 +111,7 @@ pub(super) fn start_worker(setup: Setup) -> io::Result<oneshot::Receiver<()>> {
     Ok(ended)
 }
 
-/// What all connections of one worker share. Never leaves its thread.
+/// The state shared by all connections of one worker. It never leaves the worker's thread.
 #[derive(Debug)]
 pub(super) struct Worker {
     pub(super) live: Arc<Live>,
@@ -118,7 +126,8 @@ pub(super) struct Worker {
     random: RefCell<fastrand::Rng>,
     now: Cell<Instant>,
     draining_since: Cell<Option<Instant>>,
-    /// When the first and the last connection let go of their buffers that the system may not have got back.
+    /// The times of the first and last buffer release whose memory may not have been returned to
+    /// the system yet.
     resting: Cell<Option<(Instant, Instant)>>,
     connections: RefCell<HashMap<u64, Rc<ClientConnection>, foldhash::fast::RandomState>>,
     next_id: Cell<u64>,
@@ -155,24 +164,26 @@ impl Worker {
         }
     }
 
-    /// The time, up to one tick old.
+    /// Returns the cached time, which is up to one tick old.
     pub(super) fn now(&self) -> Instant {
         self.now.get()
     }
 
-    /// Whether answers should end their connections.
+    /// Returns true if connections should close after their next response.
     pub(super) fn is_draining(&self) -> bool {
         self.draining_since.get().is_some()
     }
 
-    /// From now on answers end their connections. Called before the first listener closes.
+    /// Starts closing connections after their next response. Called before the first listener
+    /// closes.
     pub(super) fn begin_drain(&self) {
         if !self.is_draining() {
             self.draining_since.set(Some(Instant::now()));
         }
     }
 
-    /// Lets another worker serve a connection; gives it back where that one has ended.
+    /// Hands a connection over to another worker. Returns it as an error if that worker has
+    /// stopped.
     pub(super) fn hand_over(&self, other: usize, handed: Handed) -> Result<(), Handed> {
         let Some(other) = self.workers.get(other) else {
             return Err(handed);
@@ -183,22 +194,23 @@ impl Worker {
         }
     }
 
-    /// A point for a weighted choice.
+    /// Returns the next point for choosing a backend by weight.
     pub(super) fn point(&self) -> u64 {
         self.points.borrow_mut().next_point()
     }
 
-    /// 128 random bits, for an identifier.
+    /// Returns 128 random bits for an identifier.
     pub(super) fn random_id(&self) -> u128 {
         self.random.borrow_mut().u128(..)
     }
 
-    /// 64 random bits, for a wait.
+    /// Returns 64 random bits, for example for backoff jitter.
     pub(super) fn random(&self) -> u64 {
         self.random.borrow_mut().u64(..)
     }
 
-    /// Puts a connection or a stream under the worker's clock; gives what [`Worker::remove`] takes.
+    /// Registers a connection or stream with the worker's tick, and returns the ID for
+    /// [`Worker::remove`].
     pub(super) fn add(&self, connection: Rc<ClientConnection>) -> u64 {
         let id = self.next_id.get();
         self.next_id.set(id + 1);
@@ -216,20 +228,20 @@ impl Worker {
         }
     }
 
-    /// A connection lets go of its buffers.
+    /// Records that an idle connection has freed its buffers.
     pub(super) fn note_rest(&self, now: Instant) {
         let first = self.resting.get().map_or(now, |(first, _)| first);
         self.resting.set(Some((first, now)));
     }
 
-    /// Has the allocator give back what connections let go of. By itself it does so in the middle of later work, and a worker whose clients
-    /// all went idle has none.
-    fn give_back(&self, now: Instant) {
+    /// Makes the allocator return the freed buffers to the system. It normally does so during later
+    /// work, but a worker whose clients are all idle has none.
+    fn release_memory(&self, now: Instant) {
         let Some((first, last)) = self.resting.get() else {
             return;
         };
-        if now.saturating_duration_since(first) >= FREED_KEPT {
-            // What the last ones let go of may have to be kept for longer.
+        if now.saturating_duration_since(first) >= PURGE_DELAY {
+            // The most recently freed buffers may need another round.
             self.resting
                 .set(Some((last, last)).filter(|_| last > first));
             drop(std::hint::black_box(Vec::<u8>::with_capacity(
@@ -241,7 +253,7 @@ impl Worker {
     fn tick(&self) {
         let now = Instant::now();
         self.now.set(now);
-        self.give_back(now);
+        self.release_memory(now);
         let draining_since = self.draining_since.get();
         for connection in self.connections.borrow().values() {
             connection.check_deadlines(now);
@@ -250,7 +262,7 @@ impl Worker {
                 continue;
             }
             connection.leave();
-            // Where only the options changed, what is under way takes its time.
+            // If only the options changed, requests in flight have no drain deadline.
             let Some(since) = listener.drained_since().or(draining_since) else {
                 continue;
             };
@@ -288,7 +300,7 @@ async fn run_worker(setup: Setup) {
     let worker = Rc::new(Worker::new(
         live, clients, endpoints, metrics, sinks, checks, workers,
     ));
-    let mut places = Places {
+    let mut slots = ListenerSlots {
         worker: Rc::clone(&worker),
         draining,
         all: HashMap::new(),
@@ -297,35 +309,36 @@ async fn run_worker(setup: Setup) {
     setup
         .sockets
         .into_iter()
-        .for_each(|(listener, socket)| places.listen(listener, socket));
+        .for_each(|(listener, socket)| slots.listen(listener, socket));
     let mut interval = tokio::time::interval(TICK);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut ticks = 0_u64;
     loop {
         tokio::select! {
             biased;
-            Some(order) = orders.recv() => {
-                places.follow(order);
+            Some(command) = orders.recv() => {
+                slots.follow(command);
                 continue;
             }
             _ = interval.tick() => ticks += 1,
         }
-        // A drain keeps its sender until the workers ended; without it the handle was dropped, and nobody waits.
-        if places.draining.has_changed().is_err() {
+        // A drain keeps the sender until the workers stop. If it is gone, the handle was dropped,
+        // so stop immediately.
+        if slots.draining.has_changed().is_err() {
             return;
         }
-        if *places.draining.borrow() {
+        if *slots.draining.borrow() {
             worker.begin_drain();
         }
         worker.tick();
         worker.upstreams.tick();
         if ticks.is_multiple_of(SWEEP_TICKS) {
             worker.upstreams.sweep(&worker.live.load(), worker.now());
-            places.all.retain(|_, place| !place.is_over(index));
+            slots.all.retain(|_, slot| !slot.is_over(index));
         }
-        while places.accepting.try_join_next().is_some() {}
+        while slots.accepting.try_join_next().is_some() {}
         if worker.is_draining()
-            && places.accepting.is_empty()
+            && slots.accepting.is_empty()
             && orders.is_empty()
             && worker.connections.borrow().is_empty()
         {
@@ -334,44 +347,44 @@ async fn run_worker(setup: Setup) {
     }
 }
 
-/// Where one worker accepts.
-struct Places {
+/// The addresses on which one worker accepts connections.
+struct ListenerSlots {
     worker: Rc<Worker>,
     draining: watch::Receiver<bool>,
     all: HashMap<SocketAddr, Rc<ListenerSlot>>,
     accepting: JoinSet<()>,
 }
 
-impl Places {
+impl ListenerSlots {
     fn listen(&mut self, listener: Listener, socket: std::net::TcpListener) {
         let address = listener.address;
-        let place = ListenerSlot::new(listener);
+        let slot = ListenerSlot::new(listener);
         self.accepting.spawn_local(accept_all(
             Rc::clone(&self.worker),
-            Rc::clone(&place),
+            Rc::clone(&slot),
             socket,
             self.draining.clone(),
         ));
-        self.all.insert(address, place);
+        self.all.insert(address, slot);
     }
 
-    fn follow(&mut self, order: Order) {
-        match order {
+    fn follow(&mut self, command: Order) {
+        match command {
             Order::Listen(new) => self.listen(new.0, new.1),
             Order::Set(address, new) => {
-                if let Some(place) = self.all.get(&address) {
-                    place.set(new.0, new.1);
+                if let Some(slot) = self.all.get(&address) {
+                    slot.set(new.0, new.1);
                 }
             }
             Order::Close(address, closed) => {
-                if let Some(place) = self.all.get(&address) {
-                    place.close(closed);
+                if let Some(slot) = self.all.get(&address) {
+                    slot.close(closed);
                 }
             }
             Order::Serve(handed) => {
-                // It counts for the place, which therefore is still there.
-                if let Some(place) = self.all.get(&handed.place) {
-                    take_over(&self.worker, &place.listener(), handed);
+                // The connection is counted for this slot, so the slot still exists.
+                if let Some(slot) = self.all.get(&handed.place) {
+                    take_over(&self.worker, &slot.listener(), handed);
                 }
             }
         }

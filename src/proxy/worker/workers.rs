@@ -1,4 +1,4 @@
-//! All workers together: started, told of changed listeners, and drained.
+//! Starts all workers, notifies them of listener changes, and drains them.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,37 +16,38 @@ use crate::proxy::listener::{BindError, BoundListener, ListenerOptions};
 use crate::table::Live;
 use crate::upstream::{EndpointMonitor, EndpointRegistry, TlsClients};
 
-/// What a proxy is started with.
+/// The options for starting a proxy.
 #[derive(Debug)]
 pub struct ProxyOptions {
-    /// Bound for `workers` workers each.
+    /// The listeners, each bound for `workers` workers.
     pub listeners: Vec<BoundListener>,
-    /// The table that requests load.
+    /// The live routing table.
     pub live: Arc<Live>,
-    /// Where it counts.
+    /// The metrics to update.
     pub metrics: Metrics,
-    /// Where it tells of requests.
+    /// The destinations for access log entries and traces.
     pub sinks: RequestSinks,
-    /// What the node knows of endpoints.
+    /// The node's shared state for backend endpoints.
     pub endpoints: Arc<EndpointRegistry>,
-    /// The keys that tokens of callers are verified with.
+    /// The keys for verifying callers' tokens.
     pub issuer_keys: Arc<IssuerKeys>,
-    /// What is counted for rate limits.
+    /// The rate limit buckets.
     pub limits: Arc<Limits>,
-    /// How many threads; the same as at [`bind`](crate::proxy::bind).
+    /// The number of worker threads. It must equal the number passed to
+    /// [`bind`](crate::proxy::bind).
     pub workers: usize,
 }
 
-/// Why a proxy does not start.
+/// An error starting the proxy.
 #[derive(Debug, Error)]
 pub enum StartError {
-    /// A worker's runtime or thread could not be made.
-    #[error("proxy worker {0} not started")]
+    /// A worker's thread or runtime could not be created.
+    #[error("cannot start proxy worker {0}")]
     Worker(usize, #[source] io::Error),
-    /// The thread that follows endpoints could not be made.
-    #[error("monitor of endpoints not started")]
+    /// The thread that monitors endpoints could not be created.
+    #[error("cannot start the endpoint monitor")]
     Monitor(#[source] io::Error),
-    /// A listener's port is reserved, and cannot be listened on.
+    /// Listening on a reserved port failed.
     #[error(transparent)]
     Listen(#[from] BindError),
 }
@@ -56,7 +57,8 @@ pub enum StartError {
 pub struct Proxy;
 
 impl Proxy {
-    /// Lets clients connect and starts the workers. They serve until [`ProxyHandle::drain`], or until the handle is dropped.
+    /// Starts listening and starts the workers. They serve until [`ProxyHandle::drain`] is called
+    /// or the handle is dropped.
     pub fn start(options: ProxyOptions) -> Result<ProxyHandle, StartError> {
         options
             .listeners
@@ -114,38 +116,38 @@ impl Proxy {
     }
 }
 
-/// The running proxy. Dropping it stops it without a drain.
+/// A handle to the running proxy. Dropping it stops the proxy without a drain.
 #[derive(Debug)]
 pub struct ProxyHandle {
     live: Arc<Live>,
     draining: watch::Sender<bool>,
     workers: Arc<[mpsc::UnboundedSender<Order>]>,
     ended: Vec<oneshot::Receiver<()>>,
-    /// The longest of all listeners that there were.
+    /// The longest drain timeout of all current and former listeners.
     drain_timeout: Duration,
     _monitor: EndpointMonitor,
 }
 
 impl ProxyHandle {
-    /// Serves another listener, bound for as many workers as there are.
+    /// Starts serving another listener, which must be bound for the same number of workers.
     pub fn listen(&mut self, mut bound: BoundListener) {
         if let Err(error) = bound.listen() {
             return tracing::error!(
                 error = &error as &dyn std::error::Error,
-                "listener not served"
+                "cannot serve the listener"
             );
         }
         self.drain_timeout = self.drain_timeout.max(bound.options.drain_timeout);
         for (index, worker) in self.workers.iter().enumerate() {
             if let Some(part) = bound.part(index, &self.live) {
-                // A worker that is gone serves nothing.
+                // Sending fails only if the worker has stopped, which can be ignored.
                 let _ = worker.send(Order::Listen(Box::new(part)));
             }
         }
     }
 
-    /// Serves new connections at `address` by other options; `sharing` are the listeners that share the address. Connections that are
-    /// open keep what they began with and end with their next answer.
+    /// Replaces the options for new connections at `address`. `sharing` lists the other listeners
+    /// on that address. Open connections keep their options, and close after their next response.
     pub fn set(
         &mut self,
         address: SocketAddr,
@@ -164,8 +166,8 @@ impl ProxyHandle {
         }
     }
 
-    /// Accepts no more at `address` and drains its connections as [`drain`](ProxyHandle::drain) does, beside everything else. Done once the
-    /// address is free again.
+    /// Stops accepting at `address` and drains its connections in the background, like
+    /// [`drain`](ProxyHandle::drain). Returns once the address is free.
     pub async fn close(&mut self, address: SocketAddr) {
         let closing: Vec<_> = self
             .workers
@@ -177,18 +179,20 @@ impl ProxyHandle {
             })
             .collect();
         for closed in closing {
-            // Dropped either way.
+            // The worker signals completion by dropping the sender.
             let _ = closed.await;
         }
     }
 
-    /// Stops accepting, answers with `Connection: close`, finishes what is under way, closes idle connections after a second, and gives
-    /// up after each listener's `drain_timeout`. Done once all workers ended.
+    /// Shuts the proxy down gracefully, and returns once all workers have stopped.
+    ///
+    /// Stops accepting, adds `Connection: close` to responses, and closes idle connections after a
+    /// second. Requests in flight may finish within their listener's `drain_timeout`.
     pub async fn drain(self) {
         self.draining.send_replace(true);
         let all = async {
             for ended in self.ended {
-                // A worker that is gone has ended too.
+                // The worker signals that it has stopped by dropping the sender.
                 let _ = ended.await;
             }
         };
@@ -196,7 +200,7 @@ impl ProxyHandle {
             .await
             .is_err()
         {
-            tracing::warn!("a proxy worker did not end in time");
+            tracing::warn!("a proxy worker did not stop in time");
         }
     }
 }

@@ -1,8 +1,9 @@
-//! The outline of header blocks (RFC 7541): how long their fields are and which of them are pseudo fields, but not what they say.
+//! A partial HPACK decoder (RFC 7541) that finds the size of each field and whether it is a
+//! pseudo-header.
 //!
-//! h2 decodes them, and keeps to itself some of what it finds (`blocks`). To know that much, the dynamic table has to be followed, but without
-//! the texts in it, and Huffman's code has to be read, but only for how many symbols there are. The exception is a `:path` that needs
-//! escaping (`raw_target`).
+//! h2 decodes header blocks but does not report all problems (see `blocks`). To find them, this
+//! module tracks the dynamic table without storing its strings, and reads Huffman-coded strings
+//! only to count their symbols. The exception is a `:path` that needs escaping (`raw_target`).
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -12,13 +13,13 @@ use http::uri::PathAndQuery;
 use super::huffman;
 use super::raw_target::{self, Patch};
 
-/// Bytes that the dynamic table may hold: what an endpoint allows that says nothing else (RFC 9113 6.5.2).
+/// The default size limit of the dynamic table in bytes (RFC 9113 6.5.2).
 const TABLE_BYTES_MAX: usize = 4096;
-/// What a field counts beside its name and value (RFC 7541 4.1).
+/// The bytes counted for a field in addition to its name and value (RFC 7541 4.1).
 const FIELD_OVERHEAD: usize = 32;
-/// What a number may have at most after its first byte: h2 takes none longer either.
+/// The maximum number of continuation bytes in an integer, the same as in h2.
 const NUMBER_BYTES_MAX: u32 = 4;
-/// The bytes of `:path`. No other pseudo field has as many.
+/// The length of the name `:path`, which is unique among pseudo-headers.
 const PATH_BYTES: usize = 5;
 
 /// The static table (RFC 7541 appendix A).
@@ -86,33 +87,33 @@ const STATIC: [(&str, &str); 61] = [
     ("www-authenticate", ""),
 ];
 
-/// What a block holds.
+/// A summary of one header block.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Outline {
-    /// How many fields.
+    /// The number of fields.
     pub(super) fields: usize,
-    /// Bytes of them all, as HTTP/2 counts (RFC 9113 6.5.2).
+    /// The total size of the fields, as defined in RFC 9113 6.5.2.
     pub(super) bytes: usize,
-    /// Whether there is a pseudo field.
+    /// Whether the block contains a pseudo-header.
     pub(super) has_pseudo: bool,
-    /// Whether there is one behind another field.
+    /// Whether a pseudo-header follows a regular header.
     pub(super) is_disordered: bool,
-    /// Whether `:path` has a `#`.
+    /// Whether `:path` contains a `#`.
     pub(super) has_fragment: bool,
     /// The escaped `:path`, if it needs escaping.
     pub(super) escaped: Option<Rc<PathAndQuery>>,
-    /// What h2 gets in its place, unless it comes from the dynamic table.
+    /// The substitute for `:path` that h2 reads. `None` if the path comes from the dynamic table.
     pub(super) patch: Option<Box<Patch>>,
-    /// Whether there is another field than a pseudo field.
+    /// Whether the block contains a regular header.
     has_regular: bool,
 }
 
-/// A field without its text.
+/// The size and properties of a field, without its text.
 #[derive(Debug, Clone)]
 struct Field {
     name: Name,
     value_bytes: usize,
-    /// These two are for `:path` only.
+    /// Whether the value contains a `#`. Like `escaped`, this is set only for `:path`.
     has_hash: bool,
     escaped: Option<Rc<PathAndQuery>>,
 }
@@ -135,10 +136,10 @@ impl Field {
     }
 }
 
-/// Follows the blocks of one direction of a connection.
+/// The decoder state for one direction of a connection.
 #[derive(Debug, Clone)]
 pub(super) struct Reader {
-    /// The dynamic table, the newest first (RFC 7541 2.3.2).
+    /// The dynamic table, newest entry first (RFC 7541 2.3.2).
     table: VecDeque<Field>,
     table_bytes: usize,
     table_bytes_max: usize,
@@ -155,14 +156,15 @@ impl Default for Reader {
 }
 
 impl Reader {
-    /// What the next block holds. `None`: it is none, and what follows has no meaning.
+    /// Summarises the next block. Returns `None` if it is invalid, after which later blocks cannot
+    /// be decoded.
     pub(super) fn read(&mut self, block: &[u8]) -> Option<Outline> {
         let mut outline = Outline::default();
         self.read_into(block, &mut outline)?;
         Some(outline)
     }
 
-    /// The patch for the first fragment of the next block, which may end within a field.
+    /// Returns the patch for the first fragment of the next block, which may end within a field.
     pub(super) fn patch_for(&self, fragment: &[u8]) -> Option<Box<Patch>> {
         let mut outline = Outline::default();
         self.clone().read_into(fragment, &mut outline);
@@ -204,7 +206,8 @@ impl Reader {
         let name = match number(block, prefix)? {
             0 => {
                 let name = Text::take(block)?;
-                // h2 may skip a field without a name, and its table is another one from there on.
+                // h2 may skip a field with an empty name, and its table would then differ from this
+                // one.
                 let bytes = name.scan(|_| {}).filter(|bytes| *bytes > 0)?;
                 Name {
                     bytes,
@@ -261,7 +264,8 @@ impl Reader {
         })
     }
 
-    /// Adds a field, and drops the oldest for it. One that is larger than the table empties it (RFC 7541 4.4).
+    /// Adds a field and evicts the oldest entries to make room. A field that is larger than the
+    /// table empties it (RFC 7541 4.4).
     fn insert(&mut self, field: Field) {
         let size = field.size();
         self.shrink(self.table_bytes_max.saturating_sub(size));
@@ -303,7 +307,8 @@ impl<'a> Text<'a> {
         }
     }
 
-    /// Its decoded length. `visit` is called at least with the characters that have a [long](huffman::Symbol::is_long) code.
+    /// Returns the decoded length. Calls `visit` for at least those characters that have a
+    /// [long](huffman::Symbol::is_long) code.
     fn scan(self, mut visit: impl FnMut(u8)) -> Option<usize> {
         if !self.is_coded {
             self.bytes.iter().copied().for_each(visit);
@@ -319,7 +324,7 @@ impl<'a> Text<'a> {
     }
 }
 
-/// A number whose first bits are the low `prefix` bits of the next byte (RFC 7541 5.1).
+/// Reads an integer that starts in the low `prefix` bits of the next byte (RFC 7541 5.1).
 fn number(block: &mut &[u8], prefix: u32) -> Option<usize> {
     let (first, rest) = block.split_first()?;
     *block = rest;
@@ -350,9 +355,9 @@ mod tests {
             .collect()
     }
 
-    /// RFC 7541 C.3 and C.4: three requests of one connection, as they are and in Huffman's code.
+    /// Uses the three requests of RFC 7541 C.3 (plain) and C.4 (Huffman-coded).
     #[test]
-    fn the_examples_of_the_standard_have_their_sizes() {
+    fn sizes_match_the_rfc_examples() {
         let plain = [
             "8286 8441 0f77 7777 2e65 7861 6d70 6c65 2e63 6f6d",
             "8286 84be 5808 6e6f 2d63 6163 6865",
@@ -365,7 +370,7 @@ mod tests {
         ];
         for blocks in [plain, coded] {
             let mut reader = Reader::default();
-            // The sizes of the table are the standard's; those of the lists are of the fields that it names.
+            // The table sizes are from the RFC. The list sizes are computed from its fields.
             for (block, fields, list, table) in [
                 (blocks[0], 4, 180, 57),
                 (blocks[1], 5, 233, 110),
@@ -380,12 +385,12 @@ mod tests {
         }
     }
 
-    /// RFC 7541 C.6.1 to C.6.3, in a table of 256 bytes.
+    /// Uses the examples of RFC 7541 C.6.1 to C.6.3, with a table of 256 bytes.
     #[test]
-    fn what_does_not_fit_leaves_the_table() {
+    fn old_entries_are_evicted_from_a_full_table() {
         let mut reader = Reader::default();
         assert_eq!(reader.read(&bytes("3f e1 01")), Some(Outline::default()));
-        let answers = [
+        let responses = [
             (
                 "4882 6402 5885 aec3 771a 4b61 96d0 7abe 9410 54d4 44a8 2005 9504 0b81 66e0 82a6 2d1b ff6e 919d 29ad 1718 63c7 8f0b 97c8 e9ae 82ae 43d3",
                 222,
@@ -398,11 +403,11 @@ mod tests {
                 3,
             ),
         ];
-        for (block, table, entries) in answers {
+        for (block, table, entries) in responses {
             reader.read(&bytes(block)).unwrap();
             assert_eq!((reader.table_bytes, reader.table.len()), (table, entries));
         }
-        // Larger than the table, and a table of nothing.
+        // A field that is larger than the table, then a table of size zero.
         reader
             .read(&[&[0x40, 1, b'x', 0x7f, 0x81, 1][..], &[b'y'; 256]].concat())
             .unwrap();
@@ -419,7 +424,7 @@ mod tests {
                 .read(&bytes(block))
                 .map(|outline| (outline.has_pseudo, outline.has_fragment))
         };
-        // `/a#b` after an index, as it is and coded; after `:path` as it is and coded.
+        // `/a#b` with an indexed name and with a literal name, each plain and Huffman-coded.
         for block in [
             "04 04 2f612362",
             "04 84 607f f51f",
@@ -428,20 +433,20 @@ mod tests {
         ] {
             assert_eq!(has(block), Some((true, true)), "{block}");
         }
-        // `#` elsewhere, and none.
+        // A `#` in another field, or no `#` at all.
         assert_eq!(has("01 04 2f612362"), Some((true, false)));
         assert_eq!(has("00 01 78 04 2f612362"), Some((false, false)));
         assert_eq!(has("04 01 2f"), Some((true, false)));
         assert_eq!(has("00 05 7061746833 01 23"), Some((false, false)));
-        // Once in the table, by its index alone.
+        // Add the field to the table, then refer to it by index.
         assert_eq!(has("44 04 2f612362"), Some((true, true)));
         assert_eq!(has("be"), Some((true, true)));
-        // Its name with another value.
+        // The same indexed name with a different value.
         assert_eq!(has("0f 2f 01 2f"), Some((true, false)));
     }
 
     #[test]
-    fn the_order_of_fields_is_told() {
+    fn pseudo_header_after_regular_header_is_detected() {
         let is_disordered = |block: &str| {
             Reader::default()
                 .read(&bytes(block))
@@ -452,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_block_is_told() {
+    fn invalid_blocks_are_rejected() {
         for block in [
             "80",
             "ff ff ff ff ff 0f",

@@ -1,6 +1,7 @@
 //! Strings in the Huffman code of HPACK (RFC 7541 5.2).
 
-/// How many symbols of Huffman's code have so many bits (RFC 7541 appendix B). The code is canonical: shorter ones have the smaller numbers.
+/// The number of symbols for each code length in bits (RFC 7541 appendix B). The code is canonical,
+/// so shorter codes have smaller values.
 const SYMBOLS: [(u32, u64); 21] = [
     (5, 10),
     (6, 26),
@@ -24,7 +25,7 @@ const SYMBOLS: [(u32, u64); 21] = [
     (28, 29),
     (30, 4),
 ];
-/// By length, the first 32 bits that belong to a longer symbol.
+/// The exclusive upper bound of the codes of each length, left-aligned in 32 bits.
 const ENDS: [(u32, u64); SYMBOLS.len()] = ends();
 /// All bytes in the order of their codes.
 const CHARACTERS: &[u8; 256] =
@@ -35,9 +36,9 @@ const CHARACTERS: &[u8; 256] =
     \x91\x94\x9f\xab\xce\xd7\xe1\xec\xed\xc7\xcf\xea\xeb\xc0\xc1\xc8\xc9\xca\xcd\xd2\xd5\xda\xdb\xee\xf0\xf2\xf3\
     \xff\xcb\xcc\xd3\xd4\xd6\xdd\xde\xdf\xf1\xf4\xf5\xf6\xf7\xf8\xfa\xfb\xfc\xfd\xfe\x02\x03\x04\x05\x06\x07\x08\
     \x0b\x0c\x0e\x0f\x10\x11\x12\x13\x14\x15\x17\x18\x19\x1a\x1b\x1c\x1d\x1e\x1f\x7f\xdc\xf9\x0a\x0d\x16";
-/// `:` in Huffman's code, of seven bits.
+/// The Huffman code of `:` and its length in bits.
 const COLON: (u8, u32) = (0x5c, 7);
-/// The end in Huffman's code, of 30 bits. No text holds it (RFC 7541 5.2).
+/// The end-of-string symbol, which must not occur in a string (RFC 7541 5.2).
 const END: Symbol = Symbol {
     code: 0x3fff_ffff,
     bits: 30,
@@ -64,12 +65,12 @@ pub(super) struct Symbol {
 }
 
 impl Symbol {
-    /// Whether its code is longer than a byte. That of letters, digits and `/` is not.
+    /// Returns true if the code is longer than a byte. Letters, digits and `/` have short codes.
     pub(super) fn is_long(self) -> bool {
         self.bits > u8::BITS
     }
 
-    /// `None` for [`END`].
+    /// Returns the decoded byte, or `None` for [`END`].
     pub(super) fn character(self) -> Option<u8> {
         let mut before = 0;
         let mut start = 0;
@@ -107,11 +108,11 @@ pub(super) fn starts_with_colon(bytes: &[u8]) -> bool {
         .is_some_and(|first| first >> (u8::BITS - COLON.1) == COLON.0)
 }
 
-/// Calls `visit` with each symbol and returns their number. `None` if the string is invalid.
+/// Calls `visit` with each symbol and returns their number, or `None` if the string is invalid.
 pub(super) fn scan(bytes: &[u8], mut visit: impl FnMut(Symbol)) -> Option<usize> {
     let mut count = 0;
     let mut rest = bytes.iter();
-    // The bits that are next, at the high end, and how many they are.
+    // The buffered bits, left-aligned, and their number.
     let mut bits = 0_u64;
     let mut held = 0;
     loop {
@@ -121,7 +122,7 @@ pub(super) fn scan(bytes: &[u8], mut visit: impl FnMut(Symbol)) -> Option<usize>
             bits |= u64::from(*byte) << (u64::BITS - u8::BITS - held);
             held += u8::BITS;
         }
-        // What fills the last byte are ones (RFC 7541 5.2), and so it seems to go on.
+        // The last byte is padded with ones (RFC 7541 5.2), so extend the input with ones too.
         let next = (bits | u64::MAX.checked_shr(held).unwrap_or(0)) >> 32;
         let (length, _) = ENDS.into_iter().find(|(_, end)| next < *end)?;
         if length > held {
@@ -141,7 +142,7 @@ pub(super) fn scan(bytes: &[u8], mut visit: impl FnMut(Symbol)) -> Option<usize>
     }
 }
 
-/// `None` if the string is invalid.
+/// Decodes a string, or returns `None` if it is invalid.
 pub(super) fn decode(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::new();
     scan(bytes, |symbol| text.extend(symbol.character()))?;
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_code_is_whole() {
+    fn the_code_is_complete() {
         assert_eq!(ENDS[ENDS.len() - 1], (30, 1 << 32));
         assert_eq!(SYMBOLS.iter().map(|(_, count)| count).sum::<u64>(), 257);
     }

@@ -1,15 +1,17 @@
 //! HTTP/2 client connections (RFC 9113).
 //!
-//! Each stream has a task of its own (`stream`) and a [`ClientConnection`] of its own for its deadlines. The frames of all
-//! streams are written together: see [`Http2Io`]. `tunnel_stream` carries the bytes of a stream that became a tunnel.
+//! Each stream has its own task (`stream`) and its own [`ClientConnection`] for its deadlines. The
+//! frames of all streams are written together: see [`Http2Io`]. `tunnel_stream` carries the bytes
+//! of a stream that became a tunnel.
 //!
-//! h2 does not report everything that the gateway needs to know, so received frames are also read here: which streams h2 resets
-//! (`sent`), malformed header blocks that it accepts (`blocks`, with `hpack`), the number of frames without payload
-//! (`flood_limit`), and empty DATA frames on streams that were never opened. `raw_target` gets targets with unescaped
-//! characters past h2.
+//! h2 does not report everything that the gateway needs to know, so frames are also inspected here
+//! to find the streams that h2 resets (`sent`), malformed header blocks that it accepts (`blocks`,
+//! with `hpack`), floods of frames without payload (`flood_limit`), and empty DATA frames on
+//! streams that were never opened. `raw_target` makes h2 accept targets with unescaped characters.
 //!
-//! This uses h2 directly and not hyper's server above it. hyper sends no 1xx responses, so no client would be asked for its body,
-//! and it closes the whole connection for one CONNECT with `Content-Length`.
+//! This module uses h2 directly instead of hyper's server. hyper sends no 1xx responses, so clients
+//! would never get 100 (Continue), and it closes the whole connection for one CONNECT with
+//! `Content-Length`.
 
 mod blocks;
 mod flood_limit;
@@ -42,38 +44,44 @@ use super::io::{PREFACE, Watched};
 use super::{ClientConnection, Phase, Protocol, Registration};
 use crate::wire::Http2Io;
 
-/// Exchanges of one connection at a time.
+/// The maximum number of concurrent streams per connection.
 const STREAMS_MAX: u32 = 128;
-/// Bytes of one request that may be under way to a backend.
+/// The flow-control window of one request, which limits its bytes in flight to the backend.
 const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
-/// Bytes of all requests of a connection.
+/// The flow-control window shared by all requests of a connection.
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
-/// Bytes of one answer that wait for the client.
+/// The maximum number of bytes of one response that are buffered for the client.
 const SEND_BUFFER_BYTES_MAX: usize = 64 * 1024;
-/// What small frames of requests may cost that wait for their backends, each 256 bytes less its own: some 17,000 frames, more than the window
-/// of one stream holds. h2 ends the connection above.
+/// The budget for small DATA frames that wait for their backends. Each costs 256 bytes minus its
+/// length, so about 17,000 frames fit, more than one stream's window holds. h2 closes the
+/// connection if the budget is exceeded.
 const SMALL_FRAMES_MAX: usize = 4 * 1024 * 1024;
-/// Streams that the client reset before they were looked at (CVE-2023-44487); above, the connection ends.
+/// The maximum number of streams that the client may reset before they are accepted
+/// (CVE-2023-44487). More close the connection.
 const RESET_BEFORE_ACCEPT_MAX: usize = 20;
-/// Streams that had to be reset for the client's own errors (CVE-2025-8671); above, the connection ends.
+/// The maximum number of streams reset because of client errors (CVE-2025-8671). More close the
+/// connection.
 const RESET_FOR_ERRORS_MAX: usize = 128;
-/// Streams that were answered before the client ended its body and are remembered. Many clients end a body by an empty frame of its own,
-/// which comes late then; of a stream that is forgotten it would count as an error of theirs.
-const ANSWERED_EARLY_MAX: usize = 16_384;
-/// How long they are: longer than an answer takes to a client behind a slow path, and what it sent meanwhile to come.
-const ANSWERED_EARLY_FOR: Duration = Duration::from_secs(5);
+/// The maximum number of remembered streams whose response ended before the request body. Many
+/// clients end a body with a separate empty frame, which then arrives late and would count as a
+/// client error on a forgotten stream.
+const EARLY_RESPONSE_STREAMS_MAX: usize = 16_384;
+/// The time for which streams with an early response are remembered. It exceeds the round-trip time
+/// of a slow network path.
+const EARLY_RESPONSE_RETENTION: Duration = Duration::from_secs(5);
 
-/// GOAWAY without an error and for no stream that there may be: the client is to begin no other (RFC 9113 6.8).
-const LEAVING: &[u8] = &[
+/// A GOAWAY frame with no error and the highest stream ID, which tells the client to open no more
+/// streams (RFC 9113 6.8).
+const GRACEFUL_GOAWAY: &[u8] = &[
     0, 0, 8, 7, 0, 0, 0, 0, 0, 0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 0,
 ];
 
-/// What is read of the frames as they pass.
+/// The inspectors for the frames of a connection.
 #[derive(Debug)]
 pub(super) struct Passing {
-    /// Of those that come.
+    /// The inspector for received frames.
     pub(super) blocks: Blocks,
-    /// Of those that go out.
+    /// The inspector for sent frames.
     pub(super) sent: Sent,
 }
 
@@ -85,7 +93,8 @@ where
     connection.protocol.set(Protocol::Http2);
     connection.enter(Phase::Idle);
     let header_bytes_max = connection.listener().options.header_bytes_max;
-    // Twice the bound: what is over it is refused by us, with a reason, and only what is far over it by h2.
+    // h2 gets twice the limit, so that the gateway rejects most oversized headers itself and can
+    // state the reason.
     let refused_bytes = header_bytes_max.saturating_mul(2);
     let findings = Rc::new(Findings::default());
     let blocks = Blocks::new(
@@ -110,8 +119,8 @@ where
         .max_pending_accept_reset_streams(RESET_BEFORE_ACCEPT_MAX)
         .max_local_error_reset_streams(Some(RESET_FOR_ERRORS_MAX));
     builder
-        .max_concurrent_reset_streams(ANSWERED_EARLY_MAX)
-        .reset_stream_duration(ANSWERED_EARLY_FOR);
+        .max_concurrent_reset_streams(EARLY_RESPONSE_STREAMS_MAX)
+        .reset_stream_duration(EARLY_RESPONSE_RETENTION);
     builder
         .data_frame_budget(SMALL_FRAMES_MAX)
         .enable_connect_protocol();
@@ -124,7 +133,7 @@ where
     ));
     let mut writes = Writes {
         outbox,
-        is_put_off: false,
+        is_deferred: false,
     };
     let served = pin!(poll_fn(|cx| {
         writes.outbox.begin_turn();
@@ -134,7 +143,7 @@ where
                 let lost = findings
                     .is_exhausted()
                     .then_some(reason_name(Reason::PROTOCOL_ERROR));
-                if let Some(reason) = fault_of(&error).or(lost) {
+                if let Some(reason) = client_error_label(&error).or(lost) {
                     connection
                         .worker()
                         .metrics
@@ -151,21 +160,22 @@ where
     if let Some(Err(error)) = connection.unless_closed(served).await {
         tracing::debug!(client = %connection.peer(), %error, "client connection ended");
     }
-    // What the last poll left, above all why the connection ends.
+    // Send the remaining output, in particular the GOAWAY frame with the reason for closing.
     connection
         .unless_closed(pin!(poll_fn(|cx| writes.outbox.poll_send(cx))))
         .await;
 }
 
-/// What the client did against the protocol or its limits, where that ends its connection.
-fn fault_of(error: &h2::Error) -> Option<&'static str> {
+/// Returns the metric label for `error` if the client caused it by violating the protocol or a
+/// limit.
+fn client_error_label(error: &h2::Error) -> Option<&'static str> {
     error
         .reason()
         .filter(|reason| error.is_library() && *reason != Reason::NO_ERROR)
         .map(reason_name)
 }
 
-/// What a reason is counted under (RFC 9113 7).
+/// Returns the metric label for an error code (RFC 9113 7).
 pub(super) fn reason_name(reason: Reason) -> &'static str {
     match reason {
         Reason::CANCEL => "cancel",
@@ -182,8 +192,11 @@ pub(super) fn reason_name(reason: Reason) -> &'static str {
     }
 }
 
-/// Begins a stream for each request that comes, and takes no more a while after the client was told that the connection is to be left. h2 by itself
-/// waits until a PING is answered, which some clients do before they send the requests that they have queued (nghttp2).
+/// Starts a task for each incoming request, and stops accepting requests a while after sending
+/// GOAWAY.
+///
+/// h2 alone would only wait for the acknowledgement of a PING, which some clients (nghttp2) send
+/// before their queued requests.
 async fn accept<I>(
     connection: &Rc<ClientConnection>,
     handshake: Handshake<Http2Io<I>, Bytes>,
@@ -194,16 +207,16 @@ where
     I: AsyncRead + AsyncWrite + Unpin,
 {
     let mut requests: server::Connection<_, _> = handshake.await?;
-    let mut told = None;
+    let mut grace_timer = None;
     let mut is_ended = false;
     let mut next = poll_fn(|cx| {
         if connection.is_leaving.get() {
-            let told = told.get_or_insert_with(|| {
-                outbox.insert(LEAVING);
+            let grace_timer = grace_timer.get_or_insert_with(|| {
+                outbox.insert(GRACEFUL_GOAWAY);
                 Box::pin(sleep(DRAIN_GRACE))
             });
-            if told.as_mut().poll(cx).is_ready() {
-                // Once: it does nothing the second time.
+            if grace_timer.as_mut().poll(cx).is_ready() {
+                // Repeated calls have no effect.
                 requests.graceful_shutdown();
             }
         }
@@ -241,7 +254,7 @@ where
     Ok(())
 }
 
-/// Begins the task of one stream.
+/// Spawns the task for one stream.
 fn begin(
     connection: &Rc<ClientConnection>,
     request: Request<RecvStream>,
@@ -249,7 +262,7 @@ fn begin(
     findings: &Rc<Findings>,
 ) {
     let open = OpenStream::new(connection, Rc::clone(findings), reply.stream_id().as_u32());
-    // Boxed where it begins, for it is large, and passed on by value twice before its task holds it.
+    // Boxed here because the future is large and is moved twice before its task owns it.
     let mut exchange = Box::pin(stream::serve(
         Rc::clone(&open.connection),
         request,
@@ -258,23 +271,23 @@ fn begin(
     ));
     tokio::task::spawn_local(async move {
         let stream = &open.connection;
-        let passage = stream.unless_closed(exchange.as_mut()).await.flatten();
-        // Given up, it resets the stream.
+        let tunnel_stream = stream.unless_closed(exchange.as_mut()).await.flatten();
+        // Dropping an unfinished exchange resets the stream.
         drop(exchange);
         let tunnel = stream.tunnel.take();
-        if let (Some(passage), Some(tunnel)) = (passage, tunnel) {
+        if let (Some(tunnel_stream), Some(tunnel)) = (tunnel_stream, tunnel) {
             stream
-                .unless_closed(Box::pin(tunnel.run(stream, passage)).as_mut())
+                .unless_closed(Box::pin(tunnel.run(stream, tunnel_stream)).as_mut())
                 .await;
         }
     });
 }
 
-/// When what the streams wrote goes out: one turn of the scheduler later than it might, so that answers that are ready at the same time
-/// share one call of the system's.
+/// The writer for the output of all streams. It delays each write by one scheduler turn, so that
+/// responses that are ready together share one system call.
 struct Writes<I> {
     outbox: Http2Io<I>,
-    is_put_off: bool,
+    is_deferred: bool,
 }
 
 impl<I: AsyncWrite + Unpin> Writes<I> {
@@ -282,17 +295,17 @@ impl<I: AsyncWrite + Unpin> Writes<I> {
         if self.outbox.is_empty() {
             return Poll::Ready(Ok(()));
         }
-        if !std::mem::replace(&mut self.is_put_off, true) {
+        if !std::mem::replace(&mut self.is_deferred, true) {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
         ready!(self.outbox.poll_send(cx))?;
-        self.is_put_off = false;
+        self.is_deferred = false;
         Poll::Ready(Ok(()))
     }
 }
 
-/// A stream under the worker's clock. Its drop tells the connection.
+/// A stream that is registered with the worker's tick. Dropping it updates the parent connection.
 #[derive(Debug)]
 struct OpenStream {
     connection: Rc<ClientConnection>,

@@ -1,10 +1,11 @@
-//! Request targets with unescaped `"`, `<`, `>` or `` ` ``, as `curl -g` sends them.
+//! Supports request targets with unescaped `"`, `<`, `>` or a backtick, as `curl -g` sends them.
 //!
-//! h2 resets the stream of such a request. So these characters are replaced in the HEADERS frame before h2 reads it, and the request gets
-//! the escaped target after h2 has accepted it. Each substitute has a Huffman code of the same length, so neither the frame nor the
-//! dynamic table changes its size. A `:path` that extends into a CONTINUATION frame is left to h2.
+//! h2 resets the stream of such a request. These characters are therefore replaced in the HEADERS
+//! frame before h2 reads it, and the request gets the escaped target after h2 has accepted it. Each
+//! substitute has a Huffman code of the same length, so neither the frame nor the dynamic table
+//! changes size. A `:path` that extends into a CONTINUATION frame is left to h2.
 //!
-//! Characters outside of ASCII are escaped in the same way, and need no substitute.
+//! Non-ASCII characters are escaped in the same way, but need no substitute.
 
 use bytes::{Bytes, BytesMut};
 use http::Uri;
@@ -14,7 +15,7 @@ use tokio::io::ReadBuf;
 use super::huffman;
 use crate::model::path;
 
-/// What h2 reads in place of a character that it may reject.
+/// Returns the character that h2 reads in place of a character it may reject.
 pub(super) fn substitute(character: u8) -> Option<u8> {
     match character {
         b'"' => Some(b'!'),
@@ -24,7 +25,8 @@ pub(super) fn substitute(character: u8) -> Option<u8> {
     }
 }
 
-/// The escaped target of a `:path` literal, and the literal with substitutes. `None` if it is invalid for another reason too.
+/// Returns the escaped target for a `:path` literal, and the literal with substitutes. Returns
+/// `None` if the literal is also invalid for another reason.
 #[cold]
 pub(super) fn rewrite(literal: &[u8], is_coded: bool) -> Option<(PathAndQuery, Vec<u8>)> {
     let mut text = if is_coded {
@@ -56,25 +58,26 @@ pub(super) fn rewrite(literal: &[u8], is_coded: bool) -> Option<(PathAndQuery, V
     ))
 }
 
-/// `uri` with the escaped target in place of the one that h2 read.
+/// Returns `uri` with the escaped target in place of the target that h2 read.
 pub(super) fn restore(uri: &Uri, escaped: &PathAndQuery) -> Option<Uri> {
     let mut parts = uri.clone().into_parts();
     parts.path_and_query = Some(escaped.clone());
     Uri::from_parts(parts).ok()
 }
 
-/// Replaces as many bytes of a frame's payload.
+/// A replacement of equal length for part of a frame's payload.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Patch {
     pub(super) bytes: Vec<u8>,
-    /// How many bytes follow them.
+    /// The number of payload bytes after the replaced part.
     pub(super) following: usize,
 }
 
-/// Applies patches to received bytes. It withholds the payload of a HEADERS frame until it is complete, which h2 would wait for anyway.
+/// The state for patching received bytes. The payload of a HEADERS frame is withheld until it is
+/// complete, which h2 would wait for anyway.
 #[derive(Debug, Default)]
 pub(super) struct Patcher {
-    /// Each with the end of its frame in the last read.
+    /// The pending patches, each with the offset in the last read at which its frame ends.
     patches: Vec<(usize, Box<Patch>)>,
     withheld: BytesMut,
     /// Patched bytes that did not fit into h2's buffer.
@@ -86,7 +89,8 @@ impl Patcher {
         self.patches.push((frame_end, patch));
     }
 
-    /// Patches the last read, which begins at `start` of `buffer`. The last `incomplete` bytes received so far are withheld.
+    /// Patches the last read, which begins at `start` in `buffer`. Withholds the last `incomplete`
+    /// bytes received so far.
     pub(super) fn apply(&mut self, buffer: &mut ReadBuf<'_>, start: usize, incomplete: usize) {
         if self.patches.is_empty() && self.withheld.is_empty() && incomplete == 0 {
             return;
@@ -106,7 +110,7 @@ impl Patcher {
         self.flush(buffer);
     }
 
-    /// Moves patched bytes to `buffer`; false if there are none.
+    /// Moves patched bytes to `buffer`. Returns false if there are none.
     pub(super) fn flush(&mut self, buffer: &mut ReadBuf<'_>) -> bool {
         if self.ready.is_empty() {
             return false;

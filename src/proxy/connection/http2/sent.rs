@@ -1,22 +1,22 @@
-//! What is read from the frames that go out: the streams that are reset, for what h2 refuses by itself it tells nobody but the client; and
-//! whether there is anything of a body.
+//! Inspects outgoing frames to count response data and to find stream resets, which h2 reports only
+//! to the client.
 
 use h2::Reason;
 
 use crate::wire::frames::Frames;
 use crate::wire::frames::kind::{DATA, RST_STREAM};
 
-/// Follows frames as they are written, split anywhere.
+/// An inspector for written frames, which may be split at any byte.
 #[derive(Debug, Default)]
 pub(in super::super) struct Sent {
     frames: Frames,
-    /// The last four bytes of a reset's payload.
+    /// The last four payload bytes of a RST_STREAM frame.
     end: u32,
 }
 
 impl Sent {
-    /// Follows the next bytes; `note` is told of each reset. Gives how many frames of bodies began, and how many bytes
-    /// of bodies there are.
+    /// Inspects the next bytes and calls `note` for each reset. Returns the number of non-empty
+    /// DATA frames that started and the number of body bytes.
     pub(in super::super) fn follow(
         &mut self,
         bytes: &[u8],
@@ -30,7 +30,7 @@ impl Sent {
                 bodies += usize::from(part.is_first);
                 body_bytes += part.bytes.len();
             }
-            // Its payload is the reason (RFC 9113 6.4).
+            // The payload of RST_STREAM is the error code (RFC 9113 6.4).
             if head.kind == RST_STREAM {
                 *end = part
                     .bytes

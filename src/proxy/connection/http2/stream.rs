@@ -1,4 +1,4 @@
-//! One exchange over a stream of HTTP/2: the request handed to the exchange, and its answer sent as fast as the client takes it.
+//! Runs one exchange on an HTTP/2 stream, and sends the response as fast as the client reads it.
 
 use std::cell::{Cell, RefCell};
 use std::error::Error;
@@ -26,45 +26,51 @@ use crate::proxy::exchange::body::{BodyError, ResponseBody};
 use crate::upstream::{ClientBody, GoAhead, Remainder, StreamBody};
 use crate::wire::{RateThreshold, Sending, keep_out_of_tables, remove_of_connections};
 
-/// From so many streams of a connection on that were reset before their answer began, the next are not begun before it is known that they
-/// stand.
+/// The number of streams reset before their response after which a connection's new streams first
+/// yield, so that an immediate reset is seen before any work starts.
 const ABANDONED_MIN: u32 = 4;
 
-/// How long a request still goes on that its client gives up before the answer begins: its backend has taken it up by then. Over a connection that
-/// many clients share, those that are taken back at once count against all of them (h2 ends a connection over 20).
-const GIVEN_UP_AFTER: Duration = Duration::from_millis(10);
-/// The same where that happens often: others end a connection over requests that are taken back within a second (Envoy), or a tenth of it
-/// (another raftgate).
-const GIVEN_UP_AFTER_MAX: Duration = Duration::from_secs(1);
+/// The time for which a request keeps running if its client cancels it before the response starts,
+/// so that the backend has accepted it by then.
+///
+/// Immediate resets on a shared backend connection affect all of its clients (h2 closes the
+/// connection after 20).
+const CANCEL_DELAY: Duration = Duration::from_millis(10);
+/// The longer delay that applies while cancellations are frequent. Envoy closes a connection for
+/// too many resets within a second of the request, and raftgate for resets within a tenth of a
+/// second.
+const CANCEL_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// How long a client may go on to send a request that is answered, before it is told that nobody reads it (RST_STREAM without an error). Not all
-/// clients have read the answer by then that came before, and some forget it (libcurl until 8, httpx).
+/// The time for which a client may keep sending a request after the response, before it gets
+/// RST_STREAM without an error. Some clients discard a response that they have not read when the
+/// reset arrives (libcurl until 8, httpx).
 const RESET_AFTER: Duration = Duration::from_secs(2);
 
-/// Requests of a worker that go on after they were given up, some 10 kB each. More are taken back at once.
+/// The maximum number of cancelled requests that keep running in a worker, at about 10 kB each.
+/// Further ones are aborted immediately.
 const LINGERING_MAX: usize = 1024;
 
 thread_local! {
-    static GIVEN_UP: RateThreshold = const { RateThreshold::new(4) };
-    /// One permit each.
+    static CANCELLATIONS: RateThreshold = const { RateThreshold::new(4) };
+    /// One permit for each cancelled request that keeps running.
     static LINGERING: Rc<Semaphore> = Rc::new(Semaphore::new(LINGERING_MAX));
 }
 
-/// Lets a request that was given up go on for a while. What it comes to is nobody's concern any more.
-async fn linger(answering: Pin<&mut impl Future>) {
+/// Keeps a cancelled request running for a while, and discards its result.
+async fn linger(exchanging: Pin<&mut impl Future>) {
     let lingering = LINGERING.with(Rc::clone);
     let Ok(_permit) = lingering.try_acquire() else {
         return;
     };
-    let after = if GIVEN_UP.with(RateThreshold::is_over) {
-        GIVEN_UP_AFTER_MAX
+    let after = if CANCELLATIONS.with(RateThreshold::is_over) {
+        CANCEL_DELAY_MAX
     } else {
-        GIVEN_UP_AFTER
+        CANCEL_DELAY
     };
-    let _ = timeout(after, answering).await;
+    let _ = timeout(after, exchanging).await;
 }
 
-/// Answers one request. Gives the stream where it becomes a tunnel.
+/// Serves one request. Returns the stream if it becomes a tunnel.
 pub(super) async fn serve(
     stream: Rc<ClientConnection>,
     request: Request<RecvStream>,
@@ -78,7 +84,7 @@ pub(super) async fn serve(
     let begun = stream.worker().now();
     let is_head = request.method() == Method::HEAD;
     let (head, receiving) = request.into_parts();
-    // What follows CONNECT is no body.
+    // The data after CONNECT belongs to the tunnel and is not a body.
     let (body, receiving) = match head.method == Method::CONNECT {
         true => (ClientBody::Empty, Some(receiving)),
         false => (
@@ -90,18 +96,18 @@ pub(super) async fn serve(
         ClientBody::Http2(body) => Some(body.remainder()),
         ClientBody::Empty | ClientBody::Http1(_) => None,
     };
-    let answered = {
-        let mut answering = pin!(answer(Rc::clone(&stream), Request::from_parts(head, body)));
-        let answered = reply.unless_reset(&stream, answering.as_mut()).await;
-        if answered.is_none() {
+    let response = {
+        let mut exchanging = pin!(run_exchange(Rc::clone(&stream), Request::from_parts(head, body)));
+        let response = reply.unless_reset(&stream, exchanging.as_mut()).await;
+        if response.is_none() {
             note_given_up(&stream, begun, &findings);
             if stream.phase.get() == Phase::Exchange {
-                linger(answering).await;
+                linger(exchanging).await;
             }
         }
-        answered?
+        response?
     };
-    let (mut head, body) = answered.into_parts();
+    let (mut head, body) = response.into_parts();
     complete(&mut head.headers);
     let has_tunnel = stream.tunnel.borrow().is_some();
     if has_tunnel {
@@ -123,7 +129,7 @@ pub(super) async fn serve(
         }
         None => Sending::new(sending, body, reason_of).await,
         Some(remainder) => {
-            Box::pin(send_beside(
+            Box::pin(send_while_draining(
                 Sending::new(sending, body, reason_of),
                 remainder,
             ))
@@ -131,20 +137,21 @@ pub(super) async fn serve(
         }
     };
     if let Err(error) = sent {
-        tracing::debug!(%error, "stream ended before its answer");
+        tracing::debug!(%error, "stream ended before its response was complete");
         return None;
     }
     if let Some(mut remainder) = remainder.filter(|remainder| !remainder.is_empty()) {
         stream.enter(Phase::Ending);
-        // Boxed: rare, and no part of every request. The stream is reset once it is dropped, unless it came to its end.
+        // Boxed because this path is rare. Dropping the remainder resets the stream unless the
+        // request has ended.
         let _ = Box::pin(timeout(RESET_AFTER, remainder.discard())).await;
     }
     None
 }
 
-/// Sends the body of an answer. What is left of the request is read beside it once nobody else does: its client may take nothing of the answer before all of
-/// it is out.
-async fn send_beside(
+/// Sends a response body, and meanwhile discards the rest of the request once the exchange stops
+/// reading it. Some clients read the response only after sending the whole request.
+async fn send_while_draining(
     mut sending: Sending<ResponseBody>,
     remainder: &mut Remainder,
 ) -> Result<(), h2::Error> {
@@ -155,9 +162,12 @@ async fn send_beside(
     }
 }
 
-/// Answers one request. What a client asks and resets at once, or makes the gateway reset, arrives as one: to look at it and to connect to a
-/// backend for it would cost the others dearly. A reset is seen once the answer is waited for.
-async fn answer(
+/// Runs the exchange for one request.
+///
+/// A request and an immediate reset, whether sent or provoked by the client, arrive together.
+/// Routing it and connecting to a backend would slow down other clients, so on a connection with
+/// many resets this yields first, which lets the caller see the reset.
+async fn run_exchange(
     stream: Rc<ClientConnection>,
     request: Request<ClientBody>,
 ) -> Response<ResponseBody> {
@@ -168,11 +178,11 @@ async fn answer(
     {
         tokio::task::yield_now().await;
     }
-    let Ok(answered) = exchange::serve(stream, request).await;
-    answered
+    let Ok(response) = exchange::serve(stream, request).await;
+    response
 }
 
-/// Counts a stream, begun at `begun`, that is given up before its answer begins.
+/// Counts a stream that started at `begun` and was cancelled before its response started.
 fn note_given_up(stream: &ClientConnection, begun: Instant, findings: &Findings) {
     let worker = stream.worker();
     worker.metrics.requests_given_up.inc();
@@ -181,13 +191,14 @@ fn note_given_up(stream: &ClientConnection, begun: Instant, findings: &Findings)
             .abandoned
             .set(connection.abandoned.get().saturating_add(1));
     }
-    // By the worker's clock: within a tenth of a second or two.
+    // The worker's clock is coarse, so this means within 100 to 200 ms.
     if worker.now().saturating_duration_since(begun) <= TICK {
         findings.note_given_up();
     }
 }
 
-/// The body of a request. Where the client waits to be asked for it, it is once somebody reads.
+/// Returns the body of a request. If the client expects 100 (Continue), that is sent when the body
+/// is first read.
 fn body_of(
     head: &request::Parts,
     receiving: RecvStream,
@@ -209,20 +220,20 @@ fn body_of(
     ))
 }
 
-/// The fields that each answer has, and those that none may have.
+/// Adds the headers that every response needs, and removes those that HTTP/2 forbids.
 fn complete(headers: &mut HeaderMap) {
     clear(headers);
     headers.entry(DATE).or_insert_with(date);
 }
 
-/// Removes the fields that none may have.
+/// Removes the headers that HTTP/2 forbids in a response.
 fn clear(headers: &mut HeaderMap) {
     remove_of_connections(headers);
     headers.remove(TE);
     keep_out_of_tables(headers);
 }
 
-/// The time, as it is written (RFC 9110 6.6.1). Written once a second at most.
+/// Returns the current time as a `Date` value (RFC 9110 6.6.1), formatted at most once per second.
 fn date() -> HeaderValue {
     thread_local! {
         static WRITTEN: RefCell<(Duration, HeaderValue)> = const { RefCell::new((Duration::ZERO, HeaderValue::from_static(""))) };
@@ -239,7 +250,7 @@ fn date() -> HeaderValue {
     })
 }
 
-/// The answering side of a stream, until its head is out.
+/// The sending side of a stream, until the response headers are sent.
 #[derive(Debug)]
 struct Reply {
     sender: RefCell<SendResponse<Bytes>>,
@@ -247,7 +258,8 @@ struct Reply {
 }
 
 impl Reply {
-    /// `future`'s output, or `None` once the client reset the stream. The interim answers that come of it are sent.
+    /// Returns the output of `future`, or `None` if the client resets the stream. Sends the interim
+    /// responses that the future queues.
     async fn unless_reset<F: Future>(
         &self,
         stream: &ClientConnection,
@@ -267,7 +279,7 @@ impl Reply {
         .await
     }
 
-    /// Asks for the body, unless the answer is out already.
+    /// Sends 100 (Continue), unless the final response has started.
     fn go_ahead(&self) {
         if self.has_begun.get() {
             return;
@@ -277,21 +289,20 @@ impl Reply {
         self.send_interim(head);
     }
 
-    /// Sends an interim answer.
     fn send_interim(&self, head: Response<()>) {
         if let Err(error) = self.sender.borrow_mut().send_informational(head) {
-            tracing::debug!(%error, "an interim answer was not sent");
+            tracing::debug!(%error, "could not send an interim response");
         }
     }
 
-    /// Sends the head. `None`: the stream is gone.
+    /// Sends the response headers. Returns `None` if the stream is closed.
     fn begin(&self, head: Response<()>, is_whole: bool) -> Option<SendStream<Bytes>> {
         self.has_begun.set(true);
         let mut sender = self.sender.borrow_mut();
         match sender.send_response(head, is_whole) {
             Ok(sending) => Some(sending),
             Err(error) => {
-                tracing::debug!(%error, "an answer's head was not sent");
+                tracing::debug!(%error, "could not send the response headers");
                 sender.send_reset(Reason::INTERNAL_ERROR);
                 None
             }
@@ -299,8 +310,8 @@ impl Reply {
     }
 }
 
-/// What the client is told of a body that broke off: a backend's own reason, if it gave one over HTTP/2. That a backend closes without an error
-/// is none: it would make what came look whole.
+/// Returns the reset code for a truncated body: the backend's HTTP/2 error code if there is one.
+/// `NO_ERROR` is not passed on, because it would make the body look complete.
 fn reason_of(error: &BodyError) -> Reason {
     let mut cause = error.source();
     while let Some(error) = cause {

@@ -10,17 +10,17 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::wire::poll_room;
 
-/// Both ways of a stream, after both heads.
+/// Both directions of a stream, after the request and response headers.
 #[derive(Debug)]
 pub(super) struct TunnelStream {
     sending: SendStream<Bytes>,
     receiving: RecvStream,
-    /// What came and is not read yet. The client's window opens as it is read.
+    /// Received bytes that have not been read yet. Reading them reopens the client's window.
     received: Bytes,
 }
 
 impl TunnelStream {
-    /// Of these halves.
+    /// Joins the two halves of a stream.
     pub(super) fn new(sending: SendStream<Bytes>, receiving: RecvStream) -> TunnelStream {
         TunnelStream {
             sending,
@@ -52,7 +52,7 @@ impl AsyncRead for TunnelStream {
         let count = this.received.len().min(buffer.remaining());
         buffer.put_slice(&this.received[..count]);
         this.received.advance(count);
-        // A stream that ended meanwhile has no window to open.
+        // This fails only if the stream has ended, and then its window no longer matters.
         let _ = this.receiving.flow_control().release_capacity(count);
         Poll::Ready(Ok(()))
     }
@@ -68,7 +68,8 @@ impl AsyncWrite for TunnelStream {
             return Poll::Ready(Ok(0));
         }
         let broken = |error| io::Error::new(io::ErrorKind::BrokenPipe, error);
-        // As in an answer's body: h2 takes the whole piece once there is room for any of it, and no other before that is sent.
+        // As for a response body, h2 buffers the whole chunk once there is room for any of it, and
+        // accepts no other chunk until that is sent.
         self.sending.reserve_capacity(1);
         ready!(poll_room(&mut self.sending, cx)).map_err(broken)?;
         self.sending
@@ -77,7 +78,7 @@ impl AsyncWrite for TunnelStream {
         Poll::Ready(Ok(bytes.len()))
     }
 
-    /// The connection's own task sends.
+    /// Does nothing, because the connection's task writes to the socket.
     fn poll_flush(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }

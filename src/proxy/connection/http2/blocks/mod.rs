@@ -1,5 +1,8 @@
-//! What h2 lets pass of a client's header blocks without a word, read beside it from the frames that come: it cuts a fragment off a `:path`,
-//! drops from trailers pseudo fields and whatever is over its bound, and answers a head that is over it by itself.
+//! Inspects a client's header blocks for problems that h2 does not report.
+//!
+//! h2 silently strips a fragment from `:path`, drops pseudo-headers and oversized fields from
+//! trailers, and responds to oversized request headers by itself. This module finds these cases by
+//! reading the same frames as h2.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -21,25 +24,27 @@ use crate::wire::frames::flag::{END_HEADERS, PADDED, PRIORITY};
 use crate::wire::frames::kind::{CONTINUATION, DATA, HEADERS};
 use crate::wire::frames::{FrameHead, Frames, Part, stream_of};
 
-/// What stands before the block where a frame has priorities.
+/// The size of the priority fields that precede the block in a HEADERS frame.
 const PRIORITY_BYTES: usize = 5;
-/// Notes that nobody has asked for yet. For some nobody ever does: h2 refused their stream.
+/// The maximum number of unclaimed notes. A note is never claimed if h2 refuses its stream.
 const NOTES_MAX: usize = 256;
-/// How many times a head's bound a block may have: h2 gives up at four, and four bytes of Huffman's code may stand for one.
-const BOUNDS_MAX: usize = 16;
+/// The maximum size of a block, as a multiple of the header limit. h2 fails at four times the
+/// limit, and Huffman coding can use four bytes for one.
+const BLOCK_SIZE_FACTOR_MAX: usize = 16;
 
-/// What is found in a connection's frames though h2 does not say so: blocks that are malformed (RFC 9113 8.1.1), and why it must end.
+/// The problems in a connection's frames that h2 does not report: malformed header blocks (RFC 9113
+/// 8.1.1), and reasons to close the connection.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     notes: RefCell<Vec<Note>>,
-    /// The escaped targets of requests that h2 has not handed over yet, in the order of their streams.
+    /// The escaped targets of requests that h2 has not returned yet, in stream order.
     targets: RefCell<VecDeque<(u32, Rc<PathAndQuery>)>>,
-    /// Whether nothing can be said of what comes next.
+    /// Whether the inspection has lost track of the connection and cannot check further frames.
     is_exhausted: Cell<bool>,
-    /// Why the connection is to end, though h2 sees no reason.
+    /// The reason to close the connection, if h2 would keep it open.
     end: Cell<Option<Reason>>,
-    /// Requests that the client gave up almost at once, since they were counted.
-    given_up: Cell<u64>,
+    /// The number of rapidly reset requests not yet charged to the flood limit.
+    rapid_resets: Cell<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +54,7 @@ struct Note {
 }
 
 impl Findings {
-    /// Whether the head of this stream is one of them; from then on it is none.
+    /// Returns true if the request headers of `stream` are malformed, and removes the note.
     pub(super) fn take_head(&self, stream: u32) -> bool {
         self.take(Note {
             stream,
@@ -57,7 +62,7 @@ impl Findings {
         })
     }
 
-    /// The same of its trailers.
+    /// Returns true if the trailers of `stream` are malformed, and removes the note.
     pub(super) fn take_trailers(&self, stream: u32) -> bool {
         self.take(Note {
             stream,
@@ -65,7 +70,8 @@ impl Findings {
         })
     }
 
-    /// The escaped target of this stream, if h2 read a substitute. Earlier streams that are still listed were refused by h2.
+    /// Returns the escaped target of `stream` if h2 read a substitute. Discards the targets of
+    /// earlier streams, which h2 has refused.
     pub(super) fn take_target(&self, stream: u32) -> Option<Rc<PathAndQuery>> {
         let mut targets = self.targets.borrow_mut();
         let mut up_to = std::iter::from_fn(|| targets.pop_front_if(|(other, _)| *other <= stream));
@@ -74,22 +80,23 @@ impl Findings {
             .map(|(_, target)| target)
     }
 
-    /// Whether the connection had to end because nothing could be said of what came next.
+    /// Returns true if the connection must close because further frames cannot be checked.
     pub(super) fn is_exhausted(&self) -> bool {
         self.is_exhausted.get()
     }
 
-    /// Why the connection is to end, if it is: the client sends too much that carries nothing, or DATA on a stream that nobody opened.
+    /// Returns the reason to close the connection, if any: too many frames without payload, or DATA
+    /// on a stream that was never opened.
     pub(super) fn end(&self) -> Option<Reason> {
         self.end.get()
     }
 
-    /// The client gave a request up almost at once.
+    /// Records that the client reset a request right after sending it.
     pub(super) fn note_given_up(&self) {
-        self.given_up.set(self.given_up.get() + 1);
+        self.rapid_resets.set(self.rapid_resets.get() + 1);
     }
 
-    /// Forgets a stream that is over.
+    /// Removes the notes of a finished stream.
     pub(super) fn forget(&self, stream: u32) {
         self.notes.borrow_mut().retain(|note| note.stream != stream);
     }
@@ -121,40 +128,41 @@ impl Findings {
     }
 }
 
-/// Follows frames as they are read, split anywhere.
+/// An inspector for received frames, which may be split at any byte.
 #[derive(Debug)]
 pub(in super::super) struct Blocks {
     frames: Frames,
-    joined: Joined,
+    assembler: Assembler,
     patcher: Patcher,
     flood_limit: FloodLimit,
-    /// The last stream that the client opened.
+    /// The highest stream ID that the client has opened.
     last_opened: u32,
 }
 
-/// Blocks, put together from frames.
+/// The state for assembling header blocks from frames.
 #[derive(Debug)]
-struct Joined {
+struct Assembler {
     reader: Reader,
     findings: Rc<Findings>,
-    /// Bytes of a head from which on h2 refuses it.
+    /// The size in bytes at which h2 rejects request headers.
     head_bytes_max: usize,
-    /// Bytes of trailers.
+    /// The maximum size of trailers in bytes.
     trailers_bytes_max: usize,
-    /// The last stream that was begun.
+    /// The highest stream ID for which a block was checked.
     last_stream: u32,
-    /// The payload of a frame of HEADERS that is not whole.
+    /// The payload of an incomplete HEADERS frame.
     payload: Vec<u8>,
-    /// What earlier frames hold of a block that is not whole.
+    /// The fragments received so far of an incomplete block.
     block: Vec<u8>,
-    /// Whether a block has begun and is not whole.
+    /// Whether a block has started and is not complete yet.
     is_open: bool,
-    /// Whether a block, or a frame of another type, came to its end since this was asked last.
+    /// Whether a block or a frame of another type has ended since the last `take_ended`.
     has_ended: bool,
 }
 
 impl Blocks {
-    /// From the preface on. h2 refuses heads of `head_bytes_max` itself.
+    /// Creates an inspector that starts at the connection preface. `head_bytes_max` is the size at
+    /// which h2 itself rejects request headers.
     pub(super) fn new(
         head_bytes_max: usize,
         trailers_bytes_max: usize,
@@ -167,7 +175,7 @@ impl Blocks {
         let last_stream = 0;
         let is_open = false;
         let has_ended = false;
-        let joined = Joined {
+        let assembler = Assembler {
             reader,
             findings,
             head_bytes_max,
@@ -180,30 +188,31 @@ impl Blocks {
         };
         Blocks {
             frames: Frames::after(PREFACE.len()),
-            joined,
+            assembler,
             patcher: Patcher::default(),
             flood_limit: FloodLimit::new(now),
             last_opened: 0,
         }
     }
 
-    /// Whether nothing can be said of what comes next. h2 ends such a connection by itself once it has what came; no more may be given to it.
+    /// Returns true if further frames cannot be checked. h2 must not get any more bytes then. It
+    /// closes the connection after processing the bytes it has.
     pub(in super::super) fn are_lost(&self) -> bool {
-        self.joined.findings.is_exhausted()
+        self.assembler.findings.is_exhausted()
     }
 
-    /// Whether the client has begun to send a block and not come to its end.
+    /// Returns true if the client is in the middle of a header block.
     pub(in super::super) fn are_open(&self) -> bool {
-        self.joined.is_open || self.frames.awaited() == Some(HEADERS)
+        self.assembler.is_open || self.frames.awaited() == Some(HEADERS)
     }
 
-    /// Whether a block, or anything else, came to its end since this was asked last.
+    /// Returns true if a block or another frame has ended since the last call.
     pub(in super::super) fn take_ended(&mut self) -> bool {
-        std::mem::take(&mut self.joined.has_ended)
+        std::mem::take(&mut self.assembler.has_ended)
     }
 
-    /// Follows what was read into `buffer` from `start` on, and leaves there what h2 gets now. That may be nothing, and more may wait for
-    /// [`flush`](Blocks::flush).
+    /// Inspects the bytes of `buffer` from `start` on, and leaves only those that h2 may read now.
+    /// None may be left, and more may be waiting for [`flush`](Blocks::flush).
     pub(in super::super) fn filter(
         &mut self,
         buffer: &mut ReadBuf<'_>,
@@ -213,16 +222,18 @@ impl Blocks {
     ) {
         let passed = self.follow(&buffer.filled()[start..], now, refuse);
         buffer.set_filled(start + passed);
-        self.patcher.apply(buffer, start, self.joined.payload.len());
+        self.patcher.apply(buffer, start, self.assembler.payload.len());
     }
 
-    /// Moves bytes that are followed already to `buffer`; false if there are none.
+    /// Moves already inspected bytes to `buffer`. Returns false if there are none.
     pub(in super::super) fn flush(&mut self, buffer: &mut ReadBuf<'_>) -> bool {
         self.patcher.flush(buffer)
     }
 
-    /// Follows the next bytes; `refuse` is told of each block that is over a bound: of a head that h2 refuses, and of trailers. Gives how many of them h2 may
-    /// have: nothing behind a frame that ends the connection.
+    /// Inspects the next bytes and returns how many of them h2 may read, which excludes everything
+    /// after a frame that ends the connection.
+    ///
+    /// Calls `refuse` for oversized trailers, and for request headers that h2 rejects as too large.
     fn follow(
         &mut self,
         bytes: &[u8],
@@ -234,7 +245,7 @@ impl Blocks {
         let mut idle = None;
         let mut lost = None;
         flood_limit.count_time(now);
-        flood_limit.note_given_up(self.joined.findings.given_up.take());
+        flood_limit.note_given_up(self.assembler.findings.rapid_resets.take());
         self.frames.follow(bytes, |head, part| {
             match head.kind {
                 _ if idle.or(lost).is_some() => return,
@@ -244,19 +255,19 @@ impl Blocks {
                     flood_limit.note_received();
                 }
                 DATA if !part.bytes.is_empty() => flood_limit.note_received(),
-                // h2 passes over an empty frame of a stream that it does not know.
+                // h2 ignores an empty frame on an unknown stream.
                 DATA if is_idle(head.stream, *last_opened) => idle = Some(part.end),
                 _ => flood_limit.spend(),
             }
-            if let Some(patch) = self.joined.take(head, part, &mut refuse) {
+            if let Some(patch) = self.assembler.take(head, part, &mut refuse) {
                 self.patcher.add(part.end, patch);
             }
-            lost = self.joined.findings.is_exhausted().then_some(part.end);
+            lost = self.assembler.findings.is_exhausted().then_some(part.end);
         });
         if idle.is_some() {
-            self.joined.findings.end.set(Some(Reason::PROTOCOL_ERROR));
+            self.assembler.findings.end.set(Some(Reason::PROTOCOL_ERROR));
         } else if self.flood_limit.is_exhausted() {
-            self.joined
+            self.assembler
                 .findings
                 .end
                 .set(Some(Reason::ENHANCE_YOUR_CALM));
@@ -264,18 +275,18 @@ impl Blocks {
         idle.or(lost).unwrap_or(bytes.len())
     }
 
-    /// Whether no more is to be read, because the connection is to end.
+    /// Returns true if reading must stop because the connection is about to close.
     pub(in super::super) fn are_ending(&self) -> bool {
-        self.joined.findings.end().is_some()
+        self.assembler.findings.end().is_some()
     }
 
-    /// So many frames of answers went out, with so many bytes.
+    /// Credits the flood limit with the response frames and bytes that were sent.
     pub(in super::super) fn note_sent(&mut self, frames: usize, bytes: usize) {
         self.flood_limit.note_sent(frames, bytes);
     }
 }
 
-impl Joined {
+impl Assembler {
     /// Returns the patch for a HEADERS frame that ends with `part`.
     fn take(
         &mut self,
@@ -299,7 +310,7 @@ impl Joined {
             }
             CONTINUATION => {
                 self.block.extend_from_slice(part.bytes);
-                if self.block.len() > self.head_bytes_max.saturating_mul(BOUNDS_MAX) {
+                if self.block.len() > self.head_bytes_max.saturating_mul(BLOCK_SIZE_FACTOR_MAX) {
                     self.findings.lose();
                 } else if part.is_last {
                     self.fragment(head, &[], refuse);
@@ -310,7 +321,7 @@ impl Joined {
         None
     }
 
-    /// A frame of HEADERS.
+    /// Processes a complete HEADERS frame.
     fn begin(
         &mut self,
         head: FrameHead,
@@ -318,7 +329,8 @@ impl Joined {
         refuse: &mut impl FnMut(FramingError),
     ) -> Option<Box<Patch>> {
         if depends_on_itself(head, payload) {
-            // h2 resets the stream and does not read the block, so that its table stays as it is.
+            // h2 resets the stream without decoding the block, so its dynamic table does not
+            // change.
             self.is_open = false;
             self.has_ended = true;
             return None;
@@ -327,14 +339,14 @@ impl Joined {
             self.findings.lose();
             return None;
         };
-        // HEADERS within another block is a connection error of h2's.
+        // h2 treats a HEADERS frame within another block as a connection error.
         let is_first = self.block.is_empty();
         let mut patch = self.fragment(head, fragment, refuse).filter(|_| is_first)?;
         patch.following += padding;
         Some(patch)
     }
 
-    /// Judges a block once this frame has ended it.
+    /// Adds a fragment to the current block, and checks the block if this frame ends it.
     fn fragment(
         &mut self,
         head: FrameHead,
@@ -360,26 +372,27 @@ impl Joined {
         };
         match &outline {
             None => self.findings.lose(),
-            Some(outline) => self.judge(head.stream, outline, refuse),
+            Some(outline) => self.check_block(head.stream, outline, refuse),
         }
         outline?.patch
     }
 
-    fn judge(&mut self, stream: u32, outline: &Outline, refuse: &mut impl FnMut(FramingError)) {
+    fn check_block(&mut self, stream: u32, outline: &Outline, refuse: &mut impl FnMut(FramingError)) {
         let is_head = stream > self.last_stream;
         self.last_stream = self.last_stream.max(stream);
-        let flaw = match is_head {
+        let error = match is_head {
             true => (outline.bytes >= self.head_bytes_max).then_some(HEAD_LONG),
             false if outline.bytes > self.trailers_bytes_max => Some(TRAILERS_LONG),
             false => (outline.fields > FIELDS_MAX).then_some(TRAILERS_FIELDS),
         };
-        if let Some(flaw) = flaw {
-            refuse(flaw);
+        if let Some(error) = error {
+            refuse(error);
         }
-        // A head may be both, for h2 counts less where a fragment of the block is malformed.
+        // Headers can be both too large and malformed, because h2 counts fewer bytes if a fragment
+        // of the block is malformed.
         let is_malformed = match is_head {
             true => outline.has_fragment || outline.is_disordered,
-            false => outline.has_pseudo || flaw.is_some(),
+            false => outline.has_pseudo || error.is_some(),
         };
         if is_head && let Some(target) = &outline.escaped {
             self.findings.note_target(stream, Rc::clone(target));
@@ -390,12 +403,13 @@ impl Joined {
     }
 }
 
-/// Whether nobody opened this stream (RFC 9113 5.1), where the client's last is `last_opened`. Those of even numbers are the server's, which opens none.
+/// Returns true if `stream` was never opened (RFC 9113 5.1). `last_opened` is the client's highest
+/// stream ID. Even IDs belong to the server, which opens no streams.
 fn is_idle(stream: u32, last_opened: u32) -> bool {
     stream > last_opened || stream != 0 && stream.is_multiple_of(2)
 }
 
-/// Whether a payload of HEADERS says that its stream depends on itself (RFC 7540 5.3.1).
+/// Returns true if a HEADERS payload makes its stream depend on itself (RFC 7540 5.3.1).
 fn depends_on_itself(head: FrameHead, payload: &[u8]) -> bool {
     let priority = payload
         .get(usize::from(head.flags & PADDED != 0)..)
@@ -404,7 +418,8 @@ fn depends_on_itself(head: FrameHead, payload: &[u8]) -> bool {
     dependency.is_some_and(|dependency| stream_of(*dependency) == head.stream)
 }
 
-/// The part of a payload of HEADERS that is the block's, and the length of the padding. `None`: it is not as long as its padding and priorities.
+/// Returns the block fragment of a HEADERS payload and the length of its padding, or `None` if the
+/// payload is too short for its padding and priority fields.
 fn without_padding(flags: u8, mut payload: &[u8]) -> Option<(&[u8], usize)> {
     let mut padding = 0;
     if flags & PADDED != 0 {

@@ -1,4 +1,4 @@
-//! Header blocks in reads of every size.
+//! Tests that feed header blocks to the inspector in reads of different sizes.
 
 use super::*;
 
@@ -10,8 +10,9 @@ fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
     [&length[1..], &[kind, flags, 0x80, 0, 0, stream], payload].concat()
 }
 
-/// The streams that are malformed, why blocks are refused for their size, and whether the rest is lost, however the input is split.
-fn judge(frames: &[Vec<u8>]) -> (Vec<u32>, Vec<&'static str>, bool) {
+/// Returns the malformed streams, the reasons for size rejections, and whether the inspector lost
+/// track. Asserts that the result does not depend on how the input is split.
+fn inspect(frames: &[Vec<u8>]) -> (Vec<u32>, Vec<&'static str>, bool) {
     let input = [PREFACE, &frames.concat()[..]].concat();
     let now = Instant::now();
     let verdicts = [1, 2, 3, 7, 10, 64, input.len()].map(|size| {
@@ -44,15 +45,15 @@ fn malformed_streams_are_found_wherever_the_input_is_split() {
     let settings = frame(4, 0, 0, &[]);
     let data = frame(0, 0, 3, &frame(HEADERS, END_HEADERS, 7, FRAGMENT));
     let padded = [&[2, 0, 0, 0, 0, 9][..], FRAGMENT, &[0, 0]].concat();
-    let found = judge(&[
+    let found = inspect(&[
         settings,
         frame(HEADERS, END_HEADERS, 1, BASE),
         frame(HEADERS, END_HEADERS, 3, FRAGMENT),
         data,
-        // Trailers, sound and with a pseudo field.
+        // Valid trailers, then trailers with a pseudo-header.
         frame(HEADERS, END_HEADERS | 1, 1, &[0, 1, b'x', 1, b'y']),
         frame(HEADERS, END_HEADERS | 1, 1, &[0x84]),
-        // In pieces, one of them empty, and between padding and priorities.
+        // A block in several fragments (one empty), then a block with padding and priority.
         frame(HEADERS, 0, 5, &FRAGMENT[..3]),
         frame(CONTINUATION, 0, 5, &[]),
         frame(CONTINUATION, END_HEADERS, 5, &FRAGMENT[3..]),
@@ -64,7 +65,7 @@ fn malformed_streams_are_found_wherever_the_input_is_split() {
     assert_eq!(found, (vec![3, 1, 5, 7, 9], vec![], false));
 }
 
-/// What h2 gets of `input`, read `size` bytes at a time.
+/// Returns the bytes that h2 receives if `input` is read `size` bytes at a time.
 fn filter(input: &[u8], size: usize) -> (Vec<u8>, Rc<Findings>) {
     let findings = Rc::new(Findings::default());
     let now = Instant::now();
@@ -89,7 +90,8 @@ fn filter(input: &[u8], size: usize) -> (Vec<u8>, Rc<Findings>) {
     (passed, findings)
 }
 
-/// Six requests with this target: plain, encoded and indexed, from the table, padded, continued, and from the table again.
+/// Builds six requests for `target`: plain, Huffman-coded and indexed, from the dynamic table,
+/// padded, with a CONTINUATION frame, and from the table again.
 fn requests_for(target: &[u8]) -> Vec<u8> {
     let coded = super::super::huffman::encode(target);
     let plain = [&[0x04, target.len() as u8], target].concat();
@@ -160,10 +162,10 @@ fn patches_of_damaged_input_do_not_depend_on_how_it_is_split() {
 }
 
 #[test]
-fn what_is_over_a_bound_is_found() {
-    // In the table after the first: 32 + 1 + 900 bytes.
+fn oversized_blocks_are_found() {
+    // This field takes 32 + 1 + 900 bytes in the dynamic table.
     let large = [&[0x40, 1, b'x', 0x7f, 0x85, 6][..], &[b'y'; 900]].concat();
-    let found = judge(&[
+    let found = inspect(&[
         frame(HEADERS, END_HEADERS, 1, &[BASE, &large].concat()),
         frame(HEADERS, END_HEADERS, 3, &[BASE, &[0xbe, 0xbe]].concat()),
         frame(HEADERS, END_HEADERS | 1, 1, &[0xbe]),
@@ -180,7 +182,7 @@ fn what_is_over_a_bound_is_found() {
         found,
         (vec![3, 5], vec!["head_size", "trailers", "trailers"], false)
     );
-    let found = judge(&[frame(
+    let found = inspect(&[frame(
         HEADERS,
         END_HEADERS,
         1,
@@ -190,8 +192,8 @@ fn what_is_over_a_bound_is_found() {
 }
 
 #[test]
-fn what_cannot_be_followed_is_lost() {
-    let is_exhausted = |frames: &[Vec<u8>]| judge(frames).2;
+fn undecodable_input_stops_the_inspection() {
+    let is_exhausted = |frames: &[Vec<u8>]| inspect(frames).2;
     assert!(is_exhausted(&[frame(HEADERS, END_HEADERS, 1, &[0x80])]));
     assert!(is_exhausted(&[frame(
         HEADERS,
@@ -237,11 +239,11 @@ fn a_block_of_a_stream_that_depends_on_itself_is_not_read() {
             &[before, &[0x80, 0, 0, 3, 0, 0x44, 1, b'/']].concat(),
         )
     };
-    let found = judge(&[
+    let found = inspect(&[
         frame(HEADERS, END_HEADERS, 1, &[0x44, 2, b'/', b'#']),
         itself(0, &[]),
         itself(PADDED, &[0]),
-        // The newest of the table, at this stream and at the next.
+        // Refer to the newest table entry on this stream and on the next.
         frame(HEADERS, END_HEADERS, 3, &[0xbe]),
         frame(HEADERS, END_HEADERS, 5, &[0xbe]),
     ]);
@@ -265,7 +267,7 @@ fn a_block_is_open_until_its_end() {
         after(&frame(CONTINUATION, END_HEADERS, 1, &[])),
         (false, true)
     );
-    // Another begins in the read in which one ends.
+    // One read ends a frame and starts a new block.
     assert_eq!(
         after(&[frame(0, 0, 1, b"x"), frame(HEADERS, 0, 3, BASE)].concat()),
         (true, true)
@@ -273,16 +275,16 @@ fn a_block_is_open_until_its_end() {
 }
 
 #[test]
-fn nothing_passes_behind_data_of_a_stream_that_nobody_opened() {
+fn nothing_passes_after_data_on_an_idle_stream() {
     let get = frame(HEADERS, END_HEADERS, 3, BASE);
     let empty = |stream| frame(DATA, 0, stream, &[]);
     for (stream, is_idle) in [(0, false), (1, false), (3, false), (2, true), (5, true)] {
-        let sound = [PREFACE, &get, &empty(stream)].concat();
+        let valid = [PREFACE, &get, &empty(stream)].concat();
         let mut blocks = Blocks::new(2000, 1000, Rc::default(), Instant::now());
-        let passed = blocks.follow(&[&sound[..], &get].concat(), Instant::now(), |_| {});
+        let passed = blocks.follow(&[&valid[..], &get].concat(), Instant::now(), |_| {});
         assert_eq!(
             passed,
-            sound.len() + if is_idle { 0 } else { get.len() },
+            valid.len() + if is_idle { 0 } else { get.len() },
             "{stream}"
         );
         assert_eq!(
@@ -294,7 +296,7 @@ fn nothing_passes_behind_data_of_a_stream_that_nobody_opened() {
 }
 
 #[test]
-fn a_stream_is_malformed_until_it_is_asked_for() {
+fn a_note_is_removed_when_it_is_taken() {
     let findings = Findings::default();
     for is_head in [true, false, false] {
         findings.note(Note { stream: 3, is_head });
