@@ -1,50 +1,52 @@
-//! The frame of a body in chunks (RFC 9112 7.1), read byte by byte: its sizes, extensions and line ends, up to the trailers.
+//! A byte-wise parser for chunked framing (RFC 9112 7.1): sizes, extensions and line endings, up to
+//! the trailers.
 //!
-//! Requests and answers are framed alike, and who differs from others about where a body ends can be used to smuggle. So there is one
-//! reader, for what comes from clients and from backends.
+//! Requests and responses share this parser, because disagreement about where a body ends enables
+//! request smuggling.
 
-/// Bytes of all extensions of one body at most. Nothing here understands any, and they are not passed on.
+/// The maximum total size of a body's chunk extensions. They are ignored and not forwarded.
 const EXTENSION_BYTES_MAX: u16 = 4096;
-/// Digits of a size at most: as many as 64 bits have.
+/// The maximum number of hexadecimal digits in a chunk size, which fill 64 bits.
 const SIZE_DIGITS_MAX: u8 = 16;
 
-/// The next byte's place.
+/// The position of the next byte within the framing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ParserState {
-    /// Digits of a size; this many came.
+    /// Within a size, after this many digits.
     Size(u8),
-    /// White space behind a size.
+    /// White space after a size.
     SizeSpace,
-    /// After a semicolon. Its grammar is not looked at: quoted or not, no extension holds CR or LF.
+    /// Within an extension. Its syntax is not checked, because even a quoted extension cannot
+    /// contain CR or LF.
     Extension,
     SizeLf,
-    /// The chunk's own bytes, [`ChunkFrame::size`] of them.
+    /// Within the chunk data, with [`ChunkFrame::size`] bytes remaining.
     Data,
     DataCr,
     DataLf,
-    /// The last chunk's size line is over: trailers follow.
+    /// After the size line of the last chunk, before the trailers.
     Over,
 }
 
-/// How sizes may be written.
+/// The accepted syntax of chunk sizes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sizes {
-    /// As the grammar has it.
+    /// Only the syntax of RFC 9112.
     Exact,
-    /// With white space behind them too, which some servers fill a fixed width with.
+    /// Also trailing white space, which some servers use to pad sizes to a fixed width.
     Padded,
 }
 
-/// What is wrong with a frame.
+/// An error in chunked framing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChunkFlaw {
     /// A size is not a hexadecimal number of at most 16 digits.
     Size,
     /// A line ends in LF without CR.
     BareLf,
-    /// A CR stands without LF.
+    /// A CR is not followed by LF.
     BareCr,
-    /// An extension holds a control character.
+    /// An extension contains a control character.
     Extension,
     /// The extensions are over 4 KiB.
     Extensions,
@@ -52,18 +54,18 @@ pub enum ChunkFlaw {
     End,
 }
 
-/// How far a frame is.
+/// The parser state for a chunked body.
 #[derive(Debug)]
 pub struct ChunkFrame {
     place: ParserState,
-    /// The present chunk's size while it is read, then what is left of it.
+    /// The size of the current chunk, which counts down as its data is read.
     size: u64,
     extension_bytes: u16,
     sizes: Sizes,
 }
 
 impl ChunkFrame {
-    /// At the beginning of a body.
+    /// Creates a parser at the start of a body.
     pub fn new(sizes: Sizes) -> ChunkFrame {
         ChunkFrame {
             place: ParserState::Size(0),
@@ -73,17 +75,17 @@ impl ChunkFrame {
         }
     }
 
-    /// Whether trailers follow.
+    /// Returns true once the last chunk has been read and trailers follow.
     pub fn is_over(&self) -> bool {
         self.place == ParserState::Over
     }
 
-    /// Whether the next byte is a chunk's own.
+    /// Returns true if the next byte is chunk data.
     pub fn is_at_data(&self) -> bool {
         self.place == ParserState::Data
     }
 
-    /// How many of `available` bytes are the present chunk's own; they are past.
+    /// Consumes up to `available` bytes of chunk data, and returns their number.
     pub fn pass_data(&mut self, available: usize) -> usize {
         if self.place != ParserState::Data {
             return 0;
@@ -96,11 +98,11 @@ impl ChunkFrame {
         count
     }
 
-    /// Goes past one byte that is no chunk's own.
+    /// Consumes one byte of framing.
     ///
     /// # Errors
     ///
-    /// The byte cannot stand there.
+    /// Returns an error if the byte is not valid at this position.
     pub fn pass(&mut self, byte: u8) -> Result<(), ChunkFlaw> {
         self.place = self.after(byte)?;
         Ok(())

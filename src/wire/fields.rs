@@ -1,4 +1,4 @@
-//! What fields may say and where, as both sides of the gateway hold messages to it.
+//! Rules for headers and trailers that apply on both sides of the gateway.
 
 use http::header::{
     AUTHORIZATION, CACHE_CONTROL, CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE,
@@ -10,35 +10,39 @@ use http::{HeaderMap, HeaderName};
 
 use crate::model::client_info::is_told_of_senders;
 
-/// What the media types of gRPC begin with.
+/// The prefix of gRPC media types.
 const GRPC_TYPE: &[u8] = b"application/grpc";
-/// What gRPC's own trailers begin with.
+/// The prefix of gRPC's own header and trailer names.
 const GRPC_NAME: &str = "grpc-";
-/// What the names of gRPC's fields end with that hold bytes in Base64.
+/// The suffix of gRPC header names whose values are Base64-encoded bytes.
 const BINARY_NAME: &str = "-bin";
 
-/// Whether fields of HTTP/2 are malformed where h2 does not look: a value begins or ends with white space (RFC 9113 8.2.1), or a name holds `"`,
-/// which http takes although it is no part of a token (RFC 9110 5.6.2).
+/// Returns true if HTTP/2 headers are malformed in a way that h2 does not check.
+///
+/// A value must not start or end with white space (RFC 9113 8.2.1). A name must not contain `"`,
+/// which the `http` crate accepts although it is not a token character (RFC 9110 5.6.2).
 pub fn is_malformed(fields: &HeaderMap) -> bool {
     let is_space = |byte: Option<&u8>| matches!(byte, Some(b' ' | b'\t'));
-    let is_loose = |value: &[u8]| is_space(value.first()) || is_space(value.last());
+    let has_outer_space = |value: &[u8]| is_space(value.first()) || is_space(value.last());
     fields
         .iter()
-        .any(|(name, value)| is_loose(value.as_bytes()) || name.as_str().contains('"'))
+        .any(|(name, value)| has_outer_space(value.as_bytes()) || name.as_str().contains('"'))
 }
 
-/// Keeps fields that gRPC reads by their form out of the tables of HPACK, on the connections of HTTP/2 that many share. gRPC's C core notes in
-/// its table that such a value was malformed, and refuses every later field of the name that refers to the entry: one client would break the
-/// calls of all others whose requests go over the same connection, and one backend those of a client's other backends.
+/// Keeps the headers that gRPC parses out of the HPACK tables of shared HTTP/2 connections.
+///
+/// gRPC's C core marks a table entry with a malformed value, and rejects every later header that
+/// refers to it. One client could then break the calls of all others on the same backend
+/// connection, and one backend could break a client's calls to other backends.
 pub fn keep_out_of_tables(fields: &mut HeaderMap) {
     let is_read = |name: &str| name.starts_with(GRPC_NAME) || name.ends_with(BINARY_NAME);
     let read = fields.iter_mut().filter(|(name, _)| is_read(name.as_str()));
-    // A literal that is never indexed (RFC 7541 6.2.3).
+    // A sensitive value is sent as a never-indexed literal (RFC 7541 6.2.3).
     read.for_each(|(_, value)| value.set_sensitive(true));
 }
 
-/// Removes what concerns a connection of HTTP/1.1, and has no place in a head of HTTP/2 (RFC 9113 8.2.2), though a filter may have set it. Of
-/// `TE`, `trailers` is left, which a request may say.
+/// Removes the connection-specific headers that HTTP/2 forbids (RFC 9113 8.2.2), even if a filter
+/// set them. `TE: trailers` is kept, because requests may have it.
 pub fn remove_of_connections(fields: &mut HeaderMap) {
     const NAMES: [HeaderName; 5] = [
         CONNECTION,
@@ -55,21 +59,21 @@ pub fn remove_of_connections(fields: &mut HeaderMap) {
     }
 }
 
-/// Which trailers follow a head.
+/// The trailers that may be forwarded after a message.
 #[derive(Debug, Clone)]
 pub enum Trailers {
-    /// Whatever the sender that comes after takes; it goes by the head itself.
+    /// All trailers. The HTTP library filters them by the `Trailer` header when it sends them.
     OfHead,
-    /// All that may be trailers: gRPC says how a call went in some that nobody announces.
+    /// All names that are valid as trailers, because gRPC sends its status in unannounced trailers.
     OfGrpc,
-    /// Those that the head announces.
+    /// The names that the `Trailer` header announces.
     Announced(Vec<HeaderName>),
 }
 
 impl Trailers {
-    /// Of an answer, by its head.
+    /// Returns the trailers allowed for a response with these headers.
     pub fn of(headers: &HeaderMap) -> Trailers {
-        // Not gRPC-Web, whose trailers are part of the body.
+        // Exclude gRPC-Web, whose trailers are part of the body.
         let rest = headers
             .get(CONTENT_TYPE)
             .and_then(|value| value.as_bytes().strip_prefix(GRPC_TYPE));
@@ -82,15 +86,16 @@ impl Trailers {
         }
     }
 
-    /// Of a request, by its head as the backend gets it: those that it announces, but for what the gateway itself answers for: what stands in
-    /// the head already, and what `is_ours`.
+    /// Returns the trailers allowed for a request, given the headers that the backend gets. These
+    /// are the announced names, except for those already in the headers and those for which
+    /// `is_ours` returns true.
     pub fn of_request(headers: &HeaderMap, is_ours: impl Fn(&HeaderName) -> bool) -> Trailers {
         let mut names = announced(headers);
         names.retain(|name| !headers.contains_key(name) && !is_ours(name));
         Trailers::Announced(names)
     }
 
-    /// Removes what does not pass.
+    /// Removes the trailers that are not allowed.
     pub fn retain(&self, trailers: &mut HeaderMap) {
         let passes = |name: &HeaderName| match self {
             Trailers::OfHead => true,
@@ -100,18 +105,18 @@ impl Trailers {
                     || (name.as_str().starts_with(GRPC_NAME) && may_be_trailer(name))
             }
         };
-        let doomed: Vec<HeaderName> = trailers
+        let rejected: Vec<HeaderName> = trailers
             .keys()
             .filter(|name| !passes(name))
             .cloned()
             .collect();
-        for name in doomed {
+        for name in rejected {
             trailers.remove(name);
         }
     }
 }
 
-/// The trailers that the head announces and that may be sent (RFC 9110 6.5.1).
+/// Returns the names in `Trailer` that are valid as trailers (RFC 9110 6.5.1).
 pub(crate) fn announced(headers: &HeaderMap) -> Vec<HeaderName> {
     let values = headers
         .get_all(TRAILER)
@@ -123,8 +128,10 @@ pub(crate) fn announced(headers: &HeaderMap) -> Vec<HeaderName> {
     names.filter(may_be_trailer).collect()
 }
 
-/// Whether a field does without being known before the body: none does that frames a message, routes it, says who sends it, or how its
-/// content is to be read (RFC 9110 6.5.1), none that concerns a connection (RFC 9110 7.6.1), and none that is the gateway's to say.
+/// Returns true if `name` is valid as a trailer.
+///
+/// This excludes headers for framing, routing, authentication and content format (RFC 9110 6.5.1),
+/// hop-by-hop headers (RFC 9110 7.6.1), and headers that the gateway sets.
 fn may_be_trailer(name: &HeaderName) -> bool {
     let text = name.as_str();
     let is_of_connection = matches!(text, "keep-alive" | "proxy-connection" | "http2-settings");
@@ -175,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_loose_at_their_ends_alone() {
+    fn white_space_is_malformed_only_at_the_ends_of_a_value() {
         for (value, expected) in [
             ("", false),
             ("a", false),
@@ -197,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_gateway_says_is_no_trailer() {
+    fn gateway_headers_are_not_allowed_as_trailers() {
         let ours = "x-forwarded-client-cert, x_forwarded_client_cert, X-Forwarded-For, x_forwarded_for, X-Real-IP, Forwarded, Via, Raftgate-Revision, \
                     Keep-Alive, Proxy-Connection, X-Request-Id, Traceparent, tracestate, Connection, Upgrade, Host, X-Set, X-Stands";
         let head = map(&[("x-stands", "1")]);
@@ -217,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_announced_or_of_grpc_passes() {
+    fn announced_and_grpc_trailers_are_kept() {
         type Head = &'static [(&'static str, &'static str)];
         let all = map(&[
             ("x-t", "1"),
@@ -254,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn what_concerns_a_connection_is_removed() {
+    fn connection_specific_headers_are_removed() {
         let names = [
             "connection",
             "keep-alive",
@@ -276,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn what_grpc_reads_by_its_form_stays_out_of_tables() {
+    fn grpc_headers_stay_out_of_hpack_tables() {
         let names = [
             "grpc-timeout",
             "x-trace-bin",

@@ -1,10 +1,11 @@
 //! Rewrites received HTTP/2 frames that h2 would handle wrongly.
 //!
-//! - RST_STREAM with NO_ERROR in the middle of a message becomes INTERNAL_ERROR. h2 reports it like the end of a complete message
-//!   (RFC 9113 8.1), so that a truncated body would be forwarded as complete.
-//! - An empty DATA frame that does not end its stream becomes a frame of an unknown type, which is ignored (RFC 9113 5.5). h2
-//!   accepts a hundred of them per connection and then closes it. If hundreds follow each other it is a flood, and they are left
-//!   to h2.
+//! - RST_STREAM with NO_ERROR in the middle of a message becomes INTERNAL_ERROR. h2 reports it like
+//!   the end of a complete message (RFC 9113 8.1), so a truncated body would be forwarded as
+//!   complete.
+//! - An empty DATA frame that does not end its stream becomes a frame of an unknown type, which is
+//!   ignored (RFC 9113 5.5). Otherwise h2 would close the connection after a hundred of them.
+//!   Hundreds in a row are a flood, and are left for h2 to reject.
 
 use std::collections::VecDeque;
 
@@ -14,30 +15,31 @@ use super::frames::Frames;
 use super::frames::flag::{END_STREAM, PADDED};
 use super::frames::kind::{DATA, HEADERS, RST_STREAM};
 
-/// A type that no standard has.
+/// An unassigned frame type.
 const UNKNOWN: u8 = 0xbf;
-/// Empty frames of bodies in a row that are taken from h2.
+/// The maximum number of consecutive empty DATA frames that are hidden from h2.
 const EMPTY_MAX: u32 = 100;
-/// How far a frame's type stands before its payload.
+/// The distance in bytes from a frame's type field to its payload.
 const TYPE_BEFORE_PAYLOAD: usize = 6;
-/// Streams whose message was whole of late. What resets one does so soon after.
+/// The number of recently ended streams that are remembered. A reset after a complete message
+/// follows it closely.
 const ENDED_MAX: usize = 256;
-/// The last byte of the code that a reset gets. The others are those of NO_ERROR.
+/// The last byte of the INTERNAL_ERROR code. Its other bytes equal those of NO_ERROR.
 const INTERNAL_ERROR: u8 = 2;
 
-/// Follows the frames of one direction.
+/// A rewriter for the frames in one direction of a connection.
 #[derive(Debug)]
 pub(crate) struct FrameRewriter {
     frames: Frames,
     ended: VecDeque<u32>,
-    /// Empty frames of bodies since the last that had something in it.
+    /// The number of empty DATA frames since the last DATA or HEADERS frame with a payload.
     empty: u32,
-    /// The code of the present reset, as far as it came.
+    /// The error code of the current RST_STREAM frame, as far as it has arrived.
     code: u32,
 }
 
 impl FrameRewriter {
-    /// At the beginning, where so many bytes stand before the first frame.
+    /// Creates a rewriter that skips `preface_bytes` before the first frame.
     pub(crate) fn new(preface_bytes: usize) -> FrameRewriter {
         FrameRewriter {
             frames: Frames::after(preface_bytes),
@@ -47,8 +49,9 @@ impl FrameRewriter {
         }
     }
 
-    /// Mends what comes next. It may be split anywhere; a type that is gone already stays.
-    pub(crate) fn mend(&mut self, bytes: &mut [u8]) {
+    /// Rewrites the next bytes in place. The input may be split anywhere, but a frame type that was
+    /// in an earlier read cannot be changed.
+    pub(crate) fn rewrite(&mut self, bytes: &mut [u8]) {
         let FrameRewriter {
             frames,
             ended,
@@ -58,7 +61,7 @@ impl FrameRewriter {
         let mut changes = Vec::new();
         frames.follow(bytes, |head, part| {
             let is_end = head.flags & END_STREAM != 0;
-            // What is wrong in itself stays so.
+            // Leave invalid frames unchanged, so that h2 rejects them.
             let is_plain = head.stream != 0 && head.flags & PADDED == 0;
             if matches!(head.kind, DATA | HEADERS) && !part.bytes.is_empty() {
                 *empty = 0;
@@ -88,10 +91,10 @@ impl FrameRewriter {
                         .bytes
                         .iter()
                         .fold(*code, |code, byte| code << 8 | u32::from(*byte));
-                    let is_told_as_end = part.is_last
+                    let looks_like_end = part.is_last
                         && Reason::from(*code) == Reason::NO_ERROR
                         && !part.bytes.is_empty();
-                    if is_told_as_end && !ended.contains(&head.stream) {
+                    if looks_like_end && !ended.contains(&head.stream) {
                         changes.push((part.end - 1, INTERNAL_ERROR));
                     }
                 }
@@ -114,9 +117,9 @@ mod tests {
     }
 
     #[test]
-    fn what_would_be_misread_is_changed_wherever_it_is_split() {
+    fn frames_are_rewritten_wherever_the_input_is_split() {
         let reset = |stream, code| frame(RST_STREAM, 0, stream, &[0, 0, 0, code]);
-        // As it comes, and as it goes on where no type is gone already.
+        // Pairs of input and expected output, if the frame header arrives in one read.
         let table = [
             (frame(HEADERS, 4, 1, b"head"), frame(HEADERS, 4, 1, b"head")),
             (
@@ -141,64 +144,64 @@ mod tests {
             (frame(4, 0, 0, b""), frame(4, 0, 0, b"")),
             (reset(9, 0), reset(9, INTERNAL_ERROR)),
         ];
-        let (came, mended): (Vec<_>, Vec<_>) = table.into_iter().unzip();
-        let came = [b"preface".to_vec(), came.concat()].concat();
-        let mended = [b"preface".to_vec(), mended.concat()].concat();
-        for size in [1, 2, 5, 9, 10, 13, 30, came.len()] {
-            let mut mender = FrameRewriter::new(7);
-            let mut bytes = came.clone();
-            bytes.chunks_mut(size).for_each(|part| mender.mend(part));
-            // A type that went on before the flags came stays what it was.
+        let (input, rewritten): (Vec<_>, Vec<_>) = table.into_iter().unzip();
+        let input = [b"preface".to_vec(), input.concat()].concat();
+        let rewritten = [b"preface".to_vec(), rewritten.concat()].concat();
+        for size in [1, 2, 5, 9, 10, 13, 30, input.len()] {
+            let mut rewriter = FrameRewriter::new(7);
+            let mut bytes = input.clone();
+            bytes.chunks_mut(size).for_each(|part| rewriter.rewrite(part));
+            // A type that was passed on before its flags arrived is unchanged.
             let is_same = |(is, was): (&u8, &u8)| is == was || (*is, *was) == (DATA, UNKNOWN);
-            assert!(bytes.iter().zip(&mended).all(is_same), "{size}");
+            assert!(bytes.iter().zip(&rewritten).all(is_same), "{size}");
             assert!(
                 size < 6
-                    || bytes == mended
+                    || bytes == rewritten
                     || bytes.iter().filter(|byte| **byte == UNKNOWN).count() == 0,
                 "{size}"
             );
         }
-        let mut mender = FrameRewriter::new(7);
-        let mut bytes = came;
-        mender.mend(&mut bytes);
-        assert_eq!(bytes, mended);
+        let mut rewriter = FrameRewriter::new(7);
+        let mut bytes = input;
+        rewriter.rewrite(&mut bytes);
+        assert_eq!(bytes, rewritten);
     }
 
     #[test]
     fn a_flood_of_empty_frames_is_left_to_h2() {
-        let mut mender = FrameRewriter::new(0);
-        let mut is_mended = || {
+        let mut rewriter = FrameRewriter::new(0);
+        let mut is_rewritten = || {
             let mut bytes = frame(DATA, 0, 1, b"");
-            mender.mend(&mut bytes);
-            let is_mended = bytes[3] == UNKNOWN;
-            if !is_mended {
-                mender.mend(&mut frame(DATA, 0, 1, b"x"));
+            rewriter.rewrite(&mut bytes);
+            let is_rewritten = bytes[3] == UNKNOWN;
+            if !is_rewritten {
+                rewriter.rewrite(&mut frame(DATA, 0, 1, b"x"));
             }
-            is_mended
+            is_rewritten
         };
-        let mended: Vec<bool> = (0..=2 * EMPTY_MAX).map(|_| is_mended()).collect();
+        let rewritten: Vec<bool> = (0..=2 * EMPTY_MAX).map(|_| is_rewritten()).collect();
         let expected = |number: u32| number != EMPTY_MAX;
         assert_eq!(
-            mended,
+            rewritten,
             (0..=2 * EMPTY_MAX).map(expected).collect::<Vec<_>>()
         );
     }
 
     #[test]
     fn streams_that_ended_are_known_for_a_while() {
-        let mut mender = FrameRewriter::new(0);
+        let mut rewriter = FrameRewriter::new(0);
         let id = |stream: usize| u32::try_from(2 * stream + 1).unwrap().to_be_bytes();
         let with_id = |mut frame: Vec<u8>, stream| {
             frame[5..9].copy_from_slice(&id(stream));
             frame
         };
         for stream in 0..=ENDED_MAX {
-            mender.mend(&mut with_id(frame(DATA, END_STREAM, 0, b"x"), stream));
+            rewriter.rewrite(&mut with_id(frame(DATA, END_STREAM, 0, b"x"), stream));
         }
-        assert_eq!(mender.ended.len(), ENDED_MAX);
+        assert_eq!(rewriter.ended.len(), ENDED_MAX);
         for (stream, code) in [(0, INTERNAL_ERROR), (1, 0), (ENDED_MAX, 0)] {
             let mut reset = with_id(frame(RST_STREAM, 0, 0, &[0; 4]), stream);
-            mender.mend(&mut reset);
+            rewriter.rewrite(&mut reset);
             assert_eq!(reset[12], code, "{stream}");
         }
     }

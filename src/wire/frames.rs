@@ -1,76 +1,76 @@
-//! Frames as they pass, split anywhere (RFC 9113 4.1).
+//! An incremental parser for HTTP/2 frames (RFC 9113 4.1). The input may be split anywhere.
 
-/// Types of frames.
+/// Frame types.
 pub mod kind {
     /// Part of a body (RFC 9113 6.1).
     pub const DATA: u8 = 0;
-    /// The beginning of a header block (6.2).
+    /// The start of a header block (RFC 9113 6.2).
     pub const HEADERS: u8 = 1;
-    /// The end of a stream before its time (6.4).
+    /// The early termination of a stream (RFC 9113 6.4).
     pub const RST_STREAM: u8 = 3;
-    /// More of a header block (6.10).
+    /// The continuation of a header block (RFC 9113 6.10).
     pub const CONTINUATION: u8 = 9;
 }
 
 /// Flags of DATA and HEADERS (RFC 9113 6.1, 6.2).
 pub mod flag {
-    /// The last of the message.
+    /// The frame ends the message.
     pub const END_STREAM: u8 = 1;
-    /// The last of the header block; of CONTINUATION too.
+    /// The frame ends the header block. CONTINUATION also uses this flag.
     pub const END_HEADERS: u8 = 4;
-    /// The payload begins with a length, and ends with so much padding.
+    /// The payload starts with a padding length, and ends with that much padding.
     pub const PADDED: u8 = 8;
-    /// Five bytes of priority stand before the block.
+    /// Five bytes of priority fields precede the header block.
     pub const PRIORITY: u8 = 32;
 }
 
-/// Bytes of a frame before its payload.
+/// The size of a frame header.
 const HEAD_BYTES: usize = 9;
 
-/// Follows frames in one direction.
+/// A parser for the frames in one direction of a connection.
 #[derive(Debug, Default)]
 pub struct Frames {
-    /// Bytes before the first frame that are still to come.
+    /// The number of preface bytes still to skip.
     preface_left: usize,
-    /// As much of a frame's head as there is.
+    /// The bytes of the frame header received so far.
     head: [u8; HEAD_BYTES],
     head_length: usize,
-    /// Bytes of the payload, and those of them that are still to come.
+    /// The length of the current payload. `left` is the part that has not arrived yet.
     length: usize,
     left: usize,
 }
 
-/// What stands before a payload.
+/// The header of a frame.
 #[derive(Debug, Clone, Copy)]
 pub struct FrameHead {
-    /// Its type.
+    /// The frame type.
     pub kind: u8,
-    /// Its flags.
+    /// The frame's flags.
     pub flags: u8,
-    /// The stream, 0 for the connection.
+    /// The stream ID, or 0 for the connection.
     pub stream: u32,
 }
 
-/// Part of a payload.
+/// Part of a frame's payload.
 #[derive(Debug, Clone, Copy)]
 pub struct Part<'a> {
-    /// What came of it.
+    /// The bytes of this part.
     pub bytes: &'a [u8],
-    /// Where it ends in what is followed.
+    /// The offset in the current input at which this part ends.
     pub end: usize,
-    /// Whether nothing of the payload came before.
+    /// Whether this part starts the payload.
     pub is_first: bool,
-    /// Whether nothing of it comes after.
+    /// Whether this part ends the payload.
     pub is_last: bool,
 }
 
-/// The stream in these four bytes: the highest bit is another's.
+/// Decodes a stream ID, ignoring the highest bit, which is not part of it.
 pub fn stream_of(bytes: [u8; 4]) -> u32 {
     u32::from_be_bytes(bytes) & 0x7fff_ffff
 }
 
 impl Frames {
-    /// From the beginning, where so many bytes stand before the first frame.
+    /// Creates a parser that skips `preface_bytes` before the first frame.
     pub fn after(preface_bytes: usize) -> Frames {
         Frames {
             preface_left: preface_bytes,
@@ -78,7 +78,8 @@ impl Frames {
         }
     }
 
-    /// Follows the next bytes; `take` gets each payload, part by part, an empty one as one part.
+    /// Parses the next bytes, and calls `take` for each part of a payload. An empty payload counts
+    /// as one part.
     pub fn follow(&mut self, all: &[u8], mut take: impl FnMut(FrameHead, Part<'_>)) {
         let (preface, mut bytes) = all.split_at(self.preface_left.min(all.len()));
         self.preface_left -= preface.len();
@@ -115,7 +116,7 @@ impl Frames {
         }
     }
 
-    /// The type of the frame whose payload is awaited, if one is.
+    /// Returns the type of the current frame if its payload is incomplete.
     pub fn awaited(&self) -> Option<u8> {
         (self.left > 0).then(|| self.frame_head().kind)
     }

@@ -1,16 +1,18 @@
-//! The socket below h2: collects writes and limits reads.
+//! The socket wrapper below h2, which batches writes and limits reads.
 //!
-//! h2 writes each frame with its own system call. An [`Http2Io`] collects the frames of one poll of the connection, and the
-//! caller sends them with one call. The buffer is bounded; large frames are written immediately.
+//! h2 writes each frame with its own system call. An [`Http2Io`] collects the frames from one poll
+//! of the connection, and the caller sends them with one call. The buffer is bounded, and large
+//! frames are written immediately.
 //!
-//! h2 reads all that the socket has before other tasks of the thread run, and small frames are expensive: next to eight
-//! connections that flood with SETTINGS, other requests were delayed by 171 ms (99th percentile). A turn therefore reads at most
-//! [`TURN`] bytes ([`Http2Io::begin_turn`]).
+//! h2 reads all available data before other tasks of the thread can run, and small frames are
+//! expensive: eight connections that flooded SETTINGS delayed other requests by 171 ms (99th
+//! percentile). Each turn therefore stops reading after [`TURN`] ([`Http2Io::begin_turn`]).
 //!
-//! Received bytes pass a [`FrameRewriter`]. The caller can insert a frame of its own between two of h2's ([`Http2Io::insert`]).
+//! Received bytes pass through a [`FrameRewriter`]. The caller can insert its own frame between two
+//! of h2's ([`Http2Io::insert`]).
 //!
-//! The layer below may buffer as well, as TLS does with a record that did not fit into the socket: only flushed bytes count as
-//! sent.
+//! The layer below may also buffer, as TLS does with a record that did not fit into the socket, so
+//! only flushed bytes count as sent.
 
 use std::cell::RefCell;
 use std::future::Future as _;
@@ -26,35 +28,36 @@ use tokio::task::yield_now;
 
 use super::frame_rewriter::FrameRewriter;
 
-/// Bytes that wait at most.
+/// The maximum number of buffered bytes.
 const BYTES_MAX: usize = 64 * 1024;
-/// From this length on, a write is not copied.
+/// The minimum size of a write that bypasses the buffer.
 const DIRECT_BYTES_MIN: usize = 8 * 1024;
-/// How long a turn reads. A read of 8 KiB may hold 900 frames, which take longer; as bodies they take a hundredth of it.
+/// The time limit for reading in one turn. One 8 KiB read can exceed it if it holds 900 small
+/// frames, but takes a hundredth of it as body data.
 const TURN: Duration = Duration::from_micros(250);
-/// The buffer that a connection keeps once it is empty.
+/// The maximum capacity that the write buffer keeps once it is empty.
 const KEPT_BYTES_MAX: usize = 4 * 1024;
 
-/// A socket whose writes wait until [`Http2Io::poll_send`].
+/// A socket that buffers writes until [`Http2Io::poll_send`].
 #[derive(Debug)]
 pub struct Http2Io<I>(Rc<RefCell<Inner<I>>>);
 
 #[derive(Debug)]
 struct Inner<I> {
-    /// The last error of a read. h2 keeps the text of it alone.
+    /// The last read error, stored because h2 keeps only its text.
     read_error: Option<io::Error>,
     io: I,
-    mender: FrameRewriter,
-    /// When this turn began; no turn ends before the first begins.
+    rewriter: FrameRewriter,
+    /// The start of the current turn. Reads are unlimited before the first turn.
     turn: Option<Instant>,
-    /// Whether it has read something: each does.
+    /// Whether the current turn has read yet. Every turn gets at least one read.
     has_read: bool,
-    /// Whether something was read since somebody asked.
-    is_heard: bool,
-    /// The caller's own frame, until h2 is between two of its own.
+    /// Whether a read has completed since the last `take_heard`.
+    has_received: bool,
+    /// The caller's frame, which waits until h2 is at a frame boundary.
     inserted: &'static [u8],
     waiting: BytesMut,
-    /// Whether something was written that may not have left yet.
+    /// Whether written bytes may still be buffered in the layer below.
     is_unflushed: bool,
 }
 
@@ -65,58 +68,60 @@ impl<I> Clone for Http2Io<I> {
 }
 
 impl<I: AsyncWrite + Unpin> Http2Io<I> {
-    /// Around `io`, from which so many bytes come before the first frame.
+    /// Wraps `io`, whose input starts with `preface_bytes` before the first frame.
     pub fn new(io: I, preface_bytes: usize) -> Http2Io<I> {
         let turn = None;
         let waiting = BytesMut::new();
-        let mender = FrameRewriter::new(preface_bytes);
+        let rewriter = FrameRewriter::new(preface_bytes);
         let read_error = None;
         let has_read = false;
-        let is_heard = false;
+        let has_received = false;
         let is_unflushed = false;
         let inserted = &[][..];
         Http2Io(Rc::new(RefCell::new(Inner {
             read_error,
             io,
-            mender,
+            rewriter,
             turn,
             has_read,
-            is_heard,
+            has_received,
             inserted,
             waiting,
             is_unflushed,
         })))
     }
 
-    /// Lets the connection read for one more turn. Whoever polls it does so before; where a turn ends early, the task is woken.
+    /// Starts a new turn of reading. Call this before each poll of the connection. If the turn runs
+    /// out of time, the task is woken again.
     pub fn begin_turn(&self) {
         let mut inner = self.0.borrow_mut();
         inner.turn = Some(Instant::now());
         inner.has_read = false;
     }
 
-    /// Sends `frame`, once h2 is between two of its own: with what the present poll of the connection writes, or the next.
+    /// Queues `frame` for h2's next frame boundary, in the current or the next poll of the
+    /// connection.
     pub fn insert(&self, frame: &'static [u8]) {
         self.0.borrow_mut().inserted = frame;
     }
 
-    /// Whether nothing waits.
+    /// Returns true if all written bytes have been sent and flushed.
     pub fn is_empty(&self) -> bool {
         let inner = self.0.borrow();
         inner.waiting.is_empty() && !inner.is_unflushed
     }
 
-    /// Whether the other side said something since this was asked last.
+    /// Returns true if anything was read from the peer since the last call.
     pub(crate) fn take_heard(&self) -> bool {
-        std::mem::take(&mut self.0.borrow_mut().is_heard)
+        std::mem::take(&mut self.0.borrow_mut().has_received)
     }
 
-    /// The error that reading met last, as it was.
+    /// Takes the original error of the last failed read.
     pub(crate) fn take_read_error(&self) -> Option<io::Error> {
         self.0.borrow_mut().read_error.take()
     }
 
-    /// Sends what waits.
+    /// Sends and flushes the buffered bytes.
     pub fn poll_send(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.0.borrow_mut().poll_send(cx)
     }
@@ -148,7 +153,8 @@ impl<I: AsyncWrite + Unpin> Inner<I> {
         Poll::Ready(Ok(()))
     }
 
-    /// After a write that went straight on: what does not leave now does so by the next [`Http2Io::poll_send`].
+    /// Flushes after a direct write. If the flush is pending, the next [`Http2Io::poll_send`]
+    /// completes it.
     fn written(&mut self, cx: &mut Context<'_>, count: usize) -> Poll<io::Result<usize>> {
         self.is_unflushed = true;
         match self.poll_flushed(cx) {
@@ -157,7 +163,7 @@ impl<I: AsyncWrite + Unpin> Inner<I> {
         }
     }
 
-    /// Makes room for so many bytes; `true`: they are to be written straight on.
+    /// Makes room for a write of `bytes` bytes. Returns true if it should bypass the buffer.
     fn poll_room(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<io::Result<bool>> {
         let is_direct = bytes >= DIRECT_BYTES_MIN;
         if is_direct || self.waiting.len() + bytes > BYTES_MAX {
@@ -175,21 +181,22 @@ impl<I: AsyncRead + Unpin> AsyncRead for Http2Io<I> {
     ) -> Poll<io::Result<()>> {
         let mut inner = self.0.borrow_mut();
         if inner.has_read && inner.turn.is_some_and(|begun| begun.elapsed() >= TURN) {
-            // Not woken at once: the runtime goes through all tasks that are ready, 61 of them, before it asks the sockets of the others.
+            // Yield instead of waking immediately. Otherwise the runtime would poll 61 ready tasks
+            // before it checks the other sockets.
             return pin!(yield_now()).poll(cx).map(|()| Ok(()));
         }
         let before = buffer.filled().len();
         match ready!(Pin::new(&mut inner.io).poll_read(cx, buffer)) {
             Ok(()) => {
-                inner.mender.mend(&mut buffer.filled_mut()[before..]);
+                inner.rewriter.rewrite(&mut buffer.filled_mut()[before..]);
                 inner.has_read = true;
-                inner.is_heard = true;
+                inner.has_received = true;
                 Poll::Ready(Ok(()))
             }
             Err(error) => {
-                let told = io::Error::new(error.kind(), error.to_string());
+                let copy = io::Error::new(error.kind(), error.to_string());
                 inner.read_error = Some(error);
-                Poll::Ready(Err(told))
+                Poll::Ready(Err(copy))
             }
         }
     }
@@ -231,7 +238,8 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for Http2Io<I> {
         true
     }
 
-    /// Done at once: the connection's poll ends with [`Http2Io::poll_send`]. h2 asks once it has written every frame that it has to its end.
+    /// Returns immediately, because the caller ends each poll with [`Http2Io::poll_send`]. h2
+    /// flushes only at a frame boundary, so the inserted frame is added here.
     fn poll_flush(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut inner = self.0.borrow_mut();
         let inserted = std::mem::take(&mut inner.inserted);
@@ -256,7 +264,7 @@ mod tests {
 
     use super::*;
 
-    /// What went out.
+    /// A socket that records each write.
     #[derive(Default)]
     struct Writes(Vec<Vec<u8>>);
 
@@ -305,7 +313,7 @@ mod tests {
         send(&outbox).await;
         assert_eq!(outbox.0.borrow().io.0, [b"onetwo".to_vec()]);
 
-        // A large one waits for nobody, but stands behind what came before.
+        // A large write is sent immediately, but after the buffered bytes.
         outbox.write_all(b"three").await.unwrap();
         outbox.write_all(&[7; DIRECT_BYTES_MIN]).await.unwrap();
         assert_eq!(
@@ -314,7 +322,7 @@ mod tests {
         );
         assert!(outbox.is_empty());
 
-        // The caller's own waits for a flush, and goes out once.
+        // An inserted frame waits for a flush, and is sent once.
         outbox.insert(b"own");
         for part in [&b"fo"[..], b"ur"] {
             outbox.write_all(part).await.unwrap();
@@ -326,7 +334,7 @@ mod tests {
         assert_eq!(outbox.0.borrow().io.0[3..], [b"fourownfive".to_vec()]);
     }
 
-    /// Holds everything back until it is flushed, which succeeds every other time.
+    /// A socket that buffers all writes until a flush, which succeeds on every second poll.
     #[derive(Default)]
     struct Holding {
         held: usize,
@@ -360,7 +368,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_held_back_below_is_not_sent_yet() {
+    async fn unflushed_bytes_do_not_count_as_sent() {
         for bytes in [10, DIRECT_BYTES_MIN] {
             let mut outbox = Http2Io::new(Holding::default(), 0);
             outbox.write_all(&vec![1; bytes]).await.unwrap();
@@ -373,7 +381,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_waits_is_bounded_and_goes_out_before_the_end() {
+    async fn the_buffer_is_bounded_and_sent_before_shutdown() {
         let mut outbox = Http2Io::new(Writes::default(), 0);
         let small = [1; DIRECT_BYTES_MIN - 1];
         for _ in 0..20 {
@@ -385,7 +393,7 @@ mod tests {
         assert!(outbox.0.borrow().waiting.capacity() <= KEPT_BYTES_MAX);
     }
 
-    /// A socket that always has more.
+    /// A socket that always has more data to read.
     struct Endless;
 
     impl AsyncRead for Endless {
@@ -418,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn a_turn_ends_and_the_next_is_asked_for() {
+    fn an_expired_turn_wakes_the_task() {
         let mut outbox = Http2Io::new(Endless, 0);
         let wakes = Arc::new(Wakes::default());
         let waker = Waker::from(Arc::clone(&wakes));
@@ -426,7 +434,7 @@ mod tests {
         let mut buffer = [0; 8 * 1024];
         for turn in 1..=3 {
             outbox.begin_turn();
-            // However late it is, each turn reads something.
+            // Each turn reads at least once, even if its time has expired.
             std::thread::sleep(TURN);
             let mut read = || {
                 Pin::new(&mut outbox)
@@ -450,7 +458,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_that_takes_nothing_holds_the_writer() {
+    async fn a_slow_reader_applies_backpressure() {
         let (ours, mut theirs) = tokio::io::duplex(1024);
         let mut outbox = Http2Io::new(ours, 0);
         let writing = async {

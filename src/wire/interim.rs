@@ -2,12 +2,12 @@
 
 use http::Response;
 
-/// Interim answers before one answer at most.
+/// The maximum number of interim responses before one final response.
 const COUNT_MAX: u32 = 100;
-/// Bytes of all their fields at most. They may have to wait for the client.
+/// The maximum total size of their headers, which may be buffered until the client reads them.
 const BYTES_MAX: usize = 64 * 1024;
 
-/// The interim answers that came before an answer.
+/// The number and size of the interim responses to one request.
 #[derive(Debug, Default)]
 pub(crate) struct Interim {
     count: u32,
@@ -15,10 +15,10 @@ pub(crate) struct Interim {
 }
 
 impl Interim {
-    /// Counts one. Error: what is wrong, where there were too many.
-    pub(crate) fn count(&mut self, answer: &Response<()>) -> Result<(), &'static str> {
+    /// Counts an interim response. Returns an error message if a limit is exceeded.
+    pub(crate) fn count(&mut self, response: &Response<()>) -> Result<(), &'static str> {
         self.count += 1;
-        self.bytes += answer
+        self.bytes += response
             .headers()
             .iter()
             .map(|(name, value)| name.as_str().len() + value.len())

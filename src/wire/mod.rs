@@ -1,14 +1,15 @@
-//! HTTP framing that both sides of the gateway use: connections from clients (`proxy`) and to endpoints (`upstream`).
+//! HTTP framing that both sides of the gateway use: connections from clients (`proxy`) and to
+//! endpoints (`upstream`).
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `fields` | header fields: which trailers may pass, and what belongs to one connection only |
+//! | `fields` | rules for trailers and connection-specific headers |
 //! | `chunk_frame` | the chunks of HTTP/1.1 bodies |
-//! | [`frames`] | HTTP/2 frames, read beside the `h2` crate |
-//! | `http2_io` | the socket below `h2`; `frame_rewriter` changes frames there that `h2` would handle wrongly |
+//! | [`frames`] | an HTTP/2 frame parser, independent of the `h2` crate |
+//! | `http2_io` | the socket below `h2`; `frame_rewriter` fixes frames that `h2` would mishandle |
 //! | `sending`, `received` | message bodies over an HTTP/2 stream |
 //! | `interim` | limits on 1xx responses |
-//! | `rate_threshold` | whether something happened more often than a limit in the last second |
+//! | `rate_threshold` | detects events that exceed a limit per second |
 //! | `vectored_write` | several buffers written with one call |
 
 mod chunk_frame;

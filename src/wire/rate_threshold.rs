@@ -1,18 +1,18 @@
-//! Tells whether an event happened more often than a threshold within the current second.
+//! Detects whether an event occurs more often than a threshold within the current second.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-/// Counts what happens within a second.
+/// A counter of events in one-second windows.
 #[derive(Debug)]
 pub struct RateThreshold {
-    /// How often it is rare.
+    /// The maximum number of events per second that is still within the threshold.
     max: u32,
     second: Cell<Option<(Instant, u32)>>,
 }
 
 impl RateThreshold {
-    /// Up to `max` times in a second.
+    /// Creates a threshold of `max` events per second.
     pub const fn new(max: u32) -> RateThreshold {
         RateThreshold {
             max,
@@ -20,7 +20,7 @@ impl RateThreshold {
         }
     }
 
-    /// Counts one more; whether it is too many of late.
+    /// Counts one event, and returns true if the current second has exceeded the threshold.
     pub fn is_over(&self) -> bool {
         let now = Instant::now();
         let is_present = |(since, _): &(Instant, u32)| {
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_has_room_for_so_many() {
+    fn the_threshold_resets_each_second() {
         let burst = RateThreshold::new(3);
         assert_eq!(
             [(); 5].map(|()| burst.is_over()),

@@ -1,4 +1,4 @@
-//! A body that comes over a stream of HTTP/2, from a client or from a backend.
+//! Receives a body over an HTTP/2 stream, from a client or a backend.
 
 use std::task::{Context, Poll, ready};
 
@@ -8,17 +8,17 @@ use http::HeaderMap;
 use http::header::CONTENT_LENGTH;
 use http_body::{Frame, SizeHint};
 
-/// What comes over a stream, and how much of it is still to come.
+/// A body that arrives on an HTTP/2 stream.
 #[derive(Debug)]
 pub(crate) struct Received {
     stream: RecvStream,
-    /// Bytes that are still to come, where the head says how many; h2 holds the sender to it.
+    /// The number of remaining bytes, if `Content-Length` is present. h2 enforces it.
     left: Option<u64>,
-    are_data_through: bool,
+    is_data_complete: bool,
 }
 
 impl Received {
-    /// What follows a head with these fields.
+    /// Creates the body of a message with the headers `fields`.
     pub(crate) fn new(stream: RecvStream, fields: &HeaderMap) -> Received {
         let left = fields
             .get(CONTENT_LENGTH)
@@ -26,19 +26,21 @@ impl Received {
         Received {
             stream,
             left,
-            are_data_through: false,
+            is_data_complete: false,
         }
     }
 
-    /// The next frame. What is taken makes room for as much: what is not asked for is not read.
+    /// Polls for the next frame. The flow-control window reopens only as data is taken, which
+    /// applies backpressure to the sender.
     pub(crate) fn poll_frame(
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
-        if !self.are_data_through {
+        if !self.is_data_complete {
             match ready!(self.stream.poll_data(cx)) {
                 Some(Ok(bytes)) => {
-                    // A stream that ended meanwhile has no window to open.
+                    // This fails only if the stream has ended, and then its window no longer
+                    // matters.
                     let _ = self.stream.flow_control().release_capacity(bytes.len());
                     self.left = self
                         .left
@@ -46,7 +48,7 @@ impl Received {
                     return Poll::Ready(Some(Ok(Frame::data(bytes))));
                 }
                 Some(Err(error)) => return Poll::Ready(Some(Err(error))),
-                None => self.are_data_through = true,
+                None => self.is_data_complete = true,
             }
         }
         self.stream.poll_trailers(cx).map(|trailers| {
@@ -56,12 +58,12 @@ impl Received {
         })
     }
 
-    /// Whether nothing follows.
+    /// Returns true if no more data or trailers follow.
     pub(crate) fn is_end_stream(&self) -> bool {
         self.stream.is_end_stream()
     }
 
-    /// What is still to come of it.
+    /// Returns the remaining size of the body.
     pub(crate) fn size_hint(&self) -> SizeHint {
         self.left
             .map_or_else(SizeHint::default, SizeHint::with_exact)

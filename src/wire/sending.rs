@@ -1,4 +1,4 @@
-//! A body that goes out over a stream of HTTP/2, to a client or to a backend.
+//! Sends a body over an HTTP/2 stream, to a client or a backend.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -10,20 +10,20 @@ use http_body::Body;
 
 use super::fields::keep_out_of_tables;
 
-/// Sends a body as fast as the other side takes it. A piece that waits for room is the last that was taken: whoever the body comes from is read
-/// no faster than that.
+/// A future that sends a body as fast as the peer accepts it. It holds at most one unsent chunk,
+/// which applies backpressure to the body's source.
 #[derive(Debug)]
 pub struct Sending<B: Body> {
     stream: SendStream<Bytes>,
     body: B,
-    /// A piece, and whether it is the last.
+    /// The unsent chunk, and whether it is the last one.
     waiting: Option<(Bytes, bool)>,
-    /// What the other side is told of a body that breaks off.
+    /// The function that maps a body error to the stream's reset code.
     reason_of: fn(&B::Error) -> Reason,
 }
 
 impl<B: Body> Sending<B> {
-    /// Of `body`, over `stream`, whose head is out.
+    /// Prepares to send `body` on `stream`, whose headers are already sent.
     pub fn new(
         stream: SendStream<Bytes>,
         body: B,
@@ -37,20 +37,21 @@ impl<B: Body> Sending<B> {
         }
     }
 
-    /// What is sent.
+    /// Returns the body that is being sent.
     pub(crate) fn body_mut(&mut self) -> &mut B {
         &mut self.body
     }
 }
 
 impl<B: Body<Data = Bytes> + Unpin> Future for Sending<B> {
-    /// Whether the stream took it. Where the body itself breaks off, the stream is reset, and that is all.
+    /// An error if the stream failed. If the body itself fails, the stream is reset and the result
+    /// is `Ok`.
     type Output = Result<(), h2::Error>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
         let this = &mut *self;
         loop {
-            // Asked each time, so that a reset wakes whatever is waited for.
+            // Poll for a reset each time, so that it wakes the task during any wait.
             if let Poll::Ready(reason) = this.stream.poll_reset(cx)? {
                 return Poll::Ready(Err(reason.into()));
             }
@@ -78,8 +79,8 @@ impl<B: Body<Data = Bytes> + Unpin> Future for Sending<B> {
             };
             match frame.into_data() {
                 Ok(bytes) => {
-                    // Room is asked for once there is something to send: what waits for its source takes none of the connection's from
-                    // others. h2 itself asks for the rest of the piece.
+                    // Reserve capacity only when there is data, so that an idle stream takes none
+                    // of the connection's window. h2 itself reserves the rest for this chunk.
                     this.stream.reserve_capacity(usize::from(!bytes.is_empty()));
                     this.waiting = Some((bytes, this.body.is_end_stream()));
                 }
@@ -96,7 +97,7 @@ impl<B: Body<Data = Bytes> + Unpin> Future for Sending<B> {
     }
 }
 
-/// Waits until something more may be sent. Error: the stream takes nothing more.
+/// Waits until the stream has send capacity. Returns an error if it is closed or reset.
 pub fn poll_room(
     stream: &mut SendStream<Bytes>,
     cx: &mut Context<'_>,

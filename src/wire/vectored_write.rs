@@ -1,8 +1,8 @@
 //! Writes several small buffers with one plain system call.
 //!
-//! hyper writes headers and body as two buffers with `writev`. Up to a few kilobytes it is cheaper to join them and to call
-//! `send`, and a single buffer does not need `writev` either (measured over loopback: 0.3 and 0.15 µs less of about 7 µs). Over
-//! TLS this also makes one record.
+//! hyper writes headers and body as two buffers with `writev`. Up to a few kilobytes it is cheaper
+//! to join them and call `send`, and a single buffer does not need `writev` either. Over loopback
+//! this saves 0.3 µs and 0.15 µs of about 7 µs. Over TLS it also produces a single record.
 
 use std::cell::RefCell;
 use std::io::{self, IoSlice};
@@ -11,15 +11,15 @@ use std::task::{Context, Poll};
 
 use tokio::io::AsyncWrite;
 
-/// Bytes that are copied together at most. A body of 1 KiB with its head has room.
+/// The maximum total size of buffers that are joined. It fits a 1 KiB body and its headers.
 const BYTES_MAX: usize = 2 * 1024;
 
 thread_local! {
-    /// Where pieces are copied together: kept, for an array would be filled with zeros each time.
+    /// The buffer for joining slices. It is reused because an array would be zeroed on each call.
     static GATHERED: RefCell<Vec<u8>> = RefCell::new(Vec::with_capacity(BYTES_MAX));
 }
 
-/// Writes `slices` as `poll_write_vectored` does, at the least cost.
+/// Writes `slices` like `poll_write_vectored`, but uses a plain write if that is cheaper.
 pub fn poll_write_gathered<I: AsyncWrite + ?Sized>(
     io: Pin<&mut I>,
     cx: &mut Context<'_>,
@@ -46,7 +46,8 @@ mod tests {
 
     use super::*;
 
-    /// How each write came: its bytes, and whether in pieces. At most `room` bytes are taken at a time.
+    /// A socket that records the size of each write and whether it was vectored. It accepts at most
+    /// `room` bytes per call.
     struct Calls {
         calls: Vec<(usize, bool)>,
         bytes: Vec<u8>,
@@ -90,7 +91,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_small_goes_out_as_one_piece_and_nothing_is_lost() {
+    async fn small_slices_are_joined_into_one_write() {
         let table: [(&[usize], usize, (usize, bool)); 6] = [
             (&[200], usize::MAX, (200, false)),
             (&[4096], usize::MAX, (4096, false)),
