@@ -1,7 +1,8 @@
-//! The buckets of all keys in a table of fixed size, which all threads change without waiting for each other.
+//! A fixed-size, lock-free table with the buckets of all keys.
 //!
-//! A key belongs to one set of eight slots. A ninth key evicts the bucket that is nearest to full, so refilling one's own bucket with other keys
-//! takes more requests than it gives. There is no lock: a request that meets the eviction of its own key may go uncounted.
+//! Each key belongs to one set of eight slots. A ninth key evicts the fullest bucket, so resetting
+//! a bucket by flooding other keys costs more requests than it gains. Because there is no lock, a
+//! request that races with the eviction of its key may go uncounted.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
@@ -9,26 +10,26 @@ use super::Taken;
 
 const SETS: usize = 32_768;
 const WAYS: usize = 8;
-/// A bucket is never emptier than this.
+/// The maximum deficit of a bucket, in nanoseconds.
 const EMPTIEST: u64 = 2 * super::FILLS_WITHIN_MAX.as_nanos() as u64;
 
-/// Slots of one set. The keys share a cache line.
+/// The slots of one set. Their keys share a cache line.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 struct Set {
-    /// 0: free.
+    /// The key of each slot, or 0 if the slot is free.
     keys: [AtomicU64; WAYS],
-    /// When the bucket is full, in nanoseconds of the table's clock.
+    /// The time at which each bucket will be full, in nanoseconds of the table's clock.
     full_at: [AtomicU64; WAYS],
-    /// How much was taken that other members do not know of.
+    /// The usage in nanoseconds that has not been sent to other members yet.
     unsent: [AtomicU64; WAYS],
-    /// How long an empty bucket takes to fill; 0 until this node gets a request for it.
+    /// The time that an empty bucket takes to fill, or 0 until this node gets a request for it.
     fills_within: [AtomicU64; WAYS],
-    /// The limit that it belongs to; 0 until this node gets a request for it.
+    /// The ID of the bucket's limit, or 0 until this node gets a request for it.
     limit: [AtomicU64; WAYS],
 }
 
-/// One bit a set.
+/// A bitmap with one bit per set.
 #[derive(Debug)]
 struct Marks(Box<[AtomicU64]>);
 
@@ -43,7 +44,7 @@ impl Marks {
         word.load(SeqCst) & bit == 0 && word.fetch_or(bit, SeqCst) & bit == 0
     }
 
-    /// The sets that are marked, which are so no more.
+    /// Returns the indexes of the marked sets, and clears their marks.
     fn take(&self) -> impl Iterator<Item = usize> {
         let words = self
             .0
@@ -59,21 +60,21 @@ impl Marks {
     }
 }
 
-/// What a request would take, and of how much.
+/// The cost of one request and the capacity of its bucket, in nanoseconds.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Charge {
     pub(super) cost: u64,
     pub(super) fills_within: u64,
     pub(super) limit: u64,
-    /// More than this is sent to other members immediately.
+    /// The amount of unsent usage above which it is sent to other members immediately.
     pub(super) urgent_above: u64,
 }
 
-/// What came of it.
+/// The result of charging a request to a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Outcome {
     pub(super) passes: bool,
-    /// When the bucket is full.
+    /// The time at which the bucket will be full.
     pub(super) full_at: u64,
     /// Whether other members should get the count immediately.
     pub(super) is_urgent: bool,
@@ -82,9 +83,9 @@ pub(super) struct Outcome {
 #[derive(Debug)]
 pub(super) struct Buckets {
     sets: Box<[Set]>,
-    /// Sets of which something is unsent.
+    /// The sets with unsent usage.
     unsent: Marks,
-    /// Sets of which much is.
+    /// The sets whose unsent usage should be sent immediately.
     urgent: Marks,
     dropped: AtomicU64,
 }
@@ -99,7 +100,7 @@ impl Buckets {
         }
     }
 
-    /// Buckets that were not full and had to go.
+    /// Returns the number of buckets that were evicted before they were full.
     pub(super) fn dropped(&self) -> u64 {
         self.dropped.load(SeqCst)
     }
@@ -116,7 +117,7 @@ impl Buckets {
             .map(|way| (set, way))
     }
 
-    /// The bucket of `key`, which may be new.
+    /// Returns the slot of `key`, evicting another bucket if the key has none.
     fn claim(&self, key: u64, now: u64) -> (&Set, usize) {
         if let Some(found) = self.find(key) {
             return found;
@@ -132,7 +133,8 @@ impl Buckets {
             });
             let (full_at, evicted, way) = slots.min().unwrap_or_default();
             let unsent = set.unsent[way].load(SeqCst);
-            // Another thread with the same key either chose the same slot, or has it by now.
+            // A concurrent thread with the same key has either chosen the same slot or claimed one
+            // by now.
             if let Some(found) = self.find(key) {
                 return found;
             }
@@ -155,7 +157,7 @@ impl Buckets {
         }
     }
 
-    /// Takes one request, if there is one.
+    /// Charges one request to the bucket of `key` if it has enough capacity.
     pub(super) fn take(&self, key: u64, charge: Charge, now: u64) -> Outcome {
         loop {
             let (set, way) = self.claim(key, now);
@@ -173,7 +175,7 @@ impl Buckets {
             }
             let begins = present.max(now);
             let full_at = begins.saturating_add(charge.cost);
-            // A full bucket always has one request, however dear it is at present.
+            // A full bucket always allows one request, even if its cost exceeds the capacity.
             if begins > now && full_at > now.saturating_add(charge.fills_within) {
                 return Outcome {
                     passes: false,
@@ -200,20 +202,20 @@ impl Buckets {
         }
     }
 
-    /// When the bucket is full.
+    /// Returns the time at which the bucket will be full.
     pub(super) fn full_at(&self, key: u64) -> u64 {
         self.find(key)
             .map_or(0, |(set, way)| set.full_at[way].load(SeqCst))
     }
 
-    /// Puts what another member took on this node's bucket, without a check.
+    /// Adds another member's usage to this node's bucket, without checking the capacity.
     pub(super) fn add(&self, taken: Taken, now: u64) {
         self.change(taken.key, now, |full_at| {
             full_at.max(now).saturating_add(taken.nanos)
         });
     }
 
-    /// Makes the bucket at least as empty as another member has it.
+    /// Lowers the bucket to another member's level, unless it is already lower.
     pub(super) fn empty_to(&self, level: Taken, now: u64) {
         self.change(level.key, now, |full_at| {
             full_at.max(now.saturating_add(level.nanos))
@@ -223,13 +225,13 @@ impl Buckets {
     fn change(&self, key: u64, now: u64, change: impl Fn(u64) -> u64) {
         let (set, way) = self.claim(key, now);
         let emptiest = now.saturating_add(EMPTIEST);
-        // It always changes.
+        // This cannot fail, because the closure always returns `Some`.
         let _ = set.full_at[way].fetch_update(SeqCst, SeqCst, |full_at| {
             Some(change(full_at).min(emptiest))
         });
     }
 
-    /// Takes the counts that were not sent yet: all, or only of the sets that are urgent.
+    /// Takes the unsent counts of all sets, or only of the urgent ones.
     pub(super) fn collect(&self, only_urgent: bool) -> Vec<Taken> {
         let mut taken = Vec::new();
         let mut collect = |index: usize| {
@@ -249,14 +251,14 @@ impl Buckets {
         taken
     }
 
-    /// Whether a bucket at this level has given more than it holds.
+    /// Returns true if the deficit in `level` exceeds the capacity of its bucket.
     pub(super) fn is_overdrawn(&self, level: Taken) -> bool {
         self.find(level.key).is_some_and(|(set, way)| {
             (1..level.nanos).contains(&set.fills_within[way].load(SeqCst))
         })
     }
 
-    /// What the bucket lacks, without what is unsent.
+    /// Returns the bucket's deficit, excluding unsent usage.
     pub(super) fn level(&self, key: u64, now: u64) -> u64 {
         self.find(key).map_or(0, |(set, way)| set.level(way, now))
     }
@@ -267,7 +269,7 @@ impl Buckets {
             .flat_map(|set| (0..WAYS).map(move |way| (set, way)))
     }
 
-    /// The levels of all buckets that are not full.
+    /// Returns the levels of all buckets that are not full.
     pub(super) fn levels(&self, now: u64) -> Vec<Taken> {
         let levels = self.slots().map(|(set, way)| Taken {
             key: set.keys[way].load(SeqCst),
@@ -276,7 +278,7 @@ impl Buckets {
         levels.filter(|level| level.nanos > 0).collect()
     }
 
-    /// Of each bucket that is not full: its limit, and when it is full.
+    /// Returns the limit ID and the time until which it refills, for each bucket that is not full.
     pub(super) fn in_use(&self, now: u64) -> impl Iterator<Item = (u64, u64)> {
         let all = self
             .slots()

@@ -1,14 +1,18 @@
-//! Rate limits that hold for the whole cluster. No I/O: the caller passes the time.
+//! Cluster-wide rate limits. This module does no I/O, and the caller passes the time.
 //!
-//! Every node keeps the whole bucket of every key, and sends the other members what it took ([`Limits::collect`]); they put that on their own
-//! buckets ([`Limits::add`]). No request waits for another node.
+//! Every node keeps the whole bucket of every key, and sends its usage to the other members
+//! ([`Limits::collect`]), which add it to their own buckets ([`Limits::add`]). No request waits for
+//! another node.
 //!
-//! A bucket holds `burst` requests and gets `requests` back each `per`, evenly: the generic cell rate algorithm, which needs one number a
-//! key, the time when the bucket is full. So a count is a time too, and a member can add it without knowing the policy.
+//! A bucket holds `burst` requests, and refills evenly at `requests` per `per`. This is the generic
+//! cell rate algorithm, which stores one number per key: the time at which the bucket will be full.
+//! Usage is therefore also a time, which a member can add without knowing the policy. A bucket's
+//! *level* or *deficit* is the time that it needs to refill.
 //!
-//! With N members, R requests a second and burst b at most `R t + (N + 1/5) b + (N - 1) R d` requests pass in any time t, d being how old counts
-//! are. A node that does not hear a majority of the members counts each request `members / heard` times: the parts of a cluster that was
-//! divided let through less than one and a half times the limit together.
+//! With N members, R requests per second and burst b, at most `R t + (N + 1/5) b + (N - 1) R d`
+//! requests pass in any time t, where d is the delay in exchanging counts. A node that cannot reach
+//! a majority counts each request `members / heard` times, so the parts of a partitioned cluster
+//! together allow less than one and a half times the limit.
 
 mod buckets;
 
@@ -23,27 +27,27 @@ use tokio::sync::Notify;
 
 use self::buckets::{Buckets, Charge};
 
-/// The longest time in which an empty bucket may fill.
+/// The maximum time that an empty bucket may take to fill.
 pub const FILLS_WITHIN_MAX: Duration = Duration::from_secs(366 * 86_400);
-/// The count of a key that used this part of `burst / members` is sent immediately.
+/// A key's count is sent immediately once it exceeds `burst / members` divided by this number.
 const URGENT_SHARE: u64 = 5;
 
-/// How many requests pass.
+/// The rate and burst size of a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate {
-    /// Of one request, in nanoseconds: how long the bucket takes to get it back.
+    /// The cost of one request: the nanoseconds that the bucket takes to regain it.
     cost: u64,
-    /// Of all of them.
+    /// The nanoseconds that an empty bucket takes to fill.
     fills_within: u64,
-    /// Identifies the limit in [`Limits::remaining`].
+    /// The ID of the limit in [`Limits::remaining`].
     limit: u64,
 }
 
 impl Rate {
-    /// `requests` each `per`, `burst` of them at once.
+    /// Creates a rate of `requests` per `per`, with bursts of up to `burst` requests.
     pub fn new(requests: u64, per: Duration, burst: u64) -> Rate {
         let per = u64::try_from(per.as_nanos()).unwrap_or(u64::MAX);
-        // Rounded up, so that never more than `requests` pass.
+        // Round up, so that no more than `requests` can pass.
         let cost = per.div_ceil(requests.max(1)).max(1);
         Rate {
             cost,
@@ -52,41 +56,41 @@ impl Rate {
         }
     }
 
-    /// The same, of the limit with this identity.
+    /// Sets the ID of the limit that this rate belongs to.
     pub fn of_limit(self, limit: u64) -> Rate {
         Rate { limit, ..self }
     }
 }
 
-/// What a limit says of a request.
+/// The result of checking a request against a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Verdict {
-    /// Whether it passes.
+    /// Whether the request is allowed.
     pub passes: bool,
-    /// Requests that would pass after it.
+    /// The number of further requests that would be allowed now.
     pub left: u64,
-    /// How long until there is one more.
+    /// The time until one more request becomes available.
     pub next_within: Duration,
 }
 
-/// What was taken of the bucket of one key, or is missing in it.
+/// An amount of usage, or the deficit, of one key's bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Taken {
-    /// See [`Limits::hasher`].
+    /// The key of the bucket. See [`Limits::hasher`].
     pub key: u64,
-    /// How long the bucket takes to get it back.
+    /// The nanoseconds that the bucket takes to regain the amount.
     pub nanos: u64,
 }
 
 /// The buckets of a node.
 #[derive(Debug)]
 pub struct Limits {
-    /// Made when they are needed first: they take 10 MiB.
+    /// The bucket table, allocated on first use because it takes 10 MiB.
     buckets: OnceLock<Buckets>,
     began: Instant,
-    /// What makes the keys of this cluster unlike those of others.
+    /// The hash seed, which makes keys differ between clusters.
     seed: OnceLock<(u64, u64)>,
-    /// Members, and those that this node hears from, itself included.
+    /// The number of members and of reachable members (including this node), packed into one word.
     members: AtomicU64,
     urgent: Notify,
 }
@@ -108,20 +112,21 @@ fn pack(members: u32, heard: u32) -> u64 {
 }
 
 impl Limits {
-    /// Makes keys that nobody outside the cluster can work out. What is counted before that is forgotten.
+    /// Seeds the key hash, so that keys cannot be predicted outside the cluster. Earlier counts no
+    /// longer apply.
     pub fn seed(&self, cluster: u128) {
         let high = (cluster >> 64) as u64;
         let low = cluster as u64;
         self.seed.get_or_init(|| (high, low));
     }
 
-    /// Says how many members there are, and from how many of them this node hears, itself included.
+    /// Sets the number of members, and the number that this node can reach, including itself.
     pub fn set_members(&self, members: u32, heard: u32) {
         self.members
             .store(pack(members.max(1), heard.max(1)), Relaxed);
     }
 
-    /// Makes a key of what is written into it, the same on all members.
+    /// Returns a hasher for bucket keys, which produces the same keys on all members.
     pub fn hasher(&self) -> KeyHasher {
         let (high, low) = self.seed.get().copied().unwrap_or_default();
         KeyHasher(SipHasher13::new_with_keys(high, low))
@@ -149,7 +154,7 @@ impl Limits {
         }
     }
 
-    /// Asks for one request, and counts it if it passes.
+    /// Checks one request against the limit, and counts it if it is allowed.
     pub fn take(&self, key: u64, rate: Rate, now: Instant) -> Verdict {
         let now = self.nanos(now);
         let charge = self.charge(rate);
@@ -163,7 +168,7 @@ impl Limits {
         verdict(taken.passes, taken.full_at, charge, now)
     }
 
-    /// What [`Limits::take`] would say, of which `left` are there now. Counts nothing.
+    /// Checks a request like [`Limits::take`] without counting it, so `left` includes that request.
     pub fn peek(&self, key: u64, rate: Rate, now: Instant) -> Verdict {
         let now = self.nanos(now);
         let charge = self.charge(rate);
@@ -180,7 +185,7 @@ impl Limits {
         self.urgent.notified().await;
     }
 
-    /// Takes the counts that were not sent yet: all, or the urgent ones.
+    /// Takes the unsent counts: all of them, or only the urgent ones.
     pub fn collect(&self, only_urgent: bool) -> Vec<Taken> {
         self.buckets
             .get()
@@ -188,7 +193,8 @@ impl Limits {
             .unwrap_or_default()
     }
 
-    /// How empty the buckets are, without what [`Limits::collect`] will give: for a member that heard nothing before.
+    /// Returns the deficits of all buckets, for a member that has received no counts yet. Excludes
+    /// the usage that [`Limits::collect`] will return later.
     pub fn levels(&self, now: Instant) -> Vec<Taken> {
         self.buckets
             .get()
@@ -196,7 +202,7 @@ impl Limits {
             .unwrap_or_default()
     }
 
-    /// Another member took this.
+    /// Adds another member's usage to this node's buckets.
     pub fn add(&self, taken: impl IntoIterator<Item = Taken>, now: Instant) {
         let buckets = self.buckets.get_or_init(Buckets::new);
         let now = self.nanos(now);
@@ -206,7 +212,7 @@ impl Limits {
             .for_each(|taken| buckets.add(taken, now));
     }
 
-    /// Another member's buckets are as empty as this.
+    /// Lowers this node's buckets to another member's levels, unless they are already lower.
     pub fn empty_to(&self, levels: impl IntoIterator<Item = Taken>, now: Instant) {
         let buckets = self.buckets.get_or_init(Buckets::new);
         let now = self.nanos(now);
@@ -216,15 +222,18 @@ impl Limits {
             .for_each(|level| buckets.empty_to(level, now));
     }
 
-    /// The level of one bucket, as [`Limits::levels`] has it.
+    /// Returns the level of one bucket, as in [`Limits::levels`].
     pub fn level(&self, key: u64, now: Instant) -> u64 {
         self.buckets
             .get()
             .map_or(0, |buckets| buckets.level(key, self.nanos(now)))
     }
 
-    /// Adopts those of another member's levels that are below empty: it gets counts that do not arrive here. Other levels are ignored, because
-    /// they may hold counts that are still in flight, and counting those twice would refuse clients who keep to the limit.
+    /// Adopts another member's levels if they are below empty, which shows that it receives counts
+    /// that this node misses.
+    ///
+    /// Other levels are ignored because they may include counts still in flight. Counting those
+    /// twice would reject clients that are within the limit.
     pub fn adopt_overdrawn(&self, levels: impl IntoIterator<Item = Taken>, now: Instant) {
         let Some(buckets) = self.buckets.get() else {
             return;
@@ -237,7 +246,8 @@ impl Limits {
         );
     }
 
-    /// For each bucket that is not full: the index of its limit in `rates`, and the requests that are left. Scans all buckets.
+    /// Returns the index in `rates` and the remaining requests for each bucket that is not full.
+    /// Scans all buckets.
     pub fn remaining(&self, rates: &[Rate], now: Instant) -> impl Iterator<Item = (usize, u64)> {
         let now = self.nanos(now);
         let indexes: HashMap<u64, usize> = rates.iter().map(|rate| rate.limit).zip(0..).collect();
@@ -254,7 +264,7 @@ impl Limits {
             })
     }
 
-    /// Keys that were forgotten before their buckets were full, because there were too many.
+    /// Returns the number of keys that were evicted from the table before their buckets were full.
     pub fn dropped(&self) -> u64 {
         self.buckets.get().map_or(0, Buckets::dropped)
     }
@@ -263,7 +273,7 @@ impl Limits {
 fn verdict(passes: bool, full_at: u64, charge: Charge, now: u64) -> Verdict {
     let missing = full_at.saturating_sub(now);
     let left = charge.fills_within.saturating_sub(missing) / charge.cost;
-    // The next one is there once less is missing than it takes.
+    // Compute the time until the deficit is small enough for one more request.
     let next = missing.saturating_sub(
         charge
             .fills_within
@@ -276,23 +286,23 @@ fn verdict(passes: bool, full_at: u64, charge: Charge, now: u64) -> Verdict {
     }
 }
 
-/// Makes the key of a bucket. What is written cannot run into what comes after it.
+/// A hasher for bucket keys. Parts are length-prefixed, so that adjacent parts cannot be confused.
 #[derive(Debug)]
 pub struct KeyHasher(SipHasher13);
 
 impl KeyHasher {
-    /// One part of the key.
+    /// Adds a byte string to the key.
     pub fn write(&mut self, part: &[u8]) {
         self.write_number(part.len() as u64);
         self.0.write(part);
     }
 
-    /// A number as a part of the key.
+    /// Adds a number to the key.
     pub fn write_number(&mut self, number: u64) {
         self.0.write(&number.to_le_bytes());
     }
 
-    /// The key.
+    /// Returns the key, which is never 0.
     pub fn finish(&self) -> u64 {
         // 0 marks a free slot.
         self.0.finish().max(1)

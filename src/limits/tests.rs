@@ -1,4 +1,4 @@
-//! Limits of one node, and of several that exchange counts, against one bucket that sees every request.
+//! Tests of rate limits on one node, and on several nodes that exchange counts.
 
 use super::*;
 
@@ -12,7 +12,7 @@ fn key(number: u64) -> u64 {
 }
 
 #[test]
-fn a_bucket_gives_what_it_holds_and_what_comes_back() {
+fn a_bucket_allows_its_burst_and_then_refills() {
     let limits = Limits::default();
     let rate = Rate::new(100, 60 * SECOND, 100);
     let began = Instant::now();
@@ -31,7 +31,7 @@ fn a_bucket_gives_what_it_holds_and_what_comes_back() {
     let later = began + Duration::from_millis(600);
     assert!(limits.peek(key, rate, later).passes && limits.take(key, rate, later).passes);
     assert!(!limits.take(key, rate, later).passes);
-    // Never more than the burst after a pause.
+    // A long pause refills no more than the burst.
     let later = began + 3600 * SECOND;
     assert_eq!(limits.peek(key, rate, later).left, 100);
     assert_eq!(
@@ -42,12 +42,12 @@ fn a_bucket_gives_what_it_holds_and_what_comes_back() {
     );
     assert!(
         limits.take(super::tests::key(2), rate, later).passes,
-        "another key has its own"
+        "another key has its own bucket"
     );
 }
 
 #[test]
-fn threads_that_ask_at_once_get_no_more() {
+fn concurrent_threads_cannot_exceed_the_limit() {
     let limits = Limits::default();
     let rate = Rate::new(1000, 86_400 * SECOND, 1000);
     let now = Instant::now();
@@ -69,7 +69,7 @@ fn threads_that_ask_at_once_get_no_more() {
 }
 
 #[test]
-fn more_keys_than_there_is_room_for_drop_the_fullest() {
+fn a_full_table_evicts_the_fullest_buckets() {
     let limits = Limits::default();
     let rate = Rate::new(10, 60 * SECOND, 10);
     let now = Instant::now();
@@ -84,7 +84,7 @@ fn more_keys_than_there_is_room_for_drop_the_fullest() {
 }
 
 #[test]
-fn what_was_collected_is_sent_once() {
+fn each_count_is_collected_once() {
     let limits = Limits::default();
     let rate = Rate::new(10, 10 * SECOND, 10);
     let now = Instant::now();
@@ -104,7 +104,7 @@ fn what_was_collected_is_sent_once() {
     for _ in 0..4 {
         limits.take(key(1), rate, now);
     }
-    // What is unsent comes later.
+    // Levels exclude unsent usage, which is collected later.
     assert_eq!(
         limits.levels(now),
         [Taken {
@@ -147,12 +147,12 @@ fn what_was_collected_is_sent_once() {
     assert_eq!(
         (verdict.passes, verdict.next_within),
         (false, 3 * SECOND),
-        "what passed too much is paid back"
+        "excess requests delay the refill"
     );
 }
 
 #[test]
-fn a_node_that_is_cut_off_gives_its_part() {
+fn a_minority_allows_only_its_share() {
     let rate = Rate::new(90, SECOND, 90);
     let now = Instant::now();
     for (members, heard, passes) in [
@@ -179,7 +179,7 @@ fn a_node_that_is_cut_off_gives_its_part() {
     let now = Instant::now();
     assert!(
         limits.take(key(2), one, now).passes,
-        "nobody gets a part of a request"
+        "a full bucket allows one request at any cost"
     );
     assert!(
         !limits.take(key(2), one, now + 2 * SECOND).passes
@@ -187,8 +187,8 @@ fn a_node_that_is_cut_off_gives_its_part() {
     );
 }
 
-/// Random traffic at three nodes that exchange counts within 10 ms: what passes stays under the bound of the module page, and whoever keeps to the
-/// limit is never refused.
+/// Sends random traffic to three nodes that exchange counts within 10 ms. The total must stay below
+/// the bound in the module documentation, and a client within the limit must never be rejected.
 #[test]
 fn several_nodes_keep_one_limit() {
     const NODES: u64 = 3;
@@ -201,7 +201,7 @@ fn several_nodes_keep_one_limit() {
         let rate = Rate::new(requests, SECOND, burst);
         let began = Instant::now();
         let is_polite = run % 2 == 0;
-        // Of the one bucket that a polite client keeps to.
+        // The bucket with which a polite client limits itself.
         let own = Limits::default();
         let mut passed = 0;
         let polite = Rate::new(requests * 9 / 10, SECOND, burst * 7 / 10);
@@ -213,12 +213,12 @@ fn several_nodes_keep_one_limit() {
             } else {
                 at
             };
-            let asked = if random.u8(..) < 20 {
+            let request_count = if random.u8(..) < 20 {
                 random.u64(0..30)
             } else {
                 random.u64(0..3)
             };
-            for _ in 0..asked {
+            for _ in 0..request_count {
                 if is_polite && !own.take(1, polite, now).passes {
                     break;
                 }
@@ -226,7 +226,7 @@ fn several_nodes_keep_one_limit() {
                 assert!(passes || !is_polite, "run {run}: refused at {milli} ms");
                 passed += u64::from(passes);
             }
-            // Urgent counts every 5 ms, all of them every 300 ms.
+            // Exchange urgent counts every 5 ms, and all counts every 300 ms.
             if milli % 5 == 0 {
                 for (index, node) in nodes.iter().enumerate() {
                     let taken = node.collect(milli % 300 != 0);
