@@ -1,9 +1,9 @@
-//! Finds requests whose path a backend may read as a path with a guard that they did not pass.
+//! Detects requests that could bypass a guard because a backend interprets their path differently.
 //!
-//! Each reading of the path ([`crate::model::folding`]) is looked up as written and in lower case,
-//! with and without a last slash. A rule found this way counts only if it takes precedence over
-//! the matched rule, whose own path is folded in the same way. That is why a rule that names a
-//! spelling keeps its requests.
+//! Each possible reading of the path ([`crate::model::folding`]) is looked up as written and in
+//! lower case, with and without a trailing slash. A rule found this way counts only if it takes
+//! precedence over the matched rule, whose own path is folded in the same way. A rule that names a
+//! spelling explicitly therefore keeps its requests.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -39,7 +39,7 @@ pub enum Bypass {
     },
     /// The rule rewrites the path, and a hidden `..` could lead out of the rewritten prefix.
     LeavesRewrite,
-    /// The path has more readings than are looked up.
+    /// The path has too many possible readings to check.
     TooManyReadings,
 }
 
@@ -77,7 +77,7 @@ impl fmt::Display for Bypass {
 }
 
 impl Matched {
-    /// Returns true if rules for this host of a request may differ in their guards.
+    /// Returns true if the rules that match a request for `host` may have different guards.
     pub fn is_on_guarded_host(&self, host: &str) -> bool {
         self.snapshot.guards.cover(host)
     }
@@ -121,10 +121,10 @@ impl Matched {
     }
 
     /// Checks a HEAD request as GET, because backends serve both with one handler.
-    fn bypass_as_get(&self, head: &RequestView<'_>) -> Option<Bypass> {
+    fn bypass_as_get(&self, head_request: &RequestView<'_>) -> Option<Bypass> {
         let request = &RequestView {
             method: &Method::GET,
-            ..*head
+            ..*head_request
         };
         let search = Search {
             matched: self,
@@ -180,7 +180,7 @@ impl Matched {
 struct Search<'a> {
     matched: &'a Matched,
     request: &'a RequestView<'a>,
-    /// The folded path of the matched rule, unless the reading has left that rule.
+    /// The folded path of the matched rule, or `None` if the reading no longer matches that rule.
     own_path: Option<PathMatch>,
 }
 
@@ -207,7 +207,7 @@ impl Search<'_> {
         self.bypassed(winner, path)
     }
 
-    /// Checks every folded rule that matches, because they may stand for different spellings.
+    /// Checks every folded rule that matches, because they may represent different spellings.
     fn among_folded_rules(&self, path: &str) -> Option<Bypass> {
         let snapshot = &self.matched.snapshot;
         let found = snapshot
@@ -298,7 +298,7 @@ fn compare_paths(other: &PathMatch, own: &PathMatch) -> Ordering {
         .match_type
         .cmp(&own.match_type)
         .then_with(|| match (&other.pattern, &own.pattern) {
-            // Of two expressions of equal length either may win, so this assumes the other one does.
+            // Either of two equally long expressions may win, so assume that `other` does.
             (Some(other), Some(own)) if !other.text().eq_ignore_ascii_case(own.text()) => {
                 own.lengths().cmp(&other.lengths()).then(Ordering::Less)
             }
@@ -312,7 +312,7 @@ fn compare_paths(other: &PathMatch, own: &PathMatch) -> Ordering {
         })
 }
 
-/// Ranks each element of a template: a literal before a parameter, and a parameter before a rest.
+/// Ranks each element of a template: literals first, then parameters, then rest parameters.
 fn element_ranks(template: &str) -> impl Iterator<Item = u8> {
     let elements = without_last_slash(template).split('/');
     elements.map(|element| u8::from(element.starts_with('{')) + u8::from(element.starts_with("{*")))

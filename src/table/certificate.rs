@@ -1,4 +1,4 @@
-//! One certificate: from PEM to what a handshake uses.
+//! Parses a PEM certificate chain and its private key for use in TLS handshakes.
 
 use std::sync::Arc;
 
@@ -16,91 +16,96 @@ use crate::model::pem::{self, PemError};
 use crate::model::spec::other_section;
 use crate::model::{Name, Revision};
 
-/// Certificates of one chain at most.
+/// The maximum number of certificates in a chain.
 const CHAIN_MAX: usize = 10;
-/// What is told of the label of a section that does not belong there.
+/// The maximum length of an unexpected PEM label that is quoted in an error.
 const LABEL_CHARS_MAX: usize = 40;
 
-/// A certificate as it is served.
+/// A compiled certificate, ready for TLS handshakes.
 #[derive(Debug)]
 pub struct Certificate {
     /// The resource's name.
     pub name: Name,
-    /// The revision that made the resource.
+    /// The revision that created the resource.
     pub created_revision: Revision,
-    /// The revision that gave it this content.
+    /// The revision that last changed the resource.
     pub revision: Revision,
-    /// The hosts that it is for, as its leaf names them: in lower case, exact or `*.` and a suffix. May be empty.
+    /// The hostnames in the leaf certificate, in lower case. Each is exact or starts with `*.`. The
+    /// list may be empty.
     pub hosts: Vec<String>,
-    /// Whether it serves clients that name no host, or one that no certificate has.
+    /// Whether this certificate is used if the client sends no server name, or one that matches no
+    /// certificate.
     pub is_default: bool,
-    /// When its leaf begins to be valid, in seconds of the Unix epoch.
+    /// The start of the leaf's validity period, in seconds since the Unix epoch.
     pub not_before: i64,
-    /// When its leaf ends to be valid, in seconds of the Unix epoch.
+    /// The end of the leaf's validity period, in seconds since the Unix epoch.
     pub not_after: i64,
-    /// Chain and key, for handshakes on either side.
+    /// The chain and private key, for both server and client handshakes.
     pub key: Arc<CertifiedKey>,
-    /// The document that it was made of.
+    /// The document that the certificate was compiled from.
     pub(super) spec: Bytes,
 }
 
-/// Two are equal that were made of one document of one resource: keys cannot be compared.
+/// Compares the source resources and documents, because private keys cannot be compared.
 impl PartialEq for Certificate {
     fn eq(&self, other: &Certificate) -> bool {
-        let made_of = |it: &Certificate| (it.created_revision, it.revision);
-        made_of(self) == made_of(other) && self.name == other.name && self.spec == other.spec
+        let revisions = |it: &Certificate| (it.created_revision, it.revision);
+        revisions(self) == revisions(other) && self.name == other.name && self.spec == other.spec
     }
 }
 
-/// Why a chain or its key is no good.
+/// An error in a certificate chain or its private key.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum CertificateError {
-    /// Not PEM.
+    /// The chain is not valid PEM.
     #[error("it is not PEM: {0}")]
     ChainSyntax(#[source] PemError),
-    /// PEM of other things.
+    /// The PEM text contains no certificate.
     #[error("it contains no certificate in PEM (BEGIN CERTIFICATE)")]
     ChainEmpty,
-    /// Something beside certificates, which would be kept and shown in clear.
+    /// The chain contains a section that is not a certificate. That section would be stored and
+    /// shown unencrypted.
     #[error(
-        "it holds a section `{0}`: only certificates are allowed here, because everyone with read access can see them; put a key into `privateKey`"
+        "it contains a `{0}` section, but only certificates are allowed here, because everyone \
+         with read access can see them; put the key in `privateKey`"
     )]
     ChainForeign(String),
-    /// Too many.
-    #[error("it holds more than {CHAIN_MAX} certificates")]
+    /// The chain has too many certificates.
+    #[error("it contains more than {CHAIN_MAX} certificates")]
     ChainTooLong,
-    /// One of the chain is not X.509.
+    /// A certificate in the chain is not valid X.509.
     #[error("certificate {number} of the chain is not X.509")]
     NotX509 {
-        /// From 1.
+        /// The certificate's position in the chain, starting at 1.
         number: usize,
     },
-    /// No private key in it.
+    /// The PEM text contains no private key.
     #[error(
-        "it holds no private key in PEM: PKCS#8 (BEGIN PRIVATE KEY), PKCS#1 (RSA) or SEC1 (EC), not encrypted"
+        "it contains no private key in PEM; expected an unencrypted PKCS#8 (BEGIN PRIVATE KEY), \
+         PKCS#1 (RSA) or SEC1 (EC) key"
     )]
     KeySyntax,
-    /// PEM that cannot be read.
+    /// The private key is not valid PEM.
     #[error("it is not PEM: {0}")]
     KeyDamaged(#[source] PemError),
-    /// Of a type that is not served.
+    /// The key type is not supported.
     #[error(
         "the key cannot be used: expected RSA of 2048 to 8192 bits, ECDSA on P-256 or P-384, or Ed25519"
     )]
     KeyType,
-    /// Another certificate's.
+    /// The key belongs to a different certificate.
     #[error("it is not the key of the certificate")]
     KeyMismatch,
-    /// The key of a later certificate of the chain.
+    /// The key belongs to a certificate that is not the first in the chain.
     #[error("the key is that of certificate {number} of the chain: the leaf must come first")]
     LeafNotFirst {
-        /// From 1.
+        /// The certificate's position in the chain, starting at 1.
         number: usize,
     },
 }
 
 impl CertificateError {
-    /// The field of the spec that is at fault.
+    /// Returns the name of the spec field that caused the error.
     pub fn field(&self) -> &'static str {
         match self {
             CertificateError::ChainSyntax(_)
@@ -117,32 +122,36 @@ impl CertificateError {
     }
 }
 
-/// A chain that was read, and what its leaf says.
+/// A parsed certificate chain, with the properties of its leaf.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chain {
     certificates: Vec<CertificateDer<'static>>,
-    /// As in [`Certificate::hosts`].
+    /// The leaf's hostnames. See [`Certificate::hosts`].
     pub hosts: Vec<String>,
-    /// Whether its leaf may stand for a server (extended key usage, RFC 5280 4.2.1.12).
+    /// Whether the leaf may be used for server authentication (extended key usage, RFC 5280
+    /// 4.2.1.12).
     pub is_for_servers: bool,
-    /// As in [`Certificate::not_before`].
+    /// The start of the leaf's validity period. See [`Certificate::not_before`].
     pub not_before: i64,
-    /// As in [`Certificate::not_after`].
+    /// The end of the leaf's validity period. See [`Certificate::not_after`].
     pub not_after: i64,
 }
 
 impl Chain {
-    /// Reads a chain in PEM, the leaf first.
+    /// Parses a PEM chain whose first certificate is the leaf.
     ///
     /// # Errors
     ///
-    /// It is not PEM, or what it holds is no certificate.
+    /// Fails if the text is not PEM or does not contain a valid chain.
     pub fn read(pem: &str) -> Result<Chain, CertificateError> {
         Chain::of(pem::certificates(pem.as_bytes()).map_err(CertificateError::ChainSyntax)?)
     }
 
-    /// Reads a chain and its key as they are stored. An earlier version saw only blocks that begin at the beginning of a line, and never looked at
-    /// others: what it served is served.
+    /// Parses a stored chain and its key.
+    ///
+    /// An earlier version ignored PEM blocks that did not start at the beginning of a line. This
+    /// function falls back to that behaviour, so that certificates stored by that version keep
+    /// working.
     pub(super) fn read_stored(
         pem: &str,
         key: &[u8],
@@ -181,14 +190,14 @@ impl Chain {
         })
     }
 
-    /// The same of a chain that is to be stored: it may hold nothing else.
+    /// Parses a chain that is about to be stored, which may contain only certificates.
     ///
     /// # Errors
     ///
-    /// The same, or there is something beside certificates.
+    /// Fails if [`Chain::read`] fails or the text contains any other PEM section.
     pub fn admit(pem: &str) -> Result<Chain, CertificateError> {
         match (other_section(pem), Chain::read(pem)) {
-            // A certificate in another form: the error says how it is converted.
+            // For a certificate in another format, the syntax error explains how to convert it.
             (Some(label), Err(error @ CertificateError::ChainSyntax(_)))
                 if label.ends_with(" CERTIFICATE") =>
             {
@@ -201,11 +210,12 @@ impl Chain {
         }
     }
 
-    /// Chain and private key together.
+    /// Combines the chain with its private key.
     ///
     /// # Errors
     ///
-    /// There is no key in `pem`, it is of a type that is not served, or it is another certificate's.
+    /// Fails if `pem` contains no key, the key type is unsupported, or the key does not match the
+    /// leaf.
     pub fn with_key(&self, pem: &[u8]) -> Result<CertifiedKey, CertificateError> {
         let mut der = pem::private_key(pem)
             .map_err(CertificateError::KeyDamaged)?
@@ -235,7 +245,8 @@ fn parse<'a>(der: &'a CertificateDer<'static>) -> Option<X509Certificate<'a>> {
         .map(|(_, certificate)| certificate)
 }
 
-/// The hosts in the leaf's subjectAltName (RFC 6125 6.4; the common name counts for nobody any more), each once.
+/// Returns the distinct hostnames in the leaf's subjectAltName (RFC 6125 6.4). The common name is
+/// ignored, because current clients ignore it too.
 fn hosts(leaf: &X509Certificate<'_>) -> Vec<String> {
     let names = leaf
         .subject_alternative_name()
@@ -252,7 +263,7 @@ fn hosts(leaf: &X509Certificate<'_>) -> Vec<String> {
     hosts
 }
 
-/// Whether a client can mean it: a name, or one with a whole label of `*` in front.
+/// Returns true if `host` can match a server name: it is a plain name, or `*.` followed by one.
 fn is_host(host: &str) -> bool {
     let name = host.strip_prefix("*.").unwrap_or(host);
     !name.is_empty()

@@ -1,8 +1,11 @@
-//! Which certificate answers a client: by the server name that it asks for (SNI, RFC 6066 3).
+//! Selects a certificate by the server name that the client sends (SNI, RFC 6066 3).
 //!
-//! The exact name comes first, then the wildcard of one label (RFC 6125 6.4.3), then the default. Where several have the same, the oldest
-//! serves, then the first by name: as with routes, nobody takes a host from its owner by writing later. The maps are persistent, like all of
-//! the table: a change costs what it changes, and connections keep the certificate that they began with.
+//! An exact name is preferred, then a single-label wildcard (RFC 6125 6.4.3), then the default.
+//! Ties go to the oldest certificate, then to the first by name. As with routes, a later write
+//! therefore cannot take over a host.
+//!
+//! The maps are persistent, like the rest of the table. An update costs time in proportion to the
+//! change, and open connections keep their original certificate.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -17,16 +20,16 @@ use crate::model::spec::{Secret, parse_certificate};
 use crate::model::{Kind, Name, Resource, Revision};
 use crate::secrets::{Keyring, SecretLocation};
 
-/// Certificates of one host, those that come first before others.
+/// The certificates of one host, in order of precedence.
 type Ranked = OrdMap<(Revision, Name), Arc<Certificate>>;
 
 /// All certificates of one revision.
 #[derive(Debug, Clone)]
 pub(super) struct Certificates {
     all: OrdMap<Name, Arc<Certificate>>,
-    /// By exact host.
+    /// The certificates by exact hostname.
     exact: TextMap<String, Ranked>,
-    /// By the suffix after `*.`.
+    /// The wildcard certificates by the suffix after `*.`.
     wildcard: TextMap<String, Ranked>,
     defaults: Ranked,
 }
@@ -82,7 +85,7 @@ impl Certificates {
         self.defaults.remove(&rank);
     }
 
-    /// Loses a host, as a fault would.
+    /// Removes a host from the index, to simulate corruption.
     #[cfg(test)]
     pub(super) fn damage(&mut self, host: &str) {
         self.exact.remove(host);
@@ -96,7 +99,7 @@ impl Certificates {
         self.all.len()
     }
 
-    /// Those that have this very host, as a certificate names it.
+    /// Returns the certificates that list exactly this hostname or wildcard.
     fn of_host(&self, host: &str) -> Option<&Ranked> {
         match host.strip_prefix("*.") {
             Some(suffix) => self.wildcard.get(suffix),
@@ -115,8 +118,9 @@ impl Certificates {
         first(self.exact.get(host).or_else(wildcard)?)
     }
 
-    /// Whether a certificate is found wherever it should be, and nowhere twice.
-    pub(super) fn holds(&self, certificate: &Certificate) -> bool {
+    /// Returns true if the certificate is indexed under all its hosts, and is among the defaults
+    /// only if it is marked as one.
+    pub(super) fn is_indexed(&self, certificate: &Certificate) -> bool {
         let rank = rank(certificate);
         let is_there =
             |ranked: Option<&Ranked>| ranked.is_some_and(|ranked| ranked.contains_key(&rank));
@@ -137,12 +141,13 @@ fn first(ranked: &Ranked) -> Option<&Arc<Certificate>> {
 }
 
 impl Snapshot {
-    /// The certificate of that name.
+    /// Returns the certificate with the given name.
     pub fn certificate(&self, name: &Name) -> Option<&Arc<Certificate>> {
         self.certificates.get(name)
     }
 
-    /// The certificate that answers a client which names the server `sni`, or none. `None`: there is none for it, and no default.
+    /// Returns the certificate for a client that sent the server name `sni`, or the default
+    /// certificate. Returns `None` if neither exists.
     pub fn certificate_for(&self, sni: Option<&str>) -> Option<&Arc<Certificate>> {
         let of_host = sni.and_then(|host| {
             let is_lower = !host.bytes().any(|byte| byte.is_ascii_uppercase());
@@ -156,7 +161,8 @@ impl Snapshot {
         of_host.or_else(|| first(&self.certificates.defaults))
     }
 
-    /// Those that have this very host, exact or with `*.`, as a certificate names it; the one that serves comes first.
+    /// Returns the certificates that list exactly this hostname or wildcard, with the active
+    /// certificate first.
     pub fn certificates_of<'a>(&'a self, host: &str) -> impl Iterator<Item = &'a Arc<Certificate>> {
         self.certificates
             .of_host(host)
@@ -164,12 +170,13 @@ impl Snapshot {
             .flat_map(OrdMap::values)
     }
 
-    /// Those that are marked as default; the one that serves comes first.
+    /// Returns the certificates that are marked as default, with the active certificate first.
     pub fn default_certificates(&self) -> impl Iterator<Item = &Arc<Certificate>> {
         self.certificates.defaults.values()
     }
 
-    /// What differs from `old` to `self`: pairs of before and after. Costs O(changes) where one came from the other.
+    /// Returns the certificates that changed since `old`, as `(before, after)` pairs. Takes
+    /// O(changes) time if one snapshot was derived from the other.
     pub fn certificate_changes<'a>(
         &'a self,
         old: &'a Snapshot,
@@ -188,7 +195,7 @@ impl Snapshot {
     }
 }
 
-/// Compiles a certificate. Errors: the reason, for people.
+/// Compiles a certificate, or returns a human-readable error.
 pub(super) fn compile_certificate(
     resource: &Resource,
     document: &serde_json::Value,
@@ -201,17 +208,17 @@ pub(super) fn compile_certificate(
         return Err("/privateKey: it is not sealed".to_owned());
     };
     let name = &resource.key.name;
-    let place = SecretLocation {
+    let location = SecretLocation {
         kind: Kind::Certificate,
         name,
         field: "privateKey",
     };
     let plain = keyring
-        .open(place, sealed)
+        .open(location, sealed)
         .map_err(|error| format!("/privateKey: {error}"))?;
-    let at_fault =
+    let describe_error =
         |error: super::certificate::CertificateError| format!("/{}: {error}", error.field());
-    let (chain, key) = Chain::read_stored(&spec.certificate, &plain).map_err(at_fault)?;
+    let (chain, key) = Chain::read_stored(&spec.certificate, &plain).map_err(describe_error)?;
     Ok(Certificate {
         name: name.clone(),
         created_revision: resource.created_revision,

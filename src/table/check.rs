@@ -1,4 +1,5 @@
-//! The live table against one made from scratch, piece by piece.
+//! Verifies the live table incrementally, by compiling each resource again and comparing the
+//! results.
 
 use super::certificate::Certificate;
 use super::compile::{Compiled, compile};
@@ -8,10 +9,16 @@ use super::snapshot::Snapshot;
 use crate::model::{Kind, Resource, ResourceKey, State};
 
 impl Snapshot {
-    /// Compares what stands here for the next `count` resources of `state`, which this was made of, with what they compile to now:
-    /// documents, and whether every match is found in the index. After the last one the totals are compared too.
+    /// Verifies the next `count` resources of `state`, which must be the state that this snapshot
+    /// was built from.
     ///
-    /// Answers where to go on, `None` after the last. Errors: the first difference, for people.
+    /// Each resource is compiled again and compared with the snapshot's copy, and each route match
+    /// is looked up in the index. After the last resource, the totals are compared too. Returns the
+    /// key to resume after, or `None` if the check is complete.
+    ///
+    /// # Errors
+    ///
+    /// Returns a description of the first difference.
     pub fn check(
         &self,
         state: &State,
@@ -22,7 +29,7 @@ impl Snapshot {
         let mut last = None;
         for resource in resources.by_ref().take(count) {
             self.check_resource(resource, state)
-                .map_err(|what| format!("{}: {what}", resource.key))?;
+                .map_err(|difference| format!("{}: {difference}", resource.key))?;
             last = Some(&resource.key);
         }
         if resources.next().is_some() {
@@ -31,7 +38,7 @@ impl Snapshot {
         match self.resource_count() {
             found if found == state.len() => Ok(None),
             found => Err(format!(
-                "the table stands for {found} resources, and there are {}",
+                "the table has {found} resources, but the state has {}",
                 state.len()
             )),
         }
@@ -45,56 +52,55 @@ impl Snapshot {
         }
         let (compiled, reason) = compile(resource, &self.keyring);
         if self.reason_not_compiled(&resource.key) != reason.as_deref() {
-            return Err("what does not compile is told otherwise");
+            return Err("the recorded compilation error differs from the actual one");
         }
         match compiled {
             Compiled::Nothing | Compiled::Discovery => Ok(()),
             Compiled::Policy(policy) => match self.policy(&policy.name) {
                 Some(present) if *present == policy => Ok(()),
-                _ => Err("the policy is missing, or another one"),
+                _ => Err("the policy is missing or differs from its resource"),
             },
             Compiled::Consumer(consumer) => match self.consumers().get(&consumer.name) {
                 Some(present) if *present == consumer => Ok(()),
-                _ => Err("the consumer is missing, or another one"),
+                _ => Err("the consumer is missing or differs from its resource"),
             },
             Compiled::Certificate(_) => Err("the certificate is missing"),
             Compiled::Service(service) => match self.service(&resource.key.name) {
                 Some(present) if *present == with_endpoints(&service, state) => Ok(()),
-                Some(_) => Err("the service is another one"),
+                Some(_) => Err("the service differs from its resource"),
                 None => Err("the service is missing"),
             },
             Compiled::Route(route) => match self.routes.get(&resource.key) {
                 Some(present) if *present == route => self.check_index(&route),
-                Some(_) => Err("the route is another one"),
+                Some(_) => Err("the route differs from its resource"),
                 None => Err("the route is missing"),
             },
         }
     }
 
-    /// By its document: to open a key and read it again takes a millisecond, and a pass of the check is to cost nothing.
+    /// Compares only the certificate's source document. Decrypting and parsing the key again would
+    /// take a millisecond, and the check must stay cheap.
     fn check_certificate(
         &self,
         resource: &Resource,
         present: &Certificate,
     ) -> Result<(), &'static str> {
-        let made_of = (present.created_revision, present.revision, &present.spec);
-        if made_of != (resource.created_revision, resource.revision, &resource.spec) {
-            return Err("the certificate is another one");
+        let source = (present.created_revision, present.revision, &present.spec);
+        if source != (resource.created_revision, resource.revision, &resource.spec) {
+            return Err("the certificate differs from its resource");
         }
         if self.reason_not_compiled(&resource.key).is_some() {
-            return Err("the certificate is served, and is told not to compile");
+            return Err("the certificate is in use but has a recorded compilation error");
         }
-        if !self.certificates.holds(present) {
-            return Err("a host of the certificate does not lead to it");
+        if !self.certificates.is_indexed(present) {
+            return Err("a host of the certificate is not in the index");
         }
         Ok(())
     }
 
     fn check_index(&self, route: &CompiledRoute) -> Result<(), &'static str> {
         if !self.contest.is_settled(route) {
-            return Err(
-                "a route of the other kind stands in its way, or none does, and the table holds otherwise",
-            );
+            return Err("the route's recorded conflict state is wrong");
         }
         let mut found = route.candidates().map(|candidate| {
             let present = self.index.find(&candidate);
@@ -104,7 +110,7 @@ impl Snapshot {
             true if found.all(|found| found) => Ok(()),
             true => Err("a match of the route is not in the index"),
             false if found.any(|found| found) => {
-                Err("the route waits, and a match of it is in the index")
+                Err("the route is inactive, but one of its matches is in the index")
             }
             false => Ok(()),
         }
@@ -159,23 +165,23 @@ mod tests {
                 vec![put(Kind::Route, &format!("r{index}"), &document)],
             );
         }
-        // It waits: routes of its hostname are older.
+        // This route is inactive, because older HTTP routes have the same hostname.
         apply(&mut state, vec![put(Kind::GrpcRoute, "grpc", &grpc)]);
         state
     }
 
     fn check_all(snapshot: &Snapshot, state: &State, count: usize) -> Result<usize, String> {
         let mut after = None;
-        let mut pieces = 1;
+        let mut batches = 1;
         while let Some(next) = snapshot.check(state, after.as_ref(), count)? {
             after = Some(next);
-            pieces = pieces + 1;
+            batches = batches + 1;
         }
-        Ok(pieces)
+        Ok(batches)
     }
 
     #[test]
-    fn a_table_that_is_right_passes_in_pieces_of_any_size() {
+    fn a_correct_table_passes_with_any_batch_size() {
         let state = state();
         let snapshot = Snapshot::build(&state);
         assert_eq!(check_all(&snapshot, &state, 1000), Ok(1));
@@ -187,14 +193,14 @@ mod tests {
     }
 
     #[test]
-    fn whatever_differs_is_found() {
+    fn every_kind_of_difference_is_detected() {
         let state = state();
         let damaged = |damage: &dyn Fn(&mut Snapshot)| {
             let mut snapshot = Snapshot::build(&state);
             damage(&mut snapshot);
             check_all(&snapshot, &state, 7).expect_err("the damage was not found")
         };
-        // Taken out of the index behind the table's back, from a bucket of many, a template's and an expression's.
+        // Corrupt the index directly: a large bucket, a template, and a regular expression.
         for name in ["r7", "template", "expression"] {
             let error = damaged(&|snapshot| {
                 let route = snapshot.routes.get(&key(name)).cloned().unwrap();

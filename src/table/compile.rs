@@ -1,10 +1,12 @@
-//! From resources to rules and services.
+//! Compiles resources into rules, services and the other parts of a snapshot.
 //!
-//! A document that this node cannot read (it is of a later version, say) is never dropped in silence. It is reported, and a route's share
-//! of the requests is answered with 500, as far as that share can be known:
+//! A document that this node cannot parse, such as one from a later version, is never dropped
+//! silently. It is reported, and if it is a route, its requests get a 500 response. Those requests
+//! are identified as precisely as possible:
 //!
-//! - its hostnames and listeners, if they can be read; else nothing is known and it is only reported;
-//! - of each rule the matches, if they can be read; else every path of its hostnames, behind all candidates for `PathPrefix /` there.
+//! - If the hostnames or listeners cannot be parsed, the route is only reported.
+//! - If a rule's matches cannot be parsed, the rule matches every path of the route's hostnames,
+//!   after all other `PathPrefix /` candidates.
 
 use std::num::NonZero;
 use std::panic::resume_unwind;
@@ -29,26 +31,27 @@ use crate::model::spec::{
 use crate::model::{Kind, Name, Resource};
 use crate::secrets::Keyring;
 
-/// A document in the form that serves.
+/// A compiled resource.
 #[derive(Debug)]
 pub(super) enum Compiled {
     Route(Arc<CompiledRoute>),
     Service(Arc<Service>),
     Certificate(Certificate),
-    /// Used by the node that follows the registry.
+    /// A valid `Discovery` resource. Only the node that watches the registry uses its content.
     Discovery,
     Policy(Arc<Policy>),
     Consumer(Arc<Consumer>),
     Nothing,
 }
 
-/// From this many resources on, all cores compile: it is most of what a start waits for.
+/// The minimum number of resources to compile on all cores. Compilation takes most of the startup
+/// time.
 pub(super) const PARALLEL_MIN: usize = 1_000;
 
-/// What a resource compiles to, and the reason why it does not compile, or not wholly.
+/// A compiled resource, and the error if all or part of it failed to compile.
 pub(super) type Compilation = (Compiled, Option<Arc<str>>);
 
-/// Compiles resources, in their order.
+/// Compiles `resources` and returns the results in the same order.
 pub(super) fn compile_all<'a>(
     resources: &[&'a Resource],
     keyring: &Keyring,
@@ -75,7 +78,7 @@ pub(super) fn compile_all<'a>(
     })
 }
 
-/// Does two things, at one time where that is worth a thread.
+/// Runs two closures, in parallel if `is_large` says that the work justifies a thread.
 pub(super) fn side_by_side<A, B: Send>(
     is_large: bool,
     one: impl FnOnce() -> A,
@@ -93,7 +96,7 @@ pub(super) fn side_by_side<A, B: Send>(
     })
 }
 
-/// Compiles a resource; beside it the reason why it does not compile, or not wholly. Secrets are opened with `keyring`.
+/// Compiles a resource, using `keyring` to decrypt its secrets.
 pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
     if let Kind::Unknown(code) = resource.key.kind {
         return (
@@ -194,7 +197,7 @@ fn compile_any_route(resource: &Resource) -> Compilation {
     }
 }
 
-/// What reads the documents of a route's kind.
+/// Returns the parser for the route's kind.
 fn reader(route: &Resource) -> fn(&Document<'_>) -> Result<Parsed<RouteSpec>, Vec<FieldError>> {
     if route.key.kind == Kind::GrpcRoute {
         read_grpc_route
@@ -203,7 +206,7 @@ fn reader(route: &Resource) -> fn(&Document<'_>) -> Result<Parsed<RouteSpec>, Ve
     }
 }
 
-/// A route whose spec was read.
+/// Compiles a route from its parsed spec.
 pub(super) fn compile_route(resource: &Resource, spec: RouteSpec) -> CompiledRoute {
     let scope = scope(spec.hostnames, spec.listeners, None);
     let policies = spec.policies;
@@ -219,7 +222,8 @@ pub(super) fn compile_route(resource: &Resource, spec: RouteSpec) -> CompiledRou
     }
 }
 
-/// A rule with the policies of its route behind its own filters: most routes have none, and take no room for them.
+/// Appends the route's policies to the rule's filters. Most routes have no policies, so a separate
+/// field would waste memory.
 fn with_policies(mut rule: Rule, policies: &[Name]) -> Rule {
     if !policies.is_empty() {
         let of_route = policies.iter().map(|name| PolicyRef {
@@ -341,7 +345,7 @@ fn compiled_rule(
     })
 }
 
-/// Faults of a document in one line.
+/// Joins a document's errors into one line.
 pub(super) fn reason(errors: &[FieldError]) -> String {
     let list: Vec<String> = errors
         .iter()

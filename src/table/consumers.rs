@@ -1,4 +1,4 @@
-//! Consumers, found by what they show.
+//! Consumers, indexed by their credentials.
 
 use std::sync::Arc;
 
@@ -7,18 +7,18 @@ use imbl::OrdMap;
 use crate::model::spec::{CertificateName, ConsumerSpec, TokenSubject};
 use crate::model::{Name, Revision};
 
-/// A caller of one revision.
+/// A known client, as of one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Consumer {
-    /// Its name.
+    /// The consumer's name.
     pub name: Name,
-    /// The revision that made it.
+    /// The revision that created the consumer.
     pub created_revision: Revision,
-    /// Its spec.
+    /// The consumer's credentials and settings.
     pub spec: ConsumerSpec,
 }
 
-/// What somebody shows.
+/// A credential that a client presents.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Credential {
     /// The SHA-256 of an API key, in hexadecimal.
@@ -27,25 +27,25 @@ pub enum Credential {
     Username(Box<str>),
     /// A name in a certificate.
     Certificate(CertificateName),
-    /// Whom a token is for.
+    /// The subject of a token.
     Token(TokenSubject),
 }
 
-/// All consumers. A clone costs O(1).
+/// All consumers of a snapshot. Cloning takes O(1) time.
 #[derive(Debug, Clone, Default)]
 pub struct Consumers {
     by_name: OrdMap<Name, Arc<Consumer>>,
-    /// Who has a credential, the oldest first; hardly ever more than one.
+    /// The owners of each credential, oldest first. There is almost always only one.
     by_credential: OrdMap<Credential, Arc<[Arc<Consumer>]>>,
 }
 
 impl Consumers {
-    /// Who shows `credential`: the oldest consumer that has it.
+    /// Returns the oldest consumer that has `credential`.
     pub fn find(&self, credential: &Credential) -> Option<&Arc<Consumer>> {
         self.by_credential.get(credential)?.first()
     }
 
-    /// The consumer of that name.
+    /// Returns the consumer with the given name.
     pub fn get(&self, name: &Name) -> Option<&Arc<Consumer>> {
         self.by_name.get(name)
     }
@@ -85,15 +85,17 @@ impl Consumers {
                 .filter(|owner| owner.name != *name)
                 .cloned()
                 .collect();
-            match rest.is_empty() {
-                true => drop(self.by_credential.remove(&credential)),
-                false => drop(self.by_credential.insert(credential, rest.into())),
+            if rest.is_empty() {
+                self.by_credential.remove(&credential);
+            } else {
+                self.by_credential.insert(credential, rest.into());
             }
         }
     }
 }
 
-/// What a consumer can show. Names in the stored form alone: a secret that is not hashed is never in the table.
+/// Returns a consumer's credentials. API keys are included only in their stored, hashed form, so
+/// the table never contains a plaintext secret.
 pub fn credentials(spec: &ConsumerSpec) -> impl Iterator<Item = Credential> {
     let keys = spec
         .api_keys
@@ -123,7 +125,7 @@ mod tests {
     use crate::table::tests::documents::{apply, put};
 
     #[test]
-    fn of_two_consumers_with_one_credential_the_older_has_it() {
+    fn a_shared_credential_belongs_to_the_older_consumer() {
         let consumer = |keys: &[&str]| {
             let keys = keys
                 .iter()

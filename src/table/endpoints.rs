@@ -1,6 +1,8 @@
-//! Services together with the endpoints that came by themselves: registered ones, and instances from registries.
+//! Merges a service's static endpoints with its dynamic ones: registrations and instances from
+//! registries.
 //!
-//! Of an address that several sources have, the service's spec decides, then its registrations, then the registry.
+//! If several sources have the same address, the service's spec takes precedence, then its
+//! registrations, then the registry.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -13,7 +15,7 @@ use super::snapshot::Snapshot;
 use crate::model::spec::{Endpoint, Instance, InstanceStatus, parse_registration};
 use crate::model::{EndpointKey, EndpointSource, Kind, Name, Resource, ResourceKey, State};
 
-/// Where the registrations with a service stand.
+/// Returns the source under which a service's registrations are stored.
 pub fn registrations_of(service: &ServiceId) -> EndpointSource {
     EndpointSource::Registration {
         service: service.name.clone(),
@@ -21,18 +23,19 @@ pub fn registrations_of(service: &ServiceId) -> EndpointSource {
     }
 }
 
-/// Where the instances of a service stand that a registry lists; `None` if it names no registry, or one that does not exist.
+/// Returns the source under which a service's discovered instances are stored. Returns `None` if
+/// the service names no registry, or the registry does not exist.
 pub fn instances_of(service: &Service, state: &State) -> Option<EndpointSource> {
-    let wanted = service.spec.discovery.as_ref()?;
-    let discovery = state.get(&ResourceKey::new(Kind::Discovery, wanted.source.clone()))?;
+    let selector = service.spec.discovery.as_ref()?;
+    let discovery = state.get(&ResourceKey::new(Kind::Discovery, selector.source.clone()))?;
     Some(EndpointSource::Discovery {
-        discovery: wanted.source.clone(),
+        discovery: selector.source.clone(),
         created_revision: discovery.created_revision,
-        service: wanted.service_name(&service.id.name).to_owned(),
+        service: selector.service_name(&service.id.name).to_owned(),
     })
 }
 
-/// `service` as it is served at `state`: with the endpoints that came by themselves.
+/// Returns a copy of `service` that includes its dynamic endpoints from `state`.
 pub(super) fn with_endpoints(service: &Arc<Service>, state: &State) -> Arc<Service> {
     let registered = registered(service, state);
     let discovered = discovered(service, state);
@@ -82,7 +85,7 @@ pub(super) fn with_endpoints(service: &Arc<Service>, state: &State) -> Arc<Servi
     Arc::new(served)
 }
 
-/// Returns true if `source` has an entry other than the one that stands for an empty list.
+/// Returns true if `source` has an entry other than the marker for an empty list.
 pub fn has_instances(source: &EndpointSource, state: &State) -> bool {
     state
         .endpoints()
@@ -90,7 +93,10 @@ pub fn has_instances(source: &EndpointSource, state: &State) -> bool {
         .any(|(id, _)| id != Instance::EMPTY_LIST_ID)
 }
 
-/// Weights by address. One that registered several times drains only if all of them say so, and has the greatest weight of the others.
+/// Returns the weight of each registered address.
+///
+/// An address with several registrations gets the greatest weight among those that are not
+/// draining. It drains only if all of them are.
 fn registered(service: &Service, state: &State) -> BTreeMap<String, u32> {
     let source = registrations_of(&service.id);
     let mut weights = BTreeMap::new();
@@ -125,9 +131,10 @@ struct Discovered {
 
 /// Returns the instances that the service selects, by address.
 ///
-/// Of several at one address, a listed one wins over a held one, and then the one with most requests.
+/// If several instances share an address, one that the registry still lists is preferred over one
+/// that is only held. Among the rest, the instance that would get the most requests is used.
 fn discovered(service: &Service, state: &State) -> BTreeMap<String, Discovered> {
-    let Some((wanted, source)) = service
+    let Some((selector, source)) = service
         .spec
         .discovery
         .as_ref()
@@ -140,13 +147,13 @@ fn discovered(service: &Service, state: &State) -> BTreeMap<String, Discovered> 
         .endpoints()
         .of(&source)
         .filter_map(|(_, document)| Instance::read(document));
-    let selected = instances.filter(|instance| instance.is_selected(wanted, is_grpc));
+    let selected = instances.filter(|instance| instance.is_selected(selector, is_grpc));
     let selected: Vec<(String, Instance)> = selected
-        .filter_map(|instance| Some((instance.address(wanted.port)?, instance)))
+        .filter_map(|instance| Some((instance.address(selector.port)?, instance)))
         .collect();
     let is_ready =
         |instance: &Instance| instance.status == InstanceStatus::Ready && instance.weight > 0;
-    // A flapping instance is better than none, or than one that is no longer listed.
+    // A flapping instance is better than no instance, or one that is no longer listed.
     let has_stable = selected
         .iter()
         .any(|(_, one)| is_ready(one) && !one.is_flapping && one.held_until.is_none());
@@ -164,7 +171,7 @@ fn discovered(service: &Service, state: &State) -> BTreeMap<String, Discovered> 
         (address, endpoint)
     });
     let mut endpoints: Vec<(String, Discovered)> = endpoints.collect();
-    // The last one of each address remains in the map.
+    // The map keeps the last entry for each address.
     endpoints.sort_by_key(|(_, one)| {
         (
             !one.is_held,
@@ -176,14 +183,15 @@ fn discovered(service: &Service, state: &State) -> BTreeMap<String, Discovered> 
     endpoints.into_iter().collect()
 }
 
-/// Why a service that names a registry has no endpoint from there, if it has none.
+/// Explains why a service gets no endpoints from its registry. Returns `None` if it gets some or
+/// names no registry.
 pub fn missing_instances(service: &Service, state: &State) -> Option<String> {
-    let wanted = service.spec.discovery.as_ref()?;
-    let name = wanted.service_name(&service.id.name);
+    let selector = service.spec.discovery.as_ref()?;
+    let name = selector.service_name(&service.id.name);
     let Some(source) = instances_of(service, state) else {
         return Some(format!(
             "discovery {:?} does not exist",
-            wanted.source.as_str()
+            selector.source.as_str()
         ));
     };
     let instances: Vec<Instance> = state
@@ -197,21 +205,22 @@ pub fn missing_instances(service: &Service, state: &State) -> Option<String> {
     let is_grpc = service.spec.protocol.carries_grpc();
     let mut selected = instances
         .iter()
-        .filter(|instance| instance.is_selected(wanted, is_grpc))
+        .filter(|instance| instance.is_selected(selector, is_grpc))
         .peekable();
     if selected.peek().is_none() {
         return Some(format!(
-            "of {} instances of {name:?} none has the tags, metadata and protocol that are wanted",
+            "none of the {} instances of {name:?} has the required tags, metadata and protocol",
             instances.len()
         ));
     }
-    let has_address = selected.any(|instance| instance.address(wanted.port).is_some());
+    let has_address = selected.any(|instance| instance.address(selector.port).is_some());
     (!has_address).then(|| {
         format!("the instances of {name:?} have no port: set `port` in the service's `discovery`")
     })
 }
 
-/// The services that take instances from registries, by `Discovery` and name in the registry.
+/// The services that use a registry, indexed by `Discovery` name and by their name in that
+/// registry.
 #[derive(Debug, Clone, Default)]
 pub(super) struct DiscoveringServices(OrdMap<(Name, String), OrdSet<Name>>);
 
@@ -221,10 +230,10 @@ impl DiscoveringServices {
     }
 
     fn key(service: &Service) -> Option<(Name, String)> {
-        let wanted = service.spec.discovery.as_ref()?;
+        let selector = service.spec.discovery.as_ref()?;
         Some((
-            wanted.source.clone(),
-            wanted.service_name(&service.id.name).to_owned(),
+            selector.source.clone(),
+            selector.service_name(&service.id.name).to_owned(),
         ))
     }
 
@@ -250,14 +259,14 @@ impl DiscoveringServices {
         }
     }
 
-    /// Those that take anything from `discovery`.
+    /// Returns all services that use `discovery`.
     pub(super) fn of(&self, discovery: &Name) -> impl Iterator<Item = &Name> {
         let from = self.0.range((discovery.clone(), String::new())..);
         from.take_while(move |((source, _), _)| source == discovery)
             .flat_map(|(_, services)| services)
     }
 
-    /// Those that take the instances of `service` from `discovery`.
+    /// Returns the services that use the instances of `service` from `discovery`.
     fn of_service(&self, discovery: &Name, service: &str) -> impl Iterator<Item = &Name> {
         self.0
             .get(&(discovery.clone(), service.to_owned()))
@@ -267,7 +276,7 @@ impl DiscoveringServices {
 }
 
 impl Snapshot {
-    /// The services that take instances from `discovery`.
+    /// Returns the services that get instances from `discovery`.
     pub fn services_of<'a>(
         &'a self,
         discovery: &'a Name,
@@ -277,8 +286,8 @@ impl Snapshot {
             .filter_map(|name| self.service(name))
     }
 
-    /// Gives the services their endpoints at `new`. `old` is the State that the others of this table were made of, and `changed` are the resources
-    /// that changed since.
+    /// Updates the services' endpoints to match `new`. `old` is the state that the current
+    /// endpoints came from, and `changed` lists the resources that have changed since then.
     pub(super) fn follow_endpoints<'a>(
         &mut self,
         old: Option<&State>,
@@ -289,13 +298,17 @@ impl Snapshot {
         let mut names = BTreeSet::new();
         for resource in changed {
             match resource.key.kind {
-                Kind::Service => drop(names.insert(resource.key.name.clone())),
+                Kind::Service => {
+                    names.insert(resource.key.name.clone());
+                }
                 Kind::Discovery => names.extend(self.discovering.of(&resource.key.name).cloned()),
                 _ => {}
             }
         }
         let mut add = |(source, _): &EndpointKey| match source {
-            EndpointSource::Registration { service, .. } => drop(names.insert(service.clone())),
+            EndpointSource::Registration { service, .. } => {
+                names.insert(service.clone());
+            }
             EndpointSource::Discovery {
                 discovery, service, ..
             } => {

@@ -1,8 +1,10 @@
-//! Routes and services that nobody wrote: a `Discovery` with `routes` makes one of each for every name that its registry lists.
+//! Generated routes and services. A `Discovery` with `routes` generates one of each for every name
+//! in its registry.
 //!
-//! They follow from State alone, so that all nodes have the same ones, and are no resources: what replaces or rolls back the configuration does not
-//! meet them. Their names have a colon, which no resource's name has, and they are younger than everything else: of equal matches a written route
-//! responds.
+//! They are derived from the replicated state alone, so all nodes have the same ones. They are not
+//! stored resources, so replacing or rolling back the configuration does not affect them directly.
+//! Their names contain a colon, which resource names cannot. They count as newer than all other
+//! routes, so a user's route wins if the matches are equal.
 
 use std::sync::Arc;
 
@@ -18,23 +20,23 @@ use crate::model::spec::{
 };
 use crate::model::{EndpointSource, Kind, Name, Resource, ResourceKey, Revision, State, Timestamp};
 
-/// The revision that made them, as far as their age is asked for.
+/// The creation revision of generated resources, which makes them newer than all others.
 const CREATED: Revision = Revision(u64::MAX);
 
-/// What stands in a path as it is (RFC 3986 2.3).
-const UNRESERVED: &AsciiSet = &NON_ALPHANUMERIC
+/// The characters to percent-encode in a path: all except the unreserved ones (RFC 3986 2.3).
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
     .remove(b'~');
 
-/// By key.
+/// The generated routes and services, by key.
 pub(super) type Generated = OrdMap<ResourceKey, Arc<Resource>>;
 
 /// The names of routes that could not be generated, with the reason.
 pub(super) type Rejected = OrdMap<Name, String>;
 
-/// Sends the requests of a route that was made here to the service that was made with it.
+/// Points a generated route at its generated service. Other routes are left unchanged.
 pub(super) fn set_backends(route: &Resource, spec: &mut RouteSpec) {
     if route.created_revision == CREATED {
         for rule in &mut spec.rules {
@@ -47,7 +49,7 @@ pub(super) fn set_backends(route: &Resource, spec: &mut RouteSpec) {
     }
 }
 
-/// Whether `new` may have others than `old`.
+/// Returns true if `new` may generate different resources than `old`.
 pub(super) fn may_differ(old: &State, new: &State, has_changed_discovery: bool) -> bool {
     let versions = |state: &State| -> Vec<u64> {
         let names = state
@@ -110,7 +112,7 @@ pub(super) fn generated(state: &State) -> (Generated, Rejected) {
     (resources, rejected)
 }
 
-/// Checks that a name gives a valid route that claims only its own host and path.
+/// Checks that a service name produces a valid route that claims only its own host and path.
 ///
 /// A route that does not compile would respond with 500 to all paths of its hosts.
 fn check_route(template: &RouteTemplate, service: &str, route: &Value) -> Result<(), String> {
@@ -152,11 +154,12 @@ fn service_spec(discovery: &Resource, template: &RouteTemplate, service: &str) -
     spec
 }
 
-/// Its backend has another name once it is compiled ([`set_backends`]): none that a document may have.
+/// Builds the document of a generated route. The backend name is a placeholder that
+/// [`set_backends`] replaces, because a document cannot contain a generated name.
 fn route_spec(template: &RouteTemplate, service: &str) -> Value {
     let path = template.path.replace(
         "{service}",
-        &utf8_percent_encode(service, UNRESERVED).to_string(),
+        &utf8_percent_encode(service, ESCAPED).to_string(),
     );
     let lower = service.to_ascii_lowercase();
     let hostnames: Vec<String> = template
@@ -250,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn names_in_a_registry_become_routes_and_written_ones_come_first() {
+    fn registry_names_become_routes_and_user_routes_take_precedence() {
         let mut state = State::default();
         let routes = json!({"include": ["orders-*"], "path": "/x/{service}", "service": {"connectTimeout": "3s"}});
         let discovery = json!({"type": "Consul", "addresses": ["http://a"], "routes": routes});

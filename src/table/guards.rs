@@ -18,14 +18,15 @@ use crate::model::Name;
 use crate::model::folding::{Folding, lower_case};
 use crate::model::spec::{PathMatch, PathMatchType};
 
-/// The possibly guarded rules of a snapshot. A clone costs O(1).
+/// The possibly guarded rules of a snapshot. Cloning takes O(1) time.
 #[derive(Debug, Clone)]
 pub(super) struct Guards {
-    /// The services with policies. It may contain services that have since lost them.
+    /// The services with policies. The set may include services whose policies were removed since.
     services: OrdSet<Name>,
     /// Whether a listener's policy has or had a guard, which then applies to every rule.
     covers_all_rules: bool,
-    /// Whether one of the two fields above grew, so that all routes must be counted again.
+    /// Whether `services` or `covers_all_rules` is out of date, so that all routes must be indexed
+    /// again.
     is_stale: bool,
     /// The host patterns on which rules may differ in their guards.
     hosts: Hosts,
@@ -67,7 +68,7 @@ impl Guards {
         self.is_stale |= !self.covers_all_rules;
     }
 
-    /// Returns true if rules for this host of a request may differ in their guards.
+    /// Returns true if the rules that match a request for `host` may have different guards.
     pub(super) fn cover(&self, host: &str) -> bool {
         self.hosts
             .levels(host, &mut |_| ControlFlow::Break(()))
@@ -80,7 +81,7 @@ impl Guards {
             .contains_key(&(service.clone(), policy.clone()))
     }
 
-    /// Adds a route that has started to serve.
+    /// Adds a route that has become active.
     pub(super) fn insert(&mut self, route: &CompiledRoute) {
         for candidate in self.guarded(route) {
             let position = IndexPosition::of(&candidate);
@@ -159,7 +160,7 @@ fn decrement<K: Hash + Eq + Clone>(counts: &mut TextMap<K, usize>, key: &K) {
     }
 }
 
-/// Returns a candidate under the folded path for each match whose path folding changes.
+/// Returns a candidate under the folded path for each match whose path is changed by folding.
 fn folded_candidates(rule: &CompiledRule) -> Vec<Candidate> {
     let paths: Vec<Option<PathMatch>> = rule
         .rule

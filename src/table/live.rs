@@ -1,4 +1,4 @@
-//! The cell that requests load their snapshot from.
+//! The shared handle from which requests load the current snapshot.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,39 +11,44 @@ use super::snapshot::Snapshot;
 use crate::model::{Endpoints, Published, Revision, State};
 use crate::secrets::Keyring;
 
-/// Publications whose time is kept.
+/// The number of recent publications whose time is recorded.
 pub const PUBLICATIONS_MAX: usize = 4_096;
 
-/// When a revision went live.
+/// The time at which a revision went live.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Publication {
-    /// The revision; those between it and the publication before went live with it.
+    /// The published revision. Any revisions since the previous publication went live at the same
+    /// time.
     pub revision: Revision,
-    /// Nanoseconds of the machine's monotonic clock (`CLOCK_MONOTONIC`): processes of one machine can compare them.
+    /// The `CLOCK_MONOTONIC` time in nanoseconds, which is comparable between processes on one
+    /// machine.
     pub monotonic_nanos: u64,
 }
 
-/// The live table: one atomic pointer, and a watch of its revision.
+/// The live table: an atomic pointer to the current snapshot, and a watch channel for its revision.
 ///
-/// A request calls [`Live::load`] once and uses nothing newer. It gets an `Arc` and not a guard: guards are few for each thread and must
-/// not be held across an await; and there is no `arc_swap::Cache`, which would keep a retired table alive in an idle worker.
+/// A request calls [`Live::load`] once and uses that snapshot throughout. It gets an `Arc` instead
+/// of a guard, because each thread has only a few guards and they must not be held across an await.
+/// `arc_swap::Cache` is not used, because it would keep an old table alive in an idle worker.
 #[derive(Debug)]
 pub struct Live {
     snapshot: ArcSwap<Snapshot>,
     published: watch::Sender<Published>,
     publications: Mutex<VecDeque<Publication>>,
     diverged: Mutex<Option<Arc<str>>>,
-    /// Those that this node found itself, in place of the replicated ones.
+    /// The endpoints that this node discovered itself. If set, they replace the replicated ones.
     local_endpoints: watch::Sender<Option<Endpoints>>,
 }
 
 impl Live {
-    /// A cell with the empty table of revision 0. Tables that are made of it open no secrets.
+    /// Creates a handle with the empty table of revision 0. Tables derived from it cannot decrypt
+    /// secrets.
     pub fn new() -> Live {
         Live::with_keyring(Arc::default())
     }
 
-    /// A cell with the empty table of revision 0. Those that are made of it open secrets with `keyring`.
+    /// Creates a handle with the empty table of revision 0. Tables derived from it decrypt secrets
+    /// with `keyring`.
     pub fn with_keyring(keyring: Arc<Keyring>) -> Live {
         let empty = Snapshot::with_keyring(keyring);
         let published = watch::Sender::new(empty.identity());
@@ -56,17 +61,18 @@ impl Live {
         }
     }
 
-    /// The present snapshot.
+    /// Returns the current snapshot.
     pub fn load(&self) -> Arc<Snapshot> {
         self.snapshot.load_full()
     }
 
-    /// The keys that its tables open secrets with.
+    /// Returns the keyring that the tables use to decrypt secrets.
     pub fn keyring(&self) -> Arc<Keyring> {
         Arc::clone(&self.snapshot.load().keyring)
     }
 
-    /// Publishes a snapshot: requests that load from now on see it. Notes in it the time, and tells the watch, in this order.
+    /// Publishes a snapshot for new requests. Records the publication time and then notifies the
+    /// watchers.
     pub fn store(&self, snapshot: Arc<Snapshot>) {
         snapshot.note_published();
         let identity = snapshot.identity();
@@ -75,17 +81,18 @@ impl Live {
         self.published.send_replace(identity);
     }
 
-    /// Has tables made with these endpoints from now on, or with the replicated ones again.
+    /// Sets the endpoints that future tables are built with. `None` restores the replicated
+    /// endpoints.
     pub fn set_local_endpoints(&self, endpoints: Option<Endpoints>) {
         self.local_endpoints.send_replace(endpoints);
     }
 
-    /// Tells of changes of [`set_local_endpoints`](Live::set_local_endpoints).
+    /// Subscribes to changes made by [`set_local_endpoints`](Live::set_local_endpoints).
     pub fn local_endpoints(&self) -> watch::Receiver<Option<Endpoints>> {
         self.local_endpoints.subscribe()
     }
 
-    /// `state` as tables are made of it.
+    /// Returns `state` with the local endpoints substituted, if any are set.
     pub fn with_local_endpoints(&self, state: State) -> State {
         match &*self.local_endpoints.borrow() {
             Some(endpoints) => state.with_endpoints(endpoints.clone()),
@@ -93,13 +100,13 @@ impl Live {
         }
     }
 
-    /// Raises the alarm that a table differed from what it was made of. It stays until the process ends: what was served cannot be taken
-    /// back.
-    pub fn raise_divergence(&self, what: &str) {
-        *self.diverged.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::from(what));
+    /// Records that a table differed from the state that it was built from. The alarm stays set
+    /// until the process exits, because wrong responses may already have been sent.
+    pub fn raise_divergence(&self, difference: &str) {
+        *self.diverged.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::from(difference));
     }
 
-    /// What differed last, if anything ever did.
+    /// Returns the most recently recorded divergence, if any.
     pub fn divergence(&self) -> Option<Arc<str>> {
         self.diverged
             .lock()
@@ -107,7 +114,7 @@ impl Live {
             .clone()
     }
 
-    /// The kept publications of `from` and later, oldest first, `count` at most.
+    /// Returns up to `count` recorded publications, starting at revision `from`, oldest first.
     pub fn publications(&self, from: Revision, count: usize) -> Vec<Publication> {
         let publications = self
             .publications
@@ -139,7 +146,7 @@ impl Live {
         });
     }
 
-    /// Follows what is published. A value that it shows is already live.
+    /// Subscribes to publications. Every revision that the receiver sees is already live.
     pub fn published(&self) -> watch::Receiver<Published> {
         self.published.subscribe()
     }
@@ -160,7 +167,7 @@ mod tests {
         let live = Live::new();
         for revision in 1..=PUBLICATIONS_MAX as u64 + 10 {
             let mut snapshot = Snapshot::empty();
-            // Every second revision went live together with the next.
+            // Each odd revision goes live together with the next even one.
             snapshot.revision = Revision(revision * 2);
             live.store(Arc::new(snapshot));
         }

@@ -1,4 +1,4 @@
-//! The services whose endpoints a node follows beside the traffic.
+//! The services whose endpoints a node resolves or health-checks in the background.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,16 +9,18 @@ use imbl::ordmap::DiffItem;
 use super::index::rule::Service;
 use crate::model::Name;
 
-/// Services with host names among their endpoints, or with active health checks. All others cost nothing. A clone costs O(1).
+/// The services that have active health checks or endpoints with hostnames. Other services need no
+/// background work. Cloning takes O(1) time.
 #[derive(Debug, Clone, Default)]
 pub struct MonitoredServices(OrdMap<Name, Arc<Service>>);
 
 impl MonitoredServices {
-    /// Takes in a service that is new or changed.
+    /// Adds, updates or removes a new or changed service, depending on whether it needs monitoring.
     pub(super) fn set(&mut self, service: &Arc<Service>) {
-        match is_monitored(service) {
-            true => drop(self.0.insert(service.id.name.clone(), Arc::clone(service))),
-            false => self.remove(&service.id.name),
+        if is_monitored(service) {
+            self.0.insert(service.id.name.clone(), Arc::clone(service));
+        } else {
+            self.remove(&service.id.name);
         }
     }
 
@@ -28,7 +30,8 @@ impl MonitoredServices {
         }
     }
 
-    /// What is not as in `old`: services that are new or changed, and the names of those that are gone.
+    /// Returns the changes since `old`. New and changed services are paired with `Some`, and
+    /// removed ones with `None`.
     pub fn changes_since<'a>(
         &'a self,
         old: &'a MonitoredServices,

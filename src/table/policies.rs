@@ -1,7 +1,8 @@
-//! Policies, and which of them hold for a request.
+//! Stores policies and determines which of them apply to a request.
 //!
-//! A rule names its policies, and they are looked up when a request comes: a policy that changes touches no rule, however many name it. What is
-//! looked up comes from the snapshot that the request was matched by.
+//! A rule refers to its policies by name, and they are looked up for each request. Changing a
+//! policy therefore does not touch any rule, however many refer to it. The lookup uses the snapshot
+//! that matched the request.
 
 use std::sync::Arc;
 
@@ -14,14 +15,14 @@ use super::snapshot::Snapshot;
 use crate::model::spec::{Filter, KeySource, PolicyRef, PolicySpec};
 use crate::model::{Name, Revision};
 
-/// A policy of one revision.
+/// A policy, as of one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
-    /// Its name.
+    /// The policy's name.
     pub name: Name,
-    /// The revision that made it.
+    /// The revision that created the policy.
     pub created_revision: Revision,
-    /// Its spec.
+    /// The policy's settings.
     pub spec: PolicySpec,
 }
 
@@ -60,34 +61,36 @@ fn has_guard(spec: &PolicySpec) -> bool {
         || spec.access.is_some()
 }
 
-/// Where a policy was attached, the nearest to the rule first.
+/// The place where a policy is attached. Variants closer to the rule come first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Attachment {
-    /// A filter of the rule, by its place.
+    /// The rule's filter with this index.
     Rule(usize),
-    /// `policies` of the route.
+    /// The route's `policies` field.
     Route,
-    /// `policies` of the service.
+    /// The service's `policies` field.
     Service,
-    /// `listeners` of the policy itself.
+    /// The policy's own `listeners` field.
     Listener,
 }
 
-/// A policy that a request meets.
+/// A policy that is attached to a request's rule, route, service or listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AttachedPolicy {
-    /// Its name.
+    /// The policy's name.
     pub name: Name,
-    /// Where it was attached; the nearest place, if there are several.
+    /// The place where the policy is attached. If there are several, this is the closest to the
+    /// rule.
     pub from: Attachment,
-    /// The filter of the rule that switches it off, by its place.
+    /// The index of the rule's filter that disables the policy, if any.
     pub switched_off_by: Option<usize>,
-    /// `None`: there is none of this name, or this node cannot read it.
+    /// The policy, or `None` if it does not exist or this node cannot parse it.
     pub policy: Option<Arc<Policy>>,
 }
 
 impl AttachedPolicy {
-    /// Its spec, unless it is switched off, here or everywhere. `None` too if it is missing: [`AttachedPolicy::is_missing`].
+    /// Returns the policy's spec, or `None` if the policy is disabled for this rule or globally, or
+    /// is missing ([`AttachedPolicy::is_missing`]).
     pub fn spec(&self) -> Option<&PolicySpec> {
         let policy = self
             .policy
@@ -101,21 +104,21 @@ impl AttachedPolicy {
         self.is_missing() || self.spec().is_some_and(has_guard)
     }
 
-    /// Whether it should hold and cannot.
+    /// Returns true if the policy should apply but does not exist or cannot be parsed.
     pub fn is_missing(&self) -> bool {
         self.policy.is_none() && self.switched_off_by.is_none()
     }
 }
 
-/// All policies. A clone costs O(1).
+/// All policies of a snapshot. Cloning takes O(1) time.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Policies {
     by_name: OrdMap<Name, Arc<Policy>>,
-    /// Those that name listeners.
+    /// The policies that attach themselves to listeners.
     of_listeners: OrdMap<Name, Arc<Policy>>,
     /// The policies that have identity headers.
     identifying: OrdMap<Name, Arc<Policy>>,
-    /// How many ask who is calling.
+    /// The number of policies with an `authentication` section.
     authenticating: usize,
 }
 
@@ -159,17 +162,17 @@ impl Policies {
 }
 
 impl Snapshot {
-    /// The policy of that name.
+    /// Returns the policy with the given name.
     pub fn policy(&self, name: &Name) -> Option<&Arc<Policy>> {
         self.policies.get(name)
     }
 
-    /// All policies, by name.
+    /// Returns all policies, ordered by name.
     pub fn all_policies(&self) -> impl Iterator<Item = &Arc<Policy>> {
         self.policies.by_name.values()
     }
 
-    /// Where the keys of the issuers come from that policies name.
+    /// Returns the key sources of all JWT issuers that policies name.
     pub fn token_issuers(&self) -> impl Iterator<Item = &KeySource> {
         let methods = self
             .policies
@@ -181,7 +184,8 @@ impl Snapshot {
             .map(|method| &method.keys)
     }
 
-    /// Whether a policy asks who is calling: then no client may say so itself.
+    /// Returns true if any policy authenticates clients. In that case, clients must not be allowed
+    /// to set identity headers themselves.
     pub fn has_authentication(&self) -> bool {
         self.policies.authenticating > 0
     }
@@ -278,12 +282,14 @@ impl Snapshot {
 }
 
 impl Matched {
-    /// Whether [`Matched::policies`] gives any, or may.
+    /// Returns true if [`Matched::policies`] may return any policy for the rule, its route or a
+    /// listener.
     pub fn has_policies(&self) -> bool {
         self.rule.has_policies || !self.snapshot.policies.of_listeners.is_empty()
     }
 
-    /// The policies that hold for a request that came by `listener` and goes to `service`: the nearest to the rule first, each once.
+    /// Returns the distinct policies for a request that arrived on `listener` and goes to
+    /// `service`. Policies attached closer to the rule come first.
     pub fn policies(&self, listener: &str, service: Option<&Service>) -> Vec<AttachedPolicy> {
         self.snapshot.policy_chain(&self.rule, listener, service)
     }
@@ -318,7 +324,7 @@ mod tests {
     use crate::table::tests::documents::{apply, put};
 
     #[test]
-    fn policies_add_up_from_wherever_they_are_attached() {
+    fn policies_from_all_attachments_are_combined() {
         let mut state = State::default();
         let off =
             |name: &str| json!({"type": "Policy", "policy": {"name": name, "enabled": false}});

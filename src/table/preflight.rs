@@ -27,8 +27,8 @@ const UNANNOUNCED: [&str; 6] = [
 impl Snapshot {
     /// Returns the rule that the announced request could match, if that rule expects preflights.
     ///
-    /// Other rules are skipped because they have not asked for OPTIONS requests. Returns `None` if
-    /// `request` is not a preflight, or if a rule for OPTIONS matches it.
+    /// Other rules are skipped because they are not configured for OPTIONS requests. Returns `None`
+    /// if `request` is not a preflight, or if a rule for OPTIONS matches it.
     #[cold]
     pub(super) fn preflight_winner(&self, request: &RequestView<'_>) -> Option<&Candidate> {
         request.headers.get(ORIGIN)?;

@@ -1,4 +1,4 @@
-//! What matching takes and what it gives.
+//! The result of matching a request.
 
 use std::sync::Arc;
 
@@ -9,21 +9,22 @@ use super::index::shard::captures;
 use super::snapshot::Snapshot;
 use crate::model::spec::{PathMatchType, RouteMatch};
 
-/// The rule that answers a request. Revision, rule and services come from one snapshot, which it keeps alive.
+/// The rule that handles a request, together with the snapshot that it came from. The revision,
+/// rule and services are therefore always consistent.
 #[derive(Debug, Clone)]
 pub struct Matched {
-    /// What it was matched by; retry and mirror look services up here.
+    /// The snapshot that matched the request. Retries and mirrors look up services in it.
     pub snapshot: Arc<Snapshot>,
-    /// The rule.
+    /// The matched rule.
     pub rule: Arc<CompiledRule>,
-    /// Which of the rule's matches held.
+    /// The index of the rule's match that succeeded.
     pub match_index: usize,
-    /// The request's path, where the match has parameters. A short one stands in place.
+    /// The request's path, if the match is a template. A short path is stored inline.
     path: Option<SmolStr>,
 }
 
 impl Matched {
-    /// Of a match that holds for `path`.
+    /// Creates the result for a match that succeeded on `path`.
     pub(super) fn new(
         snapshot: Arc<Snapshot>,
         rule: Arc<CompiledRule>,
@@ -40,12 +41,12 @@ impl Matched {
         }
     }
 
-    /// The match that held.
+    /// Returns the match that succeeded.
     pub fn route_match(&self) -> &RouteMatch {
         &self.rule.rule.matches[self.match_index]
     }
 
-    /// The values of its parameters.
+    /// Returns the values of the path template's parameters.
     pub fn captures(&self) -> Captures<'_> {
         match &self.path {
             Some(path) => Captures {
@@ -57,9 +58,9 @@ impl Matched {
     }
 }
 
-/// The values of a template's parameters, in the order of the template. Empty for other paths.
+/// The values of a path template's parameters, in template order. Other path types have none.
 ///
-/// Few rules use them: the path is taken apart by who asks.
+/// Few rules use the values, so the path is split only on demand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Captures<'m> {
     template: &'m str,
@@ -67,19 +68,19 @@ pub struct Captures<'m> {
 }
 
 impl<'m> Captures<'m> {
-    /// The value of the parameter `name`.
+    /// Returns the value of the parameter `name`.
     pub fn get(self, name: &str) -> Option<&'m str> {
         self.iter()
             .find(|(parameter, _)| *parameter == name)
             .map(|(_, value)| value)
     }
 
-    /// Names and values.
+    /// Returns the name and value of each parameter.
     pub fn iter(self) -> impl Iterator<Item = (&'m str, &'m str)> {
         captures(self.template, self.path)
     }
 
-    /// Whether there are none.
+    /// Returns true if there are no parameters.
     pub fn is_empty(self) -> bool {
         self.iter().next().is_none()
     }

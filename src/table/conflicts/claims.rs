@@ -1,4 +1,4 @@
-//! What routes claim: hostnames, on listeners; and who comes first.
+//! The hostnames that routes claim on each listener, and the precedence among those claims.
 
 use std::cmp::Ordering;
 use std::ops::{Bound, ControlFlow};
@@ -12,10 +12,11 @@ use crate::model::{Kind, Name, Revision};
 use crate::table::index::key::{ANY_HOST, HostPattern, suffixes};
 use crate::table::index::rule::{CompiledRoute, CompiledRule};
 
-/// No listener has this name.
+/// A placeholder that means all listeners. No real listener has an empty name.
 pub(super) const EVERY_LISTENER: &str = "";
 
-/// The order in which routes win: the oldest, then the first by name; of two made at once under one name, the `Route`.
+/// The precedence of routes in a conflict: oldest first, then by name. If both are equal, a `Route`
+/// precedes a `GRPCRoute`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Age {
     created: Revision,
@@ -33,7 +34,7 @@ impl Age {
     }
 }
 
-/// A route on one of its listeners; on [`EVERY_LISTENER`] where it is bound to none.
+/// A route on one of its listeners, or on [`EVERY_LISTENER`] if it names none.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Attachment {
     pub(super) age: Age,
@@ -48,7 +49,7 @@ impl Attachment {
         }
     }
 
-    /// All of a route. None where it has no rule.
+    /// Returns all attachments of a route. A route without rules has none.
     pub(super) fn all_of(route: &CompiledRoute) -> impl Iterator<Item = Attachment> {
         let rule = route.rules.first();
         rule.into_iter()
@@ -56,7 +57,7 @@ impl Attachment {
     }
 }
 
-/// A hostname of a route that serves. The route has a rule.
+/// One hostname of an active route. The route has at least one rule.
 #[derive(Debug, Clone)]
 pub(super) struct Claim {
     pub(super) route: Arc<CompiledRoute>,
@@ -91,7 +92,7 @@ impl Claim {
 
 impl Ord for Claim {
     fn cmp(&self, other: &Claim) -> Ordering {
-        from_the_end(self.host(), other.host()).then_with(|| self.rank().cmp(&other.rank()))
+        compare_reversed(self.host(), other.host()).then_with(|| self.rank().cmp(&other.rank()))
     }
 }
 
@@ -109,15 +110,15 @@ impl PartialEq for Claim {
 
 impl Eq for Claim {}
 
-fn from_the_end(one: &str, other: &str) -> Ordering {
+fn compare_reversed(one: &str, other: &str) -> Ordering {
     one.bytes().rev().cmp(other.bytes().rev())
 }
 
-/// A place in a set of claims.
+/// A range bound in a set of claims.
 enum ClaimBound<'a> {
     /// Before every claim of this hostname.
     Before(&'a str),
-    /// Where a claim of this hostname and age stands.
+    /// At the claim with this hostname and age.
     At(&'a str, &'a Age),
     /// After every claim of this hostname.
     After(&'a str),
@@ -134,17 +135,17 @@ impl Equivalent<Claim> for ClaimBound<'_> {
 impl Comparable<Claim> for ClaimBound<'_> {
     fn compare(&self, claim: &Claim) -> Ordering {
         match *self {
-            ClaimBound::Before(host) => from_the_end(host, claim.host()).then(Ordering::Less),
-            ClaimBound::At(host, age) => from_the_end(host, claim.host())
+            ClaimBound::Before(host) => compare_reversed(host, claim.host()).then(Ordering::Less),
+            ClaimBound::At(host, age) => compare_reversed(host, claim.host())
                 .then_with(|| (age.created, &age.name, age.kind).cmp(&claim.rank())),
-            ClaimBound::After(host) => from_the_end(host, claim.host()).then(Ordering::Greater),
+            ClaimBound::After(host) => compare_reversed(host, claim.host()).then(Ordering::Greater),
             ClaimBound::AfterEnding(ending) if claim.host().ends_with(ending) => Ordering::Greater,
-            ClaimBound::AfterEnding(ending) => from_the_end(ending, claim.host()),
+            ClaimBound::AfterEnding(ending) => compare_reversed(ending, claim.host()),
         }
     }
 }
 
-/// Which claims are looked for.
+/// A filter that selects the claims older or newer than a given age.
 #[derive(Clone, Copy)]
 pub(super) enum Ages<'a> {
     Before(&'a Age),
@@ -152,7 +153,7 @@ pub(super) enum Ages<'a> {
 }
 
 impl Ages<'_> {
-    fn hold(self, claim: &Claim) -> bool {
+    fn includes(self, claim: &Claim) -> bool {
         match self {
             Ages::Before(age) => claim.rank() < (age.created, &age.name, age.kind),
             Ages::After(age) => claim.rank() > (age.created, &age.name, age.kind),
@@ -160,14 +161,14 @@ impl Ages<'_> {
     }
 }
 
-/// The listeners that a route is attached to by this rule of its own.
+/// Returns the listeners that the rule's route is attached to.
 fn listeners_of(rule: &CompiledRule) -> impl Iterator<Item = &str> {
     let listeners = &rule.scope.listeners;
     let every = listeners.is_empty().then_some(EVERY_LISTENER);
     every.into_iter().chain(listeners.iter().map(AsRef::as_ref))
 }
 
-/// Visits the claims of some ages whose hostnames intersect with `pattern`.
+/// Visits the claims within `ages` whose hostnames overlap with `pattern`.
 pub(super) fn overlapping<'t, B>(
     claims: &'t OrdSet<Claim>,
     pattern: HostPattern<'_>,
@@ -177,7 +178,7 @@ pub(super) fn overlapping<'t, B>(
     if pattern == HostPattern::Any {
         return claims
             .iter()
-            .filter(|claim| ages.hold(claim))
+            .filter(|claim| ages.includes(claim))
             .try_for_each(visit);
     }
     of_host(claims, ANY_HOST, ages).try_for_each(&mut *visit)?;
@@ -194,11 +195,11 @@ pub(super) fn overlapping<'t, B>(
     );
     claims
         .range(under)
-        .filter(|claim| ages.hold(claim))
+        .filter(|claim| ages.includes(claim))
         .try_for_each(visit)
 }
 
-/// The claims of one hostname and of some ages.
+/// Returns the claims for `host` within `ages`.
 fn of_host<'t>(
     claims: &'t OrdSet<Claim>,
     host: &str,

@@ -1,23 +1,26 @@
 //! Conflicts between HTTP routes and gRPC routes.
 //!
-//! If the hostnames of a `Route` and a `GRPCRoute` overlap on a listener, only one of the two is active there (Gateway API,
-//! `GRPCRoute.spec.hostnames`): the older one, or the first by name if they are equally old. The other is inactive on that
-//! listener, with all its hostnames, until nothing blocks it any more. It stays active on its other listeners. Routes of the same
-//! kind never conflict.
+//! If the hostnames of a `Route` and a `GRPCRoute` overlap on a listener, only one of the two is
+//! active there (Gateway API, `GRPCRoute.spec.hostnames`): the older one, or the first by name if
+//! they are equally old. The other is inactive on that listener, with all its hostnames, until
+//! nothing blocks it any more. It stays active on its other listeners. Routes of the same kind
+//! never conflict.
 //!
-//! A route without `listeners` is attached to all of them as a unit, because only the nodes know which listeners exist.
+//! A route without `listeners` is attached to all of them as a unit, because only the nodes know
+//! which listeners exist.
 //!
 //! # Algorithm
 //!
-//! The unit of decision is an [`Attachment`]: a route on a listener. It is active unless an active attachment of the other kind
-//! blocks it. Attachments are decided from the oldest to the newest, so a change can affect only newer ones, and the result does
-//! not depend on the order of changes.
+//! The unit of decision is an [`Attachment`]: a route on a listener. It is active unless an active
+//! attachment of the other kind blocks it. Attachments are decided from the oldest to the newest,
+//! so a change can affect only newer ones, and the result does not depend on the order of changes.
 //!
 //! # Cost
 //!
-//! The hostnames of active routes ([`claims`]) are in one ordered set per kind and listener, sorted by reversed hostname, so that
-//! all hosts below `*.example.com` are adjacent. A change costs a few look-ups per hostname and listener, plus the routes it
-//! affects. Nothing is tracked until the first `GRPCRoute` is added; that costs one pass over all routes.
+//! The hostnames of active routes ([`claims`]) are in one ordered set per kind and listener, sorted
+//! by reversed hostname, so that all hosts below `*.example.com` are adjacent. A change costs a few
+//! lookups per hostname and listener, plus the routes it affects. Nothing is tracked until the
+//! first `GRPCRoute` is added, which costs one pass over all routes.
 
 mod claims;
 
@@ -35,30 +38,31 @@ use super::index::key::HostPattern;
 use super::index::rule::{CompiledRoute, CompiledRule};
 use crate::model::{Kind, ResourceKey};
 
-/// An attachment that does not serve.
+/// An attachment that is inactive because of a conflict.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Waiting {
     route: Arc<CompiledRoute>,
-    /// One that serves and stands in its way; there may be others.
+    /// An active attachment that blocks this one. There may be others.
     blocker: Attachment,
 }
 
-/// The claims of one kind, by listener; [`EVERY_LISTENER`] for routes that are bound to none.
+/// The claims of one route kind, by listener. Routes that name no listener are under
+/// [`EVERY_LISTENER`].
 type Claims = OrdMap<SmolStr, OrdSet<Claim>>;
 
-/// What becomes of a route by a change.
+/// The effect of a change on a route.
 #[derive(Debug)]
 pub(super) enum Verdict {
-    /// It serves from now on, on one listener at least.
+    /// The route is now active on at least one listener.
     Serves(Arc<CompiledRoute>),
-    /// It served, and does not any more on any.
+    /// The route was active and is now inactive on all listeners.
     Ceases(Arc<CompiledRoute>),
 }
 
-/// On how many of its listeners a route serves.
+/// The share of its listeners on which a route is active.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Extent {
-    /// It is not in.
+    /// The route is not in the table.
     Absent,
     Nowhere,
     Partly,
@@ -71,30 +75,34 @@ impl Extent {
     }
 }
 
-/// Routes that a change touches, and on how many listeners they served before.
+/// The routes that a change affects, each with its extent before the change.
 type Touched = BTreeMap<Age, (Arc<CompiledRoute>, Extent)>;
 
-/// All routes with a rule: those that serve, and those that wait. A clone costs O(1).
+/// The conflict state of all routes that have rules. Cloning takes O(1) time.
 ///
-/// Invariants: an attachment serves unless a serving one of the other kind, whose route comes before its own, shares a hostname and a listener
-/// with it; `claims` are those of exactly the attachments that serve, once there was a gRPC route; `blocked` is `waiting` by blocker; the
-/// counts are those of the routes of `waiting`.
+/// Invariants:
+///
+/// - An attachment is active unless it shares a hostname and a listener with an active attachment
+///   of the other kind that takes precedence.
+/// - Once a gRPC route has been added, `claims` contains exactly the claims of active attachments.
+/// - `blocked` is `waiting` indexed by blocker.
+/// - The counts agree with the routes in `waiting`.
 #[derive(Debug, Clone, Default)]
 pub(super) struct RouteConflicts {
-    /// Of HTTP routes, and of gRPC routes.
+    /// The claims of HTTP routes and of gRPC routes, in that order.
     claims: [Claims; 2],
-    /// Whether a gRPC route ever came.
+    /// Whether a gRPC route has ever been added.
     is_open: bool,
     waiting: OrdMap<Attachment, Waiting>,
     blocked: OrdMap<Attachment, OrdSet<Attachment>>,
-    /// Routes that serve nowhere.
+    /// The number of routes that are inactive on all their listeners.
     idle_count: usize,
-    /// Routes that serve on some of their listeners.
+    /// The number of routes that are active on only some of their listeners.
     partial_count: usize,
 }
 
 impl RouteConflicts {
-    /// Lets a route in. `others` are those that are in.
+    /// Adds a route. `others` are the routes that were added before.
     pub(super) fn enter<'a>(
         &mut self,
         route: &Arc<CompiledRoute>,
@@ -115,18 +123,18 @@ impl RouteConflicts {
             }
         }
         let touched = Touched::from([(Age::of(rule), (Arc::clone(route), Extent::Absent))]);
-        let doubtful = Attachment::all_of(route).map(|attachment| (attachment, Arc::clone(route)));
-        self.settle(doubtful.collect(), touched)
+        let undecided = Attachment::all_of(route).map(|attachment| (attachment, Arc::clone(route)));
+        self.settle(undecided.collect(), touched)
     }
 
-    /// Takes a route out.
+    /// Removes a route.
     pub(super) fn leave(&mut self, route: &Arc<CompiledRoute>) -> Vec<Verdict> {
         if !self.is_open {
             return vec![Verdict::Ceases(Arc::clone(route))];
         }
         let extent = self.extent(route);
         self.count(extent, Extent::Absent);
-        let mut doubtful = BTreeMap::new();
+        let mut undecided = BTreeMap::new();
         let mut touched = Touched::new();
         for attachment in Attachment::all_of(route) {
             if let Some(waiting) = self.waiting.remove(&attachment) {
@@ -134,15 +142,16 @@ impl RouteConflicts {
                 continue;
             }
             self.withdraw(route, &attachment.listener);
-            doubtful.extend(self.release(&attachment, &mut touched));
+            undecided.extend(self.release(&attachment, &mut touched));
         }
         let own = extent.serves().then(|| Verdict::Ceases(Arc::clone(route)));
         own.into_iter()
-            .chain(self.settle(doubtful, touched))
+            .chain(self.settle(undecided, touched))
             .collect()
     }
 
-    /// Puts `new` in the place of `old`, which claims the same. Whether it serves.
+    /// Replaces `old` with `new`, which must have the same claims. Returns true if the route is
+    /// active.
     pub(super) fn swap(&mut self, old: &Arc<CompiledRoute>, new: &Arc<CompiledRoute>) -> bool {
         if !self.is_open {
             return true;
@@ -158,32 +167,32 @@ impl RouteConflicts {
         self.serves(new)
     }
 
-    /// How many routes serve nowhere.
+    /// Returns the number of routes that are inactive on all their listeners.
     pub(super) fn idle_count(&self) -> usize {
         self.idle_count
     }
 
-    /// How many routes wait, on all or some of their listeners.
+    /// Returns the number of routes that are inactive on at least one listener.
     pub(super) fn waiting_count(&self) -> usize {
         self.idle_count + self.partial_count
     }
 
-    /// Whether the route, which is in, serves on one listener at least.
+    /// Returns true if an added route is active on at least one listener.
     pub(super) fn serves(&self, route: &CompiledRoute) -> bool {
         self.idle_count == 0 || self.extent(route).serves()
     }
 
-    /// Whether the route, which is in, waits on one listener at least.
+    /// Returns true if an added route is inactive on at least one listener.
     pub(super) fn waits(&self, route: &CompiledRoute) -> bool {
         self.extent(route) != Extent::Everywhere
     }
 
-    /// Whether the route of this rule, which serves, waits on this listener.
+    /// Returns true if the rule's route, which is active elsewhere, is inactive on `listener`.
     pub(super) fn waits_on(&self, rule: &CompiledRule, listener: &str) -> bool {
         self.partial_count > 0 && self.waiting.contains_key(&Attachment::of(rule, listener))
     }
 
-    /// Whether what is held of a route, which is in, is what the routes that serve make of it.
+    /// Returns true if the recorded state of an added route agrees with the current claims.
     pub(super) fn is_settled(&self, route: &CompiledRoute) -> bool {
         Attachment::all_of(route).all(|attachment| {
             let is_blocked = self.blocker(route, &attachment).is_some();
@@ -191,12 +200,12 @@ impl RouteConflicts {
         })
     }
 
-    /// Whether a gRPC route ever came.
+    /// Returns true if a gRPC route has ever been added.
     pub(super) fn is_open(&self) -> bool {
         self.is_open
     }
 
-    /// The routes that wait somewhere, the oldest first.
+    /// Returns the routes that are inactive on at least one listener, oldest first.
     pub(super) fn waiting(&self) -> impl Iterator<Item = &Arc<CompiledRoute>> {
         self.waiting
             .values()
@@ -204,7 +213,8 @@ impl RouteConflicts {
             .dedup_by(|one, other| one.key == other.key)
     }
 
-    /// The routes that wait where they did not in `before`, the oldest first. Costs what differs, where one came from the other.
+    /// Returns the routes that have become inactive on a listener since `before`, oldest first.
+    /// Takes O(changes) time if one value was derived from the other.
     pub(super) fn waiting_unlike<'t>(
         &'t self,
         before: &'t RouteConflicts,
@@ -219,7 +229,7 @@ impl RouteConflicts {
         routes.dedup_by(|one, other| one.key == other.key)
     }
 
-    /// What stands in the way of a route, if anything does, for people.
+    /// Describes the conflicts that block a route, or returns `None` if there are none.
     pub(super) fn reason(&self, route: &CompiledRoute) -> Option<String> {
         let mut reasons = Vec::new();
         let mut is_partial = false;
@@ -238,22 +248,23 @@ impl RouteConflicts {
                 claim.host()
             ));
         }
-        let meanwhile = if is_partial {
-            "; it serves on its other listeners"
+        let suffix = if is_partial {
+            "; the route remains active on its other listeners"
         } else {
             ""
         };
-        let reason = "a Route and a GRPCRoute cannot both serve there";
-        (!reasons.is_empty()).then(|| format!("{}: {reason}{meanwhile}", reasons.join(", and ")))
+        let reason = "a Route and a GRPCRoute cannot share a hostname on one listener";
+        (!reasons.is_empty()).then(|| format!("{}: {reason}{suffix}", reasons.join(", and ")))
     }
 
-    /// Judges attachments that neither serve nor wait, and whom that touches, from the oldest on.
+    /// Decides the `undecided` attachments, and all attachments that they affect, from oldest to
+    /// newest.
     fn settle(
         &mut self,
-        mut doubtful: BTreeMap<Attachment, Arc<CompiledRoute>>,
+        mut undecided: BTreeMap<Attachment, Arc<CompiledRoute>>,
         mut touched: Touched,
     ) -> Vec<Verdict> {
-        while let Some((attachment, route)) = doubtful.pop_first() {
+        while let Some((attachment, route)) = undecided.pop_first() {
             if let Some(blocker) = self
                 .blocker(&route, &attachment)
                 .map(|(listener, claim)| Attachment::of(claim.rule(), listener))
@@ -264,7 +275,7 @@ impl RouteConflicts {
             for (lost, loser) in self.losers(&route, &attachment) {
                 self.touch(&lost.age, &loser, &mut touched);
                 self.withdraw(&loser, &lost.listener);
-                doubtful.extend(self.release(&lost, &mut touched));
+                undecided.extend(self.release(&lost, &mut touched));
                 self.wait(lost, loser, attachment.clone());
             }
             self.claim(&route, &attachment.listener);
@@ -282,7 +293,7 @@ impl RouteConflicts {
         verdicts
     }
 
-    /// Notes on how many listeners a route serves, before the first change of that.
+    /// Records a route's extent before the first change to it.
     fn touch(&self, age: &Age, route: &Arc<CompiledRoute>, touched: &mut Touched) {
         if !touched.contains_key(age) {
             touched.insert(age.clone(), (Arc::clone(route), self.extent(route)));
@@ -317,7 +328,7 @@ impl RouteConflicts {
         }
     }
 
-    /// The first claim that stands in the way of an attachment of a route, and the listener of its own.
+    /// Returns the first claim that blocks `attachment`, with that claim's listener.
     fn blocker<'t>(
         &'t self,
         route: &CompiledRoute,
@@ -336,7 +347,7 @@ impl RouteConflicts {
         })
     }
 
-    /// The attachments that serve, and that one of a route stands in the way of.
+    /// Returns the active attachments that `attachment` would block.
     fn losers(
         &self,
         route: &CompiledRoute,
@@ -362,7 +373,7 @@ impl RouteConflicts {
         losers
     }
 
-    /// The claims of the other kind that a route of `kind` meets on `listener`.
+    /// Returns the claims of the other kind that compete with a route of `kind` on `listener`.
     fn rivals(
         &self,
         kind: Kind,
@@ -373,7 +384,7 @@ impl RouteConflicts {
         } else {
             Kind::GrpcRoute
         };
-        let every = (listener == EVERY_LISTENER).then(|| self.claims[place_of(other)].iter());
+        let every = (listener == EVERY_LISTENER).then(|| self.claims[kind_index(other)].iter());
         let some = (listener != EVERY_LISTENER).then(|| self.sets(other, listener));
         every
             .into_iter()
@@ -381,9 +392,9 @@ impl RouteConflicts {
             .chain(some.into_iter().flatten())
     }
 
-    /// The claims of a kind on this listener.
+    /// Returns the claims of `kind` that apply to `listener`.
     fn sets(&self, kind: Kind, listener: &str) -> impl Iterator<Item = (&SmolStr, &OrdSet<Claim>)> {
-        let claims = &self.claims[place_of(kind)];
+        let claims = &self.claims[kind_index(kind)];
         [EVERY_LISTENER, listener]
             .into_iter()
             .filter_map(|listener| claims.get_key_value(listener))
@@ -393,7 +404,7 @@ impl RouteConflicts {
         let Some(rule) = route.rules.first() else {
             return;
         };
-        let claims = self.claims[place_of(rule.kind())]
+        let claims = self.claims[kind_index(rule.kind())]
             .entry(SmolStr::new(listener))
             .or_default();
         claims.extend(Claim::all_of(route));
@@ -403,11 +414,13 @@ impl RouteConflicts {
         let Some(rule) = route.rules.first() else {
             return;
         };
-        let sets = &mut self.claims[place_of(rule.kind())];
+        let sets = &mut self.claims[kind_index(rule.kind())];
         let Some(claims) = sets.get_mut(listener) else {
             return;
         };
-        Claim::all_of(route).for_each(|claim| drop(claims.remove(&claim)));
+        for claim in Claim::all_of(route) {
+            claims.remove(&claim);
+        }
         if claims.is_empty() {
             sets.remove(listener);
         }
@@ -431,7 +444,8 @@ impl RouteConflicts {
         }
     }
 
-    /// The attachments that waited for this one, which neither serve nor wait from now on.
+    /// Removes and returns the attachments that `blocker` blocked. The caller must decide them
+    /// again.
     fn release(
         &mut self,
         blocker: &Attachment,
@@ -451,7 +465,7 @@ impl RouteConflicts {
         released
     }
 
-    /// The routes that wait, each with a listener on which it does.
+    /// Returns each pair of a route and a listener on which the route is inactive.
     #[cfg(test)]
     pub(super) fn waiting_attachments(&self) -> impl Iterator<Item = (ResourceKey, String)> {
         self.waiting.iter().map(|(attachment, waiting)| {
@@ -459,7 +473,7 @@ impl RouteConflicts {
         })
     }
 
-    /// Whether nothing is left.
+    /// Returns true if no claims, attachments or counts remain.
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
         self.claims.iter().all(OrdMap::is_empty)
@@ -469,6 +483,6 @@ impl RouteConflicts {
     }
 }
 
-fn place_of(kind: Kind) -> usize {
+fn kind_index(kind: Kind) -> usize {
     usize::from(kind == Kind::GrpcRoute)
 }

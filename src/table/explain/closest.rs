@@ -1,7 +1,8 @@
-//! Why no rule answers, in one sentence that names the candidate which came closest.
+//! Explains in one sentence why no rule matches a request, and names the closest candidate.
 //!
-//! Of candidates whose host and path match, the closest is the one whose first failing condition stands last in the order of the
-//! conditions, then the first by precedence. Where no path matches, it is the one that shares most of the path's beginning.
+//! Among candidates whose host and path match, the closest is the one that passes the most
+//! conditions before it fails. Precedence breaks ties. If no path matches, the closest candidate is
+//! the one with the longest common path prefix.
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -15,19 +16,20 @@ use crate::table::index::key::HostPattern;
 use crate::table::index::rule::Candidate;
 use crate::table::snapshot::Snapshot;
 
-/// Routes that are looked at for candidates with another path.
+/// The maximum number of routes to scan for candidates with a different path.
 const CLOSEST_SCANNED_MAX: usize = 100_000;
 
-/// Candidates of the request's hosts that have another path.
+/// Candidates that match the request's host but not its path.
 pub(crate) struct Closest {
-    /// The closest first, at most [`CLOSEST_MAX`].
+    /// At most [`CLOSEST_MAX`] candidates, closest first.
     pub(crate) candidates: Vec<Candidate>,
-    /// Whether there are more, or may be.
+    /// Whether further candidates may exist.
     pub(crate) truncated: bool,
 }
 
 impl Snapshot {
-    /// Candidates of these hosts, which all have another path. Looks at no more than [`CLOSEST_SCANNED_MAX`] routes.
+    /// Returns the candidates under `patterns` whose paths are closest to `path`, which none of
+    /// them matches. Scans at most [`CLOSEST_SCANNED_MAX`] routes.
     pub(crate) fn closest(&self, patterns: &[HostPattern<'_>], path: &str) -> Closest {
         if patterns.is_empty() {
             return Closest {
@@ -51,7 +53,8 @@ impl Snapshot {
         }
     }
 
-    /// "Did you mean" for a host that no route names; `patterns` are those that it matches.
+    /// Returns a "did you mean" hint if no route names `host`. `patterns` are the host patterns
+    /// that `host` matches.
     pub(crate) fn suggested_host(&self, host: &str, patterns: &[HostPattern<'_>]) -> String {
         if patterns.iter().any(|pattern| *pattern != HostPattern::Any) {
             return String::new();
@@ -73,7 +76,8 @@ impl Snapshot {
         )
     }
 
-    /// Says why no rule answers `request`, which none does. `other_path` is what [`Snapshot::closest`] found.
+    /// Explains why no rule matches `request`. `other_path` is the first result of
+    /// [`Snapshot::closest`].
     pub(crate) fn why_unmatched(
         &self,
         request: &RequestView<'_>,
@@ -89,7 +93,7 @@ impl Snapshot {
             .walk(request.host, request.path, &mut |candidate| {
                 let failure = self.failure(candidate, request);
                 let is_closer = |failure: &Failure<'_>| {
-                    closest.is_none_or(|(_, held)| held.condition() < failure.condition())
+                    closest.is_none_or(|(_, best)| best.condition() < failure.condition())
                 };
                 if let Some(failure) = failure.filter(is_closer) {
                     closest = Some((candidate, failure));
@@ -109,18 +113,19 @@ impl Snapshot {
     }
 }
 
-/// Who shares more of the path's beginning comes first.
+/// Orders candidates so that the longest common prefix with `path` comes first.
 fn by_distance(path: &str, one: &Candidate, other: &Candidate) -> Ordering {
     let shared = |candidate: &Candidate| {
         let bytes = path.bytes().zip(candidate.route_match().path.value.bytes());
         bytes
-            .take_while(|(asked, expected)| asked == expected)
+            .take_while(|(actual, expected)| actual == expected)
             .count()
     };
     shared(other).cmp(&shared(one)).then_with(|| one.cmp(other))
 }
 
-/// `host matched, path matched /orders, method differs: route orders, rule 0: asks for GET, the request has POST`
+/// Lists the conditions that passed and the one that failed, for example `host matched, path
+/// matched /orders, method differs: route orders, rule 0: requires GET, ...`.
 fn conditions_text(
     candidate: &Candidate,
     failure: Failure<'_>,
@@ -133,7 +138,7 @@ fn conditions_text(
         .as_ref()
         .filter(|_| condition > Condition::Method);
     let headers = !conditions.headers.is_empty() && condition > Condition::Header;
-    let held = [
+    let passed = [
         Some(format!(
             "host matched, path matched {}",
             conditions.path.value
@@ -142,9 +147,9 @@ fn conditions_text(
         headers.then(|| "headers matched".to_owned()),
     ];
     let failed = match failure {
-        Failure::Waits => "the route waits there".to_owned(),
+        Failure::Waits => "the route is inactive on this listener".to_owned(),
         Failure::Listener(_) => "listener differs".to_owned(),
-        Failure::NotGrpc => "the request is none of gRPC".to_owned(),
+        Failure::NotGrpc => "the request is not a gRPC request".to_owned(),
         Failure::Method(_) => "method differs".to_owned(),
         Failure::Header(header) => match request.headers.contains_key(&header.name) {
             true => format!("header {} differs", header.name),
@@ -152,9 +157,9 @@ fn conditions_text(
         },
         Failure::Query(query) => format!("query parameter {} is missing or differs", query.name),
     };
-    let held = held.into_iter().flatten().join(", ");
+    let passed = passed.into_iter().flatten().join(", ");
     format!(
-        "{held}, {failed}: {}: {}",
+        "{passed}, {failed}: {}: {}",
         rule_text(candidate),
         failure_text(failure, request)
     )

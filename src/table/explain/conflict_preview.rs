@@ -1,7 +1,9 @@
-//! Predicts which routes a write will deactivate because of a conflict ([`crate::table::conflicts`]), before it is proposed.
+//! Predicts which routes a write will deactivate because of a conflict
+//! ([`crate::table::conflicts`]), before the write is proposed.
 //!
-//! The prediction uses the current table. Another write may be committed first; `/v1/table` then shows the result. A write with
-//! too many routes to check in advance is reported from the table afterwards.
+//! The prediction uses the current table. If another write is committed first, `/v1/table` shows
+//! the actual result. If a write has too many routes to check in advance, its conflicts are read
+//! from the table afterwards.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,28 +17,29 @@ use crate::table::conflicts::RouteConflicts;
 use crate::table::index::rule::CompiledRoute;
 use crate::table::snapshot::Snapshot;
 
-/// A route of either kind as far as it can be in the way of others.
+/// The parts of an HTTP or gRPC route that determine its conflicts.
 #[derive(Debug, Clone)]
 pub struct RouteOutline {
-    /// Which route.
+    /// The route's kind and name.
     pub key: ResourceKey,
-    /// As in its spec.
+    /// The hostnames from the route's spec.
     pub hostnames: Vec<String>,
-    /// As in its spec.
+    /// The listeners from the route's spec.
     pub listeners: Vec<String>,
 }
 
-/// What happens to the routes that a write does not make or replace.
+/// The effect of a write on the routes that it does not create or replace.
 #[derive(Debug, Clone, Copy)]
 pub enum Others<'a> {
-    /// They stay, but for these.
+    /// The other routes are kept, except for the listed ones.
     StayBut(&'a [ResourceKey]),
-    /// All of them go.
+    /// All other routes are deleted.
     Go,
 }
 
 impl Snapshot {
-    /// Whether [`Snapshot::waiting_after`] has to look at every route for this: the table's first gRPC routes.
+    /// Returns true if `written` contains the table's first gRPC route, in which case
+    /// [`Snapshot::waiting_after`] must scan every route.
     pub fn opens_contest(&self, written: &[RouteOutline]) -> bool {
         !self.contest.is_open()
             && written
@@ -44,8 +47,10 @@ impl Snapshot {
                 .any(|outline| outline.key.kind == Kind::GrpcRoute)
     }
 
-    /// The routes that would wait for others, and why, once `written` are made or replaced: those of `written` in their order, then those that
-    /// serve where they would not then.
+    /// Returns the routes that would be inactive after `written` is applied, each with the reason.
+    ///
+    /// The routes of `written` come first, in order. They are followed by the existing routes that
+    /// the write would deactivate.
     pub fn waiting_after(
         &self,
         written: &[RouteOutline],
@@ -59,7 +64,9 @@ impl Snapshot {
             Others::StayBut(removed) => {
                 let mut contest = self.contest.clone();
                 let gone = removed.iter().filter_map(|key| self.routes.get(key));
-                gone.for_each(|route| drop(contest.leave(route)));
+                for route in gone {
+                    contest.leave(route);
+                }
                 let touched: BTreeSet<&ResourceKey> = written
                     .iter()
                     .map(|outline| &outline.key)
@@ -70,12 +77,13 @@ impl Snapshot {
         }
     }
 
-    /// Whether a gRPC route ever came, so that routes may wait for others.
+    /// Returns true if a gRPC route has ever been added, which makes conflicts possible.
     pub fn has_contest(&self) -> bool {
         self.contest.is_open()
     }
 
-    /// The routes that wait for others, the oldest first: those that are written, and those that did not wait before.
+    /// Returns the inactive routes that were just written or have become inactive since `before`,
+    /// oldest first.
     pub fn waiting_since<'t>(
         &'t self,
         before: &'t Snapshot,
@@ -92,19 +100,20 @@ impl Snapshot {
             .filter(move |key| is_written(key) || new.contains(key))
     }
 
-    /// Why a route waits, if it does.
+    /// Returns the reason why a route is inactive, or `None` if it has no conflict.
     pub fn reason_waiting(&self, key: &ResourceKey) -> Option<String> {
         self.contest.reason(self.routes.get(key)?)
     }
 
-    /// Lets `written` into a contest of what stays.
+    /// Adds `written` to the conflict state of the remaining routes and returns the newly inactive
+    /// routes.
     fn judged(
         &self,
         mut contest: RouteConflicts,
         written: &[RouteOutline],
         is_untouched: &dyn Fn(&ResourceKey) -> bool,
     ) -> Vec<(ResourceKey, String)> {
-        // Before its first gRPC route a contest knows of no route: then all of them are let in anew.
+        // No routes are tracked before the first gRPC route, so in that case all must be added.
         let is_open = contest.is_open();
         let mut judged = Vec::with_capacity(written.len());
         let mut entering = Vec::new();
@@ -113,7 +122,9 @@ impl Snapshot {
             let new = self.outlined(outline, old);
             let old = old.filter(|_| is_open);
             if old.is_none_or(|old| !new.claims_same(old)) {
-                old.iter().for_each(|old| drop(contest.leave(old)));
+                if let Some(old) = old {
+                    contest.leave(old);
+                }
                 entering.push(Arc::clone(&new));
             }
             judged.push(new);
@@ -135,7 +146,7 @@ impl Snapshot {
             .collect()
     }
 
-    /// The route that an outline stands for, in the place of `old` where there is one.
+    /// Builds a minimal route from `outline`. `old` is the route that it replaces, if any.
     fn outlined(
         &self,
         outline: &RouteOutline,
@@ -155,7 +166,7 @@ impl Snapshot {
         )
     }
 
-    /// A route as the next revision would have it.
+    /// Compiles a route as if the next revision wrote it.
     pub(super) fn as_written(
         &self,
         key: &ResourceKey,

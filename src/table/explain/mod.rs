@@ -1,4 +1,4 @@
-//! Why a request is answered by the rule that answers it, or by none.
+//! Explains which rule matches a request and why the others do not.
 
 pub(super) mod closest;
 pub(super) mod conflict_preview;
@@ -17,29 +17,35 @@ use super::snapshot::Snapshot;
 use crate::model::Revision;
 use crate::model::spec::PathMatchType;
 
-/// What [`Snapshot::explain`](super::Snapshot::explain) tells. Serialised in camelCase for `POST /v1/explain`.
+/// The result of [`Snapshot::explain`](super::Snapshot::explain). It is serialised in camelCase for
+/// `POST /v1/explain`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Explanation {
-    /// The revision that was asked.
+    /// The revision of the table that was searched.
     pub revision: Revision,
-    /// The candidate that answers; null means 404.
+    /// The candidate that handles the request. Null means that the response is 404.
     pub outcome: Option<CandidateReport>,
-    /// Candidates whose host and path match, in order of precedence, the first [`CANDIDATES_MAX`] and so maybe not the outcome. Where none
-    /// matches, the rules of the host levels whose path differs, the closest first, at most [`CLOSEST_MAX`].
+    /// The first [`CANDIDATES_MAX`] candidates whose host and path match, in order of precedence. A
+    /// truncated list may not include the outcome.
+    ///
+    /// If no path matches, this lists up to [`CLOSEST_MAX`] candidates that match only the host,
+    /// closest first.
     pub candidates: Vec<CandidateReport>,
-    /// Whether there were more, or may be.
+    /// Whether further candidates may exist.
     pub truncated: bool,
-    /// Where no rule answers: why, for people, with the candidate that came closest and the first condition that it fails.
+    /// The reason why no rule matches, if none does. It names the closest candidate and its first
+    /// failing condition.
     pub unmatched: Option<String>,
-    /// Host patterns that the host matches and that have rules, best first; `*` stands for routes without hostnames.
+    /// The host patterns with rules that match the request's host, best first. `*` represents
+    /// routes without hostnames.
     pub host_levels: Vec<String>,
 }
 
-/// [`Explanation::candidates`] are cut here.
+/// The maximum length of [`Explanation::candidates`].
 pub const CANDIDATES_MAX: usize = 2_000;
 
-/// Candidates with another path are cut here.
+/// The maximum number of reported candidates whose path does not match.
 pub const CLOSEST_MAX: usize = 20;
 
 /// One match of one rule.
@@ -50,35 +56,36 @@ pub struct CandidateReport {
     pub kind: &'static str,
     /// The route's name.
     pub route: String,
-    /// The rule's place in the route, from 0.
+    /// The rule's index in the route, starting at 0.
     pub rule: usize,
     /// The rule's name.
     pub rule_name: Option<String>,
-    /// The match's place in the rule, from 0.
+    /// The match's index in the rule, starting at 0.
     pub match_index: usize,
-    /// The host pattern that it stands under; `*` for a route without hostnames.
+    /// The candidate's host pattern, or `*` for a route without hostnames.
     pub host: String,
-    /// `Exact /orders`, `PathPrefix /`.
+    /// The match type and path, such as `Exact /orders` or `PathPrefix /`.
     pub path: String,
-    /// Why this node answers 500 for it.
+    /// The reason why this node responds with 500 for the rule, if it does.
     pub unservable: Option<String>,
-    /// Why it does not answer; null for the one that does.
+    /// The reason why the candidate was skipped. Null for the candidate that handles the request.
     pub passed_over: Option<PassedOver>,
 }
 
-/// The first condition that fails.
+/// The first condition that a skipped candidate fails.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PassedOver {
-    /// Which condition.
+    /// The condition that failed.
     pub condition: Condition,
-    /// For people: what was asked for and what was found.
+    /// A human-readable description of the expected and actual values.
     pub detail: String,
 }
 
 impl Snapshot {
-    /// Tells what [`Snapshot::find`] does with this request, by the same enumerator. For people: it allocates as it likes, within
-    /// [`CANDIDATES_MAX`].
+    /// Explains the result of [`Snapshot::find`] for `request`, using the same search.
+    ///
+    /// This is a diagnostic, so it allocates freely, up to [`CANDIDATES_MAX`] reports.
     pub fn explain(&self, request: &RequestView<'_>) -> Explanation {
         let mut candidates = Vec::new();
         let mut outcome = None;
@@ -98,12 +105,12 @@ impl Snapshot {
                 let failure = self
                     .failure(candidate, request)
                     .filter(|_| announced != Some(candidate));
-                let is_taken =
+                let has_winner =
                     outcome.is_some() || announced.is_some_and(|winner| winner != candidate);
-                let passed_over = passed_over(failure, request, is_taken);
-                let answers = passed_over.is_none();
+                let passed_over = passed_over(failure, request, has_winner);
+                let is_winner = passed_over.is_none();
                 let report = report(candidate, passed_over);
-                if answers {
+                if is_winner {
                     outcome = Some(report.clone());
                 }
                 if !truncated {
@@ -151,11 +158,11 @@ impl Snapshot {
 fn passed_over(
     failure: Option<Failure<'_>>,
     request: &RequestView<'_>,
-    answered: bool,
+    has_winner: bool,
 ) -> Option<PassedOver> {
     let Some(failure) = failure else {
         let detail = "an earlier candidate handles the request".to_owned();
-        return answered.then_some(PassedOver {
+        return has_winner.then_some(PassedOver {
             condition: Condition::Precedence,
             detail,
         });
@@ -166,17 +173,18 @@ fn passed_over(
     })
 }
 
-/// What was asked for and what was found.
+/// Describes the expected and actual values of a failed condition.
 pub(super) fn failure_text(failure: Failure<'_>, request: &RequestView<'_>) -> String {
     match failure {
         Failure::Waits => {
             format!(
-                "waits on listener {:?} until the routes of the other kind before it are gone",
+                "inactive on listener {:?} until the conflicting routes of the other kind are \
+                 removed",
                 request.listener
             )
         }
         Failure::Listener(names) => format!(
-            "bound to {}, the request came by {:?}",
+            "bound to {}, but the request arrived on {:?}",
             names.join(", "),
             request.listener
         ),
@@ -219,7 +227,7 @@ fn report(candidate: &Candidate, passed_over: Option<PassedOver>) -> CandidateRe
     }
 }
 
-/// `Exact /orders`
+/// Formats a candidate's match type and path, such as `Exact /orders`.
 pub(super) fn path_text(candidate: &Candidate) -> String {
     let path = &candidate.route_match().path;
     let kind = match path.match_type {

@@ -1,7 +1,7 @@
-//! Finds the routes that refer to a service or certificate that is about to be deleted, by a scan of all routes.
+//! Finds the resources that refer to a resource that is about to be deleted, by scanning the table.
 //!
-//! There is no index for this: it would cost time with each change of a route, and memory for each route, for the sake of deletes
-//! alone.
+//! There is no reverse index. It would cost memory for every route and time for every route change,
+//! and only deletes would benefit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,15 +9,15 @@ use crate::model::spec::Filter;
 use crate::model::{Kind, Name, ResourceKey};
 use crate::table::snapshot::Snapshot;
 
-/// Users of one resource that are named.
+/// The maximum number of referring resources that are listed by name.
 const USERS_NAMED_MAX: usize = 3;
 
-/// Who refers to a resource.
+/// The resources that refer to a given resource.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct References {
-    /// The first of them by kind and name, three at most.
+    /// The first three referring resources, ordered by kind and name.
     pub named: BTreeSet<ResourceKey>,
-    /// How many there are.
+    /// The total number of referring resources.
     pub count: usize,
 }
 
@@ -36,15 +36,19 @@ impl References {
 }
 
 impl Snapshot {
-    /// Who refers to each of `gone`, which are services, certificates, registries and policies, without those whose key is `left_out`. Costs a look at every
-    /// reference of every route, where a service is among them.
+    /// Returns the references to each resource in `deleted`, ignoring references from resources for
+    /// which `is_excluded` returns true.
+    ///
+    /// `deleted` may contain services, certificates, registries, policies and consumers. If it
+    /// contains a service or policy, all routes are scanned.
     pub fn users_of<'g>(
         &self,
-        gone: &'g BTreeSet<ResourceKey>,
-        left_out: impl Fn(&ResourceKey) -> bool,
+        deleted: &'g BTreeSet<ResourceKey>,
+        is_excluded: impl Fn(&ResourceKey) -> bool,
     ) -> BTreeMap<&'g ResourceKey, References> {
         let of_kind = |kind| {
-            gone.iter()
+            deleted
+                .iter()
                 .filter(move |key| key.kind == kind)
                 .map(|key| (&key.name, key))
                 .collect()
@@ -59,7 +63,7 @@ impl Snapshot {
                 .of(name)
                 .map(|service| ResourceKey::new(Kind::Service, service.clone()));
             let services = services
-                .filter(|service| !left_out(service) && !service.name.as_str().contains(':'));
+                .filter(|service| !is_excluded(service) && !service.name.as_str().contains(':'));
             services.for_each(|service| users.entry(discovery).or_default().add(&service));
         }
         let policies: BTreeMap<&Name, &ResourceKey> = of_kind(Kind::Policy);
@@ -90,7 +94,7 @@ impl Snapshot {
             }
             found.sort_unstable();
             found.dedup();
-            if !found.is_empty() && !left_out(&route.key) {
+            if !found.is_empty() && !is_excluded(&route.key) {
                 found
                     .into_iter()
                     .for_each(|key| users.entry(key).or_default().add(&route.key));
@@ -102,7 +106,7 @@ impl Snapshot {
             .filter(|_| !services.is_empty() || !consumers.is_empty())
         {
             let key = ResourceKey::new(Kind::Policy, policy.name.clone());
-            let asked = policy
+            let auth_services = policy
                 .spec
                 .external_auth
                 .iter()
@@ -111,12 +115,12 @@ impl Snapshot {
             let named: BTreeSet<&ResourceKey> = rules
                 .flat_map(|rule| &rule.consumers)
                 .filter_map(|name| consumers.get(name).copied())
-                .chain(asked)
+                .chain(auth_services)
                 .collect();
             named
                 .into_iter()
-                .filter(|_| !left_out(&key))
-                .for_each(|gone| users.entry(gone).or_default().add(&key));
+                .filter(|_| !is_excluded(&key))
+                .for_each(|deleted| users.entry(deleted).or_default().add(&key));
         }
         for service in (!policies.is_empty())
             .then(|| self.services())
@@ -130,20 +134,20 @@ impl Snapshot {
                 .iter()
                 .filter_map(|name| policies.get(name).copied());
             named
-                .filter(|_| !left_out(&key))
+                .filter(|_| !is_excluded(&key))
                 .for_each(|policy| users.entry(policy).or_default().add(&key));
         }
-        let showing = (!certificates.is_empty())
+        let tls_clients = (!certificates.is_empty())
             .then(|| self.services())
             .into_iter()
             .flatten();
-        for service in showing {
-            let shown = service
+        for service in tls_clients {
+            let client_certificate = service
                 .spec
                 .client_certificate()
                 .and_then(|name| certificates.get(name));
             let key = ResourceKey::new(Kind::Service, service.id.name.clone());
-            if let Some(certificate) = shown.filter(|_| !left_out(&key)) {
+            if let Some(certificate) = client_certificate.filter(|_| !is_excluded(&key)) {
                 users.entry(certificate).or_default().add(&key);
             }
         }

@@ -1,4 +1,5 @@
-//! Predicts which routes of a write will get no request, because others with the same matches come first.
+//! Predicts which routes in a write will receive no requests, because other routes with the same
+//! matches take precedence.
 
 use std::collections::BTreeSet;
 
@@ -9,11 +10,12 @@ use crate::table::index::Index;
 use crate::table::index::rule::Candidate;
 use crate::table::snapshot::Snapshot;
 
-/// Candidates of one host and path that each match is compared with, at most.
+/// The maximum number of candidates with the same host and path that each match is compared with.
 const COMPARED_MAX: usize = 256;
 
 impl Snapshot {
-    /// The routes of `written` whose every match is taken by another route, each with those routes.
+    /// Returns the routes in `written` whose matches are all shadowed, each with the routes that
+    /// shadow it.
     pub fn shadowed_after(
         &self,
         written: Vec<(ResourceKey, RouteSpec)>,
@@ -40,9 +42,9 @@ impl Snapshot {
                 .is_some_and(|touched| !touched.contains(key))
         };
         let winner = |candidate: Candidate| {
-            takers(&self.index, &candidate)
+            shadowing_routes(&self.index, &candidate)
                 .find(stays)
-                .or_else(|| takers(&new, &candidate).next())
+                .or_else(|| shadowing_routes(&new, &candidate).next())
         };
         let shadowed = written.iter().filter_map(|route| {
             let winners: BTreeSet<ResourceKey> =
@@ -53,8 +55,8 @@ impl Snapshot {
     }
 }
 
-/// Other routes in `index` that come before `candidate` and match all of its requests.
-fn takers(index: &Index, candidate: &Candidate) -> impl Iterator<Item = ResourceKey> {
+/// Returns the other routes in `index` that precede `candidate` and match all its requests.
+fn shadowing_routes(index: &Index, candidate: &Candidate) -> impl Iterator<Item = ResourceKey> {
     let earlier = index
         .neighbours(candidate)
         .take(COMPARED_MAX)
@@ -67,17 +69,20 @@ fn takers(index: &Index, candidate: &Candidate) -> impl Iterator<Item = Resource
 fn covers(first: &Candidate, second: &Candidate) -> bool {
     let wide = first.route_match();
     let narrow = second.route_match();
-    let there = &first.rule.scope.listeners;
-    let here = &second.rule.scope.listeners;
-    // Templates in one position differ only in the names of their parameters.
+    let first_listeners = &first.rule.scope.listeners;
+    let second_listeners = &second.rule.scope.listeners;
+    // Templates at the same index position differ only in their parameter names.
     let is_same_path =
         wide.path.match_type == PathMatchType::PathTemplate || first.pattern() == second.pattern();
     first.rule.route != second.rule.route
         && first.rule.is_grpc == second.rule.is_grpc
         && first.host() == second.host()
         && is_same_path
-        && (there.is_empty()
-            || (!here.is_empty() && here.iter().all(|listener| there.contains(listener))))
+        && (first_listeners.is_empty()
+            || (!second_listeners.is_empty()
+                && second_listeners
+                    .iter()
+                    .all(|listener| first_listeners.contains(listener))))
         && wide.method == narrow.method
         && wide
             .headers

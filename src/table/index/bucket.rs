@@ -1,4 +1,4 @@
-//! The candidates that stand under one key.
+//! The candidates that share one index key.
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -11,16 +11,17 @@ use super::hosts::HostId;
 use super::rule::Candidate;
 use super::trie::Counted;
 
-/// Above this many candidates a change no longer copies the list.
+/// The maximum number of candidates in a plain list. Larger buckets use a persistent set, which a
+/// change does not have to copy.
 const FEW_MAX: usize = 16;
 
-/// A candidate as it stands in the index.
+/// A candidate as stored in the index.
 ///
-/// Its order is the candidate's, which tells any two apart.
+/// Entries are ordered by their candidates. No two distinct candidates compare equal.
 #[derive(Debug, Clone)]
 pub(crate) struct Placed {
     pub(crate) candidate: Candidate,
-    /// That of its host pattern, so that a look-up need not read the pattern.
+    /// The ID of the candidate's host pattern, so that a lookup does not have to read the pattern.
     pub(crate) host: HostId,
 }
 
@@ -56,14 +57,15 @@ impl Comparable<Placed> for Candidate {
     }
 }
 
-/// Candidates in order of precedence; never empty.
+/// A non-empty list of candidates in order of precedence.
 ///
-/// Nearly always there is one, so that stands in place. Many (a path that differs by header, say) stand in a persistent set.
+/// A single candidate, the usual case, is stored inline. Many candidates, such as rules for one
+/// path that differ by header, are stored in a persistent set.
 #[derive(Debug, Clone)]
 pub(crate) enum Bucket {
     One(Placed),
     Few(Arc<Vec<Placed>>),
-    /// Boxed: in place it would make every bucket larger.
+    /// A large set. It is boxed because storing it inline would make every bucket larger.
     Many(Box<OrdSet<Placed>>),
 }
 
@@ -91,7 +93,8 @@ impl Bucket {
         }
     }
 
-    /// Takes a candidate out. True: nothing is left, and the bucket has to go.
+    /// Removes a candidate. Returns true if it was the last one, in which case the caller must
+    /// remove the bucket.
     pub(crate) fn remove(&mut self, candidate: &Candidate) -> bool {
         match self {
             Bucket::One(present) => return present.candidate == *candidate,
@@ -106,7 +109,7 @@ impl Bucket {
         false
     }
 
-    /// Puts a candidate in the place of the one that is equal in order, if that is here.
+    /// Replaces the stored candidate that compares equal to `candidate`, if there is one.
     pub(crate) fn replace(&mut self, candidate: &Candidate) {
         match self {
             Bucket::One(present) if present.candidate == *candidate => {
@@ -129,7 +132,7 @@ impl Bucket {
         }
     }
 
-    /// The candidate of the same place in the order, if it is here.
+    /// Returns the stored candidate that compares equal to `candidate`.
     pub(crate) fn find(&self, candidate: &Candidate) -> Option<&Candidate> {
         let found = match self {
             Bucket::One(present) => Some(present).filter(|present| present.candidate == *candidate),
@@ -180,27 +183,24 @@ impl Counted for Bucket {
         match self {
             Bucket::One(placed) => placed.candidate.rule.count(),
             Bucket::Few(list) => list.count(),
-            // Its count is that of its root, behind the box.
+            // The set's reference count is in its root, behind the box.
             Bucket::Many(set) => set.len(),
         }
     }
 }
 
-/// Adds to the bucket in `place`, making it if there is none.
-pub(crate) fn insert_into(place: &mut Option<Bucket>, placed: Placed) {
-    match place {
+/// Adds a candidate to the bucket in `slot`, creating the bucket if necessary.
+pub(crate) fn insert_into(slot: &mut Option<Bucket>, placed: Placed) {
+    match slot {
         Some(bucket) => bucket.insert(placed),
-        None => *place = Some(Bucket::One(placed)),
+        None => *slot = Some(Bucket::One(placed)),
     }
 }
 
-/// Takes out of the bucket in `place`, and the bucket with its last candidate.
-pub(crate) fn remove_from(place: &mut Option<Bucket>, candidate: &Candidate) {
-    if place
-        .as_mut()
-        .is_some_and(|bucket| bucket.remove(candidate))
-    {
-        *place = None;
+/// Removes a candidate from the bucket in `slot`, and removes the bucket if it becomes empty.
+pub(crate) fn remove_from(slot: &mut Option<Bucket>, candidate: &Candidate) {
+    if slot.as_mut().is_some_and(|bucket| bucket.remove(candidate)) {
+        *slot = None;
     }
 }
 
@@ -208,9 +208,9 @@ pub(crate) fn remove_from(place: &mut Option<Bucket>, candidate: &Candidate) {
 mod tests {
     use super::*;
 
-    /// A leaf of the index holds buckets in place: two of them with their keys in a cache line.
+    /// Index leaves store buckets inline. Two buckets and their keys must fit in a cache line.
     #[test]
-    fn a_bucket_takes_no_more_than_a_candidate() {
+    fn a_bucket_is_no_larger_than_a_candidate() {
         assert_eq!(size_of::<Bucket>(), size_of::<Placed>());
         assert!(size_of::<Bucket>() <= 24, "{}", size_of::<Bucket>());
     }

@@ -1,4 +1,4 @@
-//! The conditions of a candidate beside host and path.
+//! Tests a candidate's conditions other than host and path.
 
 use std::borrow::Cow;
 
@@ -10,20 +10,20 @@ use serde::Serialize;
 use super::rule::{Candidate, CompiledRule};
 use crate::model::spec::{HeaderMatch, QueryMatch, RouteMatch, ValueMatch};
 
-/// The parts of a request that rules look at.
+/// The parts of a request that rules can match on.
 #[derive(Debug, Clone, Copy)]
 pub struct RequestView<'a> {
-    /// The name of the listener that took it.
+    /// The name of the listener that received the request.
     pub listener: &'a str,
     /// The authority's host in lower case, without the port.
     pub host: &'a str,
-    /// The path as `model::path::normalize` gives it.
+    /// The path, normalised by `model::path::normalize`.
     pub path: &'a str,
     /// The query without its `?`, as sent.
     pub query: Option<&'a str>,
-    /// The method.
+    /// The request method.
     pub method: &'a Method,
-    /// The header fields.
+    /// The request headers.
     pub headers: &'a HeaderMap,
 }
 
@@ -33,8 +33,10 @@ impl RequestView<'_> {
     }
 }
 
-/// Whether this is the head of a gRPC request (gRPC over HTTP/2, "Requests"): POST with the content type `application/grpc`, alone or
-/// followed by `+` and an encoding, or by parameters. gRPC-Web is another protocol.
+/// Returns true for a gRPC request (gRPC over HTTP/2, "Requests").
+///
+/// A gRPC request is a POST with the content type `application/grpc`, optionally followed by `+`
+/// and an encoding, or by parameters. gRPC-Web is a different protocol and does not count.
 pub fn is_grpc(method: &Method, headers: &HeaderMap) -> bool {
     const TYPE: &[u8] = b"application/grpc";
     if method != Method::POST {
@@ -52,15 +54,16 @@ pub fn is_grpc(method: &Method, headers: &HeaderMap) -> bool {
             .is_none_or(|next| matches!(next, b'+' | b';' | b' '))
 }
 
-/// What a candidate can fail on, in the order in which it is asked.
+/// A condition that a candidate can fail. The variants are in the order of evaluation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Condition {
     /// The path differs.
     Path,
-    /// The route is bound to other listeners, or waits on this one for a route of the other kind.
+    /// The route is bound to other listeners, or is inactive on this listener because of a
+    /// conflict.
     Listener,
-    /// The route is a `GRPCRoute`, and the request is none of gRPC.
+    /// The route is a `GRPCRoute`, but the request is not a gRPC request.
     Grpc,
     /// The method differs.
     Method,
@@ -68,14 +71,14 @@ pub enum Condition {
     Header,
     /// A query parameter is missing or differs.
     Query,
-    /// All conditions hold, and a better candidate answers.
+    /// All conditions match, but another candidate takes precedence.
     Precedence,
 }
 
-/// A condition that does not hold.
+/// A failed condition, with the value that it requires.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Failure<'t> {
-    /// A route of the other kind serves on the request's listener.
+    /// A conflicting route of the other kind is active on the request's listener.
     Waits,
     Listener(&'t [Box<str>]),
     NotGrpc,
@@ -96,8 +99,10 @@ impl Failure<'_> {
     }
 }
 
-/// The first condition that fails, in the order listener, gRPC, method, headers, query. Allocates for expressions alone, where a
-/// field is repeated or a parameter has escapes.
+/// Returns the first failing condition, in the order listener, gRPC, method, headers, query.
+///
+/// This allocates only to match a regular expression against a repeated header or a percent-encoded
+/// parameter.
 pub(crate) fn first_failure<'t>(
     candidate: &'t Candidate,
     request: &RequestView<'_>,
@@ -125,7 +130,7 @@ pub(crate) fn first_failure<'t>(
     conditions
         .query_params
         .iter()
-        .find(|query| !query_holds(query, request.query))
+        .find(|query| !query_matches(query, request.query))
         .map(Failure::Query)
 }
 
@@ -137,9 +142,10 @@ fn scope_failure<'t>(rule: &'t CompiledRule, request: &RequestView<'_>) -> Optio
     (rule.is_grpc && !request.is_grpc()).then_some(Failure::NotGrpc)
 }
 
-/// Compares the values joined with commas (RFC 9110 5.3); those of `Cookie`, which HTTP/2 brings in pieces, with semicolons (RFC 9113 8.2.3).
+/// Returns true if the header matches. Repeated values are joined with commas (RFC 9110 5.3).
+/// `Cookie` values, which HTTP/2 may split, are joined with semicolons (RFC 9113 8.2.3).
 pub(crate) fn header_holds(expected: &HeaderMatch, headers: &http::HeaderMap) -> bool {
-    let between: &[u8] = if expected.name == http::header::COOKIE {
+    let separator: &[u8] = if expected.name == http::header::COOKIE {
         b"; "
     } else {
         b","
@@ -152,30 +158,30 @@ pub(crate) fn header_holds(expected: &HeaderMatch, headers: &http::HeaderMap) ->
         return false;
     };
     match &expected.value {
-        ValueMatch::Exact(text) => is_joined(text.as_bytes(), first, values, between),
+        ValueMatch::Exact(text) => is_joined(text.as_bytes(), first, values, separator),
         ValueMatch::RegularExpression(pattern) => match values.next() {
             None => pattern.matches(first),
             Some(second) => {
                 let all: Vec<&[u8]> = [first, second].into_iter().chain(values).collect();
-                pattern.matches(&all.join(between))
+                pattern.matches(&all.join(separator))
             }
         },
     }
 }
 
-/// Whether `text` is `first` and the others with `between` between them, without joining them.
+/// Returns true if `text` equals `first` and `others` joined by `separator`, without allocating.
 fn is_joined<'v>(
     text: &[u8],
     first: &[u8],
     others: impl Iterator<Item = &'v [u8]>,
-    between: &[u8],
+    separator: &[u8],
 ) -> bool {
     let Some(mut rest) = text.strip_prefix(first) else {
         return false;
     };
     for value in others {
         let Some(after) = rest
-            .strip_prefix(between)
+            .strip_prefix(separator)
             .and_then(|rest| rest.strip_prefix(value))
         else {
             return false;
@@ -185,16 +191,17 @@ fn is_joined<'v>(
     rest.is_empty()
 }
 
-/// Returns true if all conditions on query parameters hold.
+/// Returns true if all query parameter conditions match.
 pub(crate) fn queries_hold(conditions: &RouteMatch, query: Option<&str>) -> bool {
     conditions
         .query_params
         .iter()
-        .all(|expected| query_holds(expected, query))
+        .all(|expected| query_matches(expected, query))
 }
 
-/// The first parameter of that name decides. `+` stands for itself: only forms make it a space.
-fn query_holds(expected: &QueryMatch, query: Option<&str>) -> bool {
+/// Returns true if the first parameter with the expected name matches. A `+` is literal, because
+/// only form encoding treats it as a space.
+fn query_matches(expected: &QueryMatch, query: Option<&str>) -> bool {
     let parameters = query
         .unwrap_or_default()
         .split('&')

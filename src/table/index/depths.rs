@@ -1,14 +1,14 @@
-//! Which depths occur, so that only these are probed.
+//! Tracks which path and host depths are in use, so that lookups probe only those.
 
 use crate::model::spec::PathMatchType;
 
-/// How many patterns there are of each depth (number of elements of a path, or of labels of a host).
+/// The number of patterns at each depth. The depth is the number of path elements or host labels.
 pub(crate) type DepthCounts = Counts<u16>;
 
-/// How many patterns of a host there are of each kind and depth.
+/// The number of a host's path patterns for each match type and depth.
 pub(crate) type KindCounts = Counts<KindDepth>;
 
-/// A kind of path, and the depth that look-ups have to probe for it.
+/// A path match type, and a depth that lookups must probe for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KindDepth {
     kind: PathMatchType,
@@ -24,7 +24,7 @@ impl KindDepth {
     }
 }
 
-/// Of what stands for none.
+/// The placeholder for an empty count.
 impl Default for KindDepth {
     fn default() -> KindDepth {
         KindDepth {
@@ -34,10 +34,13 @@ impl Default for KindDepth {
     }
 }
 
-/// How many there are of each.
+/// The number of occurrences of each key.
 ///
-/// Invariant: `others` are less than `greatest`, sorted and without zero counts; a zero count of `greatest` means that there is none.
-/// There are few: a path has at most 1,024 characters. Mostly there is one, which stands in place, so that a look-up reads it without another step.
+/// There are few keys, because a path has at most 1,024 characters. Usually there is only one. It
+/// is stored inline, which saves a lookup one pointer dereference.
+///
+/// Invariant: `others` is sorted, has no zero counts, and contains only keys less than `greatest`.
+/// A zero count in `greatest` means that the collection is empty.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Counts<K> {
     greatest: Count<K>,
@@ -46,21 +49,21 @@ pub(crate) struct Counts<K> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Count<K> {
-    of: K,
+    key: K,
     count: u32,
 }
 
 impl<K: Ord + Copy + Default> Counts<K> {
-    pub(crate) fn add(&mut self, of: K) {
-        match self.find(of) {
+    pub(crate) fn add(&mut self, key: K) {
+        match self.find(key) {
             Some(found) => found.count += 1,
-            None => self.change(|all| all.push(Count { of, count: 1 })),
+            None => self.change(|all| all.push(Count { key, count: 1 })),
         }
     }
 
-    pub(crate) fn remove(&mut self, of: K) {
+    pub(crate) fn remove(&mut self, key: K) {
         let found = self
-            .find(of)
+            .find(key)
             .expect("a pattern is counted before it is removed");
         found.count -= 1;
         if found.count == 0 {
@@ -72,22 +75,22 @@ impl<K: Ord + Copy + Default> Counts<K> {
         self.greatest.count == 0
     }
 
-    /// The greatest, where there is one.
+    /// Returns the greatest key, if there is one.
     fn greatest(&self) -> Option<K> {
-        (!self.is_empty()).then_some(self.greatest.of)
+        (!self.is_empty()).then_some(self.greatest.key)
     }
 
-    fn find(&mut self, of: K) -> Option<&mut Count<K>> {
+    fn find(&mut self, key: K) -> Option<&mut Count<K>> {
         let mut all = std::iter::once(&mut self.greatest).chain(&mut self.others);
-        all.find(|present| present.of == of && present.count > 0)
+        all.find(|present| present.key == key && present.count > 0)
     }
 
-    /// Changes the list, and puts it in order again.
+    /// Applies `change` to the list of counts and restores the invariant.
     fn change(&mut self, change: impl FnOnce(&mut Vec<Count<K>>)) {
         let mut all: Vec<Count<K>> = self.others.iter().copied().chain([self.greatest]).collect();
         change(&mut all);
         all.retain(|present| present.count > 0);
-        all.sort_unstable_by_key(|present| present.of);
+        all.sort_unstable_by_key(|present| present.key);
         self.greatest = all.pop().unwrap_or_default();
         self.others = all.into();
     }
@@ -96,12 +99,12 @@ impl<K: Ord + Copy + Default> Counts<K> {
 impl DepthCounts {
     pub(crate) fn contains(&self, depth: usize) -> bool {
         let depth = narrow(depth);
-        self.greatest() == Some(depth) || self.others.iter().any(|present| present.of == depth)
+        self.greatest() == Some(depth) || self.others.iter().any(|present| present.key == depth)
     }
 
-    /// The greatest depth; 0 where there is none.
+    /// Returns the greatest depth, or 0 if there is none.
     pub(crate) fn max(&self) -> usize {
-        usize::from(self.greatest.of)
+        usize::from(self.greatest.key)
     }
 }
 
@@ -110,7 +113,7 @@ impl KindCounts {
         self.deepest_first(kind).next().is_some()
     }
 
-    /// The depths of one kind.
+    /// Returns the depths of one match type in descending order.
     pub(crate) fn deepest_first(&self, kind: PathMatchType) -> impl Iterator<Item = usize> {
         let greatest = self.greatest().filter(|greatest| greatest.kind == kind);
         let others = if self.others.is_empty() {
@@ -118,20 +121,20 @@ impl KindCounts {
         } else {
             let from = self
                 .others
-                .partition_point(|present| present.of.kind < kind);
+                .partition_point(|present| present.key.kind < kind);
             let to = self
                 .others
-                .partition_point(|present| present.of.kind <= kind);
+                .partition_point(|present| present.key.kind <= kind);
             &self.others[from..to]
         };
         greatest
             .into_iter()
-            .chain(others.iter().rev().map(|present| present.of))
-            .map(|of| usize::from(of.depth))
+            .chain(others.iter().rev().map(|present| present.key))
+            .map(|key| usize::from(key.depth))
     }
 }
 
-/// Of a depth: paths and hosts of routes have far fewer than 65,536 bytes.
+/// Converts a depth to `u16`. The paths and hosts of routes are far shorter than 65,536 bytes.
 pub(crate) fn narrow(depth: usize) -> u16 {
     u16::try_from(depth).unwrap_or(u16::MAX)
 }

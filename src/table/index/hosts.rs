@@ -1,4 +1,4 @@
-//! The host patterns that something stands under.
+//! The host patterns that have candidates in the index.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -10,17 +10,20 @@ use super::depths::{DepthCounts, KindCounts, KindDepth, narrow};
 use super::key::{HostPattern, label_count, suffixes};
 use super::trie::HashTrie;
 
-/// Which host pattern: a number that a table gives once. A pattern that went and came again has another.
+/// The ID of a host pattern. IDs are never reused, so a pattern that is removed and added again
+/// gets a new one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HostId(u64);
 
-/// What there is under one host pattern, so that a look-up probes nothing else. The candidates stand in maps of the whole table. With its
-/// counts it takes 80 bytes: a table may have a million hosts.
+/// A summary of the paths under one host pattern, which tells a lookup what to probe. The
+/// candidates themselves are in table-wide maps.
+///
+/// The struct and its reference counts fit in 80 bytes, because a table may have a million hosts.
 #[derive(Debug, Clone)]
 pub(crate) struct Host {
     pub(crate) id: HostId,
     is_wildcard: bool,
-    /// Of a wildcard without `*.`.
+    /// The hostname, without `*.` for a wildcard.
     text: SmolStr,
     pub(crate) depths: KindCounts,
 }
@@ -36,7 +39,7 @@ impl Host {
         }
     }
 
-    /// Whether it is this pattern, which is not that of every host.
+    /// Returns true if this entry is for `pattern`, which must not be [`HostPattern::Any`].
     fn is(&self, pattern: HostPattern<'_>) -> bool {
         self.is_wildcard == matches!(pattern, HostPattern::Wildcard(_))
             && *self.text == *pattern.text()
@@ -46,32 +49,34 @@ impl Host {
         self.depths.is_empty()
     }
 
-    fn count(&mut self, place: &IndexPosition<'_>) {
-        self.depths.add(KindDepth::new(place.kind, place.depth));
+    fn count(&mut self, position: &IndexPosition<'_>) {
+        self.depths
+            .add(KindDepth::new(position.kind, position.depth));
     }
 
-    fn discount(&mut self, place: &IndexPosition<'_>) {
-        self.depths.remove(KindDepth::new(place.kind, place.depth));
+    fn discount(&mut self, position: &IndexPosition<'_>) {
+        self.depths
+            .remove(KindDepth::new(position.kind, position.depth));
     }
 }
 
-/// A host pattern that matches the request's host and holds something.
+/// A host pattern that matches the request's host and has candidates.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Level<'t, 'r> {
     pub(crate) pattern: HostPattern<'r>,
-    /// Of the pattern.
+    /// The hash of the pattern.
     pub(crate) hash: u64,
     pub(crate) host: &'t Host,
 }
 
-/// Host patterns. A clone costs O(1), a change O(log n).
+/// All host patterns of an index. Cloning takes O(1) time and a change O(log n).
 ///
-/// Invariant: the counts of every host and `wildcard_labels` are those of exactly the candidates of the index; a host that counts nothing is
-/// not kept.
+/// Invariant: `wildcard_labels` and the counts of every host agree with the candidates in the
+/// index. Hosts without candidates are removed.
 #[derive(Debug, Clone)]
 pub(crate) struct Hosts {
     named: HashTrie<Arc<Host>>,
-    /// The numbers of labels of the wildcards' suffixes.
+    /// The label counts of the wildcard suffixes.
     wildcard_labels: DepthCounts,
     any: Arc<Host>,
     last_id: HostId,
@@ -90,7 +95,7 @@ impl Default for Hosts {
 }
 
 impl Hosts {
-    /// Visits the levels of a request's host, best first.
+    /// Visits the patterns that match a request's host, most specific first.
     pub(crate) fn levels<'t, 'r, B>(
         &'t self,
         host: &'r str,
@@ -121,7 +126,7 @@ impl Hosts {
         })
     }
 
-    /// The level of a pattern that is not that of every host.
+    /// Looks up an exact or wildcard pattern.
     fn level<'r>(&self, pattern: HostPattern<'r>) -> Option<Level<'_, 'r>> {
         let hash = pattern.hash();
         let host = self.named.get(hash, |host| host.is(pattern))?;
@@ -132,24 +137,24 @@ impl Hosts {
         })
     }
 
-    /// Counts a candidate that comes under a pattern with this hash.
+    /// Counts a new candidate under `pattern`, whose hash is `hash`, and returns the pattern's ID.
     pub(crate) fn count(
         &mut self,
         pattern: HostPattern<'_>,
         hash: u64,
-        place: &IndexPosition<'_>,
+        position: &IndexPosition<'_>,
     ) -> HostId {
         if let HostPattern::Any = pattern {
-            Arc::make_mut(&mut self.any).count(place);
+            Arc::make_mut(&mut self.any).count(position);
             return self.any.id;
         }
         if let Some(host) = self.named.get_mut(hash, |host| host.is(pattern)) {
-            Arc::make_mut(host).count(place);
+            Arc::make_mut(host).count(position);
             return host.id;
         }
         self.last_id = HostId(self.last_id.0 + 1);
         let mut host = Host::new(self.last_id, pattern);
-        host.count(place);
+        host.count(position);
         self.named.insert(hash, Arc::new(host));
         if let HostPattern::Wildcard(suffix) = pattern {
             self.wildcard_labels.add(narrow(label_count(suffix)));
@@ -157,19 +162,19 @@ impl Hosts {
         self.last_id
     }
 
-    /// Takes the count of a candidate back.
+    /// Reverses [`Hosts::count`] for a removed candidate.
     pub(crate) fn discount(
         &mut self,
         pattern: HostPattern<'_>,
         hash: u64,
-        place: &IndexPosition<'_>,
+        position: &IndexPosition<'_>,
     ) {
         if let HostPattern::Any = pattern {
-            return Arc::make_mut(&mut self.any).discount(place);
+            return Arc::make_mut(&mut self.any).discount(position);
         }
         let host = self.named.get_mut(hash, |host| host.is(pattern));
         let host = Arc::make_mut(host.expect("a candidate's host is counted before it is removed"));
-        host.discount(place);
+        host.discount(position);
         if !host.is_empty() {
             return;
         }
@@ -179,7 +184,7 @@ impl Hosts {
         }
     }
 
-    /// Whether nothing is left, not even a count.
+    /// Returns true if no hosts or counts remain.
     #[cfg(test)]
     pub(crate) fn is_empty(&self) -> bool {
         self.named.is_empty() && self.wildcard_labels.is_empty() && self.any.is_empty()

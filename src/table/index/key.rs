@@ -1,32 +1,34 @@
-//! Host patterns, and the hashes that patterns are found by.
+//! Host patterns, and the hashes that serve as index keys.
 
 use std::hash::{BuildHasher, Hasher};
 
 use foldhash::quality::FixedState;
 use imbl::shared_ptr::DefaultSharedPtr;
 
-/// How a route without hostnames is written where a host pattern is asked for.
+/// The host pattern of a route without hostnames.
 pub(crate) const ANY_HOST: &str = "*";
 
-/// The same on every node and in every run. Only admitted documents enter the maps, so nobody gains by choosing keys: a request whose
-/// hash collides fails the comparison and goes on.
+/// The hasher, with the same seed on every node and in every run.
+///
+/// A fixed seed is safe because only accepted documents add keys. A request with a colliding hash
+/// merely fails the comparison, and the search continues.
 const HASH: FixedState = FixedState::with_seed(0x7261_6674_6761_7465);
 
-/// Hashes of paths kept without an allocation; longer paths spill.
+/// The number of prefix hashes stored inline. Deeper paths allocate.
 const INLINE_DEPTHS: usize = 8;
 
-/// A map of text that hashes with the fixed seed.
+/// A persistent hash map that uses the fixed seed.
 pub(crate) type TextMap<K, V> = imbl::GenericHashMap<K, V, FixedState, DefaultSharedPtr>;
 
-/// An empty [`TextMap`].
+/// Returns an empty [`TextMap`].
 pub(crate) fn text_map<K, V>() -> TextMap<K, V> {
     TextMap::with_hasher(HASH)
 }
 
-/// What a route's hostname says about the request's host.
+/// A route's hostname, parsed as a pattern for request hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HostPattern<'a> {
-    /// This host.
+    /// Exactly this host.
     Exact(&'a str),
     /// One or more labels before this suffix (without its dot).
     Wildcard(&'a str),
@@ -35,7 +37,7 @@ pub(crate) enum HostPattern<'a> {
 }
 
 impl<'a> HostPattern<'a> {
-    /// Reads a hostname of a route.
+    /// Parses a route's hostname.
     pub(crate) fn parse(hostname: &'a str) -> HostPattern<'a> {
         match hostname.strip_prefix("*.") {
             Some(suffix) => HostPattern::Wildcard(suffix),
@@ -44,7 +46,7 @@ impl<'a> HostPattern<'a> {
         }
     }
 
-    /// The text that tells patterns of one kind apart.
+    /// Returns the hostname or suffix, or an empty string for [`HostPattern::Any`].
     pub(crate) fn text(self) -> &'a str {
         match self {
             HostPattern::Exact(text) | HostPattern::Wildcard(text) => text,
@@ -52,7 +54,7 @@ impl<'a> HostPattern<'a> {
         }
     }
 
-    /// Half of a pattern's key.
+    /// Returns the host half of an index key.
     pub(crate) fn hash(self) -> u64 {
         let kind = match self {
             HostPattern::Exact(_) => 0,
@@ -66,7 +68,8 @@ impl<'a> HostPattern<'a> {
     }
 }
 
-/// The suffixes of `host` that a wildcard can have, with their numbers of labels, longest first: `a.b.c` gives `b.c`, `c`.
+/// Returns the suffixes of `host` that a wildcard could match, with their label counts, longest
+/// first. For `a.b.c`, these are `b.c` and `c`.
 pub(crate) fn suffixes(host: &str) -> impl Iterator<Item = (usize, &str)> {
     let labels = label_count(host);
     let dots = host
@@ -78,44 +81,44 @@ pub(crate) fn suffixes(host: &str) -> impl Iterator<Item = (usize, &str)> {
         .map(move |((at, _), dot)| (labels - dot, &host[at + 1..]))
 }
 
-/// The number of labels.
+/// Returns the number of labels in `host`.
 pub(crate) fn label_count(host: &str) -> usize {
     host.bytes().filter(|&byte| byte == b'.').count() + 1
 }
 
-/// The number of elements of a path or prefix: that of its slashes.
+/// Returns the number of elements in a path or prefix, which equals its number of slashes.
 pub(crate) fn depth(path: &str) -> usize {
     path.bytes().filter(|&byte| byte == b'/').count()
 }
 
-/// The key of (host pattern, path).
+/// Combines the hashes of a host pattern and a path into an index key.
 pub(crate) fn key(host: u64, path: u64) -> u64 {
     host.rotate_left(32) ^ path
 }
 
-/// The hash of a text.
+/// Hashes a string with the fixed seed.
 pub(crate) fn text_hash(text: &str) -> u64 {
     let mut hasher = HASH.build_hasher();
     hasher.write(text.as_bytes());
     hasher.finish()
 }
 
-/// The hash of a prefix, as [`Prefixes`] gives it for a path that begins with it.
+/// Returns the hash that [`Prefixes`] computes for `prefix` in any path that starts with it.
 pub(crate) fn prefix_hash(prefix: &str) -> u64 {
     Prefixes::new(prefix, usize::MAX).last().hash
 }
 
-/// Where the slashes of a path are.
+/// The positions of the slashes in a path.
 ///
-/// Those among its first bytes are found eight at a time, without a jump that depends on where they are: such jumps, one an element, were most of
-/// what the hashes of a path cost.
+/// The first 64 bytes are scanned eight at a time, without data-dependent branches. One such branch
+/// per element used to be the main cost of hashing a path.
 struct Slashes<'p> {
     path: &'p [u8],
-    /// One bit for each byte.
+    /// One bit for each of the first 64 bytes, set if that byte is a slash.
     first: u64,
 }
 
-/// Bytes that have a bit.
+/// The number of bytes that the bit mask covers.
 const MARKED_BYTES: usize = u64::BITS as usize;
 const WORD_BYTES: usize = 8;
 
@@ -126,10 +129,10 @@ impl<'p> Slashes<'p> {
             .iter()
             .zip((0..).step_by(WORD_BYTES))
             .map(|(word, at)| slashes_of(*word) << at);
-        let first = words.fold(0, |all, those| all | those);
+        let first = words.fold(0, |all, bits| all | bits);
         let last = match path.last_chunk::<WORD_BYTES>() {
             _ if rest.is_empty() => 0,
-            // It overlaps the last whole word.
+            // This word overlaps the last complete word.
             Some(word) => slashes_of(*word) << (path.len() - WORD_BYTES),
             None => rest
                 .iter()
@@ -143,7 +146,8 @@ impl<'p> Slashes<'p> {
         }
     }
 
-    /// The place of the first slash from `from` on, or the path's end.
+    /// Returns the position of the first slash at or after `from`, or the path's length if there is
+    /// none.
     fn next_from(&self, from: usize) -> usize {
         let marked = if from < MARKED_BYTES {
             self.first >> from
@@ -161,26 +165,27 @@ impl<'p> Slashes<'p> {
     }
 }
 
-/// One bit for each byte that is a slash, the first the lowest.
+/// Returns a mask with one bit set for each slash in `word`. The lowest bit is the first byte.
 fn slashes_of(word: [u8; WORD_BYTES]) -> u64 {
     const LOW_BITS: u64 = u64::from_ne_bytes([0x7f; WORD_BYTES]);
     let differing = u64::from_le_bytes(word) ^ u64::from_ne_bytes([b'/'; WORD_BYTES]);
-    // The high bit of each byte that has no bit set, and no other.
+    // Sets the high bit of each zero byte and clears all other bits.
     let same = !(((differing & LOW_BITS) + LOW_BITS) | differing | LOW_BITS);
-    // Moves bit 8 i to 56 + i.
+    // Moves bit `8 * i` to bit `56 + i`.
     (same >> 7).wrapping_mul(0x0102_0408_1020_4080) >> 56
 }
 
-/// A prefix of a path that ends where an element ends.
+/// A path prefix that ends at an element boundary.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Prefix {
-    /// Its length in bytes.
+    /// The prefix length in bytes.
     pub(crate) end: usize,
-    /// Half of a pattern's key.
+    /// The path half of an index key.
     pub(crate) hash: u64,
 }
 
-/// The element-wise prefixes of one path, from the empty one, hashed in one pass.
+/// All prefixes of a path that end at an element boundary, starting with the empty prefix. They are
+/// hashed in one pass.
 #[derive(Debug)]
 pub(crate) struct Prefixes {
     inline: [Prefix; INLINE_DEPTHS],
@@ -189,7 +194,8 @@ pub(crate) struct Prefixes {
 }
 
 impl Prefixes {
-    /// Those of at most `depth_max` elements. `*` has only the empty one.
+    /// Hashes the prefixes with at most `depth_max` elements. The path `*` has only the empty
+    /// prefix.
     pub(crate) fn new(path: &str, depth_max: usize) -> Prefixes {
         let mut hasher = HASH.build_hasher();
         let mut prefixes = Prefixes {
@@ -215,7 +221,7 @@ impl Prefixes {
         prefixes
     }
 
-    /// The prefix of `depth` elements, if the path has as many.
+    /// Returns the prefix with `depth` elements, if the path has that many.
     pub(crate) fn get(&self, depth: usize) -> Option<Prefix> {
         if depth >= self.count {
             return None;

@@ -1,4 +1,4 @@
-//! The index: every candidate under its host pattern and path.
+//! The index of all candidates by host pattern and path.
 
 pub(super) mod bucket;
 pub(super) mod conditions;
@@ -22,7 +22,7 @@ use self::shard::{Shard, literal_prefix, template_tail};
 use self::trie::{Counted, HashTrie};
 use crate::model::spec::{PathMatchType, Pattern};
 
-/// Where a candidate stands.
+/// The position of a candidate in the index.
 pub(super) struct IndexPosition<'c> {
     pub(super) kind: PathMatchType,
     pub(super) depth: usize,
@@ -63,7 +63,7 @@ impl IndexPosition<'_> {
     }
 }
 
-/// The whole elements that every path which the expression matches begins with.
+/// Returns the complete path elements that every match of `pattern` starts with.
 fn leading_elements(pattern: &Pattern) -> &str {
     let literal = std::str::from_utf8(pattern.literal()).unwrap_or_default();
     match literal.rfind('/') {
@@ -72,30 +72,32 @@ fn leading_elements(pattern: &Pattern) -> &str {
     }
 }
 
-/// Candidates by host pattern and path. A clone costs O(1), a change O(log n).
+/// Candidates by host pattern and path. Cloning takes O(1) time and a change O(log n).
 ///
-/// Invariant: the counts of `hosts` and of `depths` are those of exactly the candidates that the tries hold; what counts zero is not kept. A key
-/// of (host pattern, path) stands once in a trie; what else has its hash stands with it, and is told apart by who looks.
+/// Invariants: the counts in `hosts` and `depths` agree with the candidates in the tries, and zero
+/// counts are removed. Each key occurs once per trie. Patterns with colliding hashes share an
+/// entry, and lookups tell them apart.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Index {
     pub(super) hosts: Hosts,
     pub(super) exact: HashTrie<Bucket>,
     pub(super) prefixes: HashTrie<Bucket>,
-    /// By literal prefix.
+    /// Templates, by their literal prefix.
     pub(super) templates: HashTrie<Shard>,
-    /// Regular expressions, by the elements that they begin with.
+    /// Regular expressions, by their leading literal elements.
     pub(super) expressions: HashTrie<Bucket>,
-    /// Depths of prefixes, and of what templates and expressions begin with, over all hosts.
+    /// The depths of all path prefixes and of the literal prefixes of templates and expressions,
+    /// across all hosts.
     pub(super) depths: DepthCounts,
 }
 
-/// Every value under a hash is meant.
+/// Accepts any value that has the requested hash.
 fn any<V>(_: &V) -> bool {
     true
 }
 
 impl Index {
-    /// The index of these candidates: what adding them one by one makes, in less time.
+    /// Builds an index from `candidates`. This is faster than inserting them one by one.
     pub(super) fn of(candidates: impl Iterator<Item = Candidate>) -> Index {
         let mut index = Index::default();
         let mut exact = Vec::new();
@@ -103,30 +105,30 @@ impl Index {
         let mut templates = Vec::new();
         let mut expressions = Vec::new();
         for candidate in candidates {
-            let place = IndexPosition::of(&candidate);
-            let list = match place.kind {
+            let position = IndexPosition::of(&candidate);
+            let list = match position.kind {
                 PathMatchType::Exact => &mut exact,
                 PathMatchType::PathPrefix => &mut prefixes,
                 PathMatchType::PathTemplate => &mut templates,
                 PathMatchType::RegularExpression => &mut expressions,
             };
-            let key = place.key;
-            let host = index.count(&place);
+            let key = position.key;
+            let host = index.count(&position);
             list.push((key, Placed { candidate, host }));
         }
-        index.exact = gathered(exact, Bucket::One, Bucket::insert);
-        index.prefixes = gathered(prefixes, Bucket::One, Bucket::insert);
-        index.templates = gathered(templates, Shard::new, Shard::insert);
-        index.expressions = gathered(expressions, Bucket::One, Bucket::insert);
+        index.exact = group_by_key(exact, Bucket::One, Bucket::insert);
+        index.prefixes = group_by_key(prefixes, Bucket::One, Bucket::insert);
+        index.templates = group_by_key(templates, Shard::new, Shard::insert);
+        index.expressions = group_by_key(expressions, Bucket::One, Bucket::insert);
         index
     }
 
-    /// Adds a candidate that is not in it.
+    /// Adds a candidate, which must not be in the index yet.
     pub(super) fn insert(&mut self, candidate: Candidate) {
-        let place = IndexPosition::of(&candidate);
-        let host = self.count(&place);
-        let kind = place.kind;
-        let key = place.key;
+        let position = IndexPosition::of(&candidate);
+        let host = self.count(&position);
+        let kind = position.kind;
+        let key = position.key;
         let placed = Placed { candidate, host };
         match self.buckets_mut(kind) {
             Some(buckets) => add(buckets, key, placed, Bucket::One, Bucket::insert),
@@ -134,20 +136,21 @@ impl Index {
         }
     }
 
-    /// Takes a candidate out that is in it.
+    /// Removes a candidate, which must be in the index.
     pub(super) fn remove(&mut self, candidate: &Candidate) {
-        let place = IndexPosition::of(candidate);
-        self.depths.remove(narrow(place.depth));
-        self.hosts.discount(place.host, place.host_hash, &place);
-        match self.buckets_mut(place.kind) {
-            Some(buckets) => take(buckets, place.key, |bucket| bucket.remove(candidate)),
-            None => take(&mut self.templates, place.key, |shard| {
+        let position = IndexPosition::of(candidate);
+        self.depths.remove(narrow(position.depth));
+        self.hosts
+            .discount(position.host, position.host_hash, &position);
+        match self.buckets_mut(position.kind) {
+            Some(buckets) => take(buckets, position.key, |bucket| bucket.remove(candidate)),
+            None => take(&mut self.templates, position.key, |shard| {
                 shard.remove(candidate)
             }),
         }
     }
 
-    /// Puts a candidate in the place of the one that stands in it under the same pattern, and is equal in order.
+    /// Replaces the stored candidate that has the same pattern and compares equal to `candidate`.
     pub(super) fn replace(&mut self, candidate: &Candidate) {
         let IndexPosition { kind, key, .. } = IndexPosition::of(candidate);
         let bucket = match self.buckets_mut(kind) {
@@ -162,12 +165,12 @@ impl Index {
             .for_each(|bucket| bucket.replace(candidate));
     }
 
-    /// The candidate of the same place in the order, if it is in it.
+    /// Returns the stored candidate that compares equal to `candidate`.
     pub(super) fn find(&self, candidate: &Candidate) -> Option<&Candidate> {
         self.bucket(candidate)?.find(candidate)
     }
 
-    /// The candidates that share a position with `candidate`, in order of precedence.
+    /// Returns the candidates that share a position with `candidate`, in order of precedence.
     pub(super) fn neighbours(
         &self,
         candidate: &Candidate,
@@ -178,7 +181,7 @@ impl Index {
             .map(|placed| &placed.candidate)
     }
 
-    /// Returns true if a request for `host` can meet an exact path, a template or an expression.
+    /// Returns true if any exact path, template or expression applies to `host`.
     pub(super) fn has_more_than_prefixes(&self, host: &str) -> bool {
         let kinds = [
             PathMatchType::Exact,
@@ -196,19 +199,19 @@ impl Index {
     }
 
     fn bucket(&self, candidate: &Candidate) -> Option<&Bucket> {
-        let place = IndexPosition::of(candidate);
-        match place.kind {
-            PathMatchType::Exact => self.exact.get(place.key, any),
-            PathMatchType::PathPrefix => self.prefixes.get(place.key, any),
-            PathMatchType::RegularExpression => self.expressions.get(place.key, any),
+        let position = IndexPosition::of(candidate);
+        match position.kind {
+            PathMatchType::Exact => self.exact.get(position.key, any),
+            PathMatchType::PathPrefix => self.prefixes.get(position.key, any),
+            PathMatchType::RegularExpression => self.expressions.get(position.key, any),
             PathMatchType::PathTemplate => self
                 .templates
-                .get(place.key, any)?
+                .get(position.key, any)?
                 .bucket(template_tail(candidate)),
         }
     }
 
-    /// Whether nothing is left, not even a count.
+    /// Returns true if no candidates or counts remain.
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
         self.hosts.is_empty()
@@ -219,12 +222,13 @@ impl Index {
             && self.depths.is_empty()
     }
 
-    fn count(&mut self, place: &IndexPosition<'_>) -> HostId {
-        self.depths.add(narrow(place.depth));
-        self.hosts.count(place.host, place.host_hash, place)
+    fn count(&mut self, position: &IndexPosition<'_>) -> HostId {
+        self.depths.add(narrow(position.depth));
+        self.hosts
+            .count(position.host, position.host_hash, position)
     }
 
-    /// Those of a kind that has no shards.
+    /// Returns the buckets for a match type, or `None` for templates, which use shards.
     fn buckets_mut(&mut self, kind: PathMatchType) -> Option<&mut HashTrie<Bucket>> {
         match kind {
             PathMatchType::Exact => Some(&mut self.exact),
@@ -248,15 +252,17 @@ fn add<V: Counted>(
     }
 }
 
-/// Changes a value by `remove`, which says whether nothing is left of it.
+/// Calls `remove` on the value under `key`, and deletes the value if `remove` reports that it is
+/// now empty.
 fn take<V: Counted>(trie: &mut HashTrie<V>, key: u64, remove: impl Fn(&mut V) -> bool) {
     if trie.get_mut(key, any).is_some_and(remove) {
         trie.remove(key, any);
     }
 }
 
-/// Puts candidates together that have one key: the first makes a value, the others are added to it.
-fn gathered<V>(
+/// Builds a trie by grouping candidates by key. `make` creates a value from the first candidate of
+/// each group, and `add` adds the rest.
+fn group_by_key<V>(
     mut placed: Vec<(u64, Placed)>,
     make: fn(Placed) -> V,
     add: fn(&mut V, Placed),

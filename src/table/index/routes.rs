@@ -7,12 +7,12 @@ use super::rule::CompiledRoute;
 use super::trie::HashTrie;
 use crate::model::{Kind, ResourceKey};
 
-/// Routes by key, each once. A clone costs O(1), a change O(log n).
+/// Routes by their unique key. Cloning takes O(1) time and a change O(log n).
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Routes(HashTrie<Arc<CompiledRoute>>);
 
 impl Routes {
-    /// Of routes that have different keys.
+    /// Builds the map from routes with distinct keys.
     pub(crate) fn of(routes: impl Iterator<Item = Arc<CompiledRoute>>) -> Routes {
         let mut hashed: Vec<_> = routes.map(|route| (hash(&route.key), route)).collect();
         hashed.sort_unstable_by_key(|(hash, _)| *hash);
@@ -23,7 +23,7 @@ impl Routes {
         self.0.get(hash(key), |route| route.key == *key)
     }
 
-    /// Puts a route in the place of the one with its key, or beside the others.
+    /// Inserts a route, replacing any route with the same key.
     pub(crate) fn insert(&mut self, route: Arc<CompiledRoute>) {
         let hash = hash(&route.key);
         match self.0.get_mut(hash, |present| present.key == route.key) {
@@ -36,7 +36,7 @@ impl Routes {
         self.0.remove(hash(key), |route| route.key == *key)
     }
 
-    /// All routes, in no order.
+    /// Returns all routes in arbitrary order.
     pub(crate) fn values(&self) -> impl Iterator<Item = &Arc<CompiledRoute>> {
         self.0.values()
     }
@@ -51,7 +51,7 @@ impl Routes {
     }
 }
 
-/// The two kinds of routes may share a name.
+/// Hashes a route's name and kind, because a `Route` and a `GRPCRoute` may share a name.
 fn hash(key: &ResourceKey) -> u64 {
     let hash = text_hash(key.name.as_str());
     if key.kind == Kind::GrpcRoute {

@@ -1,4 +1,4 @@
-//! Rules, routes and services as a snapshot holds them, and the order of candidates.
+//! Compiled rules, routes and services, and the precedence of candidates.
 
 use std::cmp::{Ordering, Reverse};
 use std::sync::{Arc, OnceLock};
@@ -10,45 +10,50 @@ use crate::model::spec::{Endpoint, PathMatchType, RouteMatch, Rule, ServiceSpec}
 use crate::model::{Kind, Name, ResourceKey, Revision};
 use crate::observe::RequestMetrics;
 
-/// One rule of a route, ready to answer requests.
+/// One compiled rule of a route.
 ///
-/// Laid out as written: what a look-up reads, the first match of the rule, stands at the beginning and so in one pair of cache lines.
+/// The field order is fixed. A lookup reads the rule's first match, which comes first and so lies
+/// within one pair of cache lines.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[repr(C)]
 pub struct CompiledRule {
-    /// The rule.
+    /// The rule's matches, filters and backends.
     pub rule: Rule,
-    /// The route that it belongs to.
+    /// The name of the rule's route.
     pub route: Name,
-    /// The revision that made the route; the older of two equal candidates wins.
+    /// The revision that created the route. The older of two otherwise equal candidates wins.
     pub created_revision: Revision,
-    /// Its place in the route, from 0.
+    /// The rule's index in the route, starting at 0.
     pub rule_index: u32,
-    /// Its matches could not be read either, so it stands for every path, behind all others that do.
+    /// Whether the rule's matches could not be parsed. Such a rule matches every path, after all
+    /// other rules that do.
     pub(crate) guessed: bool,
-    /// Whether its route is a `GRPCRoute`, which answers gRPC requests alone. Here and not in the scope, which a request need not read.
+    /// Whether the route is a `GRPCRoute`, which handles only gRPC requests. The flag is stored
+    /// here so that requests do not have to read the scope.
     pub(crate) is_grpc: bool,
-    /// Whether its scope says why it is not served, which a request need not read.
+    /// Whether `scope.unservable` is set. The flag is stored here so that requests do not have to
+    /// read the scope.
     pub(crate) is_unservable: bool,
-    /// Whether it or its route names policies.
+    /// Whether the rule or its route names any policies.
     pub(crate) has_policies: bool,
     pub(crate) scope: Arc<Scope>,
-    /// The counter of the requests that it answers most, for whoever counts them: to look for it among those of ten thousand rules would
-    /// wait for memory three times more.
+    /// The cached request metrics for the rule's most common case. Looking them up among ten
+    /// thousand rules would cost three more cache misses.
     pub usual_counter: UsualCounter,
 }
 
-/// A counter that is found once. No part of the rule: a copy begins without it, and equality does not ask for it.
+/// A cache for a rule's request metrics. It is not part of the rule's value: a clone starts empty,
+/// and comparisons ignore it.
 #[derive(Debug, Default)]
 pub struct UsualCounter(OnceLock<Box<RequestMetrics>>);
 
 impl UsualCounter {
-    /// The counter, once it was found.
+    /// Returns the cached metrics, if they have been set.
     pub fn get(&self) -> Option<&RequestMetrics> {
         self.0.get().map(AsRef::as_ref)
     }
 
-    /// Keeps it, unless another thread was faster.
+    /// Caches the metrics, unless another thread has already done so.
     pub fn keep(&self, found: RequestMetrics) {
         let _ = self.0.set(Box::new(found));
     }
@@ -69,7 +74,7 @@ impl PartialEq for UsualCounter {
 impl Eq for UsualCounter {}
 
 impl CompiledRule {
-    /// The kind of its route.
+    /// Returns the kind of the rule's route.
     pub fn kind(&self) -> Kind {
         if self.is_grpc {
             Kind::GrpcRoute
@@ -78,8 +83,8 @@ impl CompiledRule {
         }
     }
 
-    /// Why this node cannot serve it: the route's document does not compile here. Such a rule has no filters and no backends and is
-    /// answered with 500.
+    /// Returns the compilation error if this node cannot compile the rule's route. Such a rule has
+    /// no filters or backends, and its requests get a 500 response.
     pub fn unservable(&self) -> Option<&str> {
         if self.is_unservable {
             self.scope.unservable.as_deref()
@@ -89,27 +94,28 @@ impl CompiledRule {
     }
 }
 
-/// What the rules of one route share.
+/// The settings that all rules of a route share.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Scope {
-    /// Each once; [`ANY_HOST`](super::key::ANY_HOST) for a route without hostnames.
+    /// The distinct hostnames, or [`ANY_HOST`](super::key::ANY_HOST) for a route without hostnames.
     pub(crate) hostnames: Box<[SmolStr]>,
-    /// Empty means all.
+    /// The listeners that the route is bound to. An empty list means all listeners.
     pub(crate) listeners: Box<[Box<str>]>,
-    /// Why none of them can be served here.
+    /// The compilation error, if this node cannot serve the route.
     pub(crate) unservable: Option<Box<str>>,
 }
 
-/// A route: its rules, kept by key so that it can be taken out again.
+/// A route's compiled rules, with the key that is needed to remove them again.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct CompiledRoute {
     pub(crate) key: ResourceKey,
-    /// None where its document has none that this node can read.
+    /// The rules. The list is empty if this node cannot parse any of them.
     pub(crate) rules: Box<[Arc<CompiledRule>]>,
 }
 
 impl CompiledRoute {
-    /// The listeners that it is bound to, each with its own key; none means all.
+    /// Returns each listener that the route names, paired with the route's key. A route that
+    /// applies to all listeners names none.
     pub(crate) fn bindings(&self) -> impl Iterator<Item = (&str, ResourceKey)> {
         let listeners = self
             .rules
@@ -119,7 +125,7 @@ impl CompiledRoute {
         listeners.map(|listener| (listener.as_ref(), self.key.clone()))
     }
 
-    /// Whether it stands for the same hostnames and listeners, with the same age, and is served or not as the other is.
+    /// Returns true if both routes have the same hostnames, listeners, age and compilation error.
     pub(crate) fn claims_same(&self, other: &CompiledRoute) -> bool {
         match (self.rules.first(), other.rules.first()) {
             (Some(one), Some(other)) => {
@@ -130,19 +136,21 @@ impl CompiledRoute {
         }
     }
 
-    /// Takes over what `old`, which claims the same, shares among its rules: a route that changes leaves less behind.
+    /// Reuses the scope of `old`, which must have the same claims. This keeps an updated route from
+    /// leaving freed allocations behind.
     pub(crate) fn share_scope(&mut self, old: &CompiledRoute) {
         let Some(scope) = old.rules.first().map(|rule| &rule.scope) else {
             return;
         };
-        // It was compiled a moment ago, and nobody else has its rules.
+        // The route was just compiled, so its rules are not shared yet.
         self.rules
             .iter_mut()
             .filter_map(Arc::get_mut)
             .for_each(|rule| rule.scope = Arc::clone(scope));
     }
 
-    /// Whether its candidates stand under the same patterns as those of `other`, which claims the same, and are equal to them in order.
+    /// Returns true if the candidates of both routes have the same patterns and precedence. The
+    /// routes must have the same claims.
     pub(crate) fn stands_as(&self, other: &CompiledRoute) -> bool {
         let same =
             |one: Candidate, other: Candidate| one == other && one.pattern() == other.pattern();
@@ -151,7 +159,7 @@ impl CompiledRoute {
             .all(|pair| pair.both().is_some_and(|(one, other)| same(one, other)))
     }
 
-    /// Regular expressions in it.
+    /// Returns the number of regular expressions in the route.
     pub(crate) fn pattern_count(&self) -> usize {
         self.rules
             .iter()
@@ -159,45 +167,48 @@ impl CompiledRoute {
             .sum()
     }
 
-    /// One candidate for each hostname and match.
+    /// Returns one candidate for each combination of hostname and match.
     pub(crate) fn candidates(&self) -> impl Iterator<Item = Candidate> {
         self.rules.iter().flat_map(Candidate::all_of)
     }
 }
 
-/// Which service: a name that was deleted and made again is another service, so that runtime state never passes from one to the other.
+/// The identity of a service. A service that is deleted and created again gets a new identity, so
+/// it never inherits runtime state.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ServiceId {
-    /// Its name.
+    /// The service's name.
     pub name: Name,
-    /// The revision that made it.
+    /// The revision that created the service.
     pub created_revision: Revision,
 }
 
-/// A backend of one revision.
+/// A backend service, as of one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
-    /// Which service.
+    /// The service's identity.
     pub id: ServiceId,
-    /// Its spec.
+    /// The service's settings and static endpoints.
     pub spec: ServiceSpec,
-    /// Those of the spec and those that registered themselves, if any did.
+    /// The static and dynamic endpoints together, or `None` if there are no dynamic ones.
     pub all_endpoints: Option<Arc<[Endpoint]>>,
-    /// The addresses among them that their registry no longer lists and that the guard holds, sorted.
+    /// The sorted addresses of endpoints that the registry no longer lists, but that the removal
+    /// guard keeps in use.
     pub held: Box<[String]>,
-    /// Whether it has no endpoints because its registry has not reported any list for it yet.
+    /// Whether the service has no endpoints because its registry has not reported a list for it
+    /// yet.
     pub awaits_registry: bool,
 }
 
 impl Service {
-    /// Where requests go.
+    /// Returns all static and dynamic endpoints.
     pub fn endpoints(&self) -> &[Endpoint] {
         self.all_endpoints
             .as_deref()
             .unwrap_or(&self.spec.endpoints)
     }
 
-    /// Whether `address` is one of [`held`](Service::held).
+    /// Returns true if `address` is in [`held`](Service::held).
     pub fn is_held(&self, address: &str) -> bool {
         self.held
             .binary_search_by(|held| held.as_str().cmp(address))
@@ -207,14 +218,16 @@ impl Service {
 
 /// One match of one rule under one of its route's hostnames.
 ///
-/// Its order is the precedence among candidates of one pattern (host, path type and path): less comes first. It is Gateway API's
-/// (HTTPRouteRule `matches`), with the oldest route told by its revision and the last ties by place.
+/// Candidates with the same pattern (host, path type and path) are ordered by precedence, and the
+/// least one wins. The order is that of Gateway API (HTTPRouteRule `matches`). A route's age is its
+/// creation revision, and the position within the route breaks remaining ties.
 #[derive(Debug, Clone)]
 pub(crate) struct Candidate {
     pub(crate) rule: Arc<CompiledRule>,
     pub(crate) match_index: u16,
     pub(crate) host_index: u16,
-    /// Whether its route takes requests of every listener and gRPC or not: then a look-up need not read the scope.
+    /// Whether the route accepts both HTTP and gRPC requests on every listener. If so, a lookup
+    /// does not have to read the scope.
     pub(crate) takes_all: bool,
 }
 
@@ -236,12 +249,13 @@ impl Candidate {
         &self.rule.rule.matches[usize::from(self.match_index)]
     }
 
-    /// The host pattern that it stands under.
+    /// Returns the candidate's host pattern.
     pub(crate) fn host(&self) -> &str {
         &self.rule.scope.hostnames[usize::from(self.host_index)]
     }
 
-    /// Type and path that it stands under. A prefix without its trailing slash: `/` becomes the empty prefix of every path.
+    /// Returns the match type and path under which the candidate is indexed. A prefix loses its
+    /// trailing slash, so `/` becomes the empty prefix, which matches every path.
     pub(crate) fn pattern(&self) -> (PathMatchType, &str) {
         let path = &self.route_match().path;
         match path.match_type {
@@ -253,7 +267,8 @@ impl Candidate {
         }
     }
 
-    /// Whether its path condition holds, where that is an expression; the index tells for all others.
+    /// Returns false if the candidate has a regular expression that does not match `path`. The
+    /// index checks all other path types.
     pub(crate) fn pattern_holds(&self, path: &str) -> bool {
         self.route_match()
             .path
@@ -265,8 +280,9 @@ impl Candidate {
     fn rank(&self) -> impl Ord + '_ {
         let conditions = self.route_match();
         (
-            // Expressions are asked together, the longer first, of calls the one with the longer service; under every other path there is one
-            // pattern only.
+            // Different expressions are ranked together: the longer one first, and for gRPC the one
+            // with the longer service. For all other path types, only candidates with the same
+            // pattern are compared.
             Reverse(
                 conditions
                     .path
@@ -312,7 +328,7 @@ impl Eq for Candidate {}
 mod tests {
     use super::*;
 
-    /// At a million routes each of these bytes is a megabyte.
+    /// With a million routes, each byte of a rule costs a megabyte.
     #[test]
     fn a_rule_with_its_counts_fits_256_bytes() {
         let counts = 2 * size_of::<usize>();

@@ -1,15 +1,18 @@
-//! Templates that share a literal prefix: usually one, otherwise a trie of the elements after it.
+//! Templates that share a literal prefix. Usually there is only one; several are stored in a trie
+//! of their remaining elements.
 //!
-//! A single one is compared with the path element by element. A trie is walked depth first, at each element the literal before the
-//! parameter before the rest, which gives all templates that match in order of precedence. A dead end costs a step back; the steps are
-//! limited by the nodes of the shard that agree with the path.
+//! A single template is compared with the path element by element. A trie is searched depth first,
+//! trying the literal, then the parameter, then the rest parameter at each element. This yields all
+//! matching templates in order of precedence. The search backtracks at a dead end, and visits only
+//! nodes that agree with the path.
 //!
-//! Templates are read from their normal text, as `model::template::Template` displays them: an element is a literal, `{name}` or
-//! `{*name}`, and nothing else in it has braces.
+//! Templates are read from their normalised text, as `model::template::Template` displays them. An
+//! element is a literal, `{name}` or `{*name}`, and braces occur nowhere else.
 //!
-//! `matchit` is used by a test to check the results, not for serving. With a single template it is slower than the comparison (`/{id}`
-//! 21 and 7 ns, `/{id}/orders/{order}` 32 and 21). It also rejects sets that are legal here (`/{a}` and `/{b}` for different methods),
-//! returns one match where the next best is needed too, and must be rebuilt after each change.
+//! A test uses `matchit` to check the results, but serving does not. With a single template,
+//! `matchit` is slower than the comparison (21 ns against 7 ns for `/{id}`, 32 against 21 for
+//! `/{id}/orders/{order}`). It also rejects sets that are legal here (`/{a}` and `/{b}` for
+//! different methods), returns only the best match, and must be rebuilt after each change.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -19,24 +22,25 @@ use super::key::{TextMap, text_map};
 use super::rule::Candidate;
 use super::trie::Counted;
 
-/// The literal elements that a template begins with: `/a` of `/a/{id}/b`.
+/// Returns the leading literal elements of a template, such as `/a` for `/a/{id}/b`.
 pub(crate) fn literal_prefix(template: &str) -> &str {
-    // A brace begins an element.
+    // A brace always starts an element.
     &template[..template
         .find('{')
         .map_or(template.len(), |at| at.saturating_sub(1))]
 }
 
-/// What follows `literal`, the beginning of a path, in a template whose literal prefix it is.
+/// Returns the rest of `template` if its literal prefix is exactly `literal`.
 fn tail_under<'c>(template: &'c str, literal: &str) -> Option<&'c str> {
-    // Faster than to look for the first parameter, which only a path with a brace makes necessary.
+    // This is faster than searching for the first parameter, which is needed only if the request
+    // path contains a brace.
     let tail = template
         .strip_prefix(literal)
         .filter(|tail| tail.is_empty() || tail.starts_with("/{"))?;
     (!literal.contains('{') || literal_prefix(template) == literal).then_some(tail)
 }
 
-/// What a template asks of one element.
+/// One element of a template.
 #[derive(PartialEq, Eq)]
 enum Element<'a> {
     Literal(&'a str),
@@ -44,7 +48,8 @@ enum Element<'a> {
     Rest,
 }
 
-/// The first element of `tail` (which starts with `/`, or is at its end) and what follows it.
+/// Splits `tail` into its first element and the remainder. Returns `None` unless `tail` starts with
+/// `/`.
 fn split(tail: &str) -> Option<(&str, &str)> {
     let after = tail.strip_prefix('/')?;
     Some(after.split_at(length(after.as_bytes())))
@@ -60,17 +65,19 @@ fn split_template(tail: &str) -> Option<(Element<'_>, &str)> {
     Some((element, next))
 }
 
-/// The templates of one literal prefix, by what follows it. What else has the hash of that prefix may stand with them.
+/// The templates that share a literal prefix, indexed by their remaining elements. Templates whose
+/// prefix has a colliding hash may be included.
 #[derive(Debug, Clone)]
 pub(crate) enum Shard {
-    /// Nearly always there is one: all candidates have the same elements after the prefix, but for names.
+    /// The usual case: all candidates have the same elements after the prefix, apart from parameter
+    /// names.
     One(Bucket),
-    /// Two or more, or one that is left of them.
+    /// A trie of different templates. It remains a trie if removals leave only one template.
     Many(Arc<Node>),
 }
 
 impl Shard {
-    /// With one candidate.
+    /// Creates a shard with one candidate.
     pub(crate) fn new(placed: Placed) -> Shard {
         Shard::One(Bucket::One(placed))
     }
@@ -94,7 +101,8 @@ impl Shard {
         }
     }
 
-    /// Takes a candidate out that is in it. True: nothing is left, and the shard has to go.
+    /// Removes a candidate, which must be in the shard. Returns true if it was the last one, in
+    /// which case the caller must remove the shard.
     pub(crate) fn remove(&mut self, candidate: &Candidate) -> bool {
         match self {
             Shard::One(bucket) => bucket.remove(candidate),
@@ -102,7 +110,7 @@ impl Shard {
         }
     }
 
-    /// What stands where a template that goes on with `tail` ends.
+    /// Returns the bucket of the template that ends with `tail`.
     pub(crate) fn bucket(&self, tail: &str) -> Option<&Bucket> {
         match self {
             Shard::One(bucket) => Some(bucket).filter(|bucket| is_same(tail_of(bucket), tail)),
@@ -110,7 +118,7 @@ impl Shard {
         }
     }
 
-    /// As [`Shard::bucket`], to change it.
+    /// Returns a mutable reference to the bucket of the template that ends with `tail`.
     pub(crate) fn bucket_mut(&mut self, tail: &str) -> Option<&mut Bucket> {
         match self {
             Shard::One(bucket) => Some(bucket).filter(|bucket| is_same(tail_of(bucket), tail)),
@@ -118,7 +126,8 @@ impl Shard {
         }
     }
 
-    /// Visits the candidates whose template has the prefix `literal` and matches `tail` after it, best first.
+    /// Visits the candidates whose template has the prefix `literal` and whose remainder matches
+    /// `tail`, best first.
     pub(crate) fn walk<'t, B>(
         &'t self,
         literal: &str,
@@ -148,7 +157,7 @@ impl Counted for Shard {
     }
 }
 
-/// What follows the literal prefix in a candidate's template.
+/// Returns the part of a candidate's template after the literal prefix.
 pub(crate) fn template_tail(candidate: &Candidate) -> &str {
     let template = candidate.pattern().1;
     &template[literal_prefix(template).len()..]
@@ -161,7 +170,7 @@ fn tail_of(bucket: &Bucket) -> &str {
         .map_or("", |placed| template_tail(&placed.candidate))
 }
 
-/// Whether two ends of templates differ in nothing but names.
+/// Returns true if two template tails differ only in their parameter names.
 fn is_same(one: &str, other: &str) -> bool {
     match (split_template(one), split_template(other)) {
         (None, None) => true,
@@ -172,7 +181,8 @@ fn is_same(one: &str, other: &str) -> bool {
     }
 }
 
-/// Whether the end of a path is one that the end of a template stands for, as the walk of a trie with this template alone finds.
+/// Returns true if the tail of a path matches the tail of a template. The result is the same as for
+/// a trie that contains only this template.
 pub(crate) fn fits(template: &str, path: &str) -> bool {
     let mut template = template.as_bytes();
     let mut path = path.as_bytes();
@@ -195,14 +205,15 @@ pub(crate) fn fits(template: &str, path: &str) -> bool {
     path.is_empty()
 }
 
-/// Bytes up to the next slash. Elements are short: a loop takes half the time of a search.
+/// Returns the number of bytes before the next slash. Elements are short, so a loop is twice as
+/// fast as a substring search.
 fn length(text: &[u8]) -> usize {
     text.iter()
         .position(|byte| *byte == b'/')
         .unwrap_or(text.len())
 }
 
-/// A node: what may come next, and the templates that end here.
+/// A trie node, with its children and the templates that end at it.
 #[derive(Debug, Clone)]
 pub(crate) struct Node {
     literals: TextMap<Arc<str>, Arc<Node>>,
@@ -223,13 +234,13 @@ impl Default for Node {
 }
 
 impl Node {
-    /// Adds a candidate by its whole tail.
+    /// Adds a candidate, treating this node as the root.
     fn add(&mut self, placed: Placed) {
         let tail = template_tail(&placed.candidate).to_owned();
         self.insert(&tail, placed);
     }
 
-    /// Adds a candidate whose template goes on with `tail` from here.
+    /// Adds a candidate whose template continues with `tail` from this node.
     fn insert(&mut self, tail: &str, placed: Placed) {
         match split_template(tail) {
             None => bucket::insert_into(&mut self.end, placed),
@@ -244,7 +255,7 @@ impl Node {
         }
     }
 
-    /// Takes a candidate out again, and the nodes that nothing else needs. True: this node is one of them.
+    /// Removes a candidate and prunes empty nodes. Returns true if this node is now empty.
     fn remove(&mut self, tail: &str, candidate: &Candidate) -> bool {
         match split_template(tail) {
             None => bucket::remove_from(&mut self.end, candidate),
@@ -274,7 +285,7 @@ impl Node {
             && self.end.is_none()
     }
 
-    /// What stands where a template that goes on with `tail` ends.
+    /// Returns the bucket of the template that continues with `tail` from this node.
     fn bucket(&self, tail: &str) -> Option<&Bucket> {
         match split_template(tail) {
             None => self.end.as_ref(),
@@ -284,7 +295,7 @@ impl Node {
         }
     }
 
-    /// As [`Node::bucket`], to change it.
+    /// Returns the same bucket as [`Node::bucket`], but mutably.
     fn bucket_mut(&mut self, tail: &str) -> Option<&mut Bucket> {
         match split_template(tail) {
             None => self.end.as_mut(),
@@ -305,7 +316,8 @@ impl Node {
         visit: &mut impl FnMut(&'t Placed) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
         let Some((element, next)) = split(tail) else {
-            // A tail that is neither at its end nor starts with a slash is that of `*`, which no template matches.
+            // Only the path `*` has a non-empty tail without a leading slash. No template matches
+            // it.
             return if tail.is_empty() {
                 visit_all(self.end.as_ref(), visit)
             } else {
@@ -332,7 +344,7 @@ fn visit_all<'t, B>(
         .try_for_each(visit)
 }
 
-/// Names and values of the parameters of `template` in `path`, which it matches.
+/// Returns the names and values of the parameters of `template`. `path` must match the template.
 pub(crate) fn captures<'a>(
     template: &'a str,
     path: &'a str,

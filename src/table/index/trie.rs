@@ -1,11 +1,15 @@
-//! A persistent map by 64-bit hashes, made for look-ups among a million keys that are not in the cache.
+//! A persistent map keyed by 64-bit hashes, optimised for lookups among a million keys that are not
+//! in the CPU cache.
 //!
-//! Slots stand side by side in leaves; above them stand branches of 16 children, one for each four bits of the hash from the highest on. A
-//! look-up at a million keys passes four branches, whose upper levels the cache holds, and waits for memory at the leaf. A change
-//! copies one leaf and the branches above it. Leaves are as long as what they hold: a slot costs its own size and some 6 bytes. (A hash map of
-//! `imbl` keeps 32 places a node and took 230 bytes a route for each map at a million.)
+//! Leaves store their slots contiguously. Each branch has 16 children and consumes four bits of the
+//! hash, starting with the highest. With a million keys, a lookup passes four branches, whose upper
+//! levels stay cached, and has a cache miss at the leaf. A change copies one leaf and the branches
+//! above it.
 //!
-//! Many slots may have one hash: who looks says which of them is meant.
+//! Leaves have no spare capacity, so the overhead is about 6 bytes per slot. An `imbl` hash map
+//! reserves 32 entries per node, and used 230 bytes per route and map with a million routes.
+//!
+//! Several slots may have the same hash. The caller passes a predicate to choose among them.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -13,17 +17,19 @@ use std::vec::IntoIter;
 
 const DIGIT_BITS: u32 = 4;
 const FAN: usize = 1 << DIGIT_BITS;
-/// Below this level no digit is left, and a leaf holds whatever has its hash.
+/// The depth at which all hash digits are used up. A leaf at this depth is never split.
 const DEPTH_MAX: u32 = u64::BITS / DIGIT_BITS;
-/// Slots of a leaf at most. Sixteen leaves of a split one are small, and cost more than their slots; that many slots cost a change.
+/// The maximum number of slots in a leaf. With a lower limit, the sixteen leaves of a split would
+/// be mostly overhead. With a higher one, each change would copy more slots.
 const LEAF_MAX: usize = 24;
 
-/// A value whose copies are counted in memory of its own.
+/// A value whose reference count is in a separate allocation.
 ///
-/// To copy a node is to add to the counts of all that stands in it. At a million keys each of them is a cache miss, and additions that other cores
-/// may see wait for one another. Plain reads do not: so all counts of a node are read before it is copied, which fetches them together.
+/// Copying a node increments the reference count of everything in it. With a million keys, each
+/// increment is a cache miss, and atomic increments do not overlap. Plain reads do, so all counts
+/// are read before the copy, which fetches them in parallel.
 pub(crate) trait Counted: Clone {
-    /// The count that a copy adds to.
+    /// Returns the reference count that a clone would increment.
     fn count(&self) -> usize;
 }
 
@@ -33,8 +39,8 @@ impl<T: ?Sized> Counted for Arc<T> {
     }
 }
 
-/// Fetches the counts of what is about to be copied.
-fn touch<'v, V: Counted + 'v>(values: impl Iterator<Item = &'v V>) {
+/// Prefetches the reference counts of values that are about to be cloned.
+fn prefetch_counts<'v, V: Counted + 'v>(values: impl Iterator<Item = &'v V>) {
     black_box(values.map(V::count).sum::<usize>());
 }
 
@@ -50,9 +56,10 @@ enum Node<V> {
     Branch(Arc<[Node<V>; FAN]>),
 }
 
-/// Values by hash. A clone costs O(1), a change O(log n).
+/// A map from hashes to values. Cloning takes O(1) time and a change O(log n).
 ///
-/// Invariants: no leaf above [`DEPTH_MAX`] has more than [`LEAF_MAX`] slots; those of a leaf are in order of their hashes; `len` is the number of slots.
+/// Invariants: no leaf above [`DEPTH_MAX`] has more than [`LEAF_MAX`] slots, each leaf is sorted by
+/// hash, and `len` is the total number of slots.
 #[derive(Debug, Clone)]
 pub(crate) struct HashTrie<V> {
     root: Node<V>,
@@ -68,8 +75,11 @@ impl<V> Default for HashTrie<V> {
     }
 }
 
-/// The place of the first slot of a leaf whose hash is not less. `rest` is the hash with its digits before this leaf moved to its end: hashes are
-/// spread evenly, so that it says where the slot stands but for a few places, and most of the leaf is not read.
+/// Returns the index of the first slot in a leaf whose hash is at least `hash`.
+///
+/// `rest` is the hash with the digits that led to this leaf rotated to the end. Hashes are evenly
+/// distributed, so `rest` predicts the index to within a few slots, and most of the leaf is never
+/// read.
 fn first_of<V>(slots: &[Slot<V>], hash: u64, rest: u64) -> usize {
     let guess = ((rest >> u32::BITS) * slots.len() as u64) >> u32::BITS;
     let (before, after) = slots.split_at(guess as usize);
@@ -84,13 +94,13 @@ fn first_of<V>(slots: &[Slot<V>], hash: u64, rest: u64) -> usize {
     }
 }
 
-/// The digit of a hash at a depth.
+/// Returns the four bits of `hash` that select a child at `depth`.
 fn digit(hash: u64, depth: u32) -> usize {
     (hash >> (u64::BITS - DIGIT_BITS - depth * DIGIT_BITS)) as usize % FAN
 }
 
 impl<V> HashTrie<V> {
-    /// How many values there are.
+    /// Returns the number of values.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -99,8 +109,8 @@ impl<V> HashTrie<V> {
         self.len == 0
     }
 
-    /// The value with this hash of which `is_meant` holds.
-    pub(crate) fn get(&self, hash: u64, is_meant: impl Fn(&V) -> bool) -> Option<&V> {
+    /// Returns the value that has this hash and satisfies `predicate`.
+    pub(crate) fn get(&self, hash: u64, predicate: impl Fn(&V) -> bool) -> Option<&V> {
         let mut node = &self.root;
         let mut rest = hash;
         loop {
@@ -113,13 +123,13 @@ impl<V> HashTrie<V> {
                     let same = slots[first_of(slots, hash, rest)..]
                         .iter()
                         .take_while(|slot| slot.hash == hash);
-                    return same.map(|slot| &slot.value).find(|value| is_meant(value));
+                    return same.map(|slot| &slot.value).find(|value| predicate(value));
                 }
             }
         }
     }
 
-    /// All values, in no order.
+    /// Returns all values in arbitrary order.
     pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
         let mut nodes = vec![&self.root];
         let mut leaf = [].iter();
@@ -136,7 +146,7 @@ impl<V> HashTrie<V> {
         })
     }
 
-    /// All at once: values with their hashes, sorted by hash. Nothing is copied.
+    /// Builds a trie from values that are sorted by hash, without cloning them.
     pub(crate) fn from_sorted(values: Vec<(u64, V)>) -> HashTrie<V> {
         let len = values.len();
         let slots: Vec<Slot<V>> = values
@@ -151,10 +161,10 @@ impl<V> HashTrie<V> {
 }
 
 impl<V: Counted> HashTrie<V> {
-    /// The value with this hash of which `is_meant` holds, to change it in place.
-    pub(crate) fn get_mut(&mut self, hash: u64, is_meant: impl Fn(&V) -> bool) -> Option<&mut V> {
-        // Looked up first: what is not there must not cost copies.
-        self.get(hash, &is_meant)?;
+    /// Returns a mutable reference to the value that has this hash and satisfies `predicate`.
+    pub(crate) fn get_mut(&mut self, hash: u64, predicate: impl Fn(&V) -> bool) -> Option<&mut V> {
+        // Check first, so that a missing value does not cause any nodes to be copied.
+        self.get(hash, &predicate)?;
         let mut node = &mut self.root;
         let mut rest = hash;
         loop {
@@ -168,30 +178,30 @@ impl<V: Counted> HashTrie<V> {
                         .iter_mut()
                         .map(|slot| (slot.hash, &mut slot.value))
                         .find_map(|(found, value)| {
-                            (found == hash && is_meant(value)).then_some(value)
+                            (found == hash && predicate(value)).then_some(value)
                         });
                 }
             }
         }
     }
 
-    /// Adds a value beside those that have its hash.
+    /// Adds a value. Existing values with the same hash are kept.
     pub(crate) fn insert(&mut self, hash: u64, value: V) {
         self.root.insert(Slot { hash, value }, 0);
         self.len += 1;
     }
 
-    /// Takes the value with this hash out of which `is_meant` holds.
-    pub(crate) fn remove(&mut self, hash: u64, is_meant: impl Fn(&V) -> bool) -> Option<V> {
-        let value = self.get(hash, &is_meant)?.clone();
-        self.root.remove(hash, &is_meant, 0);
+    /// Removes and returns the value that has this hash and satisfies `predicate`.
+    pub(crate) fn remove(&mut self, hash: u64, predicate: impl Fn(&V) -> bool) -> Option<V> {
+        let value = self.get(hash, &predicate)?.clone();
+        self.root.remove(hash, &predicate, 0);
         self.len -= 1;
         Some(value)
     }
 }
 
 impl<V> Node<V> {
-    /// Of the next `count` slots, which are sorted by hash.
+    /// Builds a node from the next `count` slots, which must be sorted by hash.
     fn build(slots: &mut IntoIter<Slot<V>>, count: usize, depth: u32) -> Node<V> {
         if count <= LEAF_MAX || depth == DEPTH_MAX {
             return Node::Leaf(slots.by_ref().take(count).collect());
@@ -215,18 +225,18 @@ impl<V: Clone> Counted for Node<V> {
     }
 }
 
-/// The slots of a leaf, in a copy of their own.
+/// Returns a leaf's slots mutably, copying them first if they are shared.
 fn own_slots<V: Counted>(slots: &mut Arc<[Slot<V>]>) -> &mut [Slot<V>] {
     if slots.count() > 1 {
-        touch(slots.iter().map(|slot| &slot.value));
+        prefetch_counts(slots.iter().map(|slot| &slot.value));
     }
     Arc::make_mut(slots)
 }
 
-/// The children of a branch, in a copy of their own.
+/// Returns a branch's children mutably, copying them first if they are shared.
 fn own_children<V: Counted>(children: &mut Arc<[Node<V>; FAN]>) -> &mut [Node<V>; FAN] {
     if children.count() > 1 {
-        touch(children.iter());
+        prefetch_counts(children.iter());
     }
     Arc::make_mut(children)
 }
@@ -238,7 +248,7 @@ impl<V: Counted> Node<V> {
                 own_children(children)[digit(slot.hash, depth)].insert(slot, depth + 1)
             }
             Node::Leaf(slots) => {
-                touch(slots.iter().map(|slot| &slot.value));
+                prefetch_counts(slots.iter().map(|slot| &slot.value));
                 let is_full = slots.len() >= LEAF_MAX && depth < DEPTH_MAX;
                 let (before, after) =
                     slots.split_at(slots.partition_point(|present| present.hash <= slot.hash));
@@ -258,15 +268,15 @@ impl<V: Counted> Node<V> {
         }
     }
 
-    /// Takes a slot out that is there.
-    fn remove(&mut self, hash: u64, is_meant: &impl Fn(&V) -> bool, depth: u32) {
+    /// Removes a slot, which must exist.
+    fn remove(&mut self, hash: u64, predicate: &impl Fn(&V) -> bool, depth: u32) {
         match self {
             Node::Leaf(slots) => {
                 if let Some(at) = slots
                     .iter()
-                    .position(|slot| slot.hash == hash && is_meant(&slot.value))
+                    .position(|slot| slot.hash == hash && predicate(&slot.value))
                 {
-                    touch(slots.iter().map(|slot| &slot.value));
+                    prefetch_counts(slots.iter().map(|slot| &slot.value));
                     *slots = slots[..at]
                         .iter()
                         .chain(&slots[at + 1..])
@@ -276,12 +286,13 @@ impl<V: Counted> Node<V> {
             }
             Node::Branch(children) => {
                 let children = own_children(children);
-                children[digit(hash, depth)].remove(hash, is_meant, depth + 1);
+                children[digit(hash, depth)].remove(hash, predicate, depth + 1);
                 let lengths = children.iter().map(|child| match child {
                     Node::Leaf(slots) => Some(slots.len()),
                     Node::Branch(_) => None,
                 });
-                // Half of what would be split again, so that a slot that comes and goes does not build and fold the branch each time.
+                // Merge at half the split threshold, so that repeatedly adding and removing one
+                // slot does not split and merge the node each time.
                 if lengths
                     .sum::<Option<usize>>()
                     .is_some_and(|count| count <= LEAF_MAX / 2)
@@ -292,7 +303,7 @@ impl<V: Counted> Node<V> {
         }
     }
 
-    /// Those of a leaf.
+    /// Returns the slots of a leaf, or an empty slice for a branch.
     fn slots(&self) -> &[Slot<V>] {
         match self {
             Node::Leaf(slots) => slots,
@@ -315,7 +326,8 @@ mod tests {
         }
     }
 
-    /// Hashes of which some are equal, some differ in their last digits alone, and most are far apart.
+    /// Returns a random hash. Some hashes collide, some differ only in their last digits, and most
+    /// are far apart.
     fn hash(rng: &mut Rng) -> u64 {
         match rng.u8(..4) {
             0 => rng.u64(..40),
@@ -342,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn it_holds_what_was_put_in_and_older_copies_stay() {
+    fn stores_inserted_values_and_leaves_older_clones_unchanged() {
         let mut rng = Rng::with_seed(1);
         let mut trie = HashTrie::default();
         let mut expected = BTreeMap::new();
@@ -382,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_made_at_once_equals_one_of_changes() {
+    fn bulk_construction_equals_repeated_insertion() {
         let mut rng = Rng::with_seed(2);
         for count in [0, 1, LEAF_MAX, LEAF_MAX + 1, 5_000] {
             let expected: BTreeMap<u32, u64> = (0..count as u32)
@@ -398,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_changed_in_its_own_copy_alone() {
+    fn mutating_a_value_does_not_affect_clones() {
         let mut trie = HashTrie::default();
         (0..1_000).for_each(|value: u32| trie.insert(u64::from(value % 100) << 50, value));
         let before = trie.clone();

@@ -1,4 +1,4 @@
-//! The enumerator: candidates whose host and path match, in order of precedence.
+//! Enumerates the candidates whose host and path match a request, in order of precedence.
 
 use std::ops::ControlFlow;
 
@@ -12,12 +12,12 @@ use super::rule::Candidate;
 use crate::model::spec::PathMatchType;
 
 impl Level<'_, '_> {
-    fn holds(&self, placed: &Placed) -> bool {
+    fn contains(&self, placed: &Placed) -> bool {
         placed.host == self.host.id
     }
 }
 
-/// What is computed of the path once, and only where a level asks for it.
+/// The hashes of a request's path. Each is computed on first use and shared by all host levels.
 struct Hashes<'r> {
     path: &'r str,
     depth_max: usize,
@@ -65,7 +65,7 @@ impl Index {
         if level.host.depths.has(PathMatchType::Exact)
             && let Some(bucket) = self.exact.get(key(level.hash, hashes.whole()), |_| true)
         {
-            visit_those(bucket, &level, path, visit)?;
+            visit_matching(bucket, &level, path, visit)?;
         }
         for depth in level.host.depths.deepest_first(PathMatchType::PathTemplate) {
             let Some(prefix) = hashes.prefixes().get(depth) else {
@@ -75,7 +75,7 @@ impl Index {
                 continue;
             };
             let (literal, tail) = path.split_at(prefix.end);
-            shard.walk(literal, tail, &mut |placed| match level.holds(placed) {
+            shard.walk(literal, tail, &mut |placed| match level.contains(placed) {
                 true => visit(&placed.candidate),
                 false => ControlFlow::Continue(()),
             })?;
@@ -88,12 +88,13 @@ impl Index {
             let Some(bucket) = self.prefixes.get(key(level.hash, prefix.hash), |_| true) else {
                 continue;
             };
-            visit_those(bucket, &level, &path[..prefix.end], visit)?;
+            visit_matching(bucket, &level, &path[..prefix.end], visit)?;
         }
         ControlFlow::Continue(())
     }
 
-    /// Expressions of all depths together: the longest comes first, wherever its literal elements end.
+    /// Visits the matching regular expressions. All depths are merged, because the longest
+    /// expression comes first regardless of its literal prefix.
     fn walk_expressions<'t, B>(
         &'t self,
         level: Level<'t, '_>,
@@ -117,22 +118,22 @@ impl Index {
             .map(Bucket::iter);
         let of_level = buckets
             .kmerge()
-            .filter(|placed| level.holds(placed))
+            .filter(|placed| level.contains(placed))
             .map(|placed| &placed.candidate);
-        let mut fitting = of_level.filter(|candidate| candidate.pattern_holds(path));
-        fitting.try_for_each(&mut *visit)
+        let mut matching = of_level.filter(|candidate| candidate.pattern_holds(path));
+        matching.try_for_each(&mut *visit)
     }
 }
 
-/// Visits those candidates of a bucket that stand under this level and path.
-fn visit_those<'t, B>(
+/// Visits the candidates in a bucket that have this host level and path, skipping hash collisions.
+fn visit_matching<'t, B>(
     bucket: &'t Bucket,
     level: &Level<'_, '_>,
     path: &str,
     visit: &mut impl FnMut(&'t Candidate) -> ControlFlow<B>,
 ) -> ControlFlow<B> {
     bucket.walk(&mut |placed| {
-        if level.holds(placed) && placed.candidate.pattern().1 == path {
+        if level.contains(placed) && placed.candidate.pattern().1 == path {
             return visit(&placed.candidate);
         }
         ControlFlow::Continue(())

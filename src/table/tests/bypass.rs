@@ -14,7 +14,8 @@ use crate::table::{Matched, RequestView, Snapshot};
 
 /// Builds a rule from a text such as `+=/admin`.
 ///
-/// A leading `+` adds the guard. `=` makes the path exact, `~` an expression, and braces a template.
+/// A leading `+` adds the guard. `=` makes the path exact, `~` a regular expression, and braces a
+/// template.
 fn rule(text: &str) -> Value {
     let path = text.trim_start_matches('+');
     let match_type = match path.as_bytes()[0] {
@@ -112,7 +113,8 @@ fn other_spellings_of_a_guarded_path_are_refused() {
             "//admin/PUBLIC",
             "//admin/public /admin/public/X",
         ),
-        // A rule that names the spelling keeps it, but not the paths of a more specific guard.
+        // A rule that names a spelling explicitly keeps its requests, except for paths under a more
+        // specific guard.
         (
             "/ +/admin /ADMIN /admin;v=1 +/admin/keys",
             "/Admin /ADMIN/keys /admin;v=2",
@@ -202,7 +204,7 @@ fn guards_count_wherever_they_are_attached_and_follow_changes() {
 }
 
 #[test]
-fn neither_a_rewrite_nor_head_leads_past_a_guard() {
+fn neither_a_rewrite_nor_head_bypasses_a_guard() {
     let mut rewriting = rule("/a/b");
     let path = json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": "/public"});
     rewriting["filters"] = json!([{"type": "URLRewrite", "urlRewrite": {"path": path}}]);
@@ -243,9 +245,10 @@ fn neither_a_rewrite_nor_head_leads_past_a_guard() {
     }
 }
 
-/// Reads a path like a backend with the habits whose bits are set, independently of `folding`.
-fn as_backend_reads(path: &str, habits: u8) -> String {
-    let has = |bit: u8| habits & (1 << bit) != 0;
+/// Interprets a path like a backend whose quirks are the bits set in `quirks`. This is implemented
+/// independently of `folding`.
+fn as_backend_reads(path: &str, quirks: u8) -> String {
+    let has = |bit: u8| quirks & (1 << bit) != 0;
     let without_parameters = |path: &str| {
         path.split('/')
             .map(|element| element.split(';').next().unwrap())
@@ -312,8 +315,8 @@ fn no_random_path_reaches_a_guarded_path_without_its_guard() {
             if is_refused || matched.has_policies() {
                 continue;
             }
-            for habits in 0..64 {
-                let read = as_backend_reads(&path, habits);
+            for quirks in 0..64 {
+                let read = as_backend_reads(&path, quirks);
                 for (table, read) in [(&written, read.clone()), (&caseless, read.to_lowercase())] {
                     let is_guarded = route(table, "a", &read).unwrap().0.has_policies();
                     assert!(

@@ -1,4 +1,4 @@
-//! Certificates: what compiles, and which one answers whom.
+//! Tests of certificate compilation and selection.
 
 use std::sync::Arc;
 
@@ -18,35 +18,35 @@ fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
-/// Chain and key in PEM.
-struct Made {
+/// A certificate chain and its private key in PEM.
+struct PemPair {
     chain: String,
     key: String,
 }
 
-fn made(hosts: &[&str]) -> Made {
+fn self_signed_pair(hosts: &[&str]) -> PemPair {
     let key = KeyPair::generate().unwrap();
     let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
     let certificate = CertificateParams::new(hosts)
         .unwrap()
         .self_signed(&key)
         .unwrap();
-    Made {
+    PemPair {
         chain: certificate.pem(),
         key: key.serialize_pem(),
     }
 }
 
-/// The document as it is stored.
-fn document(ring: &Keyring, resource: &str, made: &Made, is_default: bool) -> Value {
+/// Builds a certificate document in its stored form, with a sealed key.
+fn document(ring: &Keyring, resource: &str, pair: &PemPair, is_default: bool) -> Value {
     let name = name(resource);
-    let place = SecretLocation {
+    let location = SecretLocation {
         kind: Kind::Certificate,
         name: &name,
         field: "privateKey",
     };
-    let sealed = ring.seal(place, &made.key, None).unwrap();
-    json!({"certificate": made.chain, "privateKey": sealed.document(), "default": is_default})
+    let sealed = ring.seal(location, &pair.key, None).unwrap();
+    json!({"certificate": pair.chain, "privateKey": sealed.document(), "default": is_default})
 }
 
 fn put_certificate(resource: &str, document: &Value) -> Operation {
@@ -75,7 +75,7 @@ fn chosen<'a>(snapshot: &'a Snapshot, sni: Option<&str>) -> Option<&'a str> {
 }
 
 #[test]
-fn the_server_name_chooses() {
+fn the_server_name_selects_the_certificate() {
     let (ring, empty) = with_keys(&[1]);
     let mut state = State::default();
     let rows: [(&str, &[&str], bool); 6] = [
@@ -99,7 +99,7 @@ fn the_server_name_chooses() {
             &mut state,
             vec![put_certificate(
                 resource,
-                &document(&ring, resource, &made(hosts), is_default),
+                &document(&ring, resource, &self_signed_pair(hosts), is_default),
             )],
         );
     }
@@ -111,7 +111,7 @@ fn the_server_name_chooses() {
         (Some("SHOP.example.COM"), Some("exact")),
         (Some("other.example.com"), Some("exact")),
         (Some("a.example.com"), Some("wild")),
-        // A wildcard stands for one label.
+        // A wildcard matches exactly one label.
         (Some("a.c.example.com"), default),
         (Some("a.b.example.com"), Some("wild")),
         (Some("b.example.com"), Some("wild")),
@@ -120,7 +120,7 @@ fn the_server_name_chooses() {
         (Some("old.example.org"), Some("z-old-default")),
         (Some("new.example.org"), Some("a-new-default")),
         (Some("localhost"), Some("odd")),
-        // A star that is no whole label, or the only one, stands for nothing.
+        // A `*` that is only part of a label, or is the whole name, matches nothing.
         (Some("x1.example.net"), default),
         (Some("1x.example.net"), default),
         (Some("anything"), default),
@@ -149,10 +149,10 @@ fn the_server_name_chooses() {
 }
 
 #[test]
-fn what_does_not_compile_says_why_and_serves_nobody() {
+fn an_invalid_certificate_is_reported_and_not_served() {
     let (ring, empty) = with_keys(&[1]);
-    let good = made(&["a.com"]);
-    let other = made(&["b.com"]);
+    let good = self_signed_pair(&["a.com"]);
+    let other = self_signed_pair(&["b.com"]);
     let stored = document(&ring, "c", &good, true);
     let with = |field: &str, value: Value| {
         let mut document = stored.clone();
@@ -162,7 +162,7 @@ fn what_does_not_compile_says_why_and_serves_nobody() {
     let swapped = document(
         &ring,
         "c",
-        &Made {
+        &PemPair {
             chain: good.chain.clone(),
             key: other.key.clone(),
         },
@@ -204,11 +204,11 @@ fn what_does_not_compile_says_why_and_serves_nobody() {
         let mut state = State::default();
         apply(&mut state, vec![put_certificate("c", &document)]);
         let snapshot = empty.rebuilt(&state);
-        let told = snapshot
+        let actual = snapshot
             .reason_not_compiled(&ResourceKey::new(Kind::Certificate, name("c")))
             .unwrap_or_default();
-        assert!(told.starts_with(&reason), "{told}, not {reason}");
-        assert!(!told.contains(&good.key[40..60]), "{told}");
+        assert!(actual.starts_with(&reason), "{actual}, not {reason}");
+        assert!(!actual.contains(&good.key[40..60]), "{actual}");
         assert_eq!(
             (
                 chosen(&snapshot, Some("a.com")),
@@ -221,9 +221,9 @@ fn what_does_not_compile_says_why_and_serves_nobody() {
 }
 
 #[test]
-fn chains_and_keys_are_read_or_the_field_is_named() {
-    let leaf = made(&["b.com", "A.com", "*.a.com", "b.com"]);
-    let other = made(&["o.com"]);
+fn parse_errors_name_the_field() {
+    let leaf = self_signed_pair(&["b.com", "A.com", "*.a.com", "b.com"]);
+    let other = self_signed_pair(&["o.com"]);
     let chain = Chain::read(&format!("text before\n{}{}", leaf.chain, other.chain)).unwrap();
     assert_eq!(chain.hosts, ["*.a.com", "a.com", "b.com"]);
     assert!(chain.not_before < chain.not_after);
@@ -283,7 +283,7 @@ fn chains_and_keys_are_read_or_the_field_is_named() {
         (leaf.chain.as_str(), "no private key", "privateKey"),
         (p521, "cannot be used", "privateKey"),
         (
-            made(&[]).key.as_str(),
+            self_signed_pair(&[]).key.as_str(),
             "not the key of the certificate",
             "privateKey",
         ),
@@ -302,9 +302,9 @@ fn chains_and_keys_are_read_or_the_field_is_named() {
 }
 
 #[test]
-fn a_chain_is_whole_however_its_files_were_joined() {
-    let leaf = made(&["a.com"]);
-    let issuer = made(&["ca"]);
+fn a_concatenated_chain_is_parsed_with_any_separator() {
+    let leaf = self_signed_pair(&["a.com"]);
+    let issuer = self_signed_pair(&["ca"]);
     let first = leaf.chain.trim_end();
     let second = issuer.chain.trim_end();
     for chain in [
@@ -337,7 +337,7 @@ fn a_chain_is_whole_however_its_files_were_joined() {
         );
     }
 
-    // An earlier version took the leaf alone, and what it served is served.
+    // An earlier version read only the leaf of these chains. They must keep working.
     let (ring, empty) = with_keys(&[1]);
     for chain in [
         format!("{first}{}", &second[..200]),
@@ -347,7 +347,7 @@ fn a_chain_is_whole_however_its_files_were_joined() {
         let stored = document(
             &ring,
             "c",
-            &Made {
+            &PemPair {
                 chain,
                 key: leaf.key.clone(),
             },
@@ -364,7 +364,7 @@ fn a_chain_is_whole_however_its_files_were_joined() {
 }
 
 #[test]
-fn a_change_costs_no_connection_its_certificate_and_the_rest_is_shared() {
+fn an_update_keeps_certificates_in_use_and_shares_unchanged_ones() {
     let (ring, empty) = with_keys(&[1]);
     let mut state = State::default();
     for resource in ["a", "b"] {
@@ -373,7 +373,7 @@ fn a_change_costs_no_connection_its_certificate_and_the_rest_is_shared() {
             &mut state,
             vec![put_certificate(
                 resource,
-                &document(&ring, resource, &made(&[&host]), false),
+                &document(&ring, resource, &self_signed_pair(&[&host]), false),
             )],
         );
     }
@@ -384,7 +384,7 @@ fn a_change_costs_no_connection_its_certificate_and_the_rest_is_shared() {
         &mut state,
         vec![put_certificate(
             "a",
-            &document(&ring, "a", &made(&["a.com"]), false),
+            &document(&ring, "a", &self_signed_pair(&["a.com"]), false),
         )],
     );
     let second = first.updated(&before, &state);
@@ -407,7 +407,7 @@ fn a_change_costs_no_connection_its_certificate_and_the_rest_is_shared() {
 }
 
 #[test]
-fn a_table_of_changes_is_that_of_the_state() {
+fn an_incremental_table_equals_a_rebuilt_one() {
     let (ring, empty) = with_keys(&[1]);
     let resources = ["a", "b", "c", "d"];
     let hosts: [&[&str]; 5] = [
@@ -419,17 +419,21 @@ fn a_table_of_changes_is_that_of_the_state() {
     ];
     let mut documents: Vec<Vec<Value>> = Vec::new();
     for resource in resources {
-        let of_hosts = hosts
-            .iter()
-            .enumerate()
-            .map(|(index, hosts)| document(&ring, resource, &made(hosts), index % 2 == 0));
+        let of_hosts = hosts.iter().enumerate().map(|(index, hosts)| {
+            document(&ring, resource, &self_signed_pair(hosts), index % 2 == 0)
+        });
         let unread = [
             json!({}),
-            document(&Keyring::of_bytes(&[9]), resource, &made(&["x.com"]), true),
+            document(
+                &Keyring::of_bytes(&[9]),
+                resource,
+                &self_signed_pair(&["x.com"]),
+                true,
+            ),
         ];
         documents.push(of_hosts.chain(unread).collect());
     }
-    let mut unlike = 0;
+    let mut differing = 0;
     for seed in 0..30 {
         let mut rng = Rng::with_seed(seed);
         let mut state = State::default();
@@ -464,32 +468,32 @@ fn a_table_of_changes_is_that_of_the_state() {
                 "seed {seed}"
             );
             let choices = |table: &Snapshot| {
-                let asked = [
+                let server_names = [
                     None,
                     Some("x.com"),
                     Some("a.x.com"),
                     Some("y.com"),
                     Some("a.y.com"),
                 ];
-                asked.map(|sni| chosen(table, sni).map(str::to_owned))
+                server_names.map(|sni| chosen(table, sni).map(str::to_owned))
             };
             assert_eq!(choices(&snapshot), choices(&scratch), "seed {seed}");
-            unlike += usize::from(choices(&snapshot)[0] != choices(&snapshot)[1]);
+            differing += usize::from(choices(&snapshot)[0] != choices(&snapshot)[1]);
             assert_eq!(snapshot.check(&state, None, 100), Ok(None), "seed {seed}");
         }
     }
-    assert!(unlike > 100, "only {unlike} tables chose by name");
+    assert!(differing > 100, "only {differing} tables chose by name");
 }
 
 #[test]
-fn a_certificate_that_is_not_what_it_was_made_of_is_found() {
+fn the_check_detects_a_certificate_that_differs_from_its_resource() {
     let (ring, empty) = with_keys(&[1]);
     let mut state = State::default();
     apply(
         &mut state,
         vec![put_certificate(
             "a",
-            &document(&ring, "a", &made(&["a.com", "*.a.com"]), true),
+            &document(&ring, "a", &self_signed_pair(&["a.com", "*.a.com"]), true),
         )],
     );
     let good = empty.rebuilt(&state);
@@ -505,7 +509,7 @@ fn a_certificate_that_is_not_what_it_was_made_of_is_found() {
         &mut later,
         vec![put_certificate(
             "a",
-            &document(&ring, "a", &made(&["a.com"]), true),
+            &document(&ring, "a", &self_signed_pair(&["a.com"]), true),
         )],
     );
     assert!(
@@ -526,15 +530,15 @@ fn a_certificate_that_is_not_what_it_was_made_of_is_found() {
             .unwrap_err()
             .contains("does not lead to it")
     );
-    // A later kind of document stays what it is.
+    // A document from a later version passes the check, although it does not compile.
     let unread = put_certificate("a", &json!({"later": 1}));
     apply(&mut later, vec![unread]);
     assert_eq!(empty.rebuilt(&later).check(&later, None, 10), Ok(None));
 }
 
 #[test]
-fn damaged_certificates_and_keys_are_refused_and_never_a_panic() {
-    let good = made(&["a.com", "*.b.com"]);
+fn damaged_certificates_and_keys_are_rejected_without_a_panic() {
+    let good = self_signed_pair(&["a.com", "*.b.com"]);
     let chain = Chain::read(&good.chain).unwrap();
     let key = good.key.as_bytes();
     let der = |pem: &str| {
@@ -558,7 +562,7 @@ fn damaged_certificates_and_keys_are_refused_and_never_a_panic() {
     for (index, bit) in (0..certificate.len()).flat_map(|index| [(index, 1), (index, 0x80)]) {
         let mut changed = certificate.clone();
         changed[index] ^= bit;
-        // Whatever comes of it serves nobody else's hosts without a key that is its own.
+        // A damaged certificate may still parse, but it is usable only if the key still matches.
         let Ok(changed) = Chain::read(&pem("CERTIFICATE", &changed)) else {
             continue;
         };

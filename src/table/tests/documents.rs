@@ -1,21 +1,19 @@
-//! Tables of documents: what compiles, what does not, and how snapshots follow State.
+//! Tests that build tables from documents: compilation, errors and explanations.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fastrand::Rng;
 use http::{HeaderMap, Method};
 use serde_json::{Value, json};
 
-use super::seeds::seeds;
-use super::{TestRequest, answer};
+use super::{TestRequest, matched_rule};
 use crate::model::{
     Command, CommandBody, Kind, Name, Operation, ResourceKey, Revision, State, Timestamp,
     Transaction,
 };
 use crate::table::{CANDIDATES_MAX, CLOSEST_MAX, Live, Snapshot};
 
-fn name(text: &str) -> Name {
+pub(super) fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
@@ -31,7 +29,7 @@ pub(in crate::table) fn apply(state: &mut State, operations: Vec<Operation>) {
     });
 }
 
-fn put_bytes(kind: Kind, resource: &str, spec: &[u8]) -> Operation {
+pub(super) fn put_bytes(kind: Kind, resource: &str, spec: &[u8]) -> Operation {
     Operation::Put {
         key: ResourceKey::new(kind, name(resource)),
         spec: Bytes::copy_from_slice(spec),
@@ -50,7 +48,7 @@ fn state_of(operations: Vec<Operation>) -> State {
     state
 }
 
-fn get(host: &str, path: &str) -> TestRequest {
+pub(super) fn get(host: &str, path: &str) -> TestRequest {
     TestRequest {
         listener: "default".to_owned(),
         host: host.to_owned(),
@@ -61,7 +59,7 @@ fn get(host: &str, path: &str) -> TestRequest {
     }
 }
 
-fn grpc(host: &str, path: &str) -> TestRequest {
+pub(super) fn grpc(host: &str, path: &str) -> TestRequest {
     let mut request = TestRequest {
         method: Method::POST,
         ..get(host, path)
@@ -70,16 +68,16 @@ fn grpc(host: &str, path: &str) -> TestRequest {
     request
 }
 
-/// A `GRPCRoute` for one method.
-fn call(backend: &str, service: &str, method: &str) -> Value {
+/// Builds a `GRPCRoute` document for one method.
+pub(super) fn call(backend: &str, service: &str, method: &str) -> Value {
     json!({"rules": [{"matches": [{"method": {"service": service, "method": method}}], "backendRefs": [{"name": backend}]}]})
 }
 
-fn to(service: &str, path_type: &str, path: &str) -> Value {
+pub(super) fn to(service: &str, path_type: &str, path: &str) -> Value {
     json!({"rules": [{"matches": [{"path": {"type": path_type, "value": path}}], "backendRefs": [{"name": service}]}]})
 }
 
-fn service(address: &str) -> Value {
+pub(super) fn service(address: &str) -> Value {
     json!({"endpoints": [{"address": address}]})
 }
 
@@ -116,7 +114,7 @@ fn a_request_keeps_the_revision_that_it_matched() {
 }
 
 #[test]
-fn a_service_made_again_is_another_one() {
+fn a_recreated_service_has_a_new_identity() {
     let mut state = state_of(vec![put(Kind::Service, "s", &service("127.0.0.1:1"))]);
     let first = Snapshot::build(&state);
     let before = state.clone();
@@ -148,7 +146,7 @@ fn a_service_made_again_is_another_one() {
 }
 
 #[test]
-fn live_tells_its_watch_after_the_table_is_there() {
+fn watchers_are_notified_after_the_table_is_published() {
     let live = Live::new();
     let mut published = live.published();
     assert_eq!(published.borrow_and_update().revision, Revision::ZERO);
@@ -165,7 +163,7 @@ fn live_tells_its_watch_after_the_table_is_there() {
 }
 
 #[test]
-fn a_route_that_does_not_compile_is_reported_and_answered_as_far_as_it_is_known() {
+fn an_invalid_route_is_reported_and_keeps_its_readable_matches() {
     let later = json!({
         "hostnames": ["a.com"],
         "rules": [
@@ -178,13 +176,13 @@ fn a_route_that_does_not_compile_is_reported_and_answered_as_far_as_it_is_known(
         put(Kind::Route, "under", &to("s", "PathPrefix", "/")),
     ]);
     let snapshot = Arc::new(Snapshot::build(&state));
-    assert_eq!(answer(&snapshot, &get("a.com", "/x")), "later/0/0");
+    assert_eq!(matched_rule(&snapshot, &get("a.com", "/x")), "later/0/0");
     assert_eq!(
-        answer(&snapshot, &get("a.com", "/other")),
+        matched_rule(&snapshot, &get("a.com", "/other")),
         "later/1/0",
-        "its paths are not known, so every path is taken"
+        "the rule's paths are unknown, so it matches every path"
     );
-    assert_eq!(answer(&snapshot, &get("b.com", "/x")), "under/0/0");
+    assert_eq!(matched_rule(&snapshot, &get("b.com", "/x")), "under/0/0");
     let found = snapshot.find(&get("a.com", "/x").view()).unwrap();
     let reason = found.rule.unservable().unwrap();
     assert!(reason.contains("ofALaterVersion"), "{reason}");
@@ -197,7 +195,7 @@ fn a_route_that_does_not_compile_is_reported_and_answered_as_far_as_it_is_known(
 }
 
 #[test]
-fn a_guess_stands_behind_what_is_known() {
+fn a_rule_with_unreadable_matches_has_the_lowest_precedence() {
     let later = json!({"hostnames": ["a.com"], "rules": [{"matches": "of a later version"}]});
     let mut known = to("s", "PathPrefix", "/");
     known["hostnames"] = json!(["a.com"]);
@@ -206,13 +204,13 @@ fn a_guess_stands_behind_what_is_known() {
         put(Kind::Route, "newer", &known),
     ]);
     assert_eq!(
-        answer(&Arc::new(Snapshot::build(&state)), &get("a.com", "/x")),
+        matched_rule(&Arc::new(Snapshot::build(&state)), &get("a.com", "/x")),
         "newer/0/0"
     );
 }
 
 #[test]
-fn what_cannot_be_read_at_all_is_only_reported() {
+fn a_completely_unreadable_document_is_only_reported() {
     let state = state_of(vec![
         put_bytes(Kind::Route, "text", b"not json"),
         put(
@@ -224,7 +222,7 @@ fn what_cannot_be_read_at_all_is_only_reported() {
         put(Kind::Unknown(99), "thing", &json!({})),
     ]);
     let snapshot = Arc::new(Snapshot::build(&state));
-    assert_eq!(answer(&snapshot, &get("a.com", "/")), "404");
+    assert_eq!(matched_rule(&snapshot, &get("a.com", "/")), "404");
     let reported: Vec<String> = snapshot
         .not_compiled()
         .map(|(key, _)| key.name.to_string())
@@ -258,7 +256,7 @@ fn dangling_references_are_named_once() {
 }
 
 #[test]
-fn an_explanation_says_what_was_passed_over_and_why() {
+fn an_explanation_lists_skipped_candidates_with_reasons() {
     let mut narrow = to("s", "Exact", "/x");
     narrow["rules"][0]["matches"][0]["method"] = json!("POST");
     narrow["rules"][0]["name"] = json!("write");
@@ -272,13 +270,16 @@ fn an_explanation_says_what_was_passed_over_and_why() {
     assert_eq!(explained["revision"], 3);
     assert_eq!(explained["outcome"]["route"], "wide");
     assert_eq!(explained["hostLevels"], json!(["*"]));
-    let told = [
+    let actual = [
         ("narrow", json!("method")),
         ("wide", Value::Null),
         ("wider", json!("precedence")),
     ];
-    for (candidate, (route, condition)) in
-        explained["candidates"].as_array().unwrap().iter().zip(told)
+    for (candidate, (route, condition)) in explained["candidates"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .zip(actual)
     {
         assert_eq!(
             (&candidate["route"], &candidate["passedOver"]["condition"]),
@@ -302,7 +303,7 @@ fn an_explanation_says_what_was_passed_over_and_why() {
 }
 
 #[test]
-fn an_explanation_says_whether_it_is_whole() {
+fn an_explanation_reports_truncation() {
     let explained = |count: usize, path: &str| {
         let mut rule = to("s", "PathPrefix", "/x")["rules"][0].clone();
         let values = (0..count).map(|value| {
@@ -312,8 +313,9 @@ fn an_explanation_says_whether_it_is_whole() {
         let routes = values
             .enumerate()
             .map(|(index, route)| put(Kind::Route, &format!("r{index}"), &route));
-        let told = Snapshot::build(&state_of(routes.collect())).explain(&get("a.com", path).view());
-        (told.candidates.len(), told.truncated)
+        let actual =
+            Snapshot::build(&state_of(routes.collect())).explain(&get("a.com", path).view());
+        (actual.candidates.len(), actual.truncated)
     };
     for (path, max) in [("/x", CANDIDATES_MAX), ("/y", CLOSEST_MAX)] {
         assert_eq!(explained(max, path), (max, false), "{path}");
@@ -322,7 +324,7 @@ fn an_explanation_says_whether_it_is_whole() {
 }
 
 #[test]
-fn a_grpc_route_that_does_not_compile_is_answered_as_far_as_it_is_known() {
+fn an_invalid_grpc_route_keeps_its_readable_matches() {
     let mut later = call("s", "a.B", "C");
     later["hostnames"] = json!(["a.com"]);
     later["rules"][0]["ofALaterVersion"] = json!(true);
@@ -341,7 +343,7 @@ fn a_grpc_route_that_does_not_compile_is_answered_as_far_as_it_is_known() {
         grpc("b.com", "/a.B/C"),
         get("a.com", "/a.B/C"),
     ] {
-        assert_eq!(answer(&snapshot, &other), "404");
+        assert_eq!(matched_rule(&snapshot, &other), "404");
     }
     assert!(
         snapshot
@@ -351,7 +353,7 @@ fn a_grpc_route_that_does_not_compile_is_answered_as_far_as_it_is_known() {
 }
 
 #[test]
-fn a_route_that_waits_is_reported_and_comes_alive() {
+fn a_conflicting_route_is_reported_and_activates_when_the_conflict_ends() {
     let mut of_host = call("s", "a.B", "C");
     of_host["hostnames"] = json!(["x.a.com"]);
     let mut state = state_of(vec![
@@ -360,9 +362,9 @@ fn a_route_that_waits_is_reported_and_comes_alive() {
     ]);
     let mut snapshot = Arc::new(Snapshot::build(&state));
     let key = ResourceKey::new(Kind::GrpcRoute, name("calls"));
-    let told: Vec<_> = snapshot.waiting().collect();
-    assert_eq!(told[0].0, key);
-    let reason = &told[0].1;
+    let actual: Vec<_> = snapshot.waiting().collect();
+    assert_eq!(actual[0].0, key);
+    let reason = &actual[0].1;
     assert!(
         reason.starts_with("Route \"web\" is older, or first by name, and has hostname \"*\""),
         "{reason}"
@@ -371,13 +373,17 @@ fn a_route_that_waits_is_reported_and_comes_alive() {
         (
             snapshot.counts().routes,
             snapshot.counts().not_compiled,
-            told.len()
+            actual.len()
         ),
         (1, 1, 1)
     );
-    assert_eq!(answer(&snapshot, &grpc("x.a.com", "/a.B/C")), "web/0/0");
+    assert_eq!(
+        matched_rule(&snapshot, &grpc("x.a.com", "/a.B/C")),
+        "web/0/0"
+    );
 
-    // A change of the first that leaves its hostnames leaves the other waiting, and is served.
+    // A change to the HTTP route that keeps its hostnames takes effect, and the gRPC route stays
+    // inactive.
     let mut change = |operation: Operation| {
         let before = state.clone();
         apply(&mut state, vec![operation]);
@@ -387,13 +393,13 @@ fn a_route_that_waits_is_reported_and_comes_alive() {
     let narrower = change(put(Kind::Route, "web", &to("s", "PathPrefix", "/web")));
     assert_eq!(
         (
-            answer(&narrower, &get("x.a.com", "/web")),
+            matched_rule(&narrower, &get("x.a.com", "/web")),
             narrower.waiting().count()
         ),
         ("web/0/0".to_owned(), 1)
     );
-    assert_eq!(answer(&narrower, &get("x.a.com", "/")), "404");
-    // So does a change of the one that waits.
+    assert_eq!(matched_rule(&narrower, &get("x.a.com", "/")), "404");
+    // The gRPC route also stays inactive if it is changed itself.
     of_host["rules"][0]["matches"][0]["method"]["method"] = json!("D");
     assert_eq!(
         change(put(Kind::GrpcRoute, "calls", &of_host))
@@ -401,14 +407,15 @@ fn a_route_that_waits_is_reported_and_comes_alive() {
             .count(),
         1
     );
-    // Once the first has other hostnames, both serve; once it has the same again, it is still the oldest.
+    // With different hostnames, both routes are active. When the overlap returns, the HTTP route is
+    // still the older one.
     let mut elsewhere = to("s", "PathPrefix", "/");
     elsewhere["hostnames"] = json!(["y.a.com"]);
     let both = change(put(Kind::Route, "web", &elsewhere));
-    assert_eq!(answer(&both, &grpc("x.a.com", "/a.B/D")), "calls/0/0");
+    assert_eq!(matched_rule(&both, &grpc("x.a.com", "/a.B/D")), "calls/0/0");
     assert_eq!(
         (
-            answer(&both, &get("y.a.com", "/")),
+            matched_rule(&both, &get("y.a.com", "/")),
             both.counts().not_compiled
         ),
         ("web/0/0".to_owned(), 0)
@@ -424,7 +431,7 @@ fn a_route_that_waits_is_reported_and_comes_alive() {
     });
     assert_eq!(
         (
-            answer(&alone, &grpc("x.a.com", "/a.B/D")),
+            matched_rule(&alone, &grpc("x.a.com", "/a.B/D")),
             alone.waiting().count()
         ),
         ("calls/0/0".to_owned(), 0)
@@ -432,7 +439,7 @@ fn a_route_that_waits_is_reported_and_comes_alive() {
 }
 
 #[test]
-fn an_explanation_tells_a_request_that_is_none_of_grpc() {
+fn an_explanation_reports_a_non_grpc_request() {
     let state = state_of(vec![put(Kind::GrpcRoute, "calls", &call("s", "a.B", "C"))]);
     let explained =
         serde_json::to_value(Snapshot::build(&state).explain(&get("h", "/a.B/C").view())).unwrap();
@@ -442,201 +449,4 @@ fn an_explanation_tells_a_request_that_is_none_of_grpc() {
         (&json!("GRPCRoute"), &json!("grpc"))
     );
     assert_eq!(explained["outcome"], Value::Null);
-}
-
-pub(super) fn random_operation(rng: &mut Rng, state: &State) -> Operation {
-    let names = ["a", "b", "c", "d", "e"];
-    let resource = names[rng.usize(..names.len())];
-    let kind = [
-        Kind::Route,
-        Kind::Route,
-        Kind::GrpcRoute,
-        Kind::GrpcRoute,
-        Kind::Service,
-        Kind::Unknown(9),
-    ][rng.usize(..6)];
-    let key = ResourceKey::new(kind, name(resource));
-    if rng.u8(..3) == 0 && state.get(&key).is_some() {
-        return Operation::Delete { key };
-    }
-    let path = ["/", "/a", "/a/b", "/{x}", "/a/{y}", "/a/{*z}"][rng.usize(..6)];
-    let path_type = if path.contains('{') {
-        "PathTemplate"
-    } else {
-        ["Exact", "PathPrefix"][rng.usize(..2)]
-    };
-    let mut spec = match kind {
-        Kind::Service => service("127.0.0.1:1"),
-        Kind::GrpcRoute => call("a", ["a", "b"][rng.usize(..2)], ["b", "c"][rng.usize(..2)]),
-        _ => to("a", path_type, path),
-    };
-    let is_route = matches!(kind, Kind::Route | Kind::GrpcRoute);
-    match rng.u8(..8) {
-        0 => spec["ofALaterVersion"] = json!(true),
-        1 if is_route => spec["rules"][0]["matches"][0]["ofALaterVersion"] = json!(true),
-        2..=5 if is_route => {
-            let lists = [
-                json!(["a.com", "*.b.com"]),
-                json!(["*.b.com"]),
-                json!(["a.com"]),
-                json!(["h", "x.b.com"]),
-            ];
-            spec["hostnames"] = lists[rng.usize(..4)].clone();
-        }
-        6 => return put_bytes(kind, resource, b"{"),
-        _ => {}
-    }
-    if is_route && rng.u8(..3) == 0 {
-        let lists = [
-            json!(["default"]),
-            json!(["default", "other"]),
-            json!(["other"]),
-            json!(["third", "other", "default"]),
-        ];
-        spec["listeners"] = lists[rng.usize(..4)].clone();
-    }
-    put(kind, resource, &spec)
-}
-
-/// A route that stays where it was is put in its own place in the index, whatever stands there beside it.
-#[test]
-fn a_route_that_only_changes_its_backend_is_replaced_in_place() {
-    let variant = |backend: &str, path_type: &str, index: usize| {
-        let mut route = to(backend, path_type, "/same/{id}");
-        route["rules"][0]["matches"][0]["headers"] =
-            json!([{"name": "x", "value": index.to_string()}]);
-        route
-    };
-    let documents = |backend: &str| -> Vec<(String, Value)> {
-        let single = [
-            ("Exact", "/a"),
-            ("PathPrefix", "/a"),
-            ("PathTemplate", "/one/{id}"),
-            ("RegularExpression", "/a/.*"),
-        ];
-        let several = [
-            "/many/{id}",
-            "/many/{id}/x",
-            "/many/x/{*rest}",
-            "/many/{a}/{b}",
-        ]
-        .map(|path| ("PathTemplate", path));
-        let alone = single
-            .into_iter()
-            .chain(several)
-            .map(|(path_type, path)| to(backend, path_type, path));
-        // Two and forty under one pattern: a list, and a set.
-        let few = (0..2).map(|index| variant(backend, "PathTemplate", index));
-        let many = (0..40).map(|index| variant(backend, "Exact", index));
-        alone
-            .chain(few)
-            .chain(many)
-            .enumerate()
-            .map(|(index, document)| (format!("r{index}"), document))
-            .collect()
-    };
-    let put_all = |state: &mut State, backend: &str| {
-        let documents = documents(backend);
-        apply(
-            state,
-            documents
-                .iter()
-                .map(|(name, document)| put(Kind::Route, name, document))
-                .collect(),
-        );
-    };
-    let mut state = State::default();
-    put_all(&mut state, "old");
-    let before = (state.clone(), Snapshot::build(&state));
-    put_all(&mut state, "new");
-    let after = before.1.updated(&before.0, &state);
-    assert_eq!(after.counts().routes, documents("new").len());
-    for (state, snapshot) in [(before.0, before.1), (state, after)] {
-        // The check compares the rules in the index with the documents.
-        assert_eq!(snapshot.check(&state, None, usize::MAX), Ok(None));
-    }
-}
-
-/// So many that all cores compile, and that a change of half of them makes the table from scratch.
-#[test]
-fn a_table_whose_most_routes_changed_is_made_anew() {
-    let document = |backend: &str, index: usize| to(backend, "PathPrefix", &format!("/r{index}"));
-    let puts = |backend: &str, indices: std::ops::Range<usize>| -> Vec<Operation> {
-        indices
-            .map(|index| put(Kind::Route, &format!("r{index}"), &document(backend, index)))
-            .collect()
-    };
-    let mut state = State::default();
-    let mut snapshot = Snapshot::empty();
-    let mut change = |operations: Vec<Operation>| {
-        let before = state.clone();
-        apply(&mut state, operations);
-        snapshot = snapshot.updated(&before, &state);
-        assert_eq!(snapshot.check(&state, None, usize::MAX), Ok(None));
-        assert_eq!(
-            (snapshot.revision, snapshot.counts().routes),
-            (state.revision(), state.len())
-        );
-    };
-    change(puts("one", 0..2_500));
-    change(puts("two", 100..1_900));
-    change(puts("three", 1_000..1_002));
-    change(
-        (0..2_400)
-            .map(|index| Operation::Delete {
-                key: ResourceKey::new(Kind::Route, name(&format!("r{index}"))),
-            })
-            .collect(),
-    );
-}
-
-#[test]
-fn a_snapshot_of_changes_is_that_of_the_state() {
-    let mut waited = 0;
-    for seed in seeds(15) {
-        let mut rng = Rng::with_seed(seed);
-        let mut state = State::default();
-        let mut snapshot = Arc::new(Snapshot::empty());
-        for _ in 0..40 {
-            let before = state.clone();
-            for _ in 0..rng.usize(1..4) {
-                let operation = match random_operation(&mut rng, &state) {
-                    Operation::Put { key, spec } if rng.u8(..5) == 0 => Operation::Restore {
-                        key,
-                        spec,
-                        created_revision: Revision(rng.u64(1..=state.revision().next().0)),
-                    },
-                    operation => operation,
-                };
-                apply(&mut state, vec![operation]);
-            }
-            snapshot = Arc::new(snapshot.updated(&before, &state));
-            let scratch = Arc::new(Snapshot::build(&state));
-            assert_eq!(
-                (snapshot.identity(), snapshot.counts()),
-                (scratch.identity(), scratch.counts()),
-                "seed {seed}"
-            );
-            assert!(
-                snapshot.not_compiled().eq(scratch.not_compiled()),
-                "seed {seed}"
-            );
-            assert!(snapshot.waiting().eq(scratch.waiting()), "seed {seed}");
-            waited += snapshot.waiting().count();
-            for host in ["a.com", "x.b.com", "h"] {
-                for path in ["/", "/a", "/a/b", "/c", "/a/b/c", "/a/c/"] {
-                    for request in [get(host, path), grpc(host, path)] {
-                        let found = snapshot.explain(&request.view());
-                        let expected = scratch.explain(&request.view());
-                        assert_eq!(found, expected, "seed {seed}");
-                    }
-                }
-            }
-        }
-    }
-    let count = seeds(15).count();
-    assert!(
-        count < 15 || waited > 17 * count,
-        "only {waited} routes waited for others"
-    );
 }

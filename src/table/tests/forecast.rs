@@ -1,4 +1,4 @@
-//! What is forecast of a write is what comes of it.
+//! Tests that the predicted conflicts of a write equal the actual ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,13 +6,15 @@ use std::sync::Arc;
 use fastrand::Rng;
 use serde_json::{Value, json};
 
-use super::documents::{apply, put, random_operation};
+use super::documents::{apply, put};
 use super::seeds::seeds;
+use super::updates::random_operation;
 use crate::model::spec::{parse_grpc_route, parse_route};
 use crate::model::{Kind, Operation, ResourceKey, State};
 use crate::table::{Others, RouteOutline, Snapshot};
 
-/// What the admin API hands over: nothing of a document that it would refuse.
+/// Returns the outline that the admin API would pass on for `operation`. The outer `None` means
+/// that the API would reject the document.
 fn outline(operation: &Operation) -> Option<Option<RouteOutline>> {
     let Operation::Put { key, spec } = operation else {
         return Some(None);
@@ -32,8 +34,8 @@ fn outline(operation: &Operation) -> Option<Option<RouteOutline>> {
 }
 
 #[test]
-fn a_forecast_comes_true() {
-    let mut told = 0;
+fn predicted_conflicts_equal_actual_conflicts() {
+    let mut reported = 0;
     let mut displaced = 0;
     for seed in seeds(40) {
         let mut rng = Rng::with_seed(seed);
@@ -60,8 +62,8 @@ fn a_forecast_comes_true() {
             let gone: Vec<ResourceKey> = gone.map(|operation| operation.key().clone()).collect();
             let forecast = snapshot.waiting_after(&written, Others::StayBut(&gone));
 
-            let standing = state.resources().map(|resource| resource.key.clone());
-            let gone: Vec<ResourceKey> = standing
+            let existing = state.resources().map(|resource| resource.key.clone());
+            let gone: Vec<ResourceKey> = existing
                 .filter(|key| written.iter().all(|outline| outline.key != *key))
                 .collect();
             assert_eq!(
@@ -76,24 +78,30 @@ fn a_forecast_comes_true() {
                 apply(&mut state, operations);
             }
             snapshot = Arc::new(snapshot.updated(&old, &state));
-            let mut news = snapshot
+            let mut newly_inactive = snapshot
                 .contest
                 .waiting_attachments()
                 .collect::<BTreeSet<_>>();
-            news.retain(|attachment| !before.contains(attachment));
-            let is_told = |key: &ResourceKey| {
+            newly_inactive.retain(|attachment| !before.contains(attachment));
+            let is_reported = |key: &ResourceKey| {
                 written.iter().any(|outline| outline.key == *key)
-                    || news.iter().any(|(displaced, _)| displaced == key)
+                    || newly_inactive.iter().any(|(displaced, _)| displaced == key)
             };
-            let expected: BTreeMap<ResourceKey, String> =
-                snapshot.waiting().filter(|(key, _)| is_told(key)).collect();
+            let expected: BTreeMap<ResourceKey, String> = snapshot
+                .waiting()
+                .filter(|(key, _)| is_reported(key))
+                .collect();
             assert_eq!(
                 forecast.iter().cloned().collect::<BTreeMap<_, _>>(),
                 expected,
                 "seed {seed}"
             );
-            assert_eq!(forecast.len(), expected.len(), "seed {seed}: told twice");
-            told += forecast.len();
+            assert_eq!(
+                forecast.len(),
+                expected.len(),
+                "seed {seed}: a route was reported twice"
+            );
+            reported += forecast.len();
             displaced += forecast
                 .iter()
                 .filter(|(key, _)| written.iter().all(|outline| outline.key != *key))
@@ -102,13 +110,13 @@ fn a_forecast_comes_true() {
     }
     let count = seeds(40).count();
     assert!(
-        count < 40 || told > 7 * count && 3 * displaced > 2 * count,
-        "{told} told, {displaced} of them displaced"
+        count < 40 || reported > 7 * count && 3 * displaced > 2 * count,
+        "{reported} routes reported, {displaced} of them displaced"
     );
 }
 
 #[test]
-fn the_first_grpc_route_meets_routes_that_are_written_as_they_stand() {
+fn the_first_grpc_route_conflicts_with_a_route_that_is_rewritten_unchanged() {
     let web = json!({"rules": [{}]});
     let call = json!({"rules": [{}]});
     let mut state = State::default();

@@ -1,4 +1,4 @@
-//! Tests of matching: cases as scripts, and random tables against a reference.
+//! Tests of matching: scripted cases, and random tables compared with a reference implementation.
 
 mod bypass;
 mod certificates;
@@ -9,6 +9,7 @@ mod random;
 mod reference;
 mod script;
 mod seeds;
+mod updates;
 
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ use crate::model::spec::{
 };
 use crate::model::{Kind, Name, Resource, ResourceKey, Revision, Timestamp};
 
-/// A route of a test, before it is compiled.
+/// An uncompiled test route.
 #[derive(Debug, Clone)]
 struct TestRoute {
     name: String,
@@ -95,14 +96,14 @@ fn add(snapshot: &mut Snapshot, route: &TestRoute) {
     snapshot.add_route(compiled(route));
 }
 
-/// All at once.
+/// Builds a snapshot from all routes in one step.
 fn snapshot_of(routes: &[TestRoute]) -> Arc<Snapshot> {
     let mut snapshot = Snapshot::empty();
     snapshot.fill(routes.iter().map(compiled).collect());
     Arc::new(snapshot)
 }
 
-/// `~` before an expression, the text itself otherwise.
+/// Parses a value match. A leading `~` marks a regular expression, and anything else is exact.
 fn value_match(text: &str) -> ValueMatch {
     match text.strip_prefix('~') {
         Some(expression) => {
@@ -112,8 +113,8 @@ fn value_match(text: &str) -> ValueMatch {
     }
 }
 
-/// `route/rule/match`, or `404`.
-fn answer(snapshot: &Arc<Snapshot>, request: &TestRequest) -> String {
+/// Returns the result of matching as `route/rule/match`, or `404`.
+fn matched_rule(snapshot: &Arc<Snapshot>, request: &TestRequest) -> String {
     match snapshot.find(&request.view()) {
         Some(found) => format!(
             "{}/{}/{}",

@@ -1,4 +1,4 @@
-//! Random tables and requests, over an alphabet so small that everything collides.
+//! Tests with random tables and requests. The alphabet is small, so that routes often overlap.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,8 +8,8 @@ use http::{HeaderMap, Method};
 
 use super::seeds::seeds;
 use super::{
-    PathMatchType, RouteMatch, RouteSpec, Snapshot, TestRequest, TestRoute, add, answer,
-    header_match, path_match, push, query_match, reference, rule_of, snapshot_of,
+    PathMatchType, RouteMatch, RouteSpec, Snapshot, TestRequest, TestRoute, add, header_match,
+    matched_rule, path_match, push, query_match, reference, rule_of, snapshot_of,
 };
 use crate::model::spec::{PathMatch, Pattern};
 use crate::model::template::{Segment, Template};
@@ -38,12 +38,12 @@ const EXPRESSIONS: [&str; 10] = [
     "^/b/.+$",
     "/a/b/c?",
 ];
-/// Expressions of services and methods.
+/// Regular expressions for gRPC services and methods.
 const NAMES: [&str; 6] = ["", "a", "[ab]", "a.*", ".*", "b|ab"];
 static METHODS: [Method; 3] = [Method::GET, Method::POST, Method::PUT];
 const LISTENERS: [&str; 3] = ["public", "internal", "edge"];
 
-/// Requests to each random table.
+/// The number of requests sent to each random table.
 const REQUESTS: usize = 340;
 
 fn pick<'a, T: ?Sized>(rng: &mut Rng, list: &[&'a T]) -> &'a T {
@@ -121,7 +121,7 @@ fn random_match(rng: &mut Rng) -> RouteMatch {
     conditions
 }
 
-/// What expressions of a service and a method become; an empty one is not given.
+/// Builds the match for a gRPC service and method expression. An empty expression counts as absent.
 fn call_match(service: &str, method: &str) -> RouteMatch {
     let [service, method] = [service, method].map(|text| {
         Some(text)
@@ -140,7 +140,7 @@ fn call_match(service: &str, method: &str) -> RouteMatch {
     }
 }
 
-/// The paths that services and methods of the same alphabet become.
+/// Returns a random gRPC match that uses the same alphabet as the HTTP paths.
 fn random_grpc_match(rng: &mut Rng) -> RouteMatch {
     let service = pick(rng, &ELEMENTS);
     let method = pick(rng, &ELEMENTS);
@@ -241,17 +241,18 @@ fn random_request(rng: &mut Rng) -> TestRequest {
     request
 }
 
-/// What the table says must be what the reference says: the answer, and every candidate in order with whether it holds.
+/// Asserts that the table and the reference agree on the winner, the order of all candidates, and
+/// whether each candidate matches.
 fn assert_same(snapshot: &Arc<Snapshot>, routes: &[TestRoute], request: &TestRequest, seed: u64) {
     assert_eq!(
-        answer(snapshot, request),
-        reference::answer(routes, request),
+        matched_rule(snapshot, request),
+        reference::matched_rule(routes, request),
         "seed {seed}: {request:?}"
     );
-    let (_, waiting) = reference::judged(routes);
-    let told: BTreeSet<_> = snapshot.waiting().map(|(key, _)| key).collect();
+    let (_, waiting) = reference::resolve_conflicts(routes);
+    let actual_waiting: BTreeSet<_> = snapshot.waiting().map(|(key, _)| key).collect();
     assert_eq!(
-        told,
+        actual_waiting,
         waiting.iter().map(|(route, _)| route.key()).collect(),
         "seed {seed}"
     );
@@ -275,13 +276,13 @@ fn assert_same(snapshot: &Arc<Snapshot>, routes: &[TestRoute], request: &TestReq
         .iter()
         .map(|candidate| {
             let condition = candidate.passed_over.as_ref().map(|over| over.condition);
-            let holds = matches!(condition, None | Some(crate::table::Condition::Precedence));
+            let is_match = matches!(condition, None | Some(crate::table::Condition::Precedence));
             (
                 format!(
                     "{}/{}/{}",
                     candidate.route, candidate.rule, candidate.match_index
                 ),
-                holds,
+                is_match,
             )
         })
         .collect();
@@ -292,13 +293,13 @@ fn assert_same(snapshot: &Arc<Snapshot>, routes: &[TestRoute], request: &TestReq
         .map(|c| format!("{}/{}/{}", c.route, c.rule, c.match_index));
     assert_eq!(
         outcome.unwrap_or_else(|| "404".to_owned()),
-        answer(snapshot, request),
+        matched_rule(snapshot, request),
         "seed {seed}"
     );
 }
 
 #[test]
-fn the_table_answers_as_the_reference_does() {
+fn the_table_agrees_with_the_reference() {
     for seed in seeds(8) {
         let mut rng = Rng::with_seed(seed);
         let count = rng.usize(..40);
@@ -316,7 +317,7 @@ fn the_table_answers_as_the_reference_does() {
 }
 
 #[test]
-fn a_table_of_changes_answers_as_one_from_scratch_and_leaves_no_residue() {
+fn an_incremental_table_equals_a_rebuilt_one_and_leaves_no_residue() {
     for seed in seeds(6) {
         let mut rng = Rng::with_seed(1000 + seed);
         let mut routes: Vec<TestRoute> = Vec::new();
@@ -342,7 +343,7 @@ fn a_table_of_changes_answers_as_one_from_scratch_and_leaves_no_residue() {
             }
         }
         kept.push((Arc::new(snapshot.clone()), routes.clone()));
-        // Older snapshots must not have moved with the changes after them.
+        // Later changes must not have affected older snapshots.
         for (snapshot, routes) in &kept {
             let scratch = snapshot_of(routes);
             assert_eq!(snapshot.counts(), scratch.counts());
@@ -418,7 +419,8 @@ fn many_candidates_of_one_pattern_keep_their_order() {
     assert!(snapshot.index.is_empty());
 }
 
-/// `matchit` refuses many sets that are legal here and gives one winner; where it answers the same question, it answers the same.
+/// Compares templates with `matchit`. It rejects many sets that are legal here and returns only the
+/// winner, so only the templates that it accepts are used.
 #[test]
 fn the_first_template_is_the_one_that_matchit_finds() {
     let mut compared = 0;
@@ -458,17 +460,18 @@ fn the_first_template_is_the_one_that_matchit_finds() {
                 .map_or_else(|_| "404".to_owned(), |found| found.value.clone());
             compared += usize::from(expected != "404");
             assert_eq!(
-                answer(&snapshot, &request),
+                matched_rule(&snapshot, &request),
                 expected,
                 "seed {seed}: {} in {routes:?}",
                 request.path
             );
         }
     }
-    assert!(compared > 1000, "only {compared} requests had an answer");
+    assert!(compared > 1000, "only {compared} requests matched a route");
 }
 
-/// The table splits the normal text of a template by itself; it must see the elements that the model sees.
+/// The table splits templates with its own code, which must find the same elements as the model's
+/// parser.
 #[test]
 fn captures_have_the_names_that_the_model_reads() {
     let mut rng = Rng::with_seed(11);

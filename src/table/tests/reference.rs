@@ -1,4 +1,5 @@
-//! Matching written straight from the rules: every match of every route is looked at, and all that fit are sorted.
+//! A naive reference implementation of matching. It tests every match of every route and sorts the
+//! results.
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
@@ -9,10 +10,11 @@ use regex::Regex;
 
 use super::{PathMatchType, RouteMatch, TestRequest, TestRoute, ValueMatch};
 
-/// All matches whose host and path fit, best first, each with whether its other conditions hold: (`route/rule/match`, holds).
+/// Returns all candidates whose host and path match, best first. Each is formatted as
+/// `route/rule/match` and paired with whether its other conditions match.
 pub(super) fn candidates(routes: &[TestRoute], request: &TestRequest) -> Vec<(String, bool)> {
     let mut found = Vec::new();
-    let (serving, _) = judged(routes);
+    let (serving, _) = resolve_conflicts(routes);
     let serves_on = |route: &TestRoute, listener: &str| {
         serving
             .iter()
@@ -46,13 +48,16 @@ pub(super) fn candidates(routes: &[TestRoute], request: &TestRequest) -> Vec<(St
                         count,
                         last,
                     );
-                    let is_asked = !route.is_grpc || is_grpc(request);
-                    let holds = serves_on(route, &request.listener)
-                        && is_asked
-                        && holds(conditions, request);
+                    let protocol_matches = !route.is_grpc || is_grpc(request);
+                    let conditions_match = serves_on(route, &request.listener)
+                        && protocol_matches
+                        && conditions_match(conditions, request);
                     found.push((
                         rank,
-                        (format!("{}/{rule_index}/{match_index}", route.name), holds),
+                        (
+                            format!("{}/{rule_index}/{match_index}", route.name),
+                            conditions_match,
+                        ),
                     ));
                 }
             }
@@ -62,24 +67,28 @@ pub(super) fn candidates(routes: &[TestRoute], request: &TestRequest) -> Vec<(St
     found.into_iter().map(|(_, candidate)| candidate).collect()
 }
 
-/// `route/rule/match`, or `404`.
-pub(super) fn answer(routes: &[TestRoute], request: &TestRequest) -> String {
+/// Returns the winner as `route/rule/match`, or `404`.
+pub(super) fn matched_rule(routes: &[TestRoute], request: &TestRequest) -> String {
     let fitting = candidates(routes, request)
         .into_iter()
-        .find(|(_, holds)| *holds);
+        .find(|(_, conditions_match)| *conditions_match);
     fitting.map_or_else(|| "404".to_owned(), |(name, _)| name)
 }
 
-/// A route on one of its listeners; on none by name where it is bound to none, which is all of them at once.
+/// A route and one of its listeners. An empty name means all listeners.
 type Attachment<'a> = (&'a TestRoute, &'a str);
 
-/// Where routes serve and where they wait: one after the other, the oldest first, each serves on a listener unless one of the other kind that
-/// serves there already shares a hostname with it.
-pub(super) fn judged(routes: &[TestRoute]) -> (Vec<Attachment<'_>>, Vec<Attachment<'_>>) {
+/// Returns the active and the inactive attachments.
+///
+/// Routes are processed oldest first. Each is active on a listener unless it shares a hostname with
+/// a route of the other kind that is already active there.
+pub(super) fn resolve_conflicts(
+    routes: &[TestRoute],
+) -> (Vec<Attachment<'_>>, Vec<Attachment<'_>>) {
     let mut in_order: Vec<&TestRoute> = routes.iter().collect();
     in_order.sort_by_key(|route| (route.created, &route.name, route.is_grpc));
-    let (mut serving, mut waiting): (Vec<Attachment<'_>>, Vec<Attachment<'_>>) =
-        (Vec::new(), Vec::new());
+    let mut serving: Vec<Attachment<'_>> = Vec::new();
+    let mut waiting: Vec<Attachment<'_>> = Vec::new();
     for route in in_order {
         let listeners = match &*route.spec.listeners {
             [] => vec![""],
@@ -108,7 +117,7 @@ fn share_a_host(one: &TestRoute, other: &TestRoute) -> bool {
         || hosts.iter().any(|a| others.iter().any(|b| intersect(a, b)))
 }
 
-/// Whether some host matches both.
+/// Returns true if any host matches both patterns.
 fn intersect(one: &str, other: &str) -> bool {
     match (one.strip_prefix('*'), other.strip_prefix('*')) {
         (None, None) => one == other,
@@ -145,7 +154,8 @@ fn host_ranks(hostnames: &[String], host: &str) -> Vec<HostRank> {
     ranks.collect()
 }
 
-/// Type, elements of a template, length of an expression or prefix.
+/// The sort key of a path: its type, a template's element ranks, and the length of an expression or
+/// prefix.
 type PathRank = (PathMatchType, Vec<u8>, Reverse<(usize, usize)>);
 
 fn path_rank(conditions: &RouteMatch, path: &str, is_grpc: bool) -> Option<PathRank> {
@@ -159,7 +169,8 @@ fn path_rank(conditions: &RouteMatch, path: &str, is_grpc: bool) -> Option<PathR
             Some((kind, template_rank(&template, &path)?, Reverse((0, 0))))
         }
         PathMatchType::RegularExpression => {
-            // Of a call: `/(?:service)/(?:method)`, neither of which is empty or has a slash.
+            // A gRPC pattern is `/(?:service)/(?:method)`. Neither part may be empty or contain a
+            // slash.
             let is_call = path
                 .split('/')
                 .skip(1)
@@ -183,7 +194,8 @@ fn path_rank(conditions: &RouteMatch, path: &str, is_grpc: bool) -> Option<PathR
     }
 }
 
-/// The characters of the service and of the method of `/SERVICE/METHOD`, where `(?:...)` stands for an expression and anything else for none.
+/// Returns the lengths of the service and method expressions in `/SERVICE/METHOD`. A part that is
+/// not wrapped in `(?:...)` has length 0.
 fn call_lengths(value: &str) -> (usize, usize) {
     let of = |part: &str| {
         part.strip_prefix("(?:")
@@ -198,7 +210,8 @@ fn call_lengths(value: &str) -> (usize, usize) {
     cut.map_or((0, 0), |cut| (of(&value[1..cut]), of(&value[cut + 1..])))
 }
 
-/// For each element 0 for a literal, 1 for a parameter, 2 for the rest; `None` where it does not match.
+/// Ranks each template element: 0 for a literal, 1 for a parameter and 2 for a rest parameter.
+/// Returns `None` if the path does not match.
 fn template_rank(template: &[&str], path: &[&str]) -> Option<Vec<u8>> {
     let mut rank = Vec::new();
     for (index, element) in template.iter().enumerate() {
@@ -223,7 +236,7 @@ fn template_rank(template: &[&str], path: &[&str]) -> Option<Vec<u8>> {
     (template.len() == path.len()).then_some(rank)
 }
 
-fn value_holds(expected: &ValueMatch, found: &str) -> bool {
+fn value_matches(expected: &ValueMatch, found: &str) -> bool {
     match expected {
         ValueMatch::Exact(text) => text == found,
         ValueMatch::RegularExpression(pattern) => whole_matches(pattern.text(), found),
@@ -243,7 +256,7 @@ fn whole_matches(expression: &str, text: &str) -> bool {
     })
 }
 
-fn holds(conditions: &RouteMatch, request: &TestRequest) -> bool {
+fn conditions_match(conditions: &RouteMatch, request: &TestRequest) -> bool {
     let method = conditions
         .method
         .as_ref()
@@ -256,7 +269,7 @@ fn holds(conditions: &RouteMatch, request: &TestRequest) -> bool {
             .map(|value| value.to_str().unwrap())
             .collect();
         let between = if header.name == "cookie" { "; " } else { "," };
-        !values.is_empty() && value_holds(&header.value, &values.join(between))
+        !values.is_empty() && value_matches(&header.value, &values.join(between))
     });
     let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
     let query = conditions.query_params.iter().all(|expected| {
@@ -268,7 +281,7 @@ fn holds(conditions: &RouteMatch, request: &TestRequest) -> bool {
         let mut pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
         pairs
             .find(|(name, _)| decode(name) == expected.name)
-            .is_some_and(|(_, value)| value_holds(&expected.value, &decode(value)))
+            .is_some_and(|(_, value)| value_matches(&expected.value, &decode(value)))
     });
     method && headers && query
 }

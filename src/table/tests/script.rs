@@ -1,19 +1,28 @@
-//! The language of the cases.
+//! The interpreter for the matching scripts.
 //!
 //! ```text
-//! # why
-//! table                                         an empty table
-//! route NAME@CREATED [hosts=A,B] [listeners=L]: MATCH | MATCH ; MATCH     `|` between matches, `;` between rules
-//! grpc NAME@CREATED [hosts=A,B] [listeners=L]: CALL | CALL ; CALL         the same of gRPC routes
-//! METHOD HOST PATH[?QUERY] [via=LISTENER] [NAME:VALUE]... => ROUTE/RULE/MATCH [PARAMETER=VALUE]...   or => 404
-//! call HOST PATH [via=LISTENER] [NAME:VALUE]... => ...                      a gRPC request
-//! why METHOD HOST PATH ... => SENTENCE                                      what explain says of a request that no rule answers
-//! waiting NAME... or: waiting                                             the routes that wait for others, oldest first
+//! # comment
+//! table
+//!     Starts an empty table.
+//! route NAME@CREATED [hosts=A,B] [listeners=L]: MATCH | MATCH ; MATCH
+//!     Adds a route. `|` separates matches and `;` separates rules.
+//! grpc NAME@CREATED [hosts=A,B] [listeners=L]: CALL | CALL ; CALL
+//!     Adds a gRPC route.
+//! METHOD HOST PATH[?QUERY] [via=LISTENER] [NAME:VALUE]... => ROUTE/RULE/MATCH [PARAM=VALUE]...
+//!     Checks the result of a request. `=> 404` expects no match.
+//! call HOST PATH [via=LISTENER] [NAME:VALUE]... => ...
+//!     Checks the result of a gRPC request.
+//! why METHOD HOST PATH ... => SENTENCE
+//!     Checks the explanation of an unmatched request.
+//! waiting [NAME]...
+//!     Checks which routes are inactive because of a conflict, oldest first.
 //! ```
 //!
-//! A match is `exact|template|regex|prefix PATH [METHOD] [NAME:VALUE]... [?NAME=VALUE]...` (a value `~TEXT` is a regular
-//! expression), a call `SERVICE/METHOD [NAME:VALUE]...`, where `*` stands
-//! for any service or method; `~` before it makes both regular expressions. `grpc` lines are read by the parser of documents.
+//! A `MATCH` is `exact|template|regex|prefix PATH [METHOD] [NAME:VALUE]...
+//! [?NAME=VALUE]...`. A value of the form `~TEXT` is a regular expression.
+//!
+//! A `CALL` is `SERVICE/METHOD [NAME:VALUE]...`. A `*` matches any service or method, and a leading
+//! `~` makes both parts regular expressions. `grpc` lines go through the document parser.
 
 use http::{HeaderMap, Method};
 use serde_json::json;
@@ -24,7 +33,7 @@ use super::{
 };
 use crate::model::spec::parse_grpc_route;
 
-/// Runs a script. Panics with every line that came out otherwise; gives the number of requests.
+/// Runs a script and returns the number of requests in it. Panics with a list of all failing lines.
 pub(super) fn run(script: &str) -> usize {
     let mut routes = Vec::new();
     let mut failures = Vec::new();
@@ -124,8 +133,8 @@ fn parse_request(text: &str) -> TestRequest {
 }
 
 fn parse_route(text: &str, is_grpc: bool) -> TestRoute {
-    let (head, rules) = text.split_once(": ").expect("a route line has a colon");
-    let mut words = head.split_whitespace();
+    let (declaration, rules) = text.split_once(": ").expect("a route line has a colon");
+    let mut words = declaration.split_whitespace();
     let (name, created) = words
         .next()
         .unwrap()

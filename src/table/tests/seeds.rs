@@ -1,11 +1,13 @@
-//! The seeds of the table's random tests. `RAFTGATE_TABLE_SEEDS=17..18 cargo test --lib table::tests` repeats one that failed; `.ci/long`
-//! runs hundreds.
+//! The seeds of the table's random tests.
+//!
+//! `RAFTGATE_TABLE_SEEDS=17..18 cargo test --lib table::tests` repeats a failed seed. `.ci/long`
+//! runs hundreds of seeds.
 
 use std::ops::Range;
 
 const SEEDS_VARIABLE: &str = "RAFTGATE_TABLE_SEEDS";
 
-/// Those of the variable, or else the first `count`.
+/// Returns the range from the environment variable, or the first `count` seeds if it is not set.
 pub(super) fn seeds(count: u64) -> Range<u64> {
     let Ok(text) = std::env::var(SEEDS_VARIABLE) else {
         return 0..count;

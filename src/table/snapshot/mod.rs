@@ -1,4 +1,6 @@
-//! One revision as it is served.
+//! The compiled routing table of one revision.
+
+mod update;
 
 use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
@@ -10,8 +12,8 @@ use imbl::{OrdMap, OrdSet};
 
 use super::certificate::Certificate;
 use super::certificates::Certificates;
-use super::compile::{Compilation, Compiled, PARALLEL_MIN, compile, compile_all, side_by_side};
-use super::conflicts::{RouteConflicts, Verdict};
+use super::compile::compile_all;
+use super::conflicts::RouteConflicts;
 use super::consumers::Consumers;
 use super::endpoints::DiscoveringServices;
 use super::generated::{Generated, Rejected, generated, may_differ};
@@ -20,7 +22,7 @@ use super::index::Index;
 use super::index::conditions::{Failure, RequestView, first_failure};
 use super::index::key::{TextMap, text_map};
 use super::index::routes::Routes;
-use super::index::rule::{Candidate, CompiledRoute, Service};
+use super::index::rule::{Candidate, Service};
 use super::monitored::MonitoredServices;
 use super::policies::Policies;
 use super::request::Matched;
@@ -28,70 +30,77 @@ use crate::model::spec::RouteSpec;
 use crate::model::{Digest, Kind, Name, Published, Resource, ResourceKey, Revision, State};
 use crate::secrets::Keyring;
 
-/// From this many changes on, which touch half of the resources, a table from scratch is made in less time.
+/// The minimum number of changes for a full rebuild. Rebuilding is faster if this many changes also
+/// affect at least half of the resources.
 const REBUILD_MIN: usize = 1_000;
 
-/// Rules and services of one revision. Immutable once shared; a clone costs O(1).
+/// The rules and services of one revision. A snapshot is immutable once shared, and cloning takes
+/// O(1) time.
 ///
-/// Invariant: it depends on the State that it was made of, on the node's keys and on nothing else: made by changes or from scratch, it answers the same.
+/// Invariant: a snapshot depends only on its source [`State`] and the node's keys. It behaves the
+/// same whether it was built incrementally or from scratch.
 #[derive(Debug, Clone)]
 pub struct Snapshot {
-    /// The revision of the State that it was made of.
+    /// The revision of the source state.
     pub revision: Revision,
-    /// The digest of that State.
+    /// The digest of the source state.
     pub digest: Digest,
-    /// [`Endpoints::version`](crate::model::Endpoints::version) of that State.
+    /// The [`Endpoints::version`](crate::model::Endpoints::version) of the source state.
     pub endpoints_version: u64,
-    /// Whether this node found them itself.
+    /// Whether this node discovered the endpoints itself instead of using the replicated ones.
     pub has_local_endpoints: bool,
     pub(super) index: Index,
     pub(super) guards: Guards,
-    /// By key, so that a route's candidates can be found when it goes.
+    /// The routes by key, used to find a route's candidates when it is removed.
     pub(super) routes: Routes,
-    /// Which of the routes serve.
+    /// The conflict state, which determines the active routes.
     pub(super) contest: RouteConflicts,
     services: TextMap<Name, Arc<Service>>,
     monitored: MonitoredServices,
     pub(super) discovering: DiscoveringServices,
     /// The `Discovery` resources that this node can read.
     discoveries: OrdSet<Name>,
-    /// Routes and services that follow from registries.
+    /// The routes and services that were generated from registries.
     generated: Generated,
     /// The routes that could not be generated, with the reason.
     not_generated: Rejected,
     pub(super) certificates: Certificates,
     pub(super) policies: Policies,
     consumers: Consumers,
-    /// Opens the secrets of what is compiled.
+    /// The keys that decrypt secrets during compilation.
     pub(super) keyring: Arc<Keyring>,
     not_compiled: OrdMap<ResourceKey, Arc<str>>,
-    /// Routes that are bound to a listener, by its name.
+    /// The routes that are bound to specific listeners, by listener name.
     bound: OrdMap<String, OrdSet<ResourceKey>>,
-    /// Regular expressions of all routes.
+    /// The total number of regular expressions in all routes.
     pattern_count: usize,
     published_at: OnceLock<SystemTime>,
 }
 
-/// How much a snapshot holds.
+/// The number of resources in a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counts {
-    /// Routes that are served, with those that are answered with 500 because they do not compile.
+    /// The number of active routes, including those that respond with 500 because they do not
+    /// compile.
     pub routes: usize,
-    /// Services.
+    /// The number of services.
     pub services: usize,
-    /// Certificates.
+    /// The number of certificates.
     pub certificates: usize,
-    /// Resources that do not compile, and routes that wait for others.
+    /// The number of resources that do not compile, plus routes that are inactive because of a
+    /// conflict.
     pub not_compiled: usize,
 }
 
 impl Snapshot {
-    /// The table of revision 0: every request is a 404. Tables that are made of it open no secrets.
+    /// Returns the empty table of revision 0, in which every request gets a 404. Tables derived
+    /// from it cannot decrypt secrets.
     pub fn empty() -> Snapshot {
         Snapshot::with_keyring(Arc::default())
     }
 
-    /// The table of revision 0. Those that are made of it open secrets with `keyring`.
+    /// Returns the empty table of revision 0. Tables derived from it decrypt secrets with
+    /// `keyring`.
     pub fn with_keyring(keyring: Arc<Keyring>) -> Snapshot {
         Snapshot {
             revision: Revision::ZERO,
@@ -130,7 +139,7 @@ impl Snapshot {
         let resources: Vec<&Resource> = state.resources().map(AsRef::as_ref).collect();
         let compiled = compile_all(&resources, &self.keyring).into_iter();
         let routes = compiled
-            .filter_map(|(resource, compilation)| snapshot.take_in(resource, compilation))
+            .filter_map(|(resource, compilation)| snapshot.insert_compiled(resource, compilation))
             .collect();
         snapshot.fill(routes);
         snapshot.follow_generated(state);
@@ -138,7 +147,8 @@ impl Snapshot {
         snapshot.stamp(state)
     }
 
-    /// The snapshot of `new`, where `self` is that of `old`. Costs O(changes) where one State came from the other.
+    /// Builds the snapshot for `new` from `self`, which must be the snapshot for `old`. Takes
+    /// O(changes) time if one state was derived from the other.
     pub fn updated(&self, old: &State, new: &State) -> Snapshot {
         let changes: Vec<_> = new.changes_since(old).collect();
         if changes.len() >= REBUILD_MIN && changes.len() >= new.len() / 2 {
@@ -162,7 +172,7 @@ impl Snapshot {
             true => snapshot.follow_generated(new),
             false => Vec::new(),
         };
-        // Without any, there is nothing to be given to a service that changed.
+        // Skip this step if there are no dynamic endpoints to add to a changed service.
         if new.endpoints().version() > 0 || !snapshot.discovering.is_empty() {
             let changed = changes
                 .iter()
@@ -173,7 +183,8 @@ impl Snapshot {
         snapshot.stamp(new)
     }
 
-    /// Makes the routes and services of registries those of `state`; gives those that are new or another one.
+    /// Updates the generated routes and services to match `state`, and returns the new and changed
+    /// ones.
     fn follow_generated(&mut self, state: &State) -> Vec<Arc<Resource>> {
         let (new, rejected) = generated(state);
         let old = std::mem::replace(&mut self.generated, new.clone());
@@ -197,7 +208,8 @@ impl Snapshot {
         changed
     }
 
-    /// The routes that were made for the registry of this name, and why one does not serve.
+    /// Returns the names of the routes generated for `discovery`, each with an error if the route
+    /// is unusable.
     pub fn generated_routes<'a>(
         &'a self,
         discovery: &'a Name,
@@ -221,12 +233,14 @@ impl Snapshot {
             .chain(rejected)
     }
 
-    /// The rule that answers `request`. One synchronous call: what it gives comes from this snapshot alone.
+    /// Returns the rule that handles `request`. The call is synchronous, and the result comes
+    /// entirely from this snapshot.
     pub fn find(self: &Arc<Self>, request: &RequestView<'_>) -> Option<Matched> {
         Arc::clone(self).answer(request).ok()
     }
 
-    /// As [`Snapshot::find`], for who needs this snapshot for nothing else: what is found keeps it. Error: nothing is found.
+    /// Works like [`Snapshot::find`], but moves the `Arc` into the result instead of cloning it.
+    /// Returns the snapshot as the error if no rule matches.
     pub fn answer(self: Arc<Self>, request: &RequestView<'_>) -> Result<Matched, Arc<Snapshot>> {
         let announced = if request.method == Method::OPTIONS {
             self.preflight_winner(request)
@@ -241,33 +255,34 @@ impl Snapshot {
         Ok(Matched::new(self, rule, match_index, request.path))
     }
 
-    /// The service of that name.
+    /// Returns the service with the given name.
     pub fn service(&self, name: &Name) -> Option<&Arc<Service>> {
         self.services.get(name)
     }
 
-    /// Who is known.
+    /// Returns all consumers.
     pub fn consumers(&self) -> &Consumers {
         &self.consumers
     }
 
-    /// Puts another version of a service in its place.
+    /// Replaces a service with a new version.
     pub(super) fn set_service(&mut self, name: &Name, service: Arc<Service>) {
         self.monitored.set(&service);
         self.services.insert(name.clone(), service);
     }
 
-    /// The services whose endpoints are followed beside the traffic.
+    /// Returns the services whose endpoints are resolved or health-checked in the background.
     pub fn monitored_services(&self) -> &MonitoredServices {
         &self.monitored
     }
 
-    /// All services, in no order.
+    /// Returns all services in arbitrary order.
     pub fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.services.values()
     }
 
-    /// The certificate that `service` shows to its endpoints, if it shows one. Error: its name, where this node serves none of that name.
+    /// Returns the client certificate that `service` presents to its endpoints, if it has one.
+    /// Returns the certificate's name as the error if it is not available on this node.
     pub fn client_certificate<'a>(
         &'a self,
         service: &'a Service,
@@ -278,7 +293,8 @@ impl Snapshot {
         self.certificates.get(name).map(Some).ok_or(name)
     }
 
-    /// Services that `spec` names and that do not exist, each once, by name.
+    /// Returns the sorted, distinct names of the services that `spec` refers to but that do not
+    /// exist.
     pub fn dangling(&self, spec: &RouteSpec) -> Vec<Name> {
         let missing = spec
             .references()
@@ -291,27 +307,27 @@ impl Snapshot {
             .collect()
     }
 
-    /// What this node cannot compile, and why.
+    /// Returns the resources that this node cannot compile, each with the reason.
     pub fn not_compiled(&self) -> impl Iterator<Item = (&ResourceKey, &str)> {
         self.not_compiled
             .iter()
             .map(|(key, reason)| (key, reason.as_ref()))
     }
 
-    /// Routes that do not serve, or not on all of their listeners, because one of the other kind stands in their way, and why. They come alive
-    /// when it goes.
+    /// Returns the routes that a conflict makes inactive on at least one listener, each with the
+    /// reason. They become active when the conflict ends.
     pub fn waiting(&self) -> impl Iterator<Item = (ResourceKey, String)> {
         self.contest
             .waiting()
             .filter_map(|route| Some((route.key.clone(), self.contest.reason(route)?)))
     }
 
-    /// Why the resource does not compile, if it does not.
+    /// Returns the resource's compilation error, if it has one.
     pub fn reason_not_compiled(&self, key: &ResourceKey) -> Option<&str> {
         self.not_compiled.get(key).map(AsRef::as_ref)
     }
 
-    /// How much there is.
+    /// Returns the number of resources of each type.
     pub fn counts(&self) -> Counts {
         Counts {
             routes: self.routes.len() - self.contest.idle_count(),
@@ -321,9 +337,10 @@ impl Snapshot {
         }
     }
 
-    /// Resources of State that stand here in one way or another.
+    /// Returns the number of stored resources that this snapshot accounts for, whether or not they
+    /// compile.
     pub(super) fn resource_count(&self) -> usize {
-        let unread = self
+        let unparsed = self
             .not_compiled
             .keys()
             .filter(|key| self.routes.get(key).is_none());
@@ -331,29 +348,30 @@ impl Snapshot {
             + self.services.len()
             + self.certificates.len()
             + self.discoveries.len();
-        let count = routing + self.policies.len() + self.consumers.len() + unread.count();
-        // Each of them stands here in one way too.
+        let count = routing + self.policies.len() + self.consumers.len() + unparsed.count();
+        // Generated resources were counted above, but are not part of the state.
         count - self.generated.len()
     }
 
-    /// Regular expressions of all routes.
+    /// Returns the total number of regular expressions in all routes.
     pub fn pattern_count(&self) -> usize {
         self.pattern_count
     }
 
-    /// Regular expressions of the route with this key; none where there is no such route.
+    /// Returns the number of regular expressions in a route, or 0 if the route does not exist.
     pub fn pattern_count_of(&self, key: &ResourceKey) -> usize {
         self.routes
             .get(key)
             .map_or(0, |route| route.pattern_count())
     }
 
-    /// When it went live first; `None` before.
+    /// Returns the time when the snapshot was first published, or `None` if it has not been
+    /// published.
     pub fn published_at(&self) -> Option<SystemTime> {
         self.published_at.get().copied()
     }
 
-    /// Revision and digest.
+    /// Returns the revision, digest and replicated endpoints version.
     pub fn identity(&self) -> Published {
         let endpoints_version = if self.has_local_endpoints {
             0
@@ -384,7 +402,8 @@ impl Snapshot {
         found.break_value()
     }
 
-    /// The first condition beside host and path that a candidate of the index fails. A look-up and its explanation ask this alone.
+    /// Returns the first condition other than host and path that `candidate` fails. Lookups and
+    /// explanations share this function, so they always agree.
     pub(super) fn failure<'t>(
         &self,
         candidate: &'t Candidate,
@@ -396,216 +415,11 @@ impl Snapshot {
         }
     }
 
-    /// Indexes all routes again if a service or a listener got its first guard.
-    fn refresh_guards(&mut self) {
-        if !self.guards.is_stale() {
-            return;
-        }
-        let mut guards = Guards::new(self.services.values(), self.policies.guard_listeners());
-        for route in self
-            .routes
-            .values()
-            .filter(|route| self.contest.serves(route))
-        {
-            guards.insert(route);
-        }
-        self.guards = guards;
-    }
-
-    fn stamp(mut self, state: &State) -> Snapshot {
-        self.refresh_guards();
-        self.revision = state.revision();
-        self.digest = state.digest();
-        self.published_at = OnceLock::new();
-        self
-    }
-
-    fn add(&mut self, resource: &Resource) {
-        if let Some(route) = self.take_in(resource, compile(resource, &self.keyring)) {
-            self.add_route(route);
-        }
-    }
-
-    /// Keeps what a resource compiled to that is not in it, but for a route, which it gives.
-    fn take_in(
-        &mut self,
-        resource: &Resource,
-        (compiled, reason): Compilation,
-    ) -> Option<Arc<CompiledRoute>> {
-        if let Some(reason) = reason {
-            self.not_compiled.insert(resource.key.clone(), reason);
-        }
-        match compiled {
-            Compiled::Route(route) => return Some(route),
-            Compiled::Service(service) => {
-                self.guards.note_service(&service);
-                self.monitored.set(&service);
-                self.discovering.add(&service);
-                self.services.insert(resource.key.name.clone(), service);
-            }
-            Compiled::Certificate(certificate) => self.certificates.insert(certificate),
-            Compiled::Discovery => drop(self.discoveries.insert(resource.key.name.clone())),
-            Compiled::Policy(policy) => {
-                if policy.guards_listeners() {
-                    self.guards.note_listener_guard();
-                }
-                self.policies.insert(policy);
-            }
-            Compiled::Consumer(consumer) => {
-                self.consumers.remove(&consumer.name);
-                self.consumers.insert(consumer);
-            }
-            Compiled::Nothing => {}
-        }
-        None
-    }
-
-    pub(super) fn add_route(&mut self, route: Arc<CompiledRoute>) {
-        self.pattern_count += route.pattern_count();
-        let verdicts = self.contest.enter(&route, self.routes.values());
-        self.routes.insert(route);
-        self.carry_out(verdicts);
-    }
-
-    /// Changes a resource. A route that claims what it claimed before leaves all others as they are.
-    fn replace(&mut self, resource: &Resource) {
-        let old = self.routes.get(&resource.key).cloned();
-        let mut compilation = compile(resource, &self.keyring);
-        if let (Some(old), (Compiled::Route(new), None)) = (old, &mut compilation)
-            && new.claims_same(&old)
-        {
-            Arc::get_mut(new)
-                .into_iter()
-                .for_each(|new| new.share_scope(&old));
-            self.not_compiled.remove(&resource.key);
-            self.pattern_count = self.pattern_count - old.pattern_count() + new.pattern_count();
-            if self.contest.swap(&old, new) {
-                self.relist(&old, new);
-            }
-            self.routes.insert(Arc::clone(new));
-            return;
-        }
-        self.remove(&resource.key);
-        if let Some(route) = self.take_in(resource, compilation) {
-            self.add_route(route);
-        }
-    }
-
-    /// Puts a route that serves in the place of another.
-    fn relist(&mut self, old: &CompiledRoute, new: &CompiledRoute) {
-        if new.stands_as(old) {
-            self.guards.remove(old);
-            self.guards.insert(new);
-            return new
-                .candidates()
-                .for_each(|candidate| self.index.replace(&candidate));
-        }
-        self.unlist(old);
-        self.list(new);
-    }
-
-    /// Adds all routes to a snapshot that has none: what adding them one by one makes, in less time.
-    pub(super) fn fill(&mut self, routes: Vec<Arc<CompiledRoute>>) {
-        // Without gRPC routes nothing is in anybody's way.
-        if routes.iter().any(|route| route.key.kind == Kind::GrpcRoute) {
-            for (entered, route) in routes.iter().enumerate() {
-                // Who serves is known once all are in.
-                self.contest.enter(route, routes[..entered].iter());
-            }
-        }
-        let contest = &self.contest;
-        let serving = || routes.iter().filter(|route| contest.serves(route));
-        let (index, (by_key, bound, pattern_count)) = side_by_side(
-            routes.len() >= PARALLEL_MIN,
-            || Index::of(serving().flat_map(|route| route.candidates())),
-            || {
-                let mut bound: OrdMap<String, OrdSet<ResourceKey>> = OrdMap::new();
-                for (listener, key) in serving().flat_map(|route| route.bindings()) {
-                    bound.entry(listener.to_owned()).or_default().insert(key);
-                }
-                let pattern_count = routes.iter().map(|route| route.pattern_count()).sum();
-                (Routes::of(routes.iter().cloned()), bound, pattern_count)
-            },
-        );
-        for route in serving() {
-            self.guards.insert(route);
-        }
-        self.index = index;
-        self.routes = by_key;
-        self.bound = bound;
-        self.pattern_count = pattern_count;
-    }
-
-    fn carry_out(&mut self, verdicts: Vec<Verdict>) {
-        for verdict in verdicts {
-            match verdict {
-                Verdict::Serves(route) => self.list(&route),
-                Verdict::Ceases(route) => self.unlist(&route),
-            }
-        }
-    }
-
-    fn list(&mut self, route: &CompiledRoute) {
-        route
-            .candidates()
-            .for_each(|candidate| self.index.insert(candidate));
-        self.guards.insert(route);
-        for (listener, key) in route.bindings() {
-            self.bound
-                .entry(listener.to_owned())
-                .or_default()
-                .insert(key);
-        }
-    }
-
-    fn unlist(&mut self, route: &CompiledRoute) {
-        route
-            .candidates()
-            .for_each(|candidate| self.index.remove(&candidate));
-        self.guards.remove(route);
-        route
-            .bindings()
-            .for_each(|(listener, key)| self.unbind(listener, &key));
-    }
-
-    pub(super) fn remove(&mut self, key: &ResourceKey) {
-        self.not_compiled.remove(key);
-        match key.kind {
-            Kind::Route | Kind::GrpcRoute => {
-                if let Some(route) = self.routes.remove(key) {
-                    self.pattern_count -= route.pattern_count();
-                    let verdicts = self.contest.leave(&route);
-                    self.carry_out(verdicts);
-                }
-            }
-            Kind::Service => {
-                self.monitored.remove(&key.name);
-                if let Some(service) = self.services.remove(&key.name) {
-                    self.discovering.remove(&service);
-                }
-            }
-            Kind::Certificate => self.certificates.remove(&key.name),
-            Kind::Discovery => drop(self.discoveries.remove(&key.name)),
-            Kind::Policy => self.policies.remove(&key.name),
-            Kind::Consumer => self.consumers.remove(&key.name),
-            Kind::Unknown(_) => {}
-        }
-    }
-}
-
-impl Snapshot {
-    fn unbind(&mut self, listener: &str, route: &ResourceKey) {
-        let Some(routes) = self.bound.get_mut(listener) else {
-            return;
-        };
-        routes.remove(route);
-        if routes.is_empty() {
-            self.bound.remove(listener);
-        }
-    }
-
-    /// Serving routes that are bound to a listener which is not among `known`, with its name. They are kept, and never refused: another node
-    /// may have that listener. Costs one look a listener name, and one a route that is found.
+    /// Returns the active routes that are bound to a listener not in `known`, each with the
+    /// listener's name.
+    ///
+    /// Such routes are never rejected, because another node may have that listener. The cost is
+    /// linear in the number of listener names and results.
     pub fn bound_elsewhere<'a>(
         &'a self,
         known: &'a [&str],

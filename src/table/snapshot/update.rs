@@ -1,0 +1,227 @@
+//! Adds, replaces and removes the resources of a snapshot that is not shared yet.
+
+use std::sync::{Arc, OnceLock};
+
+use imbl::{OrdMap, OrdSet};
+
+use super::Snapshot;
+use crate::model::{Kind, Resource, ResourceKey, State};
+use crate::table::compile::{Compilation, Compiled, PARALLEL_MIN, compile, side_by_side};
+use crate::table::conflicts::Verdict;
+use crate::table::guards::Guards;
+use crate::table::index::Index;
+use crate::table::index::routes::Routes;
+use crate::table::index::rule::CompiledRoute;
+
+impl Snapshot {
+    /// Rebuilds the guard index if a service or a listener has gained its first guard.
+    fn refresh_guards(&mut self) {
+        if !self.guards.is_stale() {
+            return;
+        }
+        let mut guards = Guards::new(self.services.values(), self.policies.guard_listeners());
+        for route in self
+            .routes
+            .values()
+            .filter(|route| self.contest.serves(route))
+        {
+            guards.insert(route);
+        }
+        self.guards = guards;
+    }
+
+    pub(super) fn stamp(mut self, state: &State) -> Snapshot {
+        self.refresh_guards();
+        self.revision = state.revision();
+        self.digest = state.digest();
+        self.published_at = OnceLock::new();
+        self
+    }
+
+    pub(super) fn add(&mut self, resource: &Resource) {
+        if let Some(route) = self.insert_compiled(resource, compile(resource, &self.keyring)) {
+            self.add_route(route);
+        }
+    }
+
+    /// Stores a compiled resource. Returns a route instead, for the caller to index.
+    pub(super) fn insert_compiled(
+        &mut self,
+        resource: &Resource,
+        (compiled, reason): Compilation,
+    ) -> Option<Arc<CompiledRoute>> {
+        if let Some(reason) = reason {
+            self.not_compiled.insert(resource.key.clone(), reason);
+        }
+        match compiled {
+            Compiled::Route(route) => return Some(route),
+            Compiled::Service(service) => {
+                self.guards.note_service(&service);
+                self.monitored.set(&service);
+                self.discovering.add(&service);
+                self.services.insert(resource.key.name.clone(), service);
+            }
+            Compiled::Certificate(certificate) => self.certificates.insert(certificate),
+            Compiled::Discovery => {
+                self.discoveries.insert(resource.key.name.clone());
+            }
+            Compiled::Policy(policy) => {
+                if policy.guards_listeners() {
+                    self.guards.note_listener_guard();
+                }
+                self.policies.insert(policy);
+            }
+            Compiled::Consumer(consumer) => {
+                self.consumers.remove(&consumer.name);
+                self.consumers.insert(consumer);
+            }
+            Compiled::Nothing => {}
+        }
+        None
+    }
+
+    pub(in crate::table) fn add_route(&mut self, route: Arc<CompiledRoute>) {
+        self.pattern_count += route.pattern_count();
+        let verdicts = self.contest.enter(&route, self.routes.values());
+        self.routes.insert(route);
+        self.apply_verdicts(verdicts);
+    }
+
+    /// Replaces a resource. Replacing a route without changing its claims does not affect other
+    /// routes.
+    pub(super) fn replace(&mut self, resource: &Resource) {
+        let old = self.routes.get(&resource.key).cloned();
+        let mut compilation = compile(resource, &self.keyring);
+        if let (Some(old), (Compiled::Route(new), None)) = (old, &mut compilation)
+            && new.claims_same(&old)
+        {
+            Arc::get_mut(new)
+                .into_iter()
+                .for_each(|new| new.share_scope(&old));
+            self.not_compiled.remove(&resource.key);
+            self.pattern_count = self.pattern_count - old.pattern_count() + new.pattern_count();
+            if self.contest.swap(&old, new) {
+                self.reindex_route(&old, new);
+            }
+            self.routes.insert(Arc::clone(new));
+            return;
+        }
+        self.remove(&resource.key);
+        if let Some(route) = self.insert_compiled(resource, compilation) {
+            self.add_route(route);
+        }
+    }
+
+    /// Replaces an active route in the index.
+    fn reindex_route(&mut self, old: &CompiledRoute, new: &CompiledRoute) {
+        if new.stands_as(old) {
+            self.guards.remove(old);
+            self.guards.insert(new);
+            return new
+                .candidates()
+                .for_each(|candidate| self.index.replace(&candidate));
+        }
+        self.unindex_route(old);
+        self.index_route(new);
+    }
+
+    /// Adds all routes to a snapshot that has none. This is faster than adding them one by one.
+    pub(in crate::table) fn fill(&mut self, routes: Vec<Arc<CompiledRoute>>) {
+        // Conflicts are possible only if there is a gRPC route.
+        if routes.iter().any(|route| route.key.kind == Kind::GrpcRoute) {
+            for (entered, route) in routes.iter().enumerate() {
+                // The verdicts are ignored, because they are not final until all routes are added.
+                self.contest.enter(route, routes[..entered].iter());
+            }
+        }
+        let contest = &self.contest;
+        let serving = || routes.iter().filter(|route| contest.serves(route));
+        let (index, (by_key, bound, pattern_count)) = side_by_side(
+            routes.len() >= PARALLEL_MIN,
+            || Index::of(serving().flat_map(|route| route.candidates())),
+            || {
+                let mut bound: OrdMap<String, OrdSet<ResourceKey>> = OrdMap::new();
+                for (listener, key) in serving().flat_map(|route| route.bindings()) {
+                    bound.entry(listener.to_owned()).or_default().insert(key);
+                }
+                let pattern_count = routes.iter().map(|route| route.pattern_count()).sum();
+                (Routes::of(routes.iter().cloned()), bound, pattern_count)
+            },
+        );
+        for route in serving() {
+            self.guards.insert(route);
+        }
+        self.index = index;
+        self.routes = by_key;
+        self.bound = bound;
+        self.pattern_count = pattern_count;
+    }
+
+    fn apply_verdicts(&mut self, verdicts: Vec<Verdict>) {
+        for verdict in verdicts {
+            match verdict {
+                Verdict::Serves(route) => self.index_route(&route),
+                Verdict::Ceases(route) => self.unindex_route(&route),
+            }
+        }
+    }
+
+    fn index_route(&mut self, route: &CompiledRoute) {
+        route
+            .candidates()
+            .for_each(|candidate| self.index.insert(candidate));
+        self.guards.insert(route);
+        for (listener, key) in route.bindings() {
+            self.bound
+                .entry(listener.to_owned())
+                .or_default()
+                .insert(key);
+        }
+    }
+
+    fn unindex_route(&mut self, route: &CompiledRoute) {
+        route
+            .candidates()
+            .for_each(|candidate| self.index.remove(&candidate));
+        self.guards.remove(route);
+        route
+            .bindings()
+            .for_each(|(listener, key)| self.unbind(listener, &key));
+    }
+
+    pub(in crate::table) fn remove(&mut self, key: &ResourceKey) {
+        self.not_compiled.remove(key);
+        match key.kind {
+            Kind::Route | Kind::GrpcRoute => {
+                if let Some(route) = self.routes.remove(key) {
+                    self.pattern_count -= route.pattern_count();
+                    let verdicts = self.contest.leave(&route);
+                    self.apply_verdicts(verdicts);
+                }
+            }
+            Kind::Service => {
+                self.monitored.remove(&key.name);
+                if let Some(service) = self.services.remove(&key.name) {
+                    self.discovering.remove(&service);
+                }
+            }
+            Kind::Certificate => self.certificates.remove(&key.name),
+            Kind::Discovery => {
+                self.discoveries.remove(&key.name);
+            }
+            Kind::Policy => self.policies.remove(&key.name),
+            Kind::Consumer => self.consumers.remove(&key.name),
+            Kind::Unknown(_) => {}
+        }
+    }
+
+    fn unbind(&mut self, listener: &str, route: &ResourceKey) {
+        let Some(routes) = self.bound.get_mut(listener) else {
+            return;
+        };
+        routes.remove(route);
+        if routes.is_empty() {
+            self.bound.remove(listener);
+        }
+    }
+}
