@@ -1,16 +1,17 @@
-//! What can go wrong, told apart by the one question a client has: may it have happened?
+//! Error types. They distinguish operations that were definitely not applied from those that may
+//! have been.
 
 use std::io;
 
 use thiserror::Error;
 
-/// Why [`super::Node::start`] failed.
+/// An error from [`super::Node::start`].
 #[derive(Debug, Error)]
 pub enum StartError {
-    /// The members of the new cluster do not fit this node.
+    /// The initial member list is invalid for this node.
     #[error("cluster.initial_members: {0}")]
     Members(String),
-    /// A timing that Raft cannot work with.
+    /// The timing settings are invalid for Raft.
     #[error("cluster timing: {0}")]
     Timing(String),
     /// The data directory belongs to another node or cluster.
@@ -24,14 +25,14 @@ pub enum StartError {
     Raft(String),
 }
 
-/// Why nothing was proposed.
+/// The reason why a command was not proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NotAppliedKind {
-    /// No leader was found, or none could be reached, inside the deadline.
+    /// No leader was found or reached before the deadline.
     NoLeader,
-    /// A leader without a quorum refused it.
+    /// The leader rejected the command because it has no quorum.
     NoQuorum,
-    /// Too many proposals or bytes wait on this node or on the leader.
+    /// Too many proposals or bytes are queued on this node or on the leader.
     Busy,
     /// The storage of this node or of the leader failed.
     StorageFailed,
@@ -39,47 +40,47 @@ pub enum NotAppliedKind {
     Stopping,
     /// The cluster removed this node.
     Removed,
-    /// The cluster's feature level, or the leader's version, does not have the command.
+    /// The cluster's feature level or the leader's version does not support the command.
     Unsupported,
 }
 
-/// What became of a proposal that has no outcome.
+/// The error for a proposal that produced no outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ProposeError {
-    /// Certainly nothing was proposed: the client may try again.
+    /// The command was definitely not proposed, so the client may retry.
     #[error("not applied: {reason}")]
     NotApplied {
-        /// Which case.
+        /// The category of the failure.
         kind: NotAppliedKind,
-        /// For people.
+        /// A human-readable description.
         reason: String,
     },
-    /// It was sent or appended and its outcome never came: it may have happened.
+    /// The command was sent or appended, but no outcome arrived. It may have been applied.
     #[error("outcome unknown: {reason}")]
     Unknown {
-        /// For people.
+        /// A human-readable description.
         reason: String,
     },
-    /// The encoded command is larger than an entry may be.
+    /// The encoded command exceeds the size limit of a log entry.
     #[error("command of {bytes} bytes is larger than {limit}")]
     TooLarge {
-        /// Its size.
+        /// The command's size in bytes.
         bytes: usize,
-        /// What is allowed.
+        /// The limit in bytes.
         limit: usize,
     },
 }
 
-/// Why a linearizable read could not be answered.
+/// An error from a linearizable read.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ReadError {
-    /// No leader with a quorum confirmed the read inside the deadline.
+    /// No leader with a quorum confirmed the read before the deadline.
     #[error("not readable: {0}")]
     Unavailable(String),
-    /// The storage of this node failed: it stands still.
+    /// This node's storage has failed, so its state no longer advances.
     #[error("storage failed: {0}")]
     StorageFailed(String),
-    /// This node is outside of the majority: it stands aside until it is replaced.
+    /// This node's state differs from the majority's. It serves no reads until it is replaced.
     #[error("this node has diverged: {0}")]
     Diverged(String),
     /// This node is stopping.
@@ -87,27 +88,27 @@ pub enum ReadError {
     Stopping,
 }
 
-/// Why a change of the members was not made, or may not have been.
+/// An error from a membership change.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum MemberError {
     /// There is no such member.
     #[error("{0}")]
     NotFound(String),
-    /// Not as things stand now; later it may go.
+    /// The change is not possible now, but may succeed later.
     #[error("{0}")]
     Conflict(String),
-    /// Not at all.
+    /// The change is not allowed, and retrying will not help.
     #[error("{0}")]
     Refused(String),
-    /// Certainly nothing was changed: the client may try again.
+    /// Nothing was changed, so the client may retry.
     #[error("not applied: {reason}")]
     NotApplied {
-        /// Which case.
+        /// The category of the failure.
         kind: NotAppliedKind,
-        /// For people.
+        /// A human-readable description.
         reason: String,
     },
-    /// It may have happened, or may happen yet.
+    /// The change may have been applied, or may still be applied later.
     #[error("outcome unknown: {0}")]
     Unknown(String),
 }
@@ -120,7 +121,7 @@ impl MemberError {
         }
     }
 
-    /// Whether another try inside the deadline can do no harm and may help.
+    /// Returns true if retrying before the deadline is safe and may succeed.
     pub(super) fn may_be_tried_again(&self) -> bool {
         matches!(
             self,

@@ -1,7 +1,8 @@
-//! Leases of endpoints that registered themselves.
+//! Leases of self-registered endpoints.
 //!
-//! A registration stands in the log, its renewals do not: each node hands those that it got to the leader twice a second, and the leader removes
-//! what was not renewed within its time. A new leader gives every endpoint its whole time again.
+//! Registrations are stored in the log, but renewals are not. Twice a second, each node forwards
+//! the renewals that it received to the leader, which removes endpoints whose TTL has expired. A
+//! new leader grants every endpoint its full TTL again.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,29 +22,29 @@ use crate::pb::peer as pb;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two looks at the leases, without anything being wrong.
+/// The longest normal gap between two checks of the leases. A longer gap extends all leases.
 const GAP_MAX: Duration = Duration::from_secs(3);
-/// Renewals of one message.
+/// The maximum number of renewals in one message.
 pub(super) const RENEWALS_MAX: usize = 20_000;
 
-/// What a node knows of leases.
+/// A node's lease state.
 #[derive(Debug)]
 pub(super) struct Leases {
-    /// Renewals that the leader has not got yet.
+    /// The renewals that have not reached the leader yet.
     pending: Mutex<HashSet<EndpointKey>>,
-    /// When a leader took some last, or there were none.
-    taken_at: Mutex<Instant>,
+    /// The last time that a leader acknowledged renewals, or that none were pending.
+    acknowledged_at: Mutex<Instant>,
     table: Mutex<LeaseTable>,
 }
 
-/// Of the leader of `term`.
+/// The leases that this node tracks as the leader of `term`.
 #[derive(Debug, Default)]
 struct LeaseTable {
     term: u64,
-    /// The endpoints that were looked at last.
+    /// The endpoints at the previous check.
     seen: Endpoints,
     leases: HashMap<EndpointKey, Lease>,
-    looked_at: Option<Instant>,
+    checked_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -56,7 +57,7 @@ impl Default for Leases {
     fn default() -> Leases {
         Leases {
             pending: Mutex::default(),
-            taken_at: Mutex::new(Instant::now()),
+            acknowledged_at: Mutex::new(Instant::now()),
             table: Mutex::default(),
         }
     }
@@ -67,13 +68,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Leases {
-    /// An endpoint is still there. Gives how long no leader has taken word of that.
+    /// Queues a renewal for an endpoint. Returns the time since a leader last acknowledged
+    /// renewals.
     pub(super) fn renew(&self, key: EndpointKey) -> Duration {
         lock(&self.pending).insert(key);
-        lock(&self.taken_at).elapsed()
+        lock(&self.acknowledged_at).elapsed()
     }
 
-    /// The leader takes renewals of other nodes, and its own.
+    /// Extends the leases of the `renewed` endpoints. Only the leader calls this.
     pub(super) fn take(&self, renewed: impl IntoIterator<Item = EndpointKey>) {
         let mut table = lock(&self.table);
         let now = Instant::now();
@@ -86,7 +88,8 @@ impl Leases {
 }
 
 impl LeaseTable {
-    /// The endpoints whose time is over, or whose service is gone, for the leader of `term` at `state`.
+    /// Updates the table from `state` for the leader of `term`. Returns the endpoints whose lease
+    /// has expired or whose service was deleted.
     fn ended(&mut self, term: u64, state: &State, now: Instant) -> Vec<EndpointKey> {
         if self.term != term {
             *self = LeaseTable {
@@ -94,16 +97,16 @@ impl LeaseTable {
                 ..LeaseTable::default()
             };
         }
-        // While this node stood still or had no quorum, no renewal could come.
+        // No renewals could arrive while this node was stalled or had no quorum.
         let gap = self
-            .looked_at
+            .checked_at
             .map_or(Duration::ZERO, |last| now.saturating_duration_since(last));
         if gap > GAP_MAX {
             self.leases
                 .values_mut()
                 .for_each(|lease| lease.until += gap);
         }
-        self.looked_at = Some(now);
+        self.checked_at = Some(now);
         let present = state.endpoints().clone();
         let changes = present.changes_since(&self.seen);
         for (key, document) in
@@ -113,15 +116,11 @@ impl LeaseTable {
             let ttl = ttl
                 .and_then(|document| parse_registration(&document).ok())
                 .map(|parsed| parsed.spec.ttl);
-            match ttl {
-                Some(ttl) => drop(self.leases.insert(
-                    key.clone(),
-                    Lease {
-                        ttl,
-                        until: now + ttl,
-                    },
-                )),
-                None => drop(self.leases.remove(key)),
+            if let Some(ttl) = ttl {
+                let until = now + ttl;
+                self.leases.insert(key.clone(), Lease { ttl, until });
+            } else {
+                self.leases.remove(key);
             }
         }
         self.seen = present;
@@ -149,7 +148,7 @@ impl LeaseTable {
     }
 }
 
-/// Looks after the leases until the node stops.
+/// Forwards renewals and expires leases until the node stops.
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -159,7 +158,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
             () = shared.stopping.cancelled() => return,
             _ = ticks.tick() => {}
         }
-        shared.hand_on_renewals().await;
+        shared.forward_renewals().await;
         if shared.leads_with_quorum() {
             shared.end_leases().await;
         }
@@ -167,38 +166,38 @@ pub(super) async fn run(shared: Arc<Shared>) {
 }
 
 impl Shared {
-    async fn hand_on_renewals(&self) {
+    async fn forward_renewals(&self) {
         let renewed = std::mem::take(&mut *lock(&self.leases.pending));
-        let is_taken = match self.leader_with_quorum() {
+        let is_acknowledged = match self.leader_with_quorum() {
             _ if renewed.is_empty() => true,
             Some(id) if id == self.node_id() => {
                 self.leases.take(renewed.iter().cloned());
                 true
             }
             Some(id) => {
-                let mut is_taken = true;
+                let mut is_acknowledged = true;
                 for part in renewed.iter().collect::<Vec<_>>().chunks(RENEWALS_MAX) {
                     let request = pb::RenewEndpointsRequest {
                         header: Some(self.identity.header(id)),
                         renewed: part.iter().filter_map(|key| renewal(key)).collect(),
                     };
                     let Ok(peer) = self.member(id) else {
-                        is_taken = false;
+                        is_acknowledged = false;
                         break;
                     };
                     let mut client = peer.control();
-                    is_taken &= call(CALL_TIMEOUT, client.renew_endpoints(request))
+                    is_acknowledged &= call(CALL_TIMEOUT, client.renew_endpoints(request))
                         .await
                         .is_ok();
                 }
-                is_taken
+                is_acknowledged
             }
             None => false,
         };
-        if is_taken {
-            *lock(&self.leases.taken_at) = Instant::now();
+        if is_acknowledged {
+            *lock(&self.leases.acknowledged_at) = Instant::now();
         } else {
-            // They still were there.
+            // Keep the renewals for the next attempt.
             lock(&self.leases.pending).extend(renewed);
         }
     }
@@ -217,7 +216,7 @@ impl Shared {
             .for_each(|(source, id)| by_source.entry(source).or_default().push(id));
         tracing::info!(
             ?by_source,
-            "registered endpoints were not renewed in time, or their service is gone: they are removed"
+            "removing registered endpoints whose lease has expired or whose service was deleted"
         );
         let change = |(source, remove)| EndpointChange {
             source,
@@ -238,7 +237,7 @@ impl Shared {
             body: CommandBody::ChangeEndpoints(changes),
         };
         if let Err(error) = self.propose(command, Instant::now() + CALL_TIMEOUT).await {
-            tracing::debug!(%error, "endpoints whose leases ended are still there");
+            tracing::debug!(%error, "failed to remove endpoints with expired leases");
         }
     }
 }
@@ -260,7 +259,7 @@ fn renewal((source, id): &EndpointKey) -> Option<pb::RenewedEndpoint> {
     }
 }
 
-/// What another member says was renewed.
+/// Parses a renewal that another member forwarded.
 pub(super) fn read_renewal(message: pb::RenewedEndpoint) -> Option<EndpointKey> {
     let service = crate::model::Name::new(&message.service).ok()?;
     let created_revision = Revision(message.created_revision);
@@ -339,7 +338,7 @@ mod tests {
         assert_eq!(
             ended(1, &state, 39),
             [""; 0],
-            "nobody could renew for half a minute"
+            "renewals were impossible for 30 seconds"
         );
         lock(&leases.table)
             .leases
@@ -347,7 +346,11 @@ mod tests {
             .unwrap()
             .until += Duration::from_secs(5);
         assert_eq!(ended(1, &state, 40), ["b"]);
-        assert_eq!(ended(2, &state, 99), [""; 0], "a new leader begins anew");
+        assert_eq!(
+            ended(2, &state, 99),
+            [""; 0],
+            "a new leader restarts all leases"
+        );
         let delete = Operation::Delete { key };
         apply(
             &mut state,

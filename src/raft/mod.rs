@@ -3,22 +3,23 @@
 //! ```text
 //!  propose --> proposals --+--> raft core (openraft) --> store: log, sync, apply --> State
 //!  read -----> reads ------+        |      ^
-//!                                network  server
-//!                                   |      ^
-//!                                   +-> peers (gRPC, proto/peer.proto)
+//!                                 network  server
+//!                                    |      ^
+//!                                    +-> peers (gRPC, proto/peer.proto)
 //! ```
 //!
-//! [`Node`] is the handle. Everything behind it is in one `Shared` value and in tasks that end with the node.
+//! [`Node`] is the handle. Its state is in one `Shared` value, and its tasks end when it stops.
 //!
 //! | folder | purpose |
 //! |---|---|
-//! | `proposals` | batches of commands to the leader, with "not applied" and "unknown" kept apart; linearizable reads; `wait=live` |
-//! | `membership` | creating a cluster, joining, promoting and removing members, leader transfer, feature level |
-//! | `health` | status of the other members, comparison of digests, snapshots and log compaction |
-//! | `peers` | connections between nodes: TLS, plaintext or simulated; identity checks; messages (`wire`) |
+//! | `proposals` | batching of commands to the leader; linearizable reads; `wait=live` |
+//! | `membership` | bootstrap, joining, promotion and removal; leader transfer; feature level |
+//! | `health` | member status, digest comparison, snapshots and log compaction |
+//! | `peers` | TLS, plaintext or simulated connections; identity checks; messages (`wire`) |
 //!
-//! openraft's API still changes: only this module and `store` use it. Its own formats are never sent or stored. Absent on
-//! purpose: lease-based reads (they trust clocks), and forwarding over more than one hop.
+//! openraft's API is not stable yet, so only this module and `store` use it, and its own formats
+//! are never sent or stored. Two features are deliberately omitted: lease-based reads, which depend
+//! on clocks, and forwarding over more than one hop.
 
 mod error;
 mod health;
@@ -33,6 +34,7 @@ mod registries;
 mod server;
 mod shared;
 mod status;
+mod supervision;
 #[cfg(test)]
 mod tests;
 
@@ -44,5 +46,5 @@ pub use options::{NodeOptions, RaftSettings};
 pub use registries::RegistryStatus;
 pub use status::{ClusterStatus, MemberLive, MemberStatus, Role};
 
-/// How the admin API begins its refusal of a call that was meant for the peer address.
+/// The prefix of the error with which the admin API rejects a call intended for the peer address.
 pub const NOT_A_PEER_ADDRESS: &str = "this is an admin address";

@@ -1,4 +1,4 @@
-//! The handle to a running node, and its life: start, hand-over, shutdown.
+//! The handle to a running node, with its startup and shutdown.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -31,6 +31,9 @@ use super::registries::{RegistryReports, RegistryStatus};
 use super::server;
 use super::shared::{Raft, Shared};
 use super::status::{ClusterStatus, MemberLive};
+use super::supervision::{
+    STOP_TIMEOUT, stop_core, stop_raft_on_removal, stop_raft_on_storage_failure, watch_core,
+};
 use crate::limits::Limits;
 use crate::model::{Command, EndpointKey, NodeId, Outcome, Revision, State};
 use crate::observe::KnownBug;
@@ -39,32 +42,35 @@ use crate::store::{
     self, AppliedState, ClusterId, Incarnation, LogCloser, LogStore, SnapshotTrigger, StateMachine,
 };
 
-/// Entries of one append, before bytes cut it further.
+/// The maximum number of entries in one append. The byte limit may reduce it further.
 const APPEND_ENTRIES_MAX: u64 = 1024;
-/// How long a stop waits for tasks.
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A running node. Clones are cheap and share it. It runs on the runtime that started it; calls may come from any other.
+/// A running node. Clones are cheap and refer to the same node.
+///
+/// The node's tasks run on the runtime that started it, but its methods may be called from any
+/// runtime.
 #[derive(Debug, Clone)]
 pub struct Node {
     shared: Arc<Shared>,
     closer: LogCloser,
 }
 
-/// What the Raft core takes over when it starts.
+/// The resources that the Raft core takes ownership of when it starts.
 struct Core {
     config: Arc<Config>,
     log: LogStore,
     state_machine: StateMachine,
-    advisor: SnapshotTrigger,
+    snapshot_trigger: SnapshotTrigger,
 }
 
 impl Node {
-    /// Starts the node: serves its peers at once, forms its cluster in the background where the data directory is empty.
+    /// Starts the node. It serves peers immediately. If the data directory is empty, it forms or
+    /// joins a cluster in the background.
     ///
     /// # Errors
     ///
-    /// The options do not fit each other or the data directory, or the Raft core finds its storage unusable.
+    /// Fails if the options conflict with each other or with the data directory, or if the Raft
+    /// core cannot use its storage.
     pub async fn start(options: NodeOptions) -> Result<Node, StartError> {
         let config = raft_config(&options.cluster_name, options.settings)?;
         let opened = options.opened;
@@ -137,10 +143,10 @@ impl Node {
             config,
             log: opened.log,
             state_machine: opened.state_machine,
-            advisor: opened.advisor,
+            snapshot_trigger: opened.advisor,
         };
         if let Some(known) = &known {
-            // Before the first peer asks, or it would be refused.
+            // Set the identity before the server starts, or early requests would be refused.
             shared.identity.join(known.cluster_id, known.node_id);
         }
         shared
@@ -177,19 +183,20 @@ impl Node {
         })
     }
 
-    /// Shares `keys` with the other members from now on. `is_encrypted`: all that members say to each other goes over mutual TLS.
+    /// Starts sharing `keys` with the other members. `is_encrypted` states whether all peer traffic
+    /// uses mutual TLS.
     pub fn share_keys(&self, keys: Arc<ClusterKeys>, is_encrypted: bool) {
-        // A second time changes nothing.
+        // Later calls have no effect.
         let _ = self
             .shared
             .key_sharing
             .set(KeySharing { keys, is_encrypted });
     }
 
-    /// Shares what is counted in `limits` with the other members from now on.
+    /// Starts sharing the rate limit counts in `limits` with the other members.
     pub fn share_limits(&self, limits: Arc<Limits>) {
         let sharing = Arc::new(CountSharing::new(limits));
-        // A second time changes nothing.
+        // Later calls have no effect.
         if self.shared.count_sharing.set(Arc::clone(&sharing)).is_ok() {
             self.shared.tasks.spawn_on(
                 rate_limits::run(Arc::clone(&self.shared), sharing),
@@ -198,37 +205,42 @@ impl Node {
         }
     }
 
-    /// A registered endpoint is still there. Gives how long no leader has taken word of such renewals.
+    /// Renews the lease of a registered endpoint. Returns the time since a leader last acknowledged
+    /// renewals.
     pub fn renew_endpoint(&self, key: EndpointKey) -> Duration {
         self.shared.leases.renew(key)
     }
 
-    /// The term in which this node leads, if it does and a quorum follows.
+    /// Returns the current term if this node is the leader and has a quorum.
     pub fn leading_term(&self) -> Option<u64> {
         let term = self.shared.raft()?.metrics().borrow_watched().current_term;
         self.shared.leads_with_quorum().then_some(term)
     }
 
-    /// Whether this node knows a leader that a quorum follows.
+    /// Returns true if this node knows of a leader that has a quorum.
     pub fn has_leader(&self) -> bool {
         self.shared.leader_with_quorum().is_some()
     }
 
-    /// Tells the other nodes about the service registries that this one follows as the leader.
+    /// Sets the status of the service registries that this node watches, for the other nodes to
+    /// read.
     pub fn report_registries(&self, reports: Vec<RegistryStatus>) {
         self.shared.registries.set(reports);
     }
 
-    /// The node that follows service registries, and what it said of them last: the leader, or this node if there is none.
+    /// Returns the node that watches the service registries, and its latest status reports. That
+    /// node is the leader, or this node if there is no leader.
     pub fn registries(&self) -> Option<(NodeId, Vec<RegistryStatus>)> {
         self.shared.registries()
     }
 
-    /// Proposes a command at the leader, from here or over one hop, and waits for its outcome until `deadline`.
+    /// Proposes a command and waits for its outcome until `deadline`. A follower forwards the
+    /// command to the leader.
     ///
     /// # Errors
     ///
-    /// [`ProposeError`] tells whether it may have happened. What certainly did not is tried again until the deadline first.
+    /// The [`ProposeError`] says whether the command may have been applied. If there is no leader
+    /// or quorum, the command is retried until the deadline.
     pub async fn propose(
         &self,
         command: Command,
@@ -237,11 +249,12 @@ impl Node {
         self.shared.propose(command, deadline).await
     }
 
-    /// A State that holds everything that was acknowledged before this call (ReadIndex, Raft 6.4), at any node.
+    /// Returns a state that includes every write acknowledged before this call (ReadIndex, Raft
+    /// 6.4). This works on any node.
     ///
     /// # Errors
     ///
-    /// No leader with a quorum confirmed it before `deadline`.
+    /// Fails if no leader with a quorum confirms the read before `deadline`.
     pub async fn read(&self, deadline: Instant) -> Result<State, ReadError> {
         let shared = &self.shared;
         let mut reason = "no leader".to_owned();
@@ -252,8 +265,8 @@ impl Node {
             if shared.stopping.is_cancelled() {
                 return Err(ReadError::Stopping);
             }
-            if let Some(why) = shared.divergence.aside() {
-                return Err(ReadError::Diverged(why));
+            if let Some(cause) = shared.divergence.isolation_reason() {
+                return Err(ReadError::Diverged(cause));
             }
             if let Some(reason) = shared.removed.borrow().clone() {
                 return Err(ReadError::Unavailable(reason));
@@ -264,7 +277,7 @@ impl Node {
             match tokio::time::timeout_at(deadline, self.read_once()).await {
                 Err(_) => return Err(ReadError::Unavailable(reason)),
                 Ok(Ok(state)) => return Ok(state),
-                Ok(Err(why)) => reason = why,
+                Ok(Err(cause)) => reason = cause,
             }
             if !shared.pause(deadline).await {
                 return Err(ReadError::Unavailable(reason));
@@ -280,7 +293,7 @@ impl Node {
             Some(_) => shared.follower_rounds.join().await?,
         };
         let state = reads::wait_applied(shared.applied.clone(), read).await;
-        if shared.divergence.aside().is_some() {
+        if shared.divergence.isolation_reason().is_some() {
             return Err(
                 "this node has isolated itself because its data differs from the majority"
                     .to_owned(),
@@ -289,47 +302,50 @@ impl Node {
         state.ok_or_else(|| "this node is stopping".to_owned())
     }
 
-    /// This node's State as it stands; it may be behind.
+    /// Returns this node's current state, which may be stale.
     pub fn state(&self) -> State {
         self.shared.states.borrow().clone()
     }
 
-    /// Follows this node's State, after every applied batch.
+    /// Subscribes to this node's state, which is updated after every applied batch.
     pub fn states(&self) -> watch::Receiver<State> {
         self.shared.states.clone()
     }
 
-    /// Follows this node's State with its log id and membership.
+    /// Subscribes to this node's state together with its log ID and membership.
     pub fn applied(&self) -> watch::Receiver<AppliedState> {
         self.shared.applied.clone()
     }
 
-    /// This node's id.
+    /// Returns this node's ID.
     pub fn node_id(&self) -> NodeId {
         self.shared.node_id()
     }
 
-    /// The cluster's id as a UUID; `None` until this node belongs to one.
+    /// Returns the cluster ID as a UUID, or `None` if this node does not belong to a cluster yet.
     pub fn cluster_id(&self) -> Option<Arc<str>> {
         self.shared.identity.cluster_text()
     }
 
-    /// What this node knows of the cluster.
+    /// Returns this node's view of the cluster.
     pub fn status(&self) -> ClusterStatus {
         self.shared.status()
     }
 
-    /// The reason of a storage error, after which this process takes no part in Raft any more.
+    /// Subscribes to the storage error. After such an error, this process no longer takes part in
+    /// Raft.
     pub fn storage_failed(&self) -> watch::Receiver<Option<String>> {
         self.shared.storage_failed.clone()
     }
 
-    /// Why this node can neither form nor join its cluster, once that is certain.
+    /// Subscribes to the error that permanently prevents this node from forming or joining a
+    /// cluster.
     pub fn bootstrap_failed(&self) -> watch::Receiver<Option<String>> {
         self.shared.bootstrap_failed.subscribe()
     }
 
-    /// Waits until every member has published `revision`, has not answered for a second, or `deadline` has passed.
+    /// Waits until every member has published `revision` or has been unresponsive for a second, or
+    /// until `deadline`.
     pub async fn wait_live(&self, revision: Revision, deadline: Instant) -> Vec<MemberLive> {
         self.shared
             .wait_live(
@@ -342,7 +358,8 @@ impl Node {
             .await
     }
 
-    /// The same until every member serves the endpoints of `version`.
+    /// Works like [`Node::wait_live`], but waits until every member serves the endpoints of
+    /// `version`.
     pub async fn wait_endpoints_live(&self, version: u64, deadline: Instant) -> Vec<MemberLive> {
         self.shared
             .wait_live(
@@ -355,17 +372,19 @@ impl Node {
             .await
     }
 
-    /// Hands leadership to a voter that is caught up and has just answered, and waits for a new leader until `deadline`.
-    /// True when another node leads then; a follower does nothing.
+    /// Transfers leadership to a responsive voter that is caught up, and waits for a new leader
+    /// until `deadline`. Returns true if another node is then the leader. On a follower, this does
+    /// nothing and returns true.
     pub async fn hand_over(&self, deadline: Instant) -> bool {
         self.shared.hand_over(None, deadline).await
     }
 
-    /// Asks the node at `peer_address`, which belongs to no cluster, to join this one; gives its id once it is a learner.
+    /// Invites the node at `peer_address`, which must not belong to a cluster, to join this one.
+    /// Returns its ID once it is a learner.
     ///
     /// # Errors
     ///
-    /// [`MemberError`] tells whether it may have happened.
+    /// The [`MemberError`] says whether the node may have been added.
     pub async fn add_member(
         &self,
         peer_address: &str,
@@ -377,11 +396,12 @@ impl Node {
             .await
     }
 
-    /// Changes one member, here or at the leader over one hop, and waits until this node shows it.
+    /// Changes one member and waits until this node's status reflects the change. A follower
+    /// forwards the change to the leader.
     ///
     /// # Errors
     ///
-    /// [`MemberError`] tells whether it may have happened.
+    /// The [`MemberError`] says whether the change may have been applied.
     pub async fn change_member(
         &self,
         change: MemberChange,
@@ -390,11 +410,11 @@ impl Node {
         self.shared.change_member(change, deadline).await
     }
 
-    /// Raises the level of features that commands may use, where every member knows it.
+    /// Raises the feature level to `level` if every member supports it.
     ///
     /// # Errors
     ///
-    /// [`MemberError`] tells whether it may have happened.
+    /// The [`MemberError`] says whether the level may have been raised.
     pub async fn raise_feature_level(
         &self,
         level: u32,
@@ -403,19 +423,20 @@ impl Node {
         self.shared.raise_feature_level(level, deadline).await
     }
 
-    /// The Raft core.
+    /// Returns the Raft core.
     #[cfg(test)]
     pub(super) fn core(&self) -> Raft {
         self.shared.raft().unwrap()
     }
 
-    /// Ends the Raft core behind the node's back.
+    /// Stops the Raft core without notifying the node, to simulate a crash of the core.
     #[cfg(test)]
     pub(super) async fn end_core(&self) {
         stop_core(&self.core()).await;
     }
 
-    /// Stops the Raft side and the peer server, and closes the store. Calls under way end with an error.
+    /// Stops the Raft core and the peer server, and closes the store. Calls in flight fail with an
+    /// error.
     pub async fn shutdown(&self) {
         let shared = &self.shared;
         shared.stopping.cancel();
@@ -427,7 +448,7 @@ impl Node {
             .await
             .is_err()
         {
-            tracing::warn!("tasks of the node still run");
+            tracing::warn!("some of the node's tasks are still running");
         }
         shared.raft.send_replace(None);
         if tokio::time::timeout(STOP_TIMEOUT, self.closer.close())
@@ -446,7 +467,7 @@ fn check_empty(
 ) -> Result<(), StartError> {
     if !is_empty {
         return Err(StartError::Identity(format!(
-            "it holds Raft data but no identity: {}",
+            "it contains Raft data but no identity: {}",
             store::replace(node_id)
         )));
     }
@@ -468,14 +489,16 @@ fn raft_config(name: &str, settings: RaftSettings) -> Result<Arc<Config>, StartE
         election_timeout_min: millis(settings.election_timeout_min),
         election_timeout_max: millis(settings.election_timeout_max),
         max_payload_entries: APPEND_ENTRIES_MAX,
-        // Snapshots and purges follow `compaction` alone.
+        // Only the `compaction` module triggers snapshots and purges.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         replication_lag_threshold: u64::MAX,
         enable_pre_vote: Some(true),
-        // A leader that restarts within its lease must not lead on: its followers may have committed what it never flushed.
+        // A leader that restarts within its lease must not resume leading, because its followers
+        // may have committed entries that it never flushed.
         enable_leader_restore: Some(KnownBug::LeaderRestore.is_on()),
-        // A leader that hears no quorum falls silent for this long, so that the others can elect one that does.
+        // A leader that loses its quorum stays silent for this long, so that the other nodes can
+        // elect a leader that has one.
         quorum_loss_probe_interval: Some(millis(settings.election_timeout_max).saturating_mul(2)),
         ..Config::default()
     };
@@ -506,7 +529,7 @@ async fn start_raft(shared: &Arc<Shared>, core: Core) -> Result<Raft, StartError
     shared.tasks.spawn(compaction::run(
         Arc::clone(shared),
         raft.clone(),
-        core.advisor,
+        core.snapshot_trigger,
     ));
     shared
         .tasks
@@ -514,7 +537,8 @@ async fn start_raft(shared: &Arc<Shared>, core: Core) -> Result<Raft, StartError
     Ok(raft)
 }
 
-/// The lowest initial member writes the first membership, also when it was stopped before it could.
+/// Spawns the task that writes the first membership, if this node has the lowest initial ID. This
+/// also resumes a bootstrap that was interrupted.
 fn spawn_form(shared: &Arc<Shared>, raft: Raft, cluster: ClusterId) {
     if shared.initial_members.keys().next() != Some(&shared.node_id()) {
         return;
@@ -573,70 +597,4 @@ fn spawn_rounds(
         })
         .await;
     });
-}
-
-/// A Raft core that ends by itself, by a panic for instance, leaves a node that looks alive and never learns anything again. That is
-/// the same to its users as a storage that failed, and is reported and answered as such.
-async fn watch_core(shared: Arc<Shared>, raft: Raft) {
-    let mut metrics = raft.metrics();
-    let ended = async {
-        loop {
-            if let Err(error) = &metrics.borrow_and_update().running_state {
-                return error.to_string();
-            }
-            if metrics.changed().await.is_err() {
-                return "its metrics have ended".to_owned();
-            }
-        }
-    };
-    if let Some(reason) = shared.stopping.run_until_cancelled(ended).await
-        && !shared.stopping.is_cancelled()
-        && shared.removed.borrow().is_none()
-    {
-        shared.failure.set(&format!("raft core ended: {reason}"));
-    }
-}
-
-/// Stops the core; a disk that is stuck can keep it from ending.
-async fn stop_core(raft: &Raft) {
-    match tokio::time::timeout(STOP_TIMEOUT, raft.shutdown()).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::warn!(%error, "raft core did not end in order"),
-        Err(_) => tracing::warn!("raft core still runs"),
-    }
-}
-
-async fn stop_raft_on_removal(shared: Arc<Shared>) {
-    let mut removed = shared.removed.subscribe();
-    let Some(Ok(_)) = shared
-        .stopping
-        .run_until_cancelled(removed.wait_for(Option::is_some))
-        .await
-    else {
-        return;
-    };
-    shared.metrics.raft_is_leader.set(0);
-    if let Some(raft) = shared.raft() {
-        stop_core(&raft).await;
-    }
-}
-
-async fn stop_raft_on_storage_failure(shared: Arc<Shared>) {
-    let mut failed = shared.storage_failed.clone();
-    let failure = async {
-        let reason = failed.wait_for(Option::is_some).await.ok()?;
-        reason.clone()
-    };
-    let Some(Some(reason)) = shared.stopping.run_until_cancelled(failure).await else {
-        return;
-    };
-    tracing::error!(
-        reason,
-        "storage failed: the Raft part of this process stops permanently"
-    );
-    shared.metrics.storage_failed.set(1);
-    shared.metrics.raft_is_leader.set(0);
-    if let Some(raft) = shared.raft() {
-        stop_core(&raft).await;
-    }
 }

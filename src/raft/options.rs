@@ -1,4 +1,4 @@
-//! What a node is started with.
+//! The options for starting a node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,14 +10,14 @@ use crate::model::{NodeId, Published};
 use crate::observe::{Metrics, SchedulingGap};
 use crate::store::Opened;
 
-/// Raft's timing. All nodes of a cluster should have the same.
+/// The Raft timing settings. All nodes of a cluster should use the same values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RaftSettings {
-    /// Between two heartbeats of a leader. Default 50 ms.
+    /// The interval between a leader's heartbeats. The default is 50 ms.
     pub heartbeat: Duration,
-    /// The shortest time without a leader after which a node stands for election. Default 150 ms.
+    /// The minimum time without a leader before a node starts an election. The default is 150 ms.
     pub election_timeout_min: Duration,
-    /// The longest; also the leader's lease. Default 250 ms.
+    /// The maximum election timeout, which is also the leader's lease. The default is 250 ms.
     pub election_timeout_max: Duration,
 }
 
@@ -31,30 +31,33 @@ impl Default for RaftSettings {
     }
 }
 
-/// Everything that [`super::Node::start`] needs.
+/// The arguments of [`super::Node::start`].
 #[derive(Debug)]
 pub struct NodeOptions {
-    /// This node's id; without one it has its data directory's, or gets one from the cluster that it joins.
+    /// This node's ID. If unset, the ID comes from the data directory or from the cluster that the
+    /// node joins.
     pub node_id: Option<NodeId>,
-    /// Nodes of a cluster with another name are refused.
+    /// The cluster's name. Nodes with a different cluster name are refused.
     pub cluster_name: String,
-    /// Peer addresses of the members of a new cluster, this node's among them. Empty: this node joins a running one.
+    /// The peer addresses of all members of a new cluster, including this node. If empty, this node
+    /// joins a running cluster.
     pub initial_members: BTreeMap<NodeId, String>,
-    /// Peer address of a member of the cluster to join. Without it an empty node that has no initial members waits until it is added.
+    /// The peer address of a member of the cluster to join. Without it, an empty node with no
+    /// initial members waits to be added.
     pub join: Option<String>,
-    /// Where peers reach this node, as it tells the cluster that it joins.
+    /// The peer address that this node advertises when it joins a cluster.
     pub peer_address: String,
-    /// Raft's timing.
+    /// The Raft timing settings.
     pub settings: RaftSettings,
-    /// The data directory, open.
+    /// The opened data directory.
     pub opened: Opened,
-    /// Where clients reach this node's admin API; told to the other members.
+    /// The address of this node's admin API, which is advertised to the other members.
     pub admin_address: String,
-    /// What this node's table serves.
+    /// The revision and endpoints version that this node's table serves.
     pub published: watch::Receiver<Published>,
-    /// How peers reach this node and it them; already bound.
+    /// The transport for peer connections in both directions. Its listener is already bound.
     pub transport: Transport,
-    /// How late this process runs.
+    /// The measured scheduling delay of this process.
     pub scheduling_gap: SchedulingGap,
     /// This node's metrics.
     pub metrics: Metrics,

@@ -1,11 +1,13 @@
-//! Exchanges the counts of rate limits with the other members.
+//! Exchanges rate limit counts with the other members.
 //!
-//! Large counts are sent immediately, at most every [`PAUSE`]; all others every [`TICKS_OF_INTERVAL`] ticks. An idle cluster sends nothing. A message
-//! is never repeated: a member that may have missed one, or that restarted, gets the levels of the buckets instead, and adopts those that are
-//! emptier than its own.
+//! Large counts are sent immediately, but at most once per [`URGENT_INTERVAL`]. All others are sent
+//! every [`TICKS_PER_SEND`] ticks, and an idle cluster sends nothing. Messages are never resent. A
+//! member that restarted or may have missed a message receives the bucket levels instead, and
+//! adopts each level that is emptier than its own.
 //!
-//! Two members that reach a third but not each other both hear a majority, and each would grant the whole limit. So a node that cannot reach some
-//! member asks the others for their levels with every count that it sends.
+//! If two members can reach a third but not each other, both see a majority, and each would grant
+//! the whole limit. A node that cannot reach some member therefore requests the others' levels with
+//! every count that it sends.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,44 +24,45 @@ use crate::model::limits::RATE_LIMIT_LEVEL;
 use crate::observe::KnownBug;
 use crate::pb::peer as pb;
 
-/// Between two looks at who is there.
+/// The interval at which member reachability is checked.
 const TICK: Duration = Duration::from_millis(100);
-/// Ticks between two messages that are not urgent.
-const TICKS_OF_INTERVAL: u32 = 3;
-/// Between two urgent messages.
-const PAUSE: Duration = Duration::from_millis(5);
+/// The number of ticks between non-urgent messages.
+const TICKS_PER_SEND: u32 = 3;
+/// The minimum interval between urgent messages.
+const URGENT_INTERVAL: Duration = Duration::from_millis(5);
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// A member that does not respond is probed again after this.
+/// The delay before an unresponsive member is probed again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// A member is heard from while its last response is no older.
-const HEARD_FOR: Duration = Duration::from_secs(1);
-/// Keys of one message.
+/// The time after its last response for which a member counts as reachable.
+const REACHABLE_FOR: Duration = Duration::from_secs(1);
+/// The maximum number of keys in one message.
 pub(super) const KEYS_MAX: usize = 10_000;
 
-/// What this node counts, and what it has yet to send.
+/// This node's rate limit counts, and the updates that it has yet to send.
 #[derive(Debug)]
 pub(super) struct CountSharing {
     limits: Arc<Limits>,
-    /// Of this process: one that restarted has lost its counts.
+    /// A random ID for this process. It lets peers detect a restart, which loses all counts.
     process: u64,
     members: Mutex<BTreeMap<NodeId, Member>>,
 }
 
-/// What another member has yet to get.
+/// The updates that are pending for one other member.
 #[derive(Debug, Default)]
 struct Member {
-    /// Its process; `None` while it cannot be reached.
+    /// The member's process ID, or `None` while it is unreachable.
     process: Option<u64>,
     unsent: HashMap<u64, u64>,
-    /// Levels that are waiting, one list for each message.
+    /// The bucket levels that are waiting to be sent, with one list per message.
     levels: Vec<Vec<Taken>>,
     knows_levels: bool,
-    is_called: bool,
+    is_in_flight: bool,
     not_before: Option<Instant>,
 }
 
 impl Member {
-    /// Another process, or none, starts again with the levels: nobody knows what it got.
+    /// Records the member's process ID. After a restart or a failed call, it is unknown which
+    /// counts the member has, so the levels are sent again.
     fn note_process(&mut self, process: Option<u64>) {
         if self.process != process {
             self.process = process;
@@ -69,14 +72,15 @@ impl Member {
         }
     }
 
-    /// The next message: what it says, and whether that are levels. `None`: there is nothing to say.
+    /// Returns the content of the next message, and whether it consists of levels instead of
+    /// counts. Returns `None` if nothing is due.
     fn next(&mut self, limits: &Limits) -> Option<(Vec<Taken>, bool)> {
         let now = Instant::now();
-        if self.is_called || self.not_before.is_some_and(|time| time > now) {
+        if self.is_in_flight || self.not_before.is_some_and(|time| time > now) {
             return None;
         }
         if self.process.is_none() {
-            // A probe, from which the member also learns of this process.
+            // Send an empty probe, which also tells the member this node's process ID.
             return Some((Vec::new(), true));
         }
         if !std::mem::replace(&mut self.knows_levels, true) && !KnownBug::RestartForgets.is_on() {
@@ -116,7 +120,7 @@ impl CountSharing {
         self.members.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes what the member `sender` counted.
+    /// Applies the counts or levels that member `sender` sent.
     pub(super) fn take(
         &self,
         sender: NodeId,
@@ -153,13 +157,13 @@ impl CountSharing {
         }
     }
 
-    /// Queues `taken` for the members `others`.
+    /// Queues the counts in `taken` for each member in `others`.
     fn note(&self, others: &[NodeId], taken: &[Taken]) {
         let mut members = self.members();
         members.retain(|id, _| others.contains(id));
         for id in others {
             let member = members.entry(*id).or_default();
-            // Levels that are made later hold it too.
+            // A member that has yet to get the levels will receive these counts as part of them.
             if member.knows_levels && !KnownBug::CountsNotSent.is_on() {
                 for Taken { key, nanos } in taken {
                     let unsent = member.unsent.entry(*key).or_default();
@@ -169,13 +173,14 @@ impl CountSharing {
         }
     }
 
-    /// The messages that are due, without their headers. Their members count as called.
+    /// Returns the messages that are due, without headers, and marks their recipients as having a
+    /// call in flight.
     fn messages(&self) -> Vec<(NodeId, pb::ShareCountsRequest)> {
         let mut members = self.members();
         let misses_some = members.values().any(|member| member.process.is_none());
         let due = members.iter_mut().filter_map(|(id, member)| {
             let (taken, are_levels) = member.next(&self.limits)?;
-            member.is_called = true;
+            member.is_in_flight = true;
             let (keys, nanos) = taken.iter().map(|taken| (taken.key, taken.nanos)).unzip();
             let wants_levels = misses_some && !are_levels;
             Some((
@@ -193,10 +198,10 @@ impl CountSharing {
         due.collect()
     }
 
-    /// Sends one of [`CountSharing::messages`], and notes what came of it.
+    /// Sends one message from [`CountSharing::messages`] and records the result.
     async fn send(&self, shared: &Shared, id: NodeId, mut request: pb::ShareCountsRequest) {
         request.header = Some(shared.identity.header(id));
-        let asked = if request.wants_levels {
+        let requested_keys = if request.wants_levels {
             request.keys.clone()
         } else {
             Vec::new()
@@ -208,14 +213,14 @@ impl CountSharing {
             Err(_) => None,
         };
         if let Some(response) = &response {
-            let levels = asked
+            let levels = requested_keys
                 .into_iter()
                 .zip(&response.levels)
                 .map(|(key, &nanos)| Taken { key, nanos });
             self.limits.adopt_overdrawn(levels, Instant::now());
         }
         if let Some(member) = self.members().get_mut(&id) {
-            member.is_called = false;
+            member.is_in_flight = false;
             member.not_before = response.is_none().then(|| Instant::now() + RETRY_DELAY);
             member.note_process(response.map(|response| response.process));
         }
@@ -236,29 +241,29 @@ pub(super) async fn run(shared: Arc<Shared>, sharing: Arc<CountSharing>) {
                     () = shared.stopping.cancelled() => return,
                     Some(called) = calls.join_next() => {
                         if let Err(error) = called {
-                            tracing::error!(%error, "a message about rate limits failed");
+                            tracing::error!(%error, "a task that sends rate limit counts failed");
                             sharing.members().clear();
                         }
                         None
                     }
                     _ = ticks.tick() => {
                         tick = tick.wrapping_add(1);
-                        shared.note_heard(&sharing.limits);
+                        shared.update_member_counts(&sharing.limits);
                         let now = sharing.limits.dropped();
                         shared.metrics.rate_limit_dropped_keys.inc_by(now - std::mem::replace(&mut dropped, now));
-                        tick.is_multiple_of(TICKS_OF_INTERVAL).then_some(false)
+                        tick.is_multiple_of(TICKS_PER_SEND).then_some(false)
                     }
                     () = sharing.limits.is_urgent(), if !is_urgent => {
                         is_urgent = true;
                         None
                     }
-                    () = sleep_until(sent_at + PAUSE), if is_urgent => {
+                    () = sleep_until(sent_at + URGENT_INTERVAL), if is_urgent => {
                         is_urgent = false;
         sent_at = tokio::time::Instant::now();
                         Some(true)
                     }
                 };
-        // Older members would not know what this is about.
+        // Members with an older version would not understand these messages.
         if shared.states.borrow().feature_level() < RATE_LIMIT_LEVEL {
             continue;
         }
@@ -276,22 +281,22 @@ pub(super) async fn run(shared: Arc<Shared>, sharing: Arc<CountSharing>) {
 }
 
 impl Shared {
-    /// Says from how many members this node hears.
-    fn note_heard(&self, limits: &Limits) {
+    /// Updates `limits` with the total number of members and the number that are reachable.
+    fn update_member_counts(&self, limits: &Limits) {
         if let Some(cluster) = self.identity.cluster_id() {
             limits.seed(u128::from_be_bytes(cluster.0));
         }
         let others = self.other_members();
-        let is_heard = |id: &&NodeId| {
+        let is_reachable = |id: &&NodeId| {
             self.board
                 .silent_since(**id)
-                .is_none_or(|since| since.elapsed() <= HEARD_FOR)
+                .is_none_or(|since| since.elapsed() <= REACHABLE_FOR)
         };
-        let heard = others
+        let reachable = others
             .iter()
-            .filter(|id| KnownBug::SilenceUnnoticed.is_on() || is_heard(id))
+            .filter(|id| KnownBug::SilenceUnnoticed.is_on() || is_reachable(id))
             .count();
         let count = |others: usize| u32::try_from(others + 1).unwrap_or(u32::MAX);
-        limits.set_members(count(others.len()), count(heard));
+        limits.set_members(count(others.len()), count(reachable));
     }
 }

@@ -1,4 +1,4 @@
-//! What the leader says of the service registries that it follows.
+//! The status that the leader reports for the service registries that it watches.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -6,34 +6,34 @@ use super::shared::Shared;
 use crate::model::NodeId;
 use crate::pb::peer as pb;
 
-/// Registries of one answer, and problems of one registry, that are looked at.
+/// The maximum number of registries read from one response.
 const REGISTRIES_MAX: usize = 64;
 const PROBLEMS_MAX: usize = 8;
-/// Characters of a problem.
+/// The maximum length of a problem description, in characters.
 const PROBLEM_CHARS_MAX: usize = 300;
 
-/// How a service registry is doing.
+/// The status of a service registry.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RegistryStatus {
-    /// The `Discovery` resource.
+    /// The name of the `Discovery` resource.
     pub name: String,
-    /// When it answered last, as Unix time.
+    /// The Unix time of the registry's last response.
     pub answered_at: Option<u64>,
-    /// Services that are taken from it.
+    /// The number of services that are read from the registry.
     pub services: usize,
-    /// Those whose last query failed.
+    /// The number of services whose last query failed.
     pub failed_services: usize,
-    /// Instances that it lists.
+    /// The number of instances that the registry lists.
     pub instances: usize,
-    /// Those that get requests.
+    /// The number of instances that receive requests.
     pub ready: usize,
-    /// Those that it lists no more and that are still used.
+    /// The number of instances that are no longer listed but are still in use.
     pub held: usize,
-    /// What people should know.
+    /// Human-readable descriptions of current problems.
     pub problems: Vec<String>,
 }
 
-/// What this node says of registries while it leads.
+/// The registry status that this node reports while it is the leader.
 #[derive(Debug, Default)]
 pub(super) struct RegistryReports(Mutex<Vec<RegistryStatus>>);
 
@@ -51,7 +51,7 @@ impl RegistryReports {
 }
 
 impl Shared {
-    /// Who follows registries, and what it says of them; `None` if nobody does.
+    /// Returns the node that watches the registries and its reports, or `None` if no node does.
     pub(super) fn registries(&self) -> Option<(NodeId, Vec<RegistryStatus>)> {
         let own = self.registries.get();
         let Some(leader) = self.leader_with_quorum() else {

@@ -1,4 +1,4 @@
-//! What this node answers its peers.
+//! The gRPC service that handles requests from peers.
 
 use std::io;
 use std::sync::Arc;
@@ -32,24 +32,27 @@ use crate::pb::peer::peer_server::{Peer, PeerServer};
 use crate::pb::peer::snapshot_request::Part;
 use crate::store::{Snapshot, SnapshotFile, Vote};
 
-/// Calls of one connection that are under way at once.
+/// The maximum number of concurrent calls on one connection.
 const STREAMS_MAX: u32 = 8192;
-/// Calls that were given up before this node looked at them. A node that stood still for seconds finds as many as its peers made
-/// meanwhile; above this the connection ends, and with it forwarded proposals whose outcome nobody knows then.
+/// The maximum number of calls that a peer may cancel before this node has accepted them.
+///
+/// A node that stalls for seconds finds every call that its peers made in that time cancelled.
+/// Exceeding the limit closes the connection, which leaves the outcome of forwarded proposals
+/// unknown.
 const PENDING_RESETS_MAX: usize = STREAMS_MAX as usize;
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
-/// How long a peer may ask this node to wait for its table.
+/// The maximum time that a peer may ask this node to wait for a table to be published.
 const PUBLISHED_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The version that this node reports.
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Serves peers until the node stops; then gives calls under way a moment.
+/// Serves peers until the node stops, and then lets calls in flight finish.
 pub(super) async fn run(transport: Transport, shared: Arc<Shared>) {
     if let Err(error) = serve(transport.incoming(&shared.metrics), &shared).await {
-        tracing::error!(address = shared.peer_address, %error, "peers are not served any more");
+        tracing::error!(address = shared.peer_address, %error, "the peer server has stopped");
     }
 }
 
@@ -82,8 +85,8 @@ fn malformed(error: WireError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// A message, and the node that its sender has proved to be.
-fn opened<T>(request: Request<T>) -> (T, Proved) {
+/// Splits a request into its message and its authenticated sender.
+fn split_request<T>(request: Request<T>) -> (T, Proved) {
     let sender = request
         .extensions()
         .get::<Proved>()
@@ -92,7 +95,7 @@ fn opened<T>(request: Request<T>) -> (T, Proved) {
     (request.into_inner(), sender)
 }
 
-/// A refusal before anything was done.
+/// Returns the status for a request that was refused without any effect.
 fn refused(reason: impl Into<String>) -> Status {
     Status::failed_precondition(reason)
 }
@@ -105,7 +108,8 @@ fn core_failed(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }
 
-/// Installs a snapshot, waits until the entries that it covers are durable, and returns this node's vote.
+/// Installs a snapshot, waits until the entries that it covers are durable, and returns this node's
+/// vote.
 ///
 /// Before 0.10.2, openraft immediately acknowledges a snapshot of entries that it knows to be
 /// committed, even if they are not synced yet. The leader would count them as stored here. The
@@ -135,7 +139,7 @@ async fn install_durably(raft: &Raft, vote: Vote, snapshot: Snapshot) -> Result<
 }
 
 impl PeerService {
-    /// The Raft core, for a message of a peer that may speak to it.
+    /// Checks that a peer's message may be processed, and returns the Raft core.
     fn admit(&self, header: Option<&pb::Header>, sender: Proved) -> Result<Raft, Status> {
         self.shared.identity.admit(header, sender)?;
         if let Some(reason) = self.shared.storage_failure() {
@@ -155,7 +159,7 @@ impl PeerService {
             .ok_or_else(|| refused(format!("node {} is starting", self.shared.node_id())))
     }
 
-    /// The same for a message that carries its sender's vote.
+    /// Works like `admit`, and also checks that the message's vote belongs to its sender.
     fn admit_voter(
         &self,
         header: Option<&pb::Header>,
@@ -174,7 +178,7 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::AppendRequest>,
     ) -> Result<Response<pb::AppendResponse>, Status> {
-        let (request, sender) = opened(request);
+        let (request, sender) = split_request(request);
         let raft = self.admit_voter(request.header.as_ref(), request.vote.as_ref(), sender)?;
         let request = wire::read_append_request(request).map_err(malformed)?;
         let response = raft.append_entries(request).await.map_err(core_failed)?;
@@ -185,7 +189,7 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::VoteRequest>,
     ) -> Result<Response<pb::VoteResponse>, Status> {
-        let (request, sender) = opened(request);
+        let (request, sender) = split_request(request);
         let raft = self.admit_voter(request.header.as_ref(), request.vote.as_ref(), sender)?;
         let request = wire::read_vote_request(&request).map_err(malformed)?;
         let response = raft.vote(request).await.map_err(core_failed)?;
@@ -196,7 +200,7 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::VoteRequest>,
     ) -> Result<Response<pb::VoteResponse>, Status> {
-        let (request, sender) = opened(request);
+        let (request, sender) = split_request(request);
         let raft = self.admit_voter(request.header.as_ref(), request.vote.as_ref(), sender)?;
         let request = wire::read_vote_request(&request).map_err(malformed)?;
         let response = raft.pre_vote(request).await.map_err(core_failed)?;
@@ -207,14 +211,16 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<pb::SnapshotRequest>>,
     ) -> Result<Response<pb::SnapshotResponse>, Status> {
-        let (mut parts, sender) = opened(request);
+        let (mut parts, sender) = split_request(request);
         let Some(Part::Head(head)) = next_part(&mut parts).await? else {
-            return Err(Status::invalid_argument("a snapshot begins with its head"));
+            return Err(Status::invalid_argument(
+                "a snapshot must begin with its header",
+            ));
         };
         let raft = self.admit_voter(head.header.as_ref(), head.vote.as_ref(), sender)?;
         let vote = wire::read_vote(head.vote.as_ref()).map_err(malformed)?;
         let meta = wire::read_snapshot_meta(&head).map_err(malformed)?;
-        let _turn = self
+        let _permit = self
             .shared
             .receiving
             .try_acquire()
@@ -222,7 +228,7 @@ impl Peer for PeerService {
         let snapshot = self.receive(parts, head.byte_count, head.crc32c).await?;
         if *snapshot.meta() != meta {
             return Err(Status::invalid_argument(
-                "the snapshot covers something else than its sender says",
+                "the snapshot's metadata does not match its header",
             ));
         }
         let vote = install_durably(&raft, vote, Snapshot { meta, snapshot }).await?;
@@ -235,17 +241,17 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::TransferLeaderRequest>,
     ) -> Result<Response<pb::TransferLeaderResponse>, Status> {
-        let (request, sender) = opened(request);
+        let (request, sender) = split_request(request);
         let raft = self.admit_voter(request.header.as_ref(), request.from.as_ref(), sender)?;
         let request = wire::read_transfer_request(&request).map_err(malformed)?;
-        if let Some(why) = self
+        if let Some(reason) = self
             .shared
             .divergence
-            .aside()
+            .isolation_reason()
             .filter(|_| *request.to_node_id() == self.shared.node_id())
         {
             return Ok(Response::new(pb::TransferLeaderResponse {
-                refused: format!("it has diverged: {why}"),
+                refused: format!("it has diverged: {reason}"),
             }));
         }
         let taken = raft
@@ -263,7 +269,7 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::ProposeRequest>,
     ) -> Result<Response<pb::ProposeResponse>, Status> {
-        let (request, sender) = opened(request);
+        let (request, sender) = split_request(request);
         self.shared
             .identity
             .admit(request.header.as_ref(), sender)?;
@@ -297,7 +303,7 @@ impl Peer for PeerService {
         request: Request<pb::ReadIndexRequest>,
     ) -> Result<Response<pb::ReadIndexResponse>, Status> {
         use pb::read_index_response::Result;
-        let (request, sender) = opened(request);
+        let (request, sender) = split_request(request);
         self.admit(request.header.as_ref(), sender)?;
         let round = self.shared.leader_rounds.join();
         let result = match tokio::time::timeout_at(deadline_of(request.wait_ms), round).await {
@@ -314,8 +320,8 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::HelloRequest>,
     ) -> Result<Response<pb::HelloResponse>, Status> {
-        let (request, sender) = opened(request);
-        // One that has no id yet says 0.
+        let (request, sender) = split_request(request);
+        // A node that has no ID yet sends 0.
         self.shared
             .identity
             .check_claim(Some(request.sender).filter(|&id| id != 0), sender)?;
@@ -326,8 +332,8 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::JoinRequest>,
     ) -> Result<Response<pb::JoinResponse>, Status> {
-        let (request, sender) = opened(request);
-        // One that passes the question on speaks for another.
+        let (request, sender) = split_request(request);
+        // A forwarded request names the joining node, not its sender.
         self.shared
             .identity
             .check_claim(Some(request.node_id).filter(|_| !request.forwarded), sender)?;
@@ -350,12 +356,13 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::ChangeMemberRequest>,
     ) -> Result<Response<pb::ChangeMemberResponse>, Status> {
-        let (request, sender) = opened(request);
+        let (request, sender) = split_request(request);
         self.shared
             .identity
             .admit(request.header.as_ref(), sender)?;
-        let change = MemberChange::read(&request)
-            .ok_or_else(|| refused("a change that this version does not know"))?;
+        let change = MemberChange::read(&request).ok_or_else(|| {
+            refused("this version does not support the requested membership change")
+        })?;
         let changed = self
             .shared
             .change_here(change, deadline_of(request.wait_ms))
@@ -367,7 +374,7 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        let (request, sender) = opened(request);
+        let (request, sender) = split_request(request);
         let raft = self.admit(request.header.as_ref(), sender)?;
         let (term, last_log_index) = {
             let metrics = raft.metrics();
@@ -402,7 +409,11 @@ impl Peer for PeerService {
                 .iter()
                 .map(wire::sample)
                 .collect(),
-            stands_aside: self.shared.divergence.aside().unwrap_or_default(),
+            stands_aside: self
+                .shared
+                .divergence
+                .isolation_reason()
+                .unwrap_or_default(),
             takes_keys: keys.takes_keys,
             key_is_configured: keys.is_configured,
             keys: keys.keys,
@@ -421,7 +432,7 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::AwaitPublishedRequest>,
     ) -> Result<Response<pb::AwaitPublishedResponse>, Status> {
-        let (request, sender) = opened(request);
+        let (request, sender) = split_request(request);
         self.shared
             .identity
             .admit(request.header.as_ref(), sender)?;
@@ -444,10 +455,10 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::RenewEndpointsRequest>,
     ) -> Result<Response<pb::RenewEndpointsResponse>, Status> {
-        let (request, sender) = opened(request);
+        let (request, sender) = split_request(request);
         self.admit(request.header.as_ref(), sender)?;
         if !self.shared.leads_with_quorum() {
-            return Err(refused("this node does not lead"));
+            return Err(refused("this node is not the leader"));
         }
         if request.renewed.len() > RENEWALS_MAX {
             return Err(refused(format!(
@@ -464,7 +475,7 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::ShareCountsRequest>,
     ) -> Result<Response<pb::ShareCountsResponse>, Status> {
-        let (request, sender) = opened(request);
+        let (request, sender) = split_request(request);
         self.shared
             .identity
             .admit(request.header.as_ref(), sender)?;
@@ -475,7 +486,7 @@ impl Peer for PeerService {
             .shared
             .count_sharing
             .get()
-            .ok_or_else(|| refused("this node counts nothing yet"))?;
+            .ok_or_else(|| refused("this node is not counting rate limits yet"))?;
         let sender = request.header.as_ref().map_or(0, |header| header.sender);
         Ok(Response::new(sharing.take(sender, &request)))
     }
@@ -484,13 +495,13 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::ShareKeyRequest>,
     ) -> Result<Response<pb::ShareKeyResponse>, Status> {
-        let (request, sender) = opened(request);
+        let (request, sender) = split_request(request);
         self.admit(request.header.as_ref(), sender)?;
         let sharing = self
             .shared
             .key_sharing
             .get()
-            .ok_or_else(|| refused("this node takes no keys yet"))?;
+            .ok_or_else(|| refused("this node is not accepting keys yet"))?;
         let keys = Arc::clone(&sharing.keys);
         self.shared
             .blocking
@@ -502,7 +513,7 @@ impl Peer for PeerService {
 }
 
 impl PeerService {
-    /// Takes a snapshot's bytes in, up to the announced number, and checks the whole.
+    /// Receives a snapshot of at most `byte_count` bytes, and verifies its length and checksum.
     async fn receive(
         &self,
         mut parts: Streaming<pb::SnapshotRequest>,
@@ -517,7 +528,9 @@ impl PeerService {
             .map_err(disk_failed)?;
         while let Some(part) = next_part(&mut parts).await? {
             let Part::Data(data) = part else {
-                return Err(Status::invalid_argument("a snapshot has one head"));
+                return Err(Status::invalid_argument(
+                    "a snapshot must have only one header",
+                ));
             };
             if incoming.byte_count() + data.len() as u64 > byte_count {
                 return Err(Status::invalid_argument("more bytes than announced"));
@@ -536,7 +549,7 @@ impl PeerService {
     }
 }
 
-/// The next message of a snapshot; one that does not come in time ends it.
+/// Returns the next part of a snapshot. Fails if the part does not arrive in time.
 async fn next_part(parts: &mut Streaming<pb::SnapshotRequest>) -> Result<Option<Part>, Status> {
     let message = tokio::time::timeout(SNAPSHOT_CHUNK_TIMEOUT, parts.message())
         .await

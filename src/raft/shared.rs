@@ -1,4 +1,4 @@
-//! What the parts of a running node share.
+//! The state that all tasks of a running node share.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -37,62 +37,63 @@ use crate::store::{
 /// The Raft core.
 pub(super) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// How long a follower's round waits for the leader.
+/// The time that a follower's read round waits for the leader.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
-/// Between two tries of a call that found no leader.
+/// The delay before retrying a call that found no leader.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// One a node, behind an `Arc`.
+/// The shared state of a node. Each node has one instance, behind an `Arc`.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) identity: Arc<Identity>,
     pub(super) peers: Arc<Peers>,
     pub(super) cluster_name: Arc<str>,
     pub(super) initial_members: BTreeMap<NodeId, String>,
-    /// Of the cluster's name and the initial members.
+    /// The hash of the cluster name and the initial members.
     pub(super) members_hash: Bytes,
-    /// Where peers reach this node, as it tells a cluster that it joins.
+    /// The peer address that this node advertises when it joins a cluster.
     pub(super) peer_address: String,
     pub(super) admin_address: String,
-    /// Set once, when this node belongs to a cluster.
+    /// The Raft core. It is set once this node belongs to a cluster.
     pub(super) raft: watch::Sender<Option<Raft>>,
-    /// Whether the disk had a membership at the start. Raft itself says nothing before it runs, and others ask from the first moment on.
+    /// Whether the disk contained a membership at startup. Peers may ask before the Raft core is
+    /// running and can report it.
     pub(super) was_formed: bool,
     pub(super) applied: watch::Receiver<AppliedState>,
     pub(super) states: watch::Receiver<State>,
     pub(super) published: watch::Receiver<Published>,
     pub(super) snapshots: SnapshotDirectory,
-    /// One snapshot arrives at a time.
+    /// The single permit for receiving a snapshot.
     pub(super) receiving: Arc<Semaphore>,
     pub(super) admission: Admission,
     pub(super) lanes: Lanes,
-    /// Rounds that this node makes as the leader, for its own readers and for followers.
+    /// The read rounds that this node runs as the leader, for local readers and for followers.
     pub(super) leader_rounds: Rounds,
-    /// Rounds that this node makes as a follower, by asking the leader.
+    /// The read rounds that this node runs as a follower, by querying the leader.
     pub(super) follower_rounds: Rounds,
     pub(super) board: MemberReports,
     pub(super) divergence: Divergence,
-    /// What State was at recent log ids.
+    /// The digests of the state at recent log IDs.
     pub(super) samples: Samples,
-    /// Why the storage failed.
+    /// The storage error, if one has occurred.
     pub(super) storage_failed: watch::Receiver<Option<String>>,
-    /// Where the end of the Raft core is reported.
+    /// The handle for reporting an unexpected exit of the Raft core.
     pub(super) failure: Failure,
-    /// Where work runs that waits for the disk.
+    /// The executor for blocking disk work.
     pub(super) blocking: Blocking,
-    /// Why this node cannot form or join its cluster.
+    /// The error that prevents this node from forming or joining a cluster.
     pub(super) bootstrap_failed: watch::Sender<Option<String>>,
-    /// Why this node was removed from the cluster, once it heard so.
+    /// The removal message, once this node has learned that it was removed from the cluster.
     pub(super) removed: watch::Sender<Option<String>>,
-    /// Whom to ask for a cluster to join.
+    /// The member to contact in order to join a cluster.
     pub(super) invitation: watch::Sender<Option<Invitation>>,
-    /// How many hand-overs of leadership are under way: what this node is to write as the leader waits until they are over.
+    /// The number of leadership transfers in progress. The leader delays writes until it is zero.
     pub(super) handing_over: watch::Sender<usize>,
-    /// One change of the members at a time.
+    /// The lock that serialises membership changes.
     pub(super) member_turn: Arc<Mutex<()>>,
-    /// What encrypts secrets, if this node shares it with others.
+    /// The keys that encrypt secrets, if this node shares them with other members.
     pub(super) key_sharing: OnceLock<KeySharing>,
-    /// What this node counts for rate limits, if it serves requests.
+    /// The rate limit counts, if this node serves requests.
     pub(super) count_sharing: OnceLock<Arc<CountSharing>>,
     pub(super) leases: Leases,
     pub(super) registries: RegistryReports,
@@ -100,7 +101,8 @@ pub(super) struct Shared {
     pub(super) scheduling_gap: SchedulingGap,
     pub(super) settings: RaftSettings,
     pub(super) stopping: CancellationToken,
-    /// Where its tasks run, whoever calls: callers of [`super::Node`] may be on threads that have other work.
+    /// The runtime for the node's tasks. Callers of [`super::Node`] may be on threads that have
+    /// other work to do.
     pub(super) runtime: Handle,
     pub(super) tasks: TaskTracker,
 }
@@ -118,7 +120,8 @@ impl Shared {
         self.storage_failed.borrow().clone()
     }
 
-    /// Who leads, as far as this node knows; after a storage error or its removal it hears of nobody any more.
+    /// Returns the leader as far as this node knows. Returns `None` after a storage error or
+    /// removal, because the node then receives no updates.
     pub(super) fn leader(&self) -> Option<NodeId> {
         if self.storage_failed.borrow().is_some() || self.removed.borrow().is_some() {
             return None;
@@ -129,7 +132,7 @@ impl Shared {
             .and_then(|raft| raft.server_metrics().borrow_watched().current_leader)
     }
 
-    /// Whether this node knows a membership: its cluster is formed.
+    /// Returns true if this node knows a membership, which means that its cluster is formed.
     pub(super) fn is_formed(&self) -> bool {
         let has_members = |raft: &Raft| {
             raft.server_metrics()
@@ -142,7 +145,7 @@ impl Shared {
         self.was_formed || self.raft.borrow().as_ref().is_some_and(has_members)
     }
 
-    /// Whether this node leads and a quorum has followed within the lease.
+    /// Returns true if this node is the leader and a quorum has acknowledged it within the lease.
     pub(super) fn leads_with_quorum(&self) -> bool {
         let raft = self.raft.borrow();
         let Some(raft) = raft.as_ref() else {
@@ -164,7 +167,7 @@ impl Shared {
                 .is_some_and(|acked| acked.elapsed() < self.settings.election_timeout_max)
     }
 
-    /// The connections to a member.
+    /// Returns the connections to a member.
     pub(super) fn member(&self, id: NodeId) -> Result<Arc<Peer>, CallError> {
         let address = {
             let raft = self.raft.borrow();
@@ -179,14 +182,18 @@ impl Shared {
                 .map(|member| member.peer_address.clone())
         };
         let address =
-            address.ok_or_else(|| CallError::NotSent(format!("node {id} is no member")))?;
+            address.ok_or_else(|| CallError::NotSent(format!("node {id} is not a member")))?;
         self.peers.get(id, &address)
     }
 
-    /// The connections to a member, of which the one for calls is up. A call that had to wait for it could go out at any moment until
-    /// it is given up, and nobody could say whether it did.
+    /// Returns the connections to a member once the bulk connection is established.
     ///
-    /// Errors: there is none within `limit`, and nothing was sent.
+    /// A call that had to wait for the connection could be sent at any moment before its timeout,
+    /// so its outcome would be unknown.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no connection is established within `limit`. Nothing has been sent in that case.
     pub(super) async fn connected(
         &self,
         id: NodeId,
@@ -200,14 +207,14 @@ impl Shared {
         Ok(peer)
     }
 
-    /// Waits a moment before the next try; false where the deadline comes first.
+    /// Sleeps briefly before a retry. Returns false if the deadline passes first.
     pub(super) async fn pause(&self, deadline: Instant) -> bool {
         let next = Instant::now() + RETRY_DELAY;
         tokio::time::sleep_until(next.min(deadline)).await;
         next < deadline
     }
 
-    /// One round as the leader.
+    /// Runs one read round as the leader.
     pub(super) async fn leader_round(&self) -> RoundAnswer {
         let raft = self
             .raft()
@@ -216,13 +223,13 @@ impl Shared {
             raft.get_read_log_id(ReadPolicy::ReadIndex)
                 .await
                 .map_err(|error| {
-                    // openraft's own text prints the whole membership.
+                    // openraft's own error message would print the entire membership.
                     let reason = match error {
                         RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) => {
                             "the leader did not hear from a quorum"
                         }
                         RaftError::APIError(LinearizableReadError::ForwardToLeader(_)) => {
-                            "this node does not lead any more"
+                            "this node is no longer the leader"
                         }
                         RaftError::Fatal(_) => "the raft core of this node has stopped",
                     };
@@ -231,7 +238,7 @@ impl Shared {
         Ok(*read_log_id.log_id())
     }
 
-    /// One round as a follower: what the leader's round finds.
+    /// Runs one read round as a follower, by requesting the read index from the leader.
     pub(super) async fn follower_round(&self) -> RoundAnswer {
         let leader = self
             .leader()

@@ -1,4 +1,4 @@
-//! What a node knows of its cluster, for people and for readiness.
+//! A node's view of its cluster, for status output and readiness checks.
 
 use std::sync::Arc;
 
@@ -9,56 +9,58 @@ use super::server::VERSION;
 use super::shared::Shared;
 use crate::model::{Digest, NodeId, Revision};
 
-/// A picture of the cluster as this node sees it.
+/// The status of the cluster as this node sees it.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterStatus {
-    /// The cluster's id in hexadecimal; `None` until this node belongs to one.
+    /// The cluster ID as a UUID, or `None` if this node does not belong to a cluster yet.
     pub cluster_id: Option<Arc<str>>,
     /// The cluster's configured name.
     pub cluster_name: Arc<str>,
-    /// This node.
+    /// This node's ID.
     pub node_id: NodeId,
-    /// The leader that a quorum follows, as far as this node knows; `None` without a quorum.
+    /// The leader that a quorum follows, as far as this node knows, or `None` without a quorum.
     pub leader: Option<NodeId>,
-    /// The present term.
+    /// The current Raft term.
     pub term: u64,
     /// Whether this node knows of a leader that a quorum follows.
     pub quorum: bool,
-    /// Every member, by id.
+    /// All members, ordered by ID.
     pub members: Vec<MemberStatus>,
-    /// Why the storage of this node failed, if it did.
+    /// The storage error, if this node's storage has failed.
     pub storage_failed: Option<String>,
-    /// Why this node cannot join or form its cluster, if so.
+    /// The error that prevents this node from forming or joining a cluster, if any.
     pub bootstrap_failed: Option<String>,
-    /// Why this node was removed from the cluster, if it was.
+    /// The removal message, if this node was removed from the cluster.
     pub removed: Option<String>,
-    /// The two sets of voters of a change that is under way.
+    /// The two voter sets of a membership change in progress.
     pub joint: Option<Vec<Vec<NodeId>>>,
-    /// A member differs from this node at an equal revision or log id: who, where, and what this node does about it.
+    /// A description of any divergence: which member differs from this node, at which revision or
+    /// log ID, and how this node reacts.
     pub diverged: Option<String>,
     /// The last log index on this node.
     pub last_log_index: u64,
-    /// The last index that is known here to be committed: by Raft, or because a member has said that it applied it.
+    /// The highest index known to be committed, either from Raft or because a member reported that
+    /// it applied it.
     pub committed_index: u64,
-    /// The last index that was applied here.
+    /// The last index that this node has applied.
     pub applied_index: u64,
-    /// The index that the newest snapshot covers.
+    /// The last index that the newest snapshot covers.
     pub snapshot_index: u64,
     /// The last purged index.
     pub purged_index: u64,
 }
 
-/// What a member may do.
+/// A member's role in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// Votes and counts for the quorum.
+    /// A member that votes and counts towards the quorum.
     Voter,
-    /// Follows the log only.
+    /// A member that only replicates the log.
     Learner,
 }
 
 impl Role {
-    /// `voter` or `learner`.
+    /// Returns `voter` or `learner`.
     pub fn as_str(self) -> &'static str {
         match self {
             Role::Voter => "voter",
@@ -67,43 +69,45 @@ impl Role {
     }
 }
 
-/// One member.
+/// The status of one member.
 #[derive(Debug, Clone)]
 pub struct MemberStatus {
-    /// Its id.
+    /// The member's node ID.
     pub id: NodeId,
-    /// What it may do.
+    /// The member's role.
     pub role: Role,
-    /// Where its peers reach it.
+    /// The address at which peers reach the member.
     pub peer_address: String,
-    /// Where clients reach its admin API.
+    /// The address of the member's admin API.
     pub admin_address: String,
-    /// The version it runs; empty until it answered once.
+    /// The member's raftgate version. It is empty until the member has responded.
     pub version: String,
-    /// The revision of its State, as last reported; `None` until it answered once.
+    /// The last reported revision of the member's state, or `None` if it has not responded yet.
     pub revision: Option<Revision>,
-    /// The digest at that revision.
+    /// The digest of the member's state at `revision`.
     pub digest: Option<Digest>,
-    /// The revision that its table serves, as last reported.
+    /// The last reported revision that the member's table serves.
     pub published: Option<Revision>,
-    /// Entries that it is behind the last log index known here.
+    /// The number of entries by which the member lags behind the last log index known to this node.
     pub lag_entries: u64,
-    /// Whether it answered within the last second.
+    /// Whether the member has responded within the last second.
     pub reachable: bool,
-    /// Where it differs from the majority, or from this node while no majority is known; `None` where it agrees.
+    /// A description of how the member differs from the majority, or from this node if no majority
+    /// is known. It is `None` if the member agrees.
     pub diverged: Option<String>,
 }
 
-/// What became of waiting for one member to publish a revision, or a version of the endpoints.
+/// The result of waiting for one member to publish a revision or an endpoints version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberLive {
-    /// Which member.
+    /// The member's node ID.
     pub id: NodeId,
-    /// What it had published as last heard; `None` where it never answered this node.
+    /// The last published revision that the member reported, or `None` if it has never responded to
+    /// this node.
     pub revision: Option<Revision>,
-    /// Whether it serves what was awaited, or something later.
+    /// Whether the member serves the awaited version or a later one.
     pub live: bool,
-    /// Why not, where it is not live.
+    /// The reason why the member is not live, if it is not.
     pub reason: Option<String>,
 }
 
@@ -140,9 +144,9 @@ impl Shared {
         status.snapshot_index = metrics.snapshot.map_or(0, |id| id.index);
         status.purged_index = metrics.purged.map_or(0, |id| id.index);
         let joint = metrics.membership_config.membership().get_joint_config();
-        // A node that was removed hears no more of how a change ended.
-        let is_under_way = joint.len() > 1 && status.removed.is_none();
-        status.joint = is_under_way.then(|| {
+        // A removed node never learns how the change ended.
+        let is_changing = joint.len() > 1 && status.removed.is_none();
+        status.joint = is_changing.then(|| {
             joint
                 .iter()
                 .map(|voters| voters.iter().copied().collect())
@@ -150,13 +154,13 @@ impl Shared {
         });
         let voters: Vec<NodeId> = metrics.membership_config.voter_ids().collect();
         let reports = self.board.reports();
-        // A node that was removed knows the membership from before.
+        // A removed node still has the old membership, which includes itself.
         let known = metrics
             .membership_config
             .nodes()
             .filter(|(id, _)| status.removed.is_none() || **id != status.node_id);
         for (&id, member) in known {
-            let mut shown = MemberStatus {
+            let mut member_status = MemberStatus {
                 id,
                 role: if voters.contains(&id) {
                     Role::Voter
@@ -174,20 +178,20 @@ impl Shared {
                 diverged: diverged.members.remove(&id),
             };
             if id == self.node_id() {
-                shown.version = VERSION.to_owned();
-                shown.admin_address = self.admin_address.clone();
-                shown.revision = Some(applied.state.revision());
-                shown.digest = Some(applied.state.digest());
-                shown.published = Some(self.published.borrow().revision);
-                shown.lag_entries = status
+                member_status.version = VERSION.to_owned();
+                member_status.admin_address = self.admin_address.clone();
+                member_status.revision = Some(applied.state.revision());
+                member_status.digest = Some(applied.state.digest());
+                member_status.published = Some(self.published.borrow().revision);
+                member_status.lag_entries = status
                     .last_log_index
                     .max(status.committed_index)
                     .saturating_sub(status.applied_index);
-                shown.reachable = true;
+                member_status.reachable = true;
             } else if let Some(report) = reports.get(&id) {
-                shown.fill(report, status.last_log_index);
+                member_status.fill(report, status.last_log_index);
             }
-            status.members.push(shown);
+            status.members.push(member_status);
         }
         status
     }
@@ -206,7 +210,7 @@ impl MemberStatus {
             self.diverged = report
                 .stands_aside
                 .as_ref()
-                .map(|why| format!("it has isolated itself: {why}"));
+                .map(|reason| format!("it has isolated itself: {reason}"));
         }
     }
 }

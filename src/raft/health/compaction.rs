@@ -1,7 +1,9 @@
-//! Keeps the log short: makes a snapshot when the store advises it, and purges the log up to the previous one.
+//! Keeps the log short. Builds a snapshot when the store recommends one, and purges the log up to
+//! the previous snapshot.
 //!
-//! openraft's own policy is off ([`openraft::SnapshotPolicy::Never`]): it counts entries, not bytes, and purges up to the newest
-//! snapshot, without which the previous one would be useless.
+//! openraft's own policy is disabled ([`openraft::SnapshotPolicy::Never`]). It counts entries
+//! instead of bytes, and it purges up to the newest snapshot, which would make the previous
+//! snapshot useless as a fallback.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,18 +11,19 @@ use std::time::Duration;
 use crate::raft::shared::{Raft, Shared};
 use crate::store::{Advice, SnapshotTrigger};
 
-/// After asking for a snapshot that did not come, for instance because one was under way.
-const ASK_AGAIN: Duration = Duration::from_secs(5);
+/// The delay before a snapshot is requested again if none was built, for example because another
+/// was in progress.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Follows the advice until the node stops.
-pub(crate) async fn run(shared: Arc<Shared>, raft: Raft, advisor: SnapshotTrigger) {
+/// Builds snapshots and purges the log as `trigger` recommends, until the node stops.
+pub(crate) async fn run(shared: Arc<Shared>, raft: Raft, trigger: SnapshotTrigger) {
     let follow = async {
-        let mut advice = advisor.advice();
+        let mut advice = trigger.advice();
         loop {
             follow_advice(&raft, advice).await;
-            let changed = advisor.changed(advice);
+            let changed = trigger.changed(advice);
             advice = if advice.snapshot_due {
-                tokio::time::timeout(ASK_AGAIN, changed)
+                tokio::time::timeout(RETRY_DELAY, changed)
                     .await
                     .unwrap_or(advice)
             } else {
@@ -35,7 +38,7 @@ async fn follow_advice(raft: &Raft, advice: Advice) {
     if advice.snapshot_due
         && let Err(error) = raft.trigger().snapshot().await
     {
-        tracing::debug!(%error, "no snapshot: raft has stopped");
+        tracing::debug!(%error, "snapshot not built: raft has stopped");
     }
     if let Some(upto) = advice.purge_upto
         && let Err(error) = raft.trigger().purge_log(upto.index).await

@@ -1,17 +1,22 @@
-//! Divergence: nodes that applied the same and hold something else (invariant I4).
+//! Detects divergence: nodes that applied the same log but have different state (invariant I4).
 //!
-//! Every answer to a status poll brings samples of the peer's State at log ids that all nodes have in common ([`crate::store::Samples`]).
-//! They are compared with this node's own past, at an equal log id and at an equal revision:
+//! Every status response contains samples of the peer's state at log IDs that all nodes have in
+//! common ([`crate::store::Samples`]). They are compared with this node's own history at the same
+//! log ID and at the same revision:
 //!
-//! 1. *A finding* is a peer that differs from this node. It is an alarm, once a peer and kind, and stays until this process ends or the
-//!    peer is removed from the membership, which is the repair (and its id is never used again).
-//! 2. *A verdict* needs more than two: at a place where samples of enough voters are known, one digest may have a quorum of them. Then
-//!    every member that has another digest there is outside of the majority. "Differs" is symmetric, and only a majority breaks the tie.
-//! 3. A node that is outside *stands aside* until its process ends: it answers no linearizable read, takes no proposal as the leader,
-//!    hands leadership over, and does not stand for election. It goes on following, voting and proxying with its table. Its log is sound;
-//!    what it made of it is not.
+//! 1. A *finding* is a peer that differs from this node. It raises one alarm per peer and kind. The
+//!    finding remains until this process exits or the peer is removed from the cluster. Removal is
+//!    the repair, and the peer's ID is never reused.
+//! 2. A *verdict* needs more than two nodes, because a difference alone does not show which node is
+//!    wrong. If a quorum of voters has the same digest at some point, every member with a different
+//!    digest at that point is outside the majority.
+//! 3. A node outside the majority *isolates itself* until its process exits. It serves no
+//!    linearizable reads, accepts no proposals as the leader, transfers leadership, and does not
+//!    start elections. It still follows the log, votes and proxies with its table, because its log
+//!    is intact and only the state derived from it is wrong.
 //!
-//! Without a majority on any side everybody alarms and nobody stops. Nothing is ever overwritten or repaired here.
+//! If no side has a majority, all nodes raise the alarm and none isolates itself. This module never
+//! overwrites or repairs anything.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -26,26 +31,26 @@ use crate::model::{Digest, NodeId, Revision, State};
 use crate::raft::shared::Shared;
 use crate::store::{LogId, Membership, Sample, Samples};
 
-/// Samples of one peer that are kept.
-const TOLD_MAX: usize = 256;
-/// Samples of one peer that a verdict is looked for at, newest first.
-const JUDGED_MAX: usize = 64;
-/// How long one try to hand leadership over may take.
-const HAND_OVER_TRY: Duration = Duration::from_secs(1);
-/// Between two tries.
+/// The maximum number of samples stored per peer.
+const PEER_SAMPLES_MAX: usize = 256;
+/// The number of a peer's newest samples that are searched for a verdict.
+const VERDICT_SAMPLES_MAX: usize = 64;
+/// The timeout of one attempt to transfer leadership.
+const HAND_OVER_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The delay between attempts to transfer leadership.
 const HAND_OVER_PAUSE: Duration = Duration::from_millis(200);
 
-/// Where two nodes can be compared.
+/// A point in history at which two nodes can be compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ComparePoint {
-    /// By all of State.
+    /// A log ID, at which the entire state is compared.
     LogId(LogId),
-    /// By the resources.
+    /// A revision, at which only the resources are compared.
     Revision(Revision),
 }
 
 impl ComparePoint {
-    /// The kind of a difference there, as the metric's label has it.
+    /// Returns the metric label for a difference at this kind of point.
     fn kind(self) -> &'static str {
         match self {
             ComparePoint::LogId(_) => "state",
@@ -72,15 +77,15 @@ impl fmt::Display for ComparePoint {
     }
 }
 
-/// This node's own past.
-struct Past<'a> {
+/// This node's own history of digests.
+struct History<'a> {
     samples: &'a Samples,
     state: &'a State,
 }
 
-impl Past<'_> {
-    fn digest_at(&self, place: ComparePoint) -> Option<Digest> {
-        match place {
+impl History<'_> {
+    fn digest_at(&self, point: ComparePoint) -> Option<Digest> {
+        match point {
             ComparePoint::LogId(log_id) => {
                 self.samples.at(log_id).map(|sample| sample.state_digest)
             }
@@ -94,79 +99,87 @@ impl Past<'_> {
     }
 }
 
-/// What this process has found.
+/// The divergences that this process has detected.
 #[derive(Debug, Default)]
 pub(crate) struct Divergence {
     inner: Mutex<Inner>,
-    /// Why this node stands aside. Set once.
-    aside: watch::Sender<Option<String>>,
+    /// The reason why this node has isolated itself. It is set at most once.
+    isolation_reason: watch::Sender<Option<String>>,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// What each peer said of its past, oldest first, each log id once.
-    told: BTreeMap<NodeId, VecDeque<Sample>>,
-    /// Peers that differ from this node, by kind: where, at first.
+    /// The samples that each peer reported, oldest first, with one per log ID.
+    reported: BTreeMap<NodeId, VecDeque<Sample>>,
+    /// The first point at which each peer differed from this node, by kind.
     findings: BTreeMap<(NodeId, &'static str), ComparePoint>,
-    /// Members outside of the majority, this node perhaps among them: why.
+    /// The members outside the majority, possibly including this node, each with the reason.
     outside: BTreeMap<NodeId, String>,
 }
 
 impl Inner {
-    fn tell(&mut self, peer: NodeId, samples: &[Sample]) {
-        let told = self.told.entry(peer).or_default();
+    fn record_samples(&mut self, peer: NodeId, samples: &[Sample]) {
+        let reported = self.reported.entry(peer).or_default();
         for sample in samples {
-            // A peer that was restarted may say another thing of the same log id: what it says now counts.
-            told.retain(|known| known.log_id != sample.log_id);
-            if told.len() == TOLD_MAX {
-                told.pop_front();
+            // A restarted peer may report a different digest for the same log ID. Keep the latest.
+            reported.retain(|known| known.log_id != sample.log_id);
+            if reported.len() == PEER_SAMPLES_MAX {
+                reported.pop_front();
             }
-            told.push_back(*sample);
+            reported.push_back(*sample);
         }
     }
 
-    /// Whether `peer` differs and nobody knows yet on which side the majority is.
+    /// Returns true if neither `own` nor the differing `peer` is known to be outside the majority
+    /// yet.
     fn is_unsettled(&self, own: NodeId, peer: NodeId) -> bool {
         !self.outside.contains_key(&own) && !self.outside.contains_key(&peer)
     }
 
-    /// Looks for a place where a majority shows which of `own` and `peer` is outside of it.
-    fn settle(&mut self, own: NodeId, peer: NodeId, past: &Past<'_>, membership: &Membership) {
-        let told: Vec<Sample> = self
-            .told
+    /// Searches for a point at which a majority shows whether `own` or `peer` is wrong.
+    fn settle(
+        &mut self,
+        own: NodeId,
+        peer: NodeId,
+        history: &History<'_>,
+        membership: &Membership,
+    ) {
+        let reported: Vec<Sample> = self
+            .reported
             .get(&peer)
             .into_iter()
             .flatten()
             .rev()
-            .take(JUDGED_MAX)
+            .take(VERDICT_SAMPLES_MAX)
             .copied()
             .collect();
-        for sample in told {
-            for place in [
+        for sample in reported {
+            for point in [
                 ComparePoint::LogId(sample.log_id),
                 ComparePoint::Revision(sample.revision),
             ] {
-                let Some(digest) = past.digest_at(place) else {
+                let Some(digest) = history.digest_at(point) else {
                     continue;
                 };
-                if place.digest_in(&sample) == Some(digest) {
+                if point.digest_in(&sample) == Some(digest) {
                     continue;
                 }
                 let mut digests: BTreeMap<NodeId, Digest> = BTreeMap::from([(own, digest)]);
-                for (&id, samples) in &self.told {
-                    let told = samples
+                for (&id, samples) in &self.reported {
+                    let reported = samples
                         .iter()
                         .rev()
-                        .find_map(|sample| place.digest_in(sample));
-                    digests.extend(told.map(|digest| (id, digest)));
+                        .find_map(|sample| point.digest_in(sample));
+                    digests.extend(reported.map(|digest| (id, digest)));
                 }
-                if let Some(verdict) = judge(&digests, membership) {
+                if let Some(verdict) = find_majority(&digests, membership) {
                     for id in verdict.outside {
                         let majority = numbers(&verdict.majority);
-                        let why = format!(
-                            "its digest at {place} is another than that of the majority (nodes {majority})"
+                        let reason = format!(
+                            "its digest at {point} differs from that of the majority (nodes \
+                             {majority})"
                         );
-                        self.outside.entry(id).or_insert(why);
+                        self.outside.entry(id).or_insert(reason);
                     }
                     return;
                 }
@@ -175,15 +188,16 @@ impl Inner {
     }
 }
 
-/// Who is on which side.
+/// The members inside and outside the majority.
 #[derive(Debug, PartialEq, Eq)]
 struct Verdict {
     majority: BTreeSet<NodeId>,
     outside: BTreeSet<NodeId>,
 }
 
-/// The sides, where the voters that have one digest are a quorum; learners are on a side and do not make one.
-fn judge(digests: &BTreeMap<NodeId, Digest>, membership: &Membership) -> Option<Verdict> {
+/// Returns the verdict if a quorum of voters has the same digest. Learners are assigned to a side,
+/// but do not count towards the quorum.
+fn find_majority(digests: &BTreeMap<NodeId, Digest>, membership: &Membership) -> Option<Verdict> {
     let mut sides: BTreeMap<Digest, BTreeSet<NodeId>> = BTreeMap::new();
     for (&id, &digest) in digests
         .iter()
@@ -192,7 +206,7 @@ fn judge(digests: &BTreeMap<NodeId, Digest>, membership: &Membership) -> Option<
         sides.entry(digest).or_default().insert(id);
     }
     let is_quorum = |side: &BTreeSet<NodeId>| {
-        // Each of the two sets while a membership change is joint.
+        // During a joint membership change, a quorum of both voter sets is required.
         let sets = membership.get_joint_config();
         !sets.is_empty()
             && sets
@@ -217,12 +231,12 @@ fn numbers(ids: &BTreeSet<NodeId>) -> String {
         .join(", ")
 }
 
-/// What is shown of the findings.
+/// The findings as shown in the cluster status.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Shown {
-    /// What this node has found, in one text; `None` where all agree.
+pub(crate) struct DivergenceReport {
+    /// A summary of this node's findings, or `None` if all members agree.
     pub(crate) summary: Option<String>,
-    /// What is wrong with each member.
+    /// A description of the problem for each affected member.
     pub(crate) members: BTreeMap<NodeId, String>,
 }
 
@@ -231,60 +245,61 @@ impl Divergence {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Why this node stands aside, if it does.
-    pub(crate) fn aside(&self) -> Option<String> {
-        self.aside.borrow().clone()
+    /// Returns the reason why this node has isolated itself, if it has.
+    pub(crate) fn isolation_reason(&self) -> Option<String> {
+        self.isolation_reason.borrow().clone()
     }
 
-    /// Whether `id` was found outside of the majority.
+    /// Returns true if node `id` is known to be outside the majority.
     pub(crate) fn is_outside(&self, id: NodeId) -> bool {
         self.inner().outside.contains_key(&id)
     }
 
-    /// What was found of this node and of those that are members still.
-    fn shown(&self, own: NodeId, membership: &Membership) -> Shown {
+    /// Describes the findings about this node and the current members.
+    fn report(&self, own: NodeId, membership: &Membership) -> DivergenceReport {
         let inner = self.inner();
-        let mut shown = Shown::default();
+        let mut report = DivergenceReport::default();
         let mut parts = Vec::new();
-        for (&(peer, kind), place) in inner
+        for (&(peer, kind), point) in inner
             .findings
             .iter()
             .filter(|((peer, _), _)| membership.get_node(peer).is_some())
         {
             parts.push(format!(
-                "node {peer} has another {} at {place}",
-                of_kind(kind)
+                "node {peer} has a different {} at {point}",
+                digest_name(kind)
             ));
             if inner.is_unsettled(own, peer) {
                 let text = |other| {
                     format!(
-                        "it differs from node {other} at {place}, and no majority is known that agrees with one of them"
+                        "it differs from node {other} at {point}, and neither is known to agree \
+                         with a majority"
                     )
                 };
-                shown.members.entry(peer).or_insert_with(|| text(own));
-                shown.members.entry(own).or_insert_with(|| text(peer));
+                report.members.entry(peer).or_insert_with(|| text(own));
+                report.members.entry(own).or_insert_with(|| text(peer));
             }
         }
-        for (&id, why) in inner
+        for (&id, reason) in inner
             .outside
             .iter()
             .filter(|(id, _)| **id == own || membership.get_node(id).is_some())
         {
-            shown.members.insert(id, why.clone());
+            report.members.insert(id, reason.clone());
         }
         if inner.outside.contains_key(&own) || !parts.is_empty() {
             parts.push(match inner.outside.get(&own) {
-                Some(why) => format!("this node has isolated itself because its data differs from the majority: {why}"),
-                None if shown.members.contains_key(&own) => "no side has a majority that is known".to_owned(),
-                None => "this node agrees with the majority and goes on".to_owned(),
+                Some(reason) => format!("this node has isolated itself because its data differs from the majority: {reason}"),
+                None if report.members.contains_key(&own) => "no side has a majority yet".to_owned(),
+                None => "this node agrees with the majority and continues normally".to_owned(),
             });
-            shown.summary = Some(parts.join("; "));
+            report.summary = Some(parts.join("; "));
         }
-        shown
+        report
     }
 }
 
-fn of_kind(kind: &str) -> &'static str {
+fn digest_name(kind: &str) -> &'static str {
     if kind == "state" {
         "state digest"
     } else {
@@ -305,36 +320,36 @@ impl Shared {
             .clone()
     }
 
-    /// What this node has found, for people.
-    pub(crate) fn diverged(&self) -> Shown {
-        self.divergence.shown(self.node_id(), &self.membership())
+    /// Returns a human-readable description of this node's findings.
+    pub(crate) fn diverged(&self) -> DivergenceReport {
+        self.divergence.report(self.node_id(), &self.membership())
     }
 
-    /// Compares what `peer` told of its past with this node's own.
+    /// Compares the samples from `peer` with this node's own history.
     pub(crate) fn compare(&self, peer: NodeId, samples: &[Sample]) {
         let own = self.node_id();
         let state = self.states.borrow().clone();
-        let past = Past {
+        let history = History {
             samples: &self.samples,
             state: &state,
         };
         let mut inner = self.divergence.inner();
-        inner.tell(peer, samples);
+        inner.record_samples(peer, samples);
         for sample in samples {
-            for place in [
+            for point in [
                 ComparePoint::LogId(sample.log_id),
                 ComparePoint::Revision(sample.revision),
             ] {
-                let differs = past
-                    .digest_at(place)
-                    .is_some_and(|digest| place.digest_in(sample) != Some(digest));
-                if differs && !inner.findings.contains_key(&(peer, place.kind())) {
-                    inner.findings.insert((peer, place.kind()), place);
+                let differs = history
+                    .digest_at(point)
+                    .is_some_and(|digest| point.digest_in(sample) != Some(digest));
+                if differs && !inner.findings.contains_key(&(peer, point.kind())) {
+                    inner.findings.insert((peer, point.kind()), point);
                     self.metrics
                         .divergences
-                        .with_label_values(&[place.kind()])
+                        .with_label_values(&[point.kind()])
                         .inc();
-                    tracing::error!(peer, kind = place.kind(), at = %place, "nodes have diverged");
+                    tracing::error!(peer, kind = point.kind(), at = %point, "nodes have diverged");
                 }
             }
         }
@@ -342,35 +357,40 @@ impl Shared {
         for id in differing {
             if inner.is_unsettled(own, id) {
                 let known: BTreeSet<NodeId> = inner.outside.keys().copied().collect();
-                inner.settle(own, id, &past, &self.membership());
-                for (member, why) in inner.outside.iter().filter(|(id, _)| !known.contains(id)) {
+                inner.settle(own, id, &history, &self.membership());
+                for (member, reason) in inner.outside.iter().filter(|(id, _)| !known.contains(id)) {
                     tracing::error!(
                         member,
-                        why,
-                        "a member is outside of the majority: remove it, and add a node under a new id"
+                        why = reason,
+                        "a member differs from the majority: remove it, and add a node under a \
+                         new id"
                     );
                 }
             }
         }
-        let aside = inner.outside.get(&own).cloned();
+        let isolation_reason = inner.outside.get(&own).cloned();
         drop(inner);
-        if let Some(why) = aside {
-            self.divergence.aside.send_if_modified(|present| {
-                let is_first = present.is_none();
-                present.get_or_insert(why);
-                is_first
-            });
+        if let Some(reason) = isolation_reason {
+            self.divergence
+                .isolation_reason
+                .send_if_modified(|present| {
+                    let is_first = present.is_none();
+                    present.get_or_insert(reason);
+                    is_first
+                });
         }
     }
 }
 
-/// Waits until this node has to stand aside. From then on it does not stand for election, and hands leadership over whenever it has it:
-/// an election that was under way may still end in its favour.
+/// Waits until this node must isolate itself, and then disables its elections.
+///
+/// From then on, it transfers leadership whenever it becomes the leader, because it may still win
+/// an election that was already in progress.
 pub(crate) async fn stand_aside(shared: Arc<Shared>) {
-    let aside = async {
+    let isolation = async {
         if shared
             .divergence
-            .aside
+            .isolation_reason
             .subscribe()
             .wait_for(Option::is_some)
             .await
@@ -378,7 +398,7 @@ pub(crate) async fn stand_aside(shared: Arc<Shared>) {
         {
             return;
         }
-        // What is compared came from a peer, and only a node with a running core asks its peers.
+        // The samples came from polling a peer, which only a node with a running core does.
         let Some(raft) = shared.raft() else { return };
         raft.runtime_config().elect(false);
         tracing::error!(
@@ -387,14 +407,16 @@ pub(crate) async fn stand_aside(shared: Arc<Shared>) {
         let mut metrics = raft.server_metrics();
         loop {
             if metrics.borrow_and_update().current_leader == Some(shared.node_id()) {
-                shared.hand_over(None, Instant::now() + HAND_OVER_TRY).await;
+                shared
+                    .hand_over(None, Instant::now() + HAND_OVER_ATTEMPT_TIMEOUT)
+                    .await;
                 tokio::time::sleep(HAND_OVER_PAUSE).await;
             } else if metrics.changed().await.is_err() {
                 return;
             }
         }
     };
-    shared.stopping.run_until_cancelled(aside).await;
+    shared.stopping.run_until_cancelled(isolation).await;
 }
 
 #[cfg(test)]
@@ -438,7 +460,7 @@ mod tests {
 
     #[test]
     fn only_a_quorum_of_voters_makes_a_majority() {
-        // voters, learners, digest of each node, outside of the majority
+        // Each case: voters, learners, each node's digest, and the nodes outside the majority.
         type Case<'a> = (
             &'a [&'a [NodeId]],
             &'a [NodeId],
@@ -457,7 +479,7 @@ mod tests {
                 &[(1, 1), (2, 1), (3, 1), (4, 2), (5, 3)],
                 Some(&[4, 5]),
             ),
-            // Learners do not count for the quorum, and one that differs is outside of it.
+            // Learners do not count towards the quorum, but can be outside the majority.
             (
                 &[&[1, 2, 3]],
                 &[4, 5],
@@ -470,7 +492,7 @@ mod tests {
                 &[(1, 1), (2, 1), (4, 2), (9, 1)],
                 Some(&[4]),
             ),
-            // While a change is joint, a quorum of both sets.
+            // A joint configuration needs a quorum of both sets.
             (
                 &[&[1, 2, 3], &[3, 4, 5]],
                 &[],
@@ -483,8 +505,8 @@ mod tests {
                 .iter()
                 .map(|&(id, byte)| (id, digest(byte)))
                 .collect();
-            let found =
-                judge(&digests, &membership(voters, learners)).map(|verdict| verdict.outside);
+            let found = find_majority(&digests, &membership(voters, learners))
+                .map(|verdict| verdict.outside);
             assert_eq!(
                 found,
                 expected.map(|ids| ids.iter().copied().collect()),
@@ -492,14 +514,14 @@ mod tests {
             );
         }
         assert_eq!(
-            judge(&BTreeMap::from([(1, digest(1))]), &Membership::default()),
+            find_majority(&BTreeMap::from([(1, digest(1))]), &Membership::default()),
             None,
             "no membership, no majority"
         );
     }
 
     #[test]
-    fn a_verdict_waits_for_a_place_that_a_majority_has_in_common() {
+    fn a_verdict_needs_samples_from_a_majority_at_one_point() {
         let own = Samples::default();
         let mut applied = crate::store::AppliedState::default();
         for index in [16, 32, 48] {
@@ -507,7 +529,7 @@ mod tests {
             own.after_entry(&applied);
         }
         let state = State::default();
-        let past = Past {
+        let history = History {
             samples: &own,
             state: &state,
         };
@@ -518,14 +540,17 @@ mod tests {
         };
         let three = membership(&[&[1, 2, 3]], &[]);
         let mut inner = Inner::default();
-        inner.tell(3, &[sample(16, 7), sample(48, 7)]);
-        inner.settle(1, 3, &past, &three);
+        inner.record_samples(3, &[sample(16, 7), sample(48, 7)]);
+        inner.settle(1, 3, &history, &three);
         assert!(inner.outside.is_empty(), "node 2 is not known");
-        inner.tell(2, &[agreeing(32)]);
-        inner.settle(1, 3, &past, &three);
-        assert!(inner.outside.is_empty(), "node 2 is known elsewhere");
-        inner.tell(2, &[agreeing(16)]);
-        inner.settle(1, 3, &past, &three);
+        inner.record_samples(2, &[agreeing(32)]);
+        inner.settle(1, 3, &history, &three);
+        assert!(
+            inner.outside.is_empty(),
+            "node 2 has no sample at a common log ID"
+        );
+        inner.record_samples(2, &[agreeing(16)]);
+        inner.settle(1, 3, &history, &three);
         assert_eq!(
             inner.outside.keys().copied().collect::<Vec<_>>(),
             [3],
@@ -535,50 +560,54 @@ mod tests {
     }
 
     #[test]
-    fn what_peers_tell_is_bounded_and_the_last_word_counts() {
+    fn peer_samples_are_bounded_and_the_latest_wins() {
         let mut inner = Inner::default();
         for index in 0..1000 {
-            inner.tell(2, &[sample(index, 1), sample(index, 2)]);
+            inner.record_samples(2, &[sample(index, 1), sample(index, 2)]);
         }
-        let told = &inner.told[&2];
-        assert_eq!(told.len(), TOLD_MAX);
-        assert_eq!(told.back(), Some(&sample(999, 2)));
-        assert!(told.iter().all(|sample| sample.state_digest == digest(2)));
+        let reported = &inner.reported[&2];
+        assert_eq!(reported.len(), PEER_SAMPLES_MAX);
+        assert_eq!(reported.back(), Some(&sample(999, 2)));
+        assert!(
+            reported
+                .iter()
+                .all(|sample| sample.state_digest == digest(2))
+        );
     }
 
     #[test]
-    fn what_is_shown_says_who_and_goes_with_the_member() {
+    fn the_report_names_members_and_omits_removed_ones() {
         let three = membership(&[&[1, 2, 3]], &[]);
         let found = Divergence::default();
-        assert_eq!(found.shown(1, &three), Shown::default());
+        assert_eq!(found.report(1, &three), DivergenceReport::default());
         found
             .inner()
             .findings
             .insert((3, "revision"), ComparePoint::Revision(Revision(7)));
-        let shown = found.shown(1, &three);
+        let report = found.report(1, &three);
         assert_eq!(
-            shown.summary.as_deref(),
+            report.summary.as_deref(),
             Some("node 3 has another digest at revision 7; no side has a majority that is known")
         );
-        assert_eq!(shown.members.keys().copied().collect::<Vec<_>>(), [1, 3]);
+        assert_eq!(report.members.keys().copied().collect::<Vec<_>>(), [1, 3]);
         found.inner().outside.insert(3, "why".to_owned());
-        let shown = found.shown(1, &three);
+        let report = found.report(1, &three);
         assert_eq!(
-            shown.summary.as_deref(),
+            report.summary.as_deref(),
             Some(
                 "node 3 has another digest at revision 7; this node agrees with the majority and goes on"
             )
         );
-        assert_eq!(shown.members, BTreeMap::from([(3, "why".to_owned())]));
+        assert_eq!(report.members, BTreeMap::from([(3, "why".to_owned())]));
         assert_eq!(
-            found.shown(1, &membership(&[&[1, 2]], &[])),
-            Shown::default(),
+            found.report(1, &membership(&[&[1, 2]], &[])),
+            DivergenceReport::default(),
             "removing the member is the repair"
         );
         found.inner().outside.insert(1, "why".to_owned());
         assert!(
             found
-                .shown(1, &membership(&[&[2]], &[]))
+                .report(1, &membership(&[&[2]], &[]))
                 .summary
                 .is_some_and(|text| text.contains("isolated itself"))
         );

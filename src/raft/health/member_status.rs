@@ -1,7 +1,8 @@
-//! The last status report of each other member.
+//! The latest status report of each other member.
 //!
-//! One task polls every member each [`POLL_INTERVAL`]. The reports are used by `/v1/cluster`, by leader transfer (is the target
-//! alive?), by followers to see whether there is a quorum, and to compare digests ([`super::divergence`]).
+//! One task polls every member once per [`POLL_INTERVAL`]. The reports are shown in `/v1/cluster`
+//! and used to compare digests ([`super::divergence`]). They also tell a leader whether a transfer
+//! target is alive, and a follower whether there is a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,18 +22,18 @@ use crate::raft::registries::{self, RegistryStatus};
 use crate::raft::shared::Shared;
 use crate::store::{LogId, Sample};
 
-/// Between two questions to one member.
+/// The interval between status requests to one member.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long one answer may take.
+/// The timeout of one status request.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
-/// A member is reachable while its last answer is no older.
+/// The time after its last response for which a member counts as reachable.
 const REACHABLE_FOR: Duration = Duration::from_secs(1);
-/// Samples of one answer that are looked at.
+/// The maximum number of samples read from one response.
 const SAMPLES_MAX: usize = 64;
-/// Characters of a peer's reason that are kept.
+/// The maximum stored length of a peer's isolation reason, in characters.
 const REASON_CHARS_MAX: usize = 500;
 
-/// What one member said last.
+/// The latest status that a member reported.
 #[derive(Debug, Clone)]
 pub(crate) struct Report {
     pub(crate) answered_at: Instant,
@@ -40,16 +41,16 @@ pub(crate) struct Report {
     pub(crate) revision: Revision,
     pub(crate) digest: Digest,
     pub(crate) applied: Option<LogId>,
-    /// Its State in digests, at recent log ids.
+    /// The digests of the member's state at recent log IDs.
     pub(crate) samples: Vec<Sample>,
-    /// Why it stands aside, if it does.
+    /// The reason why the member has isolated itself, if it has.
     pub(crate) stands_aside: Option<String>,
     pub(crate) published: Revision,
     pub(crate) version: String,
     pub(crate) admin_address: String,
     pub(crate) feature_level_max: u32,
     pub(crate) keys: KeyReport,
-    /// Of the leader alone.
+    /// The status of the service registries. Only the leader reports it.
     pub(crate) registries: Vec<RegistryStatus>,
 }
 
@@ -108,12 +109,12 @@ pub(crate) struct MemberReports {
 #[derive(Debug, Default)]
 struct Inner {
     reports: BTreeMap<NodeId, Report>,
-    /// When each member was asked first.
-    asked_since: BTreeMap<NodeId, Instant>,
-    /// The term at the last look.
+    /// The time when each member was first polled.
+    first_polled_at: BTreeMap<NodeId, Instant>,
+    /// The term at the previous observation.
     term: Option<u64>,
-    /// The last leader that was seen, and its term.
-    led: Option<(u64, NodeId)>,
+    /// The most recently observed term and its leader.
+    last_leader: Option<(u64, NodeId)>,
 }
 
 impl MemberReports {
@@ -125,8 +126,10 @@ impl MemberReports {
         self.inner().reports.clone()
     }
 
-    /// The last log index that another member has said it applied. A node that no leader reaches hears of nothing that is committed; but it
-    /// asks the others itself.
+    /// Returns the highest log index that another member reports as applied.
+    ///
+    /// A node that the leader cannot reach does not learn about commits through Raft, but it can
+    /// still poll the other members.
     pub(crate) fn applied_elsewhere(&self) -> u64 {
         self.inner()
             .reports
@@ -141,17 +144,19 @@ impl MemberReports {
         self.inner().reports.get(&id).cloned()
     }
 
-    /// When a member answered last, or was asked first where it never answered; `None` for one that was not asked yet.
+    /// Returns the time of a member's last response, or of the first poll if it has never
+    /// responded. Returns `None` if it has not been polled yet.
     pub(crate) fn silent_since(&self, id: NodeId) -> Option<Instant> {
         let inner = self.inner();
         inner
             .reports
             .get(&id)
             .map(|report| report.answered_at)
-            .or_else(|| inner.asked_since.get(&id).copied())
+            .or_else(|| inner.first_polled_at.get(&id).copied())
     }
 
-    /// A member said elsewhere than in a report what it has published.
+    /// Records a member's published revision that was learned from a call other than the status
+    /// poll.
     pub(crate) fn note_published(&self, id: NodeId, published: Revision) {
         if let Some(report) = self.inner().reports.get_mut(&id) {
             report.published = published;
@@ -159,11 +164,11 @@ impl MemberReports {
     }
 }
 
-/// Asks all members until the node stops.
+/// Polls all members until the node stops.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let mut polls = JoinSet::new();
-    let mut under_way = BTreeSet::new();
-    let silent = LogThrottle::default();
+    let mut in_flight = BTreeSet::new();
+    let throttle = LogThrottle::default();
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -173,21 +178,21 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             _ = ticks.tick() => {
                 shared.observe();
                 for id in shared.other_members() {
-                    if under_way.insert(id) {
+                    if in_flight.insert(id) {
                         let shared = Arc::clone(&shared);
                         polls.spawn(async move { (id, shared.poll(id, POLL_TIMEOUT).await) });
                     }
                 }
             }
             Some(polled) = polls.join_next() => match polled {
-                Ok((id, answer)) => {
-                    under_way.remove(&id);
-                    shared.tell(&silent, id, answer.err().as_ref());
+                Ok((id, response)) => {
+                    in_flight.remove(&id);
+                    shared.log_reachability(&throttle, id, response.err().as_ref());
                 }
                 Err(error) => {
-                    // Which poll it was is not known any more.
+                    // The error does not identify the member, so allow new polls of all members.
                     tracing::error!(%error, "poll of a peer failed");
-                    under_way.clear();
+                    in_flight.clear();
                 }
             }
         }
@@ -195,26 +200,31 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 }
 
 impl Shared {
-    /// Tells that a member became unreachable, why, and that it is back.
-    fn tell(&self, silent: &LogThrottle<NodeId>, id: NodeId, error: Option<&CallError>) {
+    /// Logs when a member becomes unreachable, with the cause, and when it recovers.
+    fn log_reachability(
+        &self,
+        throttle: &LogThrottle<NodeId>,
+        id: NodeId,
+        error: Option<&CallError>,
+    ) {
         let Some(error) = error else {
-            if silent.end(&id) {
+            if throttle.end(&id) {
                 tracing::info!(peer = id, "peer reachable again");
             }
             return;
         };
-        tracing::debug!(peer = id, %error, "no status of a peer");
-        // One answer that is lost, or late, is no news.
-        let is_away = self
+        tracing::debug!(peer = id, %error, "status request to a peer failed");
+        // A single lost or late response is not worth a warning.
+        let is_unreachable = self
             .board
             .silent_since(id)
             .is_none_or(|since| since.elapsed() > REACHABLE_FOR);
-        if is_away && let Some(questions) = silent.note(id, std::time::Instant::now()) {
+        if is_unreachable && let Some(questions) = throttle.note(id, std::time::Instant::now()) {
             tracing::warn!(peer = id, %error, questions, "peer unreachable");
         }
     }
 
-    /// Every member but this node.
+    /// Returns the IDs of all members except this node.
     pub(crate) fn other_members(&self) -> Vec<NodeId> {
         let raft = self.raft.borrow();
         let Some(raft) = raft.as_ref() else {
@@ -230,11 +240,11 @@ impl Shared {
             .collect()
     }
 
-    /// Asks one member how it is, and puts its answer on the board.
+    /// Requests one member's status and stores the report.
     pub(crate) async fn poll(&self, id: NodeId, limit: Duration) -> Result<Report, CallError> {
         self.board
             .inner()
-            .asked_since
+            .first_polled_at
             .entry(id)
             .or_insert_with(Instant::now);
         let peer = self.member(id)?;
@@ -242,20 +252,22 @@ impl Shared {
             header: Some(self.identity.header(id)),
         };
         let mut client = peer.control();
-        let answer = call(limit, client.status(request))
+        let response = call(limit, client.status(request))
             .await
             .inspect_err(|error| {
                 if let CallError::Removed(reason) = error {
                     self.note_removed(reason);
                 }
             })?;
-        let report = Report::read(answer).map_err(|error| CallError::Broken(error.to_string()))?;
+        let report =
+            Report::read(response).map_err(|error| CallError::Broken(error.to_string()))?;
         self.compare(id, &report.samples);
         self.board.inner().reports.insert(id, report.clone());
         Ok(report)
     }
 
-    /// The leader that a quorum follows, as far as this node knows. Raft itself goes on naming the leader of the term after it died.
+    /// Returns the leader that a quorum follows, as far as this node knows. Raft's own metrics keep
+    /// naming the term's leader even after it has died.
     pub(crate) fn leader_with_quorum(&self) -> Option<NodeId> {
         self.leader().filter(|&id| {
             if id == self.node_id() {
@@ -268,7 +280,7 @@ impl Shared {
         })
     }
 
-    /// Counts the terms that began since the last look.
+    /// Counts the terms that have started since the previous observation.
     fn count_elections(&self, term: u64) {
         let Some(before) = self.board.inner().term.replace(term) else {
             return;
@@ -280,11 +292,11 @@ impl Shared {
             .with_label_values(&[label])
             .inc_by(term.saturating_sub(before));
         if starved && term > before {
-            tracing::warn!(term, gap = ?self.scheduling_gap.worst(), "an election while the machine kept this process from running");
+            tracing::warn!(term, gap = ?self.scheduling_gap.worst(), "an election occurred while this process was starved of CPU time");
         }
     }
 
-    /// Shows Raft's numbers as metrics.
+    /// Updates the Prometheus metrics from the Raft state.
     fn observe(&self) {
         let Some(raft) = self.raft() else { return };
         let (term, last, applied, leader) = {
@@ -300,7 +312,7 @@ impl Shared {
         };
         self.count_elections(term);
         if let Some(leader) = leader
-            && self.board.inner().led.replace((term, leader)) != Some((term, leader))
+            && self.board.inner().last_leader.replace((term, leader)) != Some((term, leader))
         {
             tracing::info!(leader, term, "the cluster has a leader");
         }
@@ -318,7 +330,7 @@ impl Shared {
             .set(i64::from(self.diverged().summary.is_some()));
         self.metrics
             .raft_stands_aside
-            .set(i64::from(self.divergence.aside().is_some()));
+            .set(i64::from(self.divergence.isolation_reason().is_some()));
         self.metrics.raft_apply_lag_entries.set(gauge(
             last.max(self.board.applied_elsewhere())
                 .saturating_sub(applied),

@@ -1,4 +1,4 @@
-//! What the node learns about itself and the others while it runs: status of members, divergence, size of the log.
+//! Background monitoring of member status, divergence and log size.
 
 pub(super) mod compaction;
 pub(super) mod divergence;

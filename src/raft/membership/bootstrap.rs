@@ -1,15 +1,19 @@
-//! Forming a new cluster.
+//! Forms a new cluster.
 //!
-//! Every member of the configured list is asked, again and again, who it is. The steps, each of which can be cut short by a crash and
-//! goes on from what is on disk:
+//! Each node repeatedly asks every configured member for its identity. A crash may interrupt any of
+//! these steps, and the node then resumes from the data on disk:
 //!
-//! 1. All answer, are empty, and report the same hash of (name, members).
-//! 2. The lowest id makes the cluster's id and syncs its identity {cluster id, own incarnation}.
-//! 3. The others see that, adopt the id and sync theirs. From then on their incarnation is fixed.
-//! 4. The lowest id, once all have adopted, writes the first membership with the incarnations that they report, and the vote begins.
+//! 1. All members respond, are empty, and report the same hash of (name, members).
+//! 2. The member with the lowest ID creates the cluster ID and syncs its identity (the cluster ID
+//!    and its own incarnation).
+//! 3. The other members adopt that cluster ID and sync their identities, which fixes their
+//!    incarnations.
+//! 4. Once all have done so, the member with the lowest ID writes the first membership with the
+//!    reported incarnations, and the election begins.
 //!
-//! Nobody votes before its identity is on disk, for the Raft core starts only then. A member that already belongs to a formed cluster
-//! ends the attempt: a wiped directory must not come back under its old id.
+//! No node votes before its identity is on disk, because the Raft core starts only then. The
+//! attempt fails if any member already belongs to a formed cluster, because a node with a wiped
+//! directory must not return under its old ID.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,12 +36,12 @@ use crate::raft::shared::{Raft, Shared};
 use crate::store::{ClusterId, Incarnation, Member};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a node may take to say who it is.
+/// The timeout of a hello request.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
-/// Polls between two lines in the log that say what is waited for.
-const POLLS_A_NOTE: u32 = 50;
+/// The number of polls between log lines that explain the wait.
+const POLLS_PER_LOG_LINE: u32 = 50;
 
-/// Of the cluster's name and its initial members, so that nodes of another configuration are found out.
+/// Hashes the cluster name and initial members, to detect nodes with a different configuration.
 pub(crate) fn members_hash(name: &str, members: &BTreeMap<NodeId, String>) -> Bytes {
     let mut hasher = Sha256::new();
     let mut add = |part: &[u8]| {
@@ -52,10 +56,11 @@ pub(crate) fn members_hash(name: &str, members: &BTreeMap<NodeId, String>) -> By
     Bytes::copy_from_slice(&hasher.finalize())
 }
 
-/// What a member says of itself.
+/// A member's response to a hello request.
 #[derive(Debug, Clone)]
 struct Hello {
-    /// Who answers; another than was asked for only where it belongs to a formed cluster.
+    /// The responding node. It may differ from the expected node only if it belongs to a formed
+    /// cluster.
     node_id: NodeId,
     cluster_id: Option<ClusterId>,
     incarnation: Incarnation,
@@ -64,16 +69,16 @@ struct Hello {
     admin_address: String,
 }
 
-/// What the answers of all members allow.
+/// The next bootstrap step, as decided from all members' responses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Step {
-    /// Not yet, because of this.
+    /// Wait and poll again, for the given reason.
     Wait(String),
-    /// Never, because of this.
+    /// Give up permanently, for the given reason.
     Stop(String),
-    /// Make the cluster's id.
+    /// Create the cluster ID.
     Found,
-    /// Take over the cluster's id from the lowest.
+    /// Adopt the cluster ID of the member with the lowest ID.
     Adopt(ClusterId),
 }
 
@@ -95,18 +100,18 @@ impl Shared {
         }
     }
 
-    /// What every other initial member says, or why it says nothing.
+    /// Sends a hello request to every other initial member and returns each response or error.
     async fn hellos(&self) -> BTreeMap<NodeId, Result<Hello, String>> {
         let others = self
             .initial_members
             .iter()
             .filter(|&(&id, _)| id != self.node_id());
-        let asked =
-            others.map(|(&id, address)| async move { (id, self.ask_hello(id, address).await) });
-        join_all(asked).await.into_iter().collect()
+        let requests =
+            others.map(|(&id, address)| async move { (id, self.request_hello(id, address).await) });
+        join_all(requests).await.into_iter().collect()
     }
 
-    /// Asks who is there. A receiver of 0 stands for whoever answers.
+    /// Asks a node for its identity. A `receiver` of 0 means any node.
     pub(crate) async fn say_hello(
         &self,
         mut client: PeerClient<Channel>,
@@ -121,35 +126,36 @@ impl Shared {
         call(limit, client.hello(request)).await
     }
 
-    async fn ask_hello(&self, id: NodeId, address: &str) -> Result<Hello, String> {
+    async fn request_hello(&self, id: NodeId, address: &str) -> Result<Hello, String> {
         let peer = self
             .peers
             .get(id, address)
             .map_err(|error| error.to_string())?;
-        let answer = self
+        let response = self
             .say_hello(peer.control(), id, HELLO_TIMEOUT)
             .await
             .map_err(|error| error.to_string())?;
-        // A list from before members were replaced names addresses where others are now.
-        let is_member = answer.formed && !answer.cluster_id.is_empty();
-        if answer.node_id != id && !is_member {
-            return Err(format!("node {} responds at {address}", answer.node_id));
+        // If members have been replaced, an outdated list may name addresses that other members now
+        // use.
+        let is_member = response.formed && !response.cluster_id.is_empty();
+        if response.node_id != id && !is_member {
+            return Err(format!("node {} responds at {address}", response.node_id));
         }
-        if answer.protocol != PROTOCOL {
+        if response.protocol != PROTOCOL {
             return Err(format!(
-                "it uses protocol {}, this node {PROTOCOL}",
-                answer.protocol
+                "it uses protocol {}, but this node uses {PROTOCOL}",
+                response.protocol
             ));
         }
         Ok(Hello {
-            node_id: answer.node_id,
-            cluster_id: wire::read_cluster_id(&answer.cluster_id)
+            node_id: response.node_id,
+            cluster_id: wire::read_cluster_id(&response.cluster_id)
                 .map_err(|error| error.to_string())?,
-            incarnation: wire::read_incarnation(&answer.incarnation)
+            incarnation: wire::read_incarnation(&response.incarnation)
                 .map_err(|error| error.to_string())?,
-            members_hash: answer.members_hash,
-            formed: answer.formed,
-            admin_address: answer.admin_address,
+            members_hash: response.members_hash,
+            formed: response.formed,
+            admin_address: response.admin_address,
         })
     }
 
@@ -158,11 +164,12 @@ impl Shared {
     }
 }
 
-/// How long a new cluster may take to agree on its first feature level.
+/// The time limit for a new cluster to agree on its first feature level.
 const FIRST_LEVEL_DEADLINE: Duration = Duration::from_secs(30);
 const FIRST_LEVEL_PAUSE: Duration = Duration::from_millis(20);
 
-/// Asks until the cluster's id is known; `Err` says why that will never be. The caller syncs the identity, then starts Raft.
+/// Polls the members until the cluster ID is known, or returns the reason why the bootstrap cannot
+/// succeed. The caller must sync the identity and then start Raft.
 pub(crate) async fn find_cluster(shared: &Shared) -> Result<ClusterId, String> {
     let mut polls = 0;
     loop {
@@ -172,14 +179,14 @@ pub(crate) async fn find_cluster(shared: &Shared) -> Result<ClusterId, String> {
             Step::Stop(reason) => return Err(reason),
             Step::Found => return Ok(ClusterId::random()),
             Step::Adopt(id) => return Ok(id),
-            Step::Wait(reason) => note(&mut polls, &reason),
+            Step::Wait(reason) => log_waiting(&mut polls, &reason),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn note(polls: &mut u32, reason: &str) {
-    if polls.is_multiple_of(POLLS_A_NOTE) {
+fn log_waiting(polls: &mut u32, reason: &str) {
+    if polls.is_multiple_of(POLLS_PER_LOG_LINE) {
         tracing::info!(reason, "the cluster is not formed yet");
     }
     *polls += 1;
@@ -197,12 +204,12 @@ fn next_step(
             if KnownBug::IdReuse.is_on() {
                 return Step::Adopt(cluster);
             }
-            let who = match hello.node_id {
+            let member = match hello.node_id {
                 other if other != *id => format!("node {other}, at the address of member {id},"),
                 _ => format!("member {id}"),
             };
             return Step::Stop(format!(
-                "{who} already belongs to cluster {cluster}: start this node with an empty data directory under a new id and \
+                "{member} already belongs to cluster {cluster}: start this node with an empty data directory under a new id and \
                  join it (serve --join ADDRESS, with cluster.initial_members taken out of its configuration); if node {own} was a member, \
                  remove it first (raftgate cluster remove {own})"
             ));
@@ -221,7 +228,7 @@ fn next_step(
             }
             Ok(hello) if hello.members_hash != hash => {
                 return Step::Wait(format!(
-                    "member {id} has another cluster.name or cluster.initial_members"
+                    "member {id} has a different cluster.name or cluster.initial_members"
                 ));
             }
             _ => {}
@@ -235,11 +242,12 @@ fn next_step(
             cluster_id: Some(id),
             ..
         })) => Step::Adopt(*id),
-        _ => Step::Wait(format!("member {lowest} waits for the others")),
+        _ => Step::Wait(format!("member {lowest} is waiting for the other members")),
     }
 }
 
-/// Writes the first membership once every member has adopted `cluster`, unless somebody shows that this happened before.
+/// Writes the first membership once every member has adopted `cluster`, unless a member already has
+/// a membership.
 pub(crate) async fn form(shared: &Arc<Shared>, raft: &Raft, cluster: ClusterId) {
     let mut polls = 0;
     while !shared.is_formed() {
@@ -250,15 +258,16 @@ pub(crate) async fn form(shared: &Arc<Shared>, raft: &Raft, cluster: ClusterId) 
                     tracing::info!(%cluster, "cluster formed");
                     return raise_first_level(shared).await;
                 }
-                Err(error) => note(&mut polls, &error.to_string()),
+                Err(error) => log_waiting(&mut polls, &error.to_string()),
             },
-            Err(reason) => note(&mut polls, &reason),
+            Err(reason) => log_waiting(&mut polls, &reason),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// A new cluster begins at the highest level of features that all its members know: nobody can go back behind its first version.
+/// Raises a new cluster to the highest feature level that all members support. This is safe because
+/// the cluster has no older version to roll back to.
 async fn raise_first_level(shared: &Arc<Shared>) {
     let deadline = Instant::now() + FIRST_LEVEL_DEADLINE;
     loop {
@@ -286,7 +295,7 @@ fn first_membership(
                 None => return Err(format!("member {id} was not contacted")),
                 Some(Err(reason)) => return Err(format!("member {id}: {reason}")),
                 Some(Ok(hello)) if hello.formed => {
-                    return Err(format!("member {id} knows a membership already"));
+                    return Err(format!("member {id} already has a membership"));
                 }
                 Some(Ok(hello)) if hello.cluster_id != Some(cluster) => {
                     return Err(format!("member {id} has not adopted cluster {cluster}"));
@@ -322,18 +331,28 @@ mod tests {
     }
 
     #[test]
-    fn the_steps_follow_from_what_the_others_say() {
-        let away = || Err("refused".to_owned());
+    fn the_next_step_follows_from_the_responses() {
+        let unreachable = || Err("refused".to_owned());
         let empty = || hello(None, false, b"h");
-        // own id, what the two others say, what follows
+        // Each case: this node's ID, the responses of the other two nodes, and the expected step.
         let cases = [
             (1, (2, empty()), (3, empty()), "found"),
-            (1, (2, empty()), (3, away()), "wait"),
+            (1, (2, empty()), (3, unreachable()), "wait"),
             (1, (2, empty()), (3, hello(None, false, b"other")), "wait"),
             (1, (2, hello(Some(7), false, b"h")), (3, empty()), "stop"),
-            (1, (2, hello(Some(7), true, b"h")), (3, away()), "stop"),
+            (
+                1,
+                (2, hello(Some(7), true, b"h")),
+                (3, unreachable()),
+                "stop",
+            ),
             (2, (1, empty()), (3, empty()), "wait"),
-            (2, (1, hello(Some(7), false, b"h")), (3, away()), "adopt"),
+            (
+                2,
+                (1, hello(Some(7), false, b"h")),
+                (3, unreachable()),
+                "adopt",
+            ),
             (
                 2,
                 (1, hello(Some(7), false, b"other")),
@@ -341,8 +360,18 @@ mod tests {
                 "wait",
             ),
             (2, (1, hello(Some(7), true, b"h")), (3, empty()), "stop"),
-            (2, (1, away()), (3, hello(Some(7), false, b"h")), "wait"),
-            (2, (1, away()), (3, hello(Some(7), true, b"h")), "stop"),
+            (
+                2,
+                (1, unreachable()),
+                (3, hello(Some(7), false, b"h")),
+                "wait",
+            ),
+            (
+                2,
+                (1, unreachable()),
+                (3, hello(Some(7), true, b"h")),
+                "stop",
+            ),
         ];
         for (own, (first, one), (second, two), expected) in cases {
             let hellos = BTreeMap::from([(first, one), (second, two)]);
@@ -366,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_tells_names_and_members_apart() {
+    fn the_hash_depends_on_the_name_and_the_members() {
         let members = |address: &str| BTreeMap::from([(1, address.to_owned())]);
         let hash = members_hash("a", &members("h:1"));
         assert_ne!(hash, members_hash("b", &members("h:1")));

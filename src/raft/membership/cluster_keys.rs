@@ -1,7 +1,8 @@
-//! Shares the keys that encrypt secrets among the members, if no configuration names one.
+//! Distributes the keys that encrypt secrets among the members, if no key is configured.
 //!
-//! The leader makes a key once every member can take it and nobody has one. Each member passes its keys on to those that lack them, and never
-//! in clear text to another machine. A key that all members have may encrypt from then on ([`ClusterKeys::confirm`]).
+//! The leader creates a key once all members can accept one and none has one yet. Each member sends
+//! its keys to the members that lack them, but never unencrypted to another machine. A key is used
+//! for encryption only after all members have it ([`ClusterKeys::confirm`]).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,22 +22,22 @@ use crate::secrets::ClusterKeys;
 const INTERVAL: Duration = Duration::from_millis(200);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The keys of this node, and whether what it sends to other members is encrypted.
+/// This node's keys, and whether its connections to other members are encrypted.
 #[derive(Debug)]
 pub(crate) struct KeySharing {
     pub(crate) keys: Arc<ClusterKeys>,
     pub(crate) is_encrypted: bool,
 }
 
-/// What a member says of its keys.
+/// The key status that a member reports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct KeyReport {
-    /// Whether its version and its settings allow it to take part.
+    /// Whether the member's version and settings allow it to receive keys.
     pub(crate) takes_keys: bool,
-    /// Whether its configuration names a key.
+    /// Whether the member's configuration names a key.
     pub(crate) is_configured: bool,
     pub(crate) keys: Vec<String>,
-    /// Those that all members had.
+    /// The IDs of the keys that are confirmed to have reached all members.
     pub(crate) shared_keys: Vec<String>,
 }
 
@@ -58,7 +59,7 @@ impl KeySharing {
     }
 }
 
-/// Looks after the keys until the node stops.
+/// Creates and distributes keys until the node stops.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -101,11 +102,11 @@ impl Shared {
                     .as_ref()
                     .is_some_and(|report| report.keys.keys.contains(&key.id))
             };
-            let is_told = others
+            let is_confirmed_by_peer = others
                 .iter()
                 .flat_map(|(_, report)| report)
                 .any(|report| report.keys.shared_keys.contains(&key.id));
-            if is_told
+            if is_confirmed_by_peer
                 || (self.leader_with_quorum().is_some()
                     && others.iter().all(|(_, report)| has(report)))
             {
@@ -116,7 +117,7 @@ impl Shared {
                         key = key.id,
                         "all members share a key that encrypts secrets"
                     ),
-                    Err(error) => tracing::error!(%error, "a key for secrets cannot be written"),
+                    Err(error) => tracing::error!(%error, "failed to write a key for secrets"),
                 }
             }
         }
@@ -132,7 +133,7 @@ impl Shared {
         if needs_key && self.leads_with_quorum() && others.iter().all(can_begin) {
             let keys = Arc::clone(&sharing.keys);
             if let Err(error) = self.blocking.run(move || keys.create()).await {
-                tracing::error!(%error, "no key for secrets: it cannot be written");
+                tracing::error!(%error, "failed to create a key for secrets");
             }
         }
     }
@@ -148,11 +149,11 @@ impl Shared {
         };
         let mut client = peer.control();
         if let Err(error) = call(CALL_TIMEOUT, client.share_key(request)).await {
-            tracing::debug!(peer = id, %error, "a key for secrets did not arrive");
+            tracing::debug!(peer = id, %error, "failed to send a key for secrets");
         }
     }
 
-    /// Whether nobody but the member can read what it is sent.
+    /// Returns true if messages to the member are encrypted or stay on this machine.
     fn is_confidential(&self, id: NodeId, sharing: &KeySharing) -> bool {
         let address = {
             let raft = self.raft.borrow();

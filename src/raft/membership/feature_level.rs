@@ -1,4 +1,5 @@
-//! The feature level: what commands may use, raised once every member's version knows it. It never falls.
+//! The feature level, which limits the features that commands may use. It is raised only once every
+//! member supports the new level, and it never decreases.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use crate::raft::health::member_status::Report;
 use crate::raft::shared::Shared;
 
 impl Shared {
-    /// Raises the level of features that commands may use.
+    /// Raises the feature level to `level` if all members support it.
     pub(crate) async fn raise_feature_level(
         self: &Arc<Self>,
         level: u32,
@@ -20,7 +21,8 @@ impl Shared {
     ) -> Result<(), MemberError> {
         if level > FEATURE_LEVEL_MAX {
             let reason = format!(
-                "this node's version knows feature levels up to {FEATURE_LEVEL_MAX}, not {level}"
+                "this node's version supports feature levels up to {FEATURE_LEVEL_MAX}, not \
+                 {level}"
             );
             return Err(MemberError::Refused(reason));
         }
@@ -29,28 +31,31 @@ impl Shared {
                 let version = report.version;
                 let known = report.feature_level_max;
                 return Err(MemberError::Conflict(format!(
-                    "node {id} runs version {version}, which knows feature levels up to {known}: upgrade it first"
+                    "node {id} runs version {version}, which supports feature levels up to \
+                     {known}: upgrade it first"
                 )));
             }
         }
         self.propose_feature_level(level, deadline).await?;
-        // Committed is not yet applied here. The level only rises.
+        // The command is committed but may not be applied here yet. The level never decreases, so
+        // waiting for at least `level` is enough.
         let mut states = self.states.clone();
-        let shown = tokio::time::timeout_at(
+        let applied = tokio::time::timeout_at(
             deadline,
             states.wait_for(|state| state.feature_level() >= level),
         )
         .await;
-        match shown {
+        match applied {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(MemberError::Unknown("this node is stopping".to_owned())),
             Err(_) => Err(MemberError::Unknown(
-                "it was committed, and this node has not applied it before the deadline".to_owned(),
+                "the change was committed, but this node did not apply it before the deadline"
+                    .to_owned(),
             )),
         }
     }
 
-    /// Raises the level of features to the highest that all members know.
+    /// Raises the feature level to the highest level that all members support.
     pub(crate) async fn raise_to_common_level(
         self: &Arc<Self>,
         deadline: Instant,
@@ -69,7 +74,9 @@ impl Shared {
         for id in self.other_members() {
             let report = self.poll(id, ANSWER_TIMEOUT).await;
             let report = report.map_err(|error| {
-                MemberError::Conflict(format!("node {id} does not say what it knows: {error}"))
+                MemberError::Conflict(format!(
+                    "node {id} did not report its supported feature level: {error}"
+                ))
             })?;
             reports.push((id, report));
         }

@@ -1,14 +1,16 @@
-//! Joining a running cluster: how an empty node becomes a learner.
+//! Lets an empty node join a running cluster as a learner.
 //!
-//! 1. The node asks any member, at the address that `--join` names or that a member names when it invites the node.
-//! 2. That member passes the question to the leader, which asks the node back at the address it gave: a wrong address shows here, and not
-//!    as a learner that nobody reaches.
-//! 3. The leader commits the membership with the new learner, its incarnation and, where the node has none, the next id that was never
-//!    used. It answers the cluster's id.
-//! 4. The node syncs its identity and starts its Raft core. It never votes before somebody promotes it.
+//! 1. The node sends a join request to any member. The address comes from `--join` or from a
+//!    member's invitation.
+//! 2. That member forwards the request to the leader, which calls the node back at its advertised
+//!    address. A wrong address therefore fails here instead of producing an unreachable learner.
+//! 3. The leader commits a membership with the new learner and its incarnation. If the node has no
+//!    ID, it gets the next unused one. The leader responds with the cluster ID.
+//! 4. The node syncs its identity and starts its Raft core. It does not vote until it is promoted.
 //!
-//! A question that is asked again after its answer got lost finds the node in the membership by its incarnation. A node that crashes
-//! between 3 and 4 leaves a learner behind that nobody is; its message tells which one to remove.
+//! If the response is lost and the request is repeated, the leader recognises the node by its
+//! incarnation. A node that crashes between steps 3 and 4 leaves an orphaned learner, and its next
+//! attempt fails with a message that names the learner to remove.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,14 +32,14 @@ use crate::raft::peers::{CallError, call, wire};
 use crate::raft::shared::Shared;
 use crate::store::{AppliedState, ClusterId, Incarnation, Member};
 
-/// Between two questions of a node that waits to be let in.
-const ASK_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a member may take to let a node in.
+/// The delay between join requests.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The timeout of one join request.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Questions between two lines in the log that say what is waited for.
-const ASKS_A_NOTE: u32 = 25;
+/// The number of join requests between log lines that explain the wait.
+const ATTEMPTS_PER_LOG_LINE: u32 = 25;
 
-/// A node that wants to be let in.
+/// A node that has requested to join.
 #[derive(Debug, Clone)]
 pub(crate) struct Candidate {
     node_id: Option<NodeId>,
@@ -53,20 +55,21 @@ impl Candidate {
         let refused = |reason: String| Err(MemberError::Refused(reason));
         if request.protocol != PROTOCOL {
             return refused(format!(
-                "it uses protocol {}, this cluster {PROTOCOL}",
+                "it uses protocol {}, but this cluster uses {PROTOCOL}",
                 request.protocol
             ));
         }
         if request.cluster_name != cluster_name {
             return refused(format!(
-                "its cluster.name is {:?}, here it is {cluster_name:?}",
+                "its cluster.name is {:?}, but this cluster's is {cluster_name:?}",
                 request.cluster_name
             ));
         }
         if request.feature_level_max < feature_level {
             let known = request.feature_level_max;
             return refused(format!(
-                "its version knows feature levels up to {known}, and the cluster is at {feature_level}"
+                "its version supports feature levels up to {known}, but the cluster is at level \
+                 {feature_level}"
             ));
         }
         let incarnation = wire::read_incarnation(&request.incarnation);
@@ -85,12 +88,12 @@ impl Candidate {
     }
 }
 
-/// What the leader finds about a candidate.
+/// The leader's decision about an acceptable candidate.
 #[derive(Debug, PartialEq, Eq)]
-enum Judged {
-    /// It is a member already.
+enum JoinDecision {
+    /// The candidate is already a member with this ID.
     Member(NodeId),
-    /// It may come in as this id.
+    /// The candidate may join with this ID.
     Admit(NodeId),
 }
 
@@ -98,22 +101,22 @@ enum Judged {
 const NEW_ID_ADVICE: &str = "join under a new ID. Remove `node_id`; with TLS the certificate in \
     `cluster.tls.cert` sets the ID, so replace it and its key (raftgate certs node)";
 
-fn judge(
+fn decide_join(
     candidate: &Candidate,
     members: &BTreeMap<NodeId, Member>,
     removed: impl Fn(NodeId) -> bool,
     last_removed: Option<NodeId>,
-) -> Result<Judged, MemberError> {
+) -> Result<JoinDecision, MemberError> {
     let refused = |reason: String| Err(MemberError::Refused(reason));
-    let asked = &candidate.member;
+    let requested = &candidate.member;
     if let Some((&id, known)) = members
         .iter()
-        .find(|(_, member)| member.incarnation == asked.incarnation)
+        .find(|(_, member)| member.incarnation == requested.incarnation)
     {
-        return if known.peer_address == asked.peer_address
-            && candidate.node_id.is_none_or(|asked| asked == id)
+        return if known.peer_address == requested.peer_address
+            && candidate.node_id.is_none_or(|requested| requested == id)
         {
-            Ok(Judged::Member(id))
+            Ok(JoinDecision::Member(id))
         } else {
             refused(format!(
                 "it is member {id} at {} already",
@@ -123,17 +126,17 @@ fn judge(
     }
     if let Some((id, _)) = members
         .iter()
-        .find(|(_, member)| member.peer_address == asked.peer_address)
+        .find(|(_, member)| member.peer_address == requested.peer_address)
     {
-        let address = &asked.peer_address;
+        let address = &requested.peer_address;
         return refused(format!(
             "{address} is the address of member {id}, which had another data directory: remove that member first (raftgate cluster \
              remove {id})"
         ));
     }
     match candidate.node_id {
-        // The next after the greatest that any member has or had.
-        None => Ok(Judged::Admit(
+        // Use the ID after the greatest that any current or former member has had.
+        None => Ok(JoinDecision::Admit(
             members
                 .keys()
                 .next_back()
@@ -148,12 +151,12 @@ fn judge(
         Some(id) if removed(id) => refused(format!(
             "node {id} was removed, and IDs are never used again: {NEW_ID_ADVICE}"
         )),
-        Some(id) => Ok(Judged::Admit(id)),
+        Some(id) => Ok(JoinDecision::Admit(id)),
     }
 }
 
 impl Shared {
-    /// Lets a node in as a learner, here as the leader or over one hop.
+    /// Adds a node as a learner. A follower forwards the request to the leader.
     pub(crate) async fn admit(
         self: &Arc<Self>,
         request: pb::JoinRequest,
@@ -174,7 +177,7 @@ impl Shared {
                 .map(|id| (cluster, id));
         }
         if request.forwarded {
-            return Err(later("this node does not lead any more"));
+            return Err(later("this node is no longer the leader"));
         }
         let peer = self
             .member(leader)
@@ -204,21 +207,21 @@ impl Shared {
             .nodes()
             .map(|(id, member)| (*id, member.clone()))
             .collect();
-        let judged = {
+        let decision = {
             let applied = self.applied.borrow();
             let state = &applied.state;
-            judge(
+            decide_join(
                 &candidate,
                 &members,
                 |id| state.removed_member(id).is_some(),
                 state.last_removed_member(),
             )?
         };
-        let id = match judged {
-            Judged::Member(id) => return Ok(id),
-            Judged::Admit(id) => id,
+        let id = match decision {
+            JoinDecision::Member(id) => return Ok(id),
+            JoinDecision::Admit(id) => id,
         };
-        self.ask_back(&candidate).await?;
+        self.verify_address(&candidate).await?;
         let changes = ChangeMembers::AddNodes(BTreeMap::from([(id, candidate.member)]));
         let proposed = Proposed {
             changes,
@@ -232,14 +235,14 @@ impl Shared {
         Ok(id)
     }
 
-    /// Whether the candidate is where it says it is.
-    async fn ask_back(&self, candidate: &Candidate) -> Result<(), MemberError> {
+    /// Checks that the candidate is reachable at its advertised address.
+    async fn verify_address(&self, candidate: &Candidate) -> Result<(), MemberError> {
         let address = &candidate.member.peer_address;
-        let answered = match self.peers.at(address, candidate.node_id) {
+        let response = match self.peers.at(address, candidate.node_id) {
             Ok(peer) => self.say_hello(peer.control(), 0, HELLO_TIMEOUT).await,
             Err(error) => Err(error),
         };
-        let hello = answered.map_err(|error| {
+        let hello = response.map_err(|error| {
             let reason = format!("no response from the node at its address {address}: {error}");
             MemberError::not_applied(NotAppliedKind::NoLeader, reason)
         })?;
@@ -251,7 +254,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Asks a node that belongs to no cluster to join this one, and waits until it is a member.
+    /// Invites a node that has no cluster to join this one, and waits until it is a member.
     pub(crate) async fn add_member(
         self: &Arc<Self>,
         peer_address: &str,
@@ -260,7 +263,7 @@ impl Shared {
     ) -> Result<NodeId, MemberError> {
         self.raft_to_propose()?;
         let no_leader = |reason: String| MemberError::not_applied(NotAppliedKind::NoLeader, reason);
-        // A member of a cluster that was formed a moment ago may not have applied that yet.
+        // If the cluster was just formed, this node may not have applied the first membership yet.
         let own = |applied: &AppliedState| {
             let member = applied.membership.membership().get_node(&self.node_id());
             member.map(|member| member.peer_address.clone())
@@ -271,7 +274,7 @@ impl Shared {
                 .await;
         let join_address = is_member.ok().and_then(|applied| own(&*applied.ok()?));
         let join_address =
-            join_address.ok_or_else(|| no_leader("this node is no member itself".to_owned()))?;
+            join_address.ok_or_else(|| no_leader("this node is not a member itself".to_owned()))?;
         let request = pb::InviteRequest {
             node_id: node_id.unwrap_or(0),
             cluster_name: self.cluster_name.to_string(),
@@ -284,16 +287,16 @@ impl Shared {
             .map_err(|error| MemberError::Refused(error.to_string()))?;
         let wait = deadline.saturating_duration_since(Instant::now());
         let mut client = peer.control();
-        let answer = call(wait, client.invite(request)).await;
-        let answer =
-            answer.map_err(|error| no_leader(format!("the node at {peer_address}: {error}")))?;
-        if !answer.refused.is_empty() {
+        let response = call(wait, client.invite(request)).await;
+        let response =
+            response.map_err(|error| no_leader(format!("the node at {peer_address}: {error}")))?;
+        if !response.refused.is_empty() {
             return Err(MemberError::Refused(format!(
                 "the node at {peer_address}: {}",
-                answer.refused
+                response.refused
             )));
         }
-        let incarnation = wire::read_incarnation(&answer.incarnation)
+        let incarnation = wire::read_incarnation(&response.incarnation)
             .map_err(|error| MemberError::Refused(error.to_string()))?;
         let joined = applied
             .wait_for(|applied| member_id(applied.membership.nodes(), incarnation).is_some());
@@ -301,12 +304,13 @@ impl Shared {
             Ok(Ok(applied)) => Ok(member_id(applied.membership.nodes(), incarnation).unwrap_or(0)),
             Ok(Err(_)) => Err(MemberError::Unknown("this node is stopping".to_owned())),
             Err(_) => Err(MemberError::Unknown(format!(
-                "the node at {peer_address} was invited and has not joined yet; its log says why"
+                "the node at {peer_address} was invited but has not joined yet; see its log for \
+                 the reason"
             ))),
         }
     }
 
-    /// Takes an invitation, where this node has no cluster and waits for one.
+    /// Accepts an invitation if this node has no cluster and is waiting for one.
     pub(crate) fn take_invitation(&self, request: &pb::InviteRequest) -> pb::InviteResponse {
         let refuse = |refused: String| pb::InviteResponse {
             refused,
@@ -348,7 +352,7 @@ impl Shared {
     }
 }
 
-/// Whom to ask, and what for.
+/// The address of the member to contact for joining, and the ID to request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Invitation {
     pub(crate) address: String,
@@ -364,14 +368,16 @@ fn member_id<'a>(
         .map(|(id, _)| *id)
 }
 
-/// Asks until this node is let in; `Err` says why that will never be. The caller syncs the identity, then starts Raft.
+/// Sends join requests until this node is admitted, or returns the reason why it never will be. The
+/// caller must sync the identity and then start Raft.
 pub(crate) async fn join(shared: &Arc<Shared>) -> Result<(ClusterId, NodeId), String> {
     let mut invitation = shared.invitation.subscribe();
-    let mut asks = 0;
+    let mut attempts = 0;
     loop {
         if invitation.borrow().is_none() {
             tracing::info!(
-                "this node belongs to no cluster: it waits until it is added (raftgate cluster add), or start it with --join ADDRESS or \
+                "this node does not belong to a cluster and is waiting to be added (raftgate \
+                 cluster add); alternatively, start it with --join ADDRESS or \
                  cluster.initial_members"
             );
         }
@@ -382,24 +388,24 @@ pub(crate) async fn join(shared: &Arc<Shared>) -> Result<(ClusterId, NodeId), St
         let Ok(Some(Invitation { address, node_id })) = waited else {
             return Err("this node is stopping".to_owned());
         };
-        match ask(shared, &address, node_id).await {
+        match request_join(shared, &address, node_id).await {
             Ok(joined) => return Ok(joined),
             Err(MemberError::Refused(reason)) => {
                 return Err(format!(
                     "the cluster at {address} refuses this node: {reason}"
                 ));
             }
-            Err(error) if asks % ASKS_A_NOTE == 0 => {
-                tracing::info!(address, %error, "not let in yet")
+            Err(error) if attempts % ATTEMPTS_PER_LOG_LINE == 0 => {
+                tracing::info!(address, %error, "this node has not been admitted yet")
             }
             Err(_) => {}
         }
-        asks += 1;
-        tokio::time::sleep(ASK_INTERVAL).await;
+        attempts += 1;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-async fn ask(
+async fn request_join(
     shared: &Shared,
     address: &str,
     node_id: Option<NodeId>,
@@ -429,7 +435,7 @@ async fn ask(
     }
 }
 
-/// What a member answers to one that asks.
+/// Converts the result of a join request into its response message.
 pub(crate) fn response(result: Result<(ClusterId, NodeId), MemberError>) -> pb::JoinResponse {
     use pb::join_response::Result;
     let result = match result {
@@ -448,10 +454,10 @@ pub(crate) fn response(result: Result<(ClusterId, NodeId), MemberError>) -> pb::
 fn read_response(
     response: Result<pb::JoinResponse, CallError>,
 ) -> Result<(ClusterId, NodeId), MemberError> {
-    use pb::join_response::Result as Answer;
+    use pb::join_response::Result as JoinResult;
     let later = |reason: String| MemberError::not_applied(NotAppliedKind::NoLeader, reason);
     match response.map_err(|error| later(error.to_string()))?.result {
-        Some(Answer::Joined(joined)) => {
+        Some(JoinResult::Joined(joined)) => {
             let cluster = wire::read_cluster_id(&joined.cluster_id)
                 .map_err(|error| later(error.to_string()))?;
             let cluster = cluster
@@ -459,8 +465,8 @@ fn read_response(
                 .ok_or_else(|| later("a response without a cluster or ID".to_owned()))?;
             Ok((cluster, joined.node_id))
         }
-        Some(Answer::Refused(reason)) => Err(MemberError::Refused(reason)),
-        Some(Answer::Later(reason)) => Err(later(reason)),
+        Some(JoinResult::Refused(reason)) => Err(MemberError::Refused(reason)),
+        Some(JoinResult::Later(reason)) => Err(later(reason)),
         None => Err(later("an empty response".to_owned())),
     }
 }
@@ -478,10 +484,10 @@ mod tests {
     }
 
     #[test]
-    fn a_candidate_is_judged_by_id_address_and_incarnation() {
+    fn admission_depends_on_id_address_and_incarnation() {
         let members = BTreeMap::from([(1, member(1, 1)), (2, member(2, 2))]);
-        let judged = |id: Option<NodeId>, member: Member| {
-            judge(
+        let decision = |id: Option<NodeId>, member: Member| {
+            decide_join(
                 &Candidate {
                     node_id: id,
                     member,
@@ -493,18 +499,18 @@ mod tests {
             .map_err(|error| error.to_string())
         };
         assert_eq!(
-            judged(None, member(3, 3)),
-            Ok(Judged::Admit(6)),
+            decision(None, member(3, 3)),
+            Ok(JoinDecision::Admit(6)),
             "ids of removed members are not given again"
         );
-        assert_eq!(judged(Some(4), member(3, 3)), Ok(Judged::Admit(4)));
+        assert_eq!(decision(Some(4), member(3, 3)), Ok(JoinDecision::Admit(4)));
         assert_eq!(
-            judged(Some(2), member(2, 2)),
-            Ok(Judged::Member(2)),
-            "asked again"
+            decision(Some(2), member(2, 2)),
+            Ok(JoinDecision::Member(2)),
+            "a repeated request"
         );
-        assert_eq!(judged(None, member(2, 2)), Ok(Judged::Member(2)));
-        for (id, asked, expected) in [
+        assert_eq!(decision(None, member(2, 2)), Ok(JoinDecision::Member(2)));
+        for (id, requested, expected) in [
             (
                 Some(2),
                 member(3, 3),
@@ -519,8 +525,11 @@ mod tests {
             (Some(3), member(2, 2), "it is member 2 at h:2 already"),
             (None, member(3, 2), "it is member 2 at h:2 already"),
         ] {
-            let refused = judged(id, asked.clone()).unwrap_err();
-            assert!(refused.contains(expected), "{id:?} {asked:?}: {refused}");
+            let refused = decision(id, requested.clone()).unwrap_err();
+            assert!(
+                refused.contains(expected),
+                "{id:?} {requested:?}: {refused}"
+            );
         }
     }
 }

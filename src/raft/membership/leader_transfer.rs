@@ -1,8 +1,8 @@
 //! Transfers leadership, on request and before a node stops.
 //!
-//! Proposals wait until the transfer is over. If the log went on growing, a voter that lacks its last entries would refuse to
-//! take over; openraft cannot take a transfer back, because the followers have given up their leases by then, and an election
-//! would have to decide.
+//! Proposals wait until the transfer is complete. If the log kept growing, a voter that lacks the
+//! last entries would refuse to take over. openraft cannot cancel a transfer, because the followers
+//! have already given up their leases, so an election would be needed.
 
 use std::time::Duration;
 
@@ -13,21 +13,25 @@ use tokio::time::Instant;
 use crate::model::NodeId;
 use crate::raft::shared::{Raft, Shared};
 
-/// A voter that leadership goes to has answered within this time.
-const ANSWER: Duration = Duration::from_millis(100);
-/// How long a leader looks for a voter that can take over, and another node for what it says then.
+/// The time within which a voter must respond to be chosen as the next leader.
+const SUCCESSOR_POLL_TIMEOUT: Duration = Duration::from_millis(100);
+/// The time for which a leader searches for a successor. Other nodes wait equally long to see the
+/// new leader.
 pub(crate) const HAND_OVER_PATIENCE: Duration = Duration::from_secs(1);
 
 impl Shared {
-    /// Hands leadership over, to `wanted` or to a voter that has all of this node's log and has just answered; waits for a new
-    /// leader until `deadline`. True when that voter, or without a wish another node, leads then; a follower does nothing.
+    /// Transfers leadership to `wanted`, or to any responsive voter that has this node's entire
+    /// log, and waits for a new leader until `deadline`.
+    ///
+    /// Returns true if `wanted` is then the leader or, without `wanted`, if any other node is. On a
+    /// follower, this does nothing and returns true.
     pub(crate) async fn hand_over(&self, wanted: Option<NodeId>, deadline: Instant) -> bool {
         let own = self.node_id();
         let Some(raft) = self.raft() else { return true };
         if self.leader() != Some(own) {
             return true;
         }
-        let _proposals_wait = Held::new(&self.handing_over);
+        let _proposals_wait = ProposalPause::new(&self.handing_over);
         let mut metrics = raft.server_metrics();
         loop {
             let Some(target) = self.find_successor(&raft, wanted, deadline).await else {
@@ -42,10 +46,10 @@ impl Shared {
             if raft.trigger().transfer_leader(target).await.is_err() {
                 return true;
             }
-            let led_on = async {
+            let new_leader = async {
                 loop {
                     let now = metrics.borrow_and_update().clone();
-                    // This node itself, where the target lost its election.
+                    // If the target lost the election, the new leader may be this node again.
                     if let Some(leader) = now
                         .current_leader
                         .filter(|&id| id != own || now.vote != vote)
@@ -57,7 +61,7 @@ impl Shared {
                     }
                 }
             };
-            match tokio::time::timeout_at(deadline, led_on).await {
+            match tokio::time::timeout_at(deadline, new_leader).await {
                 Ok(Some(leader)) if leader != own => {
                     return wanted.is_none_or(|wanted| wanted == leader);
                 }
@@ -67,7 +71,7 @@ impl Shared {
         }
     }
 
-    /// A voter that can take over. One that is only slow for a moment is waited for.
+    /// Waits for a voter that can take over. The wait tolerates a voter that is briefly slow.
     async fn find_successor(
         &self,
         raft: &Raft,
@@ -91,7 +95,8 @@ impl Shared {
         }
     }
 
-    /// A voter with the whole log, among those that answer at once and have not diverged, and among `wanted`, if somebody is.
+    /// Returns a voter that has the entire log, responds promptly and has not diverged. If `wanted`
+    /// is set, only that voter is considered.
     async fn successor(&self, raft: &Raft, wanted: Option<NodeId>) -> Option<NodeId> {
         let candidates: Vec<_> = {
             let metrics = raft.metrics();
@@ -114,8 +119,8 @@ impl Shared {
                 .collect()
         };
         for id in candidates {
-            let answered = self.poll(id, ANSWER).await;
-            if answered.is_ok_and(|report| report.stands_aside.is_none())
+            let response = self.poll(id, SUCCESSOR_POLL_TIMEOUT).await;
+            if response.is_ok_and(|report| report.stands_aside.is_none())
                 && !self.divergence.is_outside(id)
             {
                 return Some(id);
@@ -125,17 +130,17 @@ impl Shared {
     }
 }
 
-/// Proposals wait for as long as one of these lives.
-struct Held<'a>(&'a watch::Sender<usize>);
+/// A guard that delays all proposals while it exists.
+struct ProposalPause<'a>(&'a watch::Sender<usize>);
 
-impl<'a> Held<'a> {
-    fn new(handing_over: &'a watch::Sender<usize>) -> Held<'a> {
+impl<'a> ProposalPause<'a> {
+    fn new(handing_over: &'a watch::Sender<usize>) -> ProposalPause<'a> {
         handing_over.send_modify(|count| *count += 1);
-        Held(handing_over)
+        ProposalPause(handing_over)
     }
 }
 
-impl Drop for Held<'_> {
+impl Drop for ProposalPause<'_> {
     fn drop(&mut self) {
         self.0.send_modify(|count| *count -= 1);
     }

@@ -1,12 +1,14 @@
-//! Changing who belongs to the cluster (Raft 6): one change at a time, made by the leader.
+//! Membership changes (Raft 6). The leader makes one change at a time.
 //!
-//! A change of voters is two entries, a joint configuration and the one it leads to; openraft's caller on the leader writes both. Where
-//! that leader falls in between, the next one finishes what it finds ([`run`]): who was to leave the voters stays as a learner then, for
-//! that can be taken back and a removal cannot. Every change is proposed under the condition that the membership is still the one it was
-//! judged by, so two leaders cannot mix theirs.
+//! Changing the voters takes two entries: a joint configuration and the final one. The openraft
+//! call on the leader writes both. If that leader fails in between, the next leader completes the
+//! change ([`run`]). A departing voter then remains as a learner, because a demotion can be undone
+//! and a removal cannot. Every change is conditional on the membership that it was planned against,
+//! so changes from two leaders cannot interleave.
 //!
-//! A change is refused where its majority would not be there to commit anything. A removed member's id and incarnation stay in State for
-//! ever; the members tell it so when it asks ([`super::peers::identity`]), and it stops its Raft side.
+//! A change is refused if a majority of the resulting voters is unreachable. A removed member's ID
+//! and incarnation stay in the state permanently. When that member contacts another, it is told
+//! that it was removed ([`super::peers::identity`]), and it stops its Raft core.
 
 pub(super) mod bootstrap;
 pub(super) mod cluster_keys;
@@ -34,23 +36,24 @@ use crate::model::NodeId;
 use crate::pb::peer as pb;
 use crate::store::{LogId, Member, StoredMembership, TypeConfig};
 
-/// A learner that is no more entries behind counts as caught up: the rest is on its way.
+/// The maximum lag, in entries, at which a learner counts as caught up. That many entries may
+/// simply be in flight.
 const CAUGHT_UP_ENTRIES: u64 = 128;
-/// How long a member may take to answer for itself.
+/// The timeout of a status request that a membership change depends on.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// How often a leader looks for a joint configuration that nobody finishes.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval at which a leader checks for an abandoned joint configuration.
+const JOINT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A change of one member.
+/// A change that affects one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberChange {
-    /// A learner becomes a voter, once it is caught up.
+    /// Makes a learner a voter, once it has caught up.
     Promote(NodeId),
-    /// A voter becomes a learner.
+    /// Makes a voter a learner.
     Demote(NodeId),
-    /// A member leaves the cluster for ever.
+    /// Removes a member from the cluster permanently.
     Remove(NodeId),
-    /// A voter takes over as the leader.
+    /// Transfers leadership to a voter.
     Lead(NodeId),
 }
 
@@ -65,7 +68,7 @@ impl MemberChange {
         }
     }
 
-    /// What a request asks for; `None` where this version does not know it.
+    /// Parses the change in a request. Returns `None` if this version does not support it.
     pub(super) fn read(request: &pb::ChangeMemberRequest) -> Option<MemberChange> {
         use pb::change_member_request::Change;
         let id = request.node_id;
@@ -79,28 +82,28 @@ impl MemberChange {
     }
 }
 
-/// What is to be proposed, judged by the membership at `seen`.
+/// A membership change that was planned against the membership at log ID `seen`.
 pub(super) struct Proposed {
     pub(super) changes: ChangeMembers<NodeId, Member>,
-    /// Whether voters that leave stay as learners.
+    /// Whether departing voters remain as learners.
     pub(super) retain: bool,
     pub(super) seen: Option<LogId>,
 }
 
-/// What a change needs.
+/// The action that a requested change requires.
 enum Plan {
-    /// Nothing: it is so already.
+    /// No action, because the membership is already as requested.
     Done,
     Propose(Proposed),
-    /// Another leader, which then is asked for the rest.
+    /// A leadership transfer. The new leader performs any remaining steps.
     HandOver(Option<NodeId>),
 }
 
-/// Holds all other changes off.
+/// A lock guard that blocks all other membership changes.
 pub(super) type Turn = OwnedMutexGuard<()>;
 
 impl Shared {
-    /// Makes a change from any node and waits until this node shows it.
+    /// Makes a change from any node, and waits until this node's status reflects it.
     pub(super) async fn change_member(
         self: &Arc<Self>,
         change: MemberChange,
@@ -109,7 +112,7 @@ impl Shared {
         loop {
             let error = match self.change_member_once(change, deadline).await {
                 Ok(index) => {
-                    self.wait_shown(change, index, deadline).await;
+                    self.wait_visible(change, index, deadline).await;
                     return Ok(());
                 }
                 Err(error) => error,
@@ -162,7 +165,7 @@ impl Shared {
         }
     }
 
-    /// Makes a change as the leader; gives the log index of the membership that shows it.
+    /// Makes a change as the leader. Returns the log index of the resulting membership.
     pub(super) async fn change_here(
         self: &Arc<Self>,
         change: MemberChange,
@@ -170,7 +173,8 @@ impl Shared {
     ) -> Result<u64, MemberError> {
         let raft = self.raft_to_propose()?;
         if let MemberChange::Promote(id) = change {
-            // One that never catches up shall not keep others from their changes, its own removal among them.
+            // Wait before taking the lock, so that a learner that never catches up does not block
+            // other changes, including its own removal.
             self.wait_caught_up(&raft, id, deadline).await?;
         }
         let turn = self.turn()?;
@@ -194,10 +198,11 @@ impl Shared {
                     ))),
                     _ if moved => Err(MemberError::not_applied(
                         NotAppliedKind::NoLeader,
-                        "the leader has handed over first",
+                        "the leader had to transfer leadership first",
                     )),
                     _ => Err(MemberError::Conflict(
-                        "this node leads, and no other voter can take over at present".to_owned(),
+                        "this node is the leader, and no other voter can take over right now"
+                            .to_owned(),
                     )),
                 }
             }
@@ -205,14 +210,13 @@ impl Shared {
     }
 
     pub(super) fn turn(&self) -> Result<Turn, MemberError> {
-        let busy =
-            || MemberError::Conflict("another change of the members is in progress".to_owned());
+        let busy = || MemberError::Conflict("another membership change is in progress".to_owned());
         Arc::clone(&self.member_turn)
             .try_lock_owned()
             .map_err(|_| busy())
     }
 
-    /// The membership once it is committed, applied here and not joint.
+    /// Waits until the membership is committed, applied on this node and not joint, and returns it.
     pub(super) async fn settled(
         &self,
         raft: &Raft,
@@ -227,7 +231,7 @@ impl Shared {
             }
             if !self.pause(deadline).await {
                 return Err(MemberError::Conflict(
-                    "another change of the members is not committed yet".to_owned(),
+                    "another membership change is not committed yet".to_owned(),
                 ));
             }
         }
@@ -296,22 +300,23 @@ impl Shared {
         ))
     }
 
-    /// Asks all of them now: what the board says may be a second old, or not be there yet.
+    /// Checks that a majority of `voters` is reachable. It polls them now, because the stored
+    /// reports may be a second old or missing.
     async fn check_majority(&self, voters: &[NodeId]) -> Result<(), MemberError> {
-        let asked = voters.iter().map(|&id| async move {
+        let polls = voters.iter().map(|&id| async move {
             id == self.node_id() || self.poll(id, ANSWER_TIMEOUT).await.is_ok()
         });
-        let reachable = join_all(asked)
+        let reachable = join_all(polls)
             .await
             .into_iter()
-            .filter(|&answers| answers)
+            .filter(|&responded| responded)
             .count();
         if reachable * 2 > voters.len() {
             return Ok(());
         }
         Err(MemberError::Conflict(format!(
-            "of the voters that would be left {voters:?} only {reachable} can be reached, which is no majority: bring one back, or add and \
-             promote another node first"
+            "only {reachable} of the remaining voters {voters:?} can be reached, which leaves \
+             no majority: restore one of them, or add and promote another node first"
         )))
     }
 
@@ -330,7 +335,7 @@ impl Shared {
         }
     }
 
-    /// Whether a node is caught up, as a voter always is.
+    /// Checks that a node has caught up. Voters always pass.
     fn check_caught_up(&self, raft: &Raft, id: NodeId) -> Result<(), MemberError> {
         let behind = {
             let metrics = raft.metrics();
@@ -367,7 +372,8 @@ impl Shared {
         )))
     }
 
-    /// Proposes, and goes on to the end also where nobody waits for it any more.
+    /// Proposes a membership change. The change runs to completion even if the caller stops
+    /// waiting.
     pub(super) async fn propose_members(
         &self,
         raft: &Raft,
@@ -390,7 +396,7 @@ impl Shared {
         }
     }
 
-    /// Ends a joint configuration that was left by another leader.
+    /// Completes a joint configuration that a previous leader left behind.
     async fn finish_joint(&self, raft: &Raft, joint: &StoredMembership) -> Result<(), MemberError> {
         let changes = ChangeMembers::AddVoterIds(BTreeSet::new());
         let (index, after) = write_members(
@@ -402,18 +408,18 @@ impl Shared {
             },
         )
         .await?;
-        tracing::info!(index, before = %describe(joint), %after, "finished the change of members that another leader began");
+        tracing::info!(index, before = %describe(joint), %after, "finished the membership change that a previous leader began");
         Ok(())
     }
 
-    /// Waits until this node has applied the membership at `index` and its status says so. It has happened: where the deadline comes first,
-    /// what is not shown here yet will be.
-    async fn wait_shown(&self, change: MemberChange, index: u64, deadline: Instant) {
+    /// Waits until this node has applied the membership at `index` and its status reflects
+    /// `change`. Reaching the deadline is not an error, because the change is already committed.
+    async fn wait_visible(&self, change: MemberChange, index: u64, deadline: Instant) {
         let mut applied = self.applied.clone();
         let reached =
             applied.wait_for(|applied| applied.log_id.is_some_and(|id| id.index >= index));
         let _ = tokio::time::timeout_at(deadline, reached).await;
-        // A leader may have lost its place again before this node heard of it.
+        // The new leader may lose leadership again before this node sees it as the leader.
         let give_up = if matches!(change, MemberChange::Lead(_)) {
             deadline.min(Instant::now() + HAND_OVER_PATIENCE)
         } else {
@@ -423,22 +429,22 @@ impl Shared {
             if let MemberChange::Lead(id) = change
                 && id != self.node_id()
             {
-                // The board asks ten times a second, and a hand-over takes less.
+                // The regular poll runs every 100 ms, but a transfer takes less time than that.
                 let _ = self.poll(id, ANSWER_TIMEOUT).await;
             }
-            if self.shows(change, index) || !self.pause(give_up).await {
+            if self.is_visible(change, index) || !self.pause(give_up).await {
                 return;
             }
         }
     }
 
-    fn shows(&self, change: MemberChange, index: u64) -> bool {
-        // Nothing more will come.
+    fn is_visible(&self, change: MemberChange, index: u64) -> bool {
+        // No further updates will arrive.
         if self.removed.borrow().is_some() || self.stopping.is_cancelled() {
             return true;
         }
         let Some(raft) = self.raft() else { return true };
-        // The core tells of itself a moment after the State machine has.
+        // The core updates its metrics slightly later than the state machine.
         let known = raft
             .metrics()
             .borrow_watched()
@@ -449,14 +455,14 @@ impl Shared {
         known >= index && !matches!(change, MemberChange::Lead(id) if !leads(id))
     }
 
-    /// This node heard that the cluster removed it: it takes no part in Raft any more.
+    /// Records that the cluster has removed this node, which then stops taking part in Raft.
     pub(super) fn note_removed(&self, reason: &str) {
-        let news = self.removed.send_if_modified(|removed| {
-            let news = removed.is_none();
+        let is_first = self.removed.send_if_modified(|removed| {
+            let is_first = removed.is_none();
             removed.get_or_insert_with(|| reason.to_owned());
-            news
+            is_first
         });
-        if news {
+        if is_first {
             tracing::error!(
                 reason,
                 "this node was removed from the cluster: it no longer votes and receives no changes"
@@ -484,7 +490,7 @@ async fn write_members(raft: &Raft, proposed: Proposed) -> Result<(u64, String),
         Err(error) => {
             let moved = *raft.metrics().borrow_watched().membership_config.log_id() != seen;
             Err(if moved {
-                MemberError::Unknown(format!("half made: {error}"))
+                MemberError::Unknown(format!("the change may be only partly applied: {error}"))
             } else {
                 member_error(error)
             })
@@ -493,21 +499,21 @@ async fn write_members(raft: &Raft, proposed: Proposed) -> Result<(u64, String),
 }
 
 fn no_member(id: NodeId) -> MemberError {
-    MemberError::NotFound(format!("node {id} is no member"))
+    MemberError::NotFound(format!("node {id} is not a member"))
 }
 
-/// Of a change whose first entry was not appended.
+/// Converts the error of a change whose first entry was not appended.
 fn member_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> MemberError {
     let no_leader = |reason: String| MemberError::not_applied(NotAppliedKind::NoLeader, reason);
     match error {
         RaftError::Fatal(error) => MemberError::Unknown(error.to_string()),
         RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => {
-            no_leader("this node does not lead any more".to_owned())
+            no_leader("this node is no longer the leader".to_owned())
         }
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => match error {
             ChangeMembershipError::UncommittedLeaderLog(error) => no_leader(error.to_string()),
             ChangeMembershipError::InProgress(_) => {
-                MemberError::Conflict("another change of the members is in progress".to_owned())
+                MemberError::Conflict("another membership change is in progress".to_owned())
             }
             error => MemberError::Refused(error.to_string()),
         },
@@ -530,9 +536,9 @@ fn text<'a>(
     format!("voters {voters:?}, learners {learners:?}")
 }
 
-/// Finishes joint configurations that this node finds as the leader, until the node stops.
+/// Completes abandoned joint configurations whenever this node is the leader, until the node stops.
 pub(super) async fn run(shared: Arc<Shared>) {
-    let mut ticks = tokio::time::interval(LOOK_INTERVAL);
+    let mut ticks = tokio::time::interval(JOINT_CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while shared
         .stopping
@@ -547,7 +553,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
         if effective.membership().get_joint_config().len() < 2 {
             continue;
         }
-        // Who has the turn finishes it.
+        // If another task holds the lock, that task completes the change.
         let Ok(_turn) = shared.turn() else { continue };
         if let Err(error) = shared.finish_joint(&raft, &effective).await {
             tracing::debug!(%error, "a joint configuration is not finished yet");

@@ -1,7 +1,7 @@
-//! Peers over TLS: handshakes, in both directions.
+//! TLS handshakes with peers, in both directions.
 //!
-//! Whoever connects is unknown until its handshake is done. So handshakes run beside the loop that accepts, each for a bounded time, and a
-//! bounded number of them ([`HandshakeLimit`]).
+//! A client is unauthenticated until its handshake completes. Handshakes therefore run outside the
+//! accept loop, with a timeout and a limit on their number ([`HandshakeLimit`]).
 
 use std::io;
 use std::sync::Arc;
@@ -21,20 +21,20 @@ use super::transport::{CONNECT_TIMEOUT, Connection, Dialer};
 use crate::observe::Metrics;
 use crate::tls::{HandshakeError, HandshakeLimit, PeerTls};
 
-/// How long the handshake with a peer may take, in either direction.
+/// The timeout of a handshake with a peer, in either direction.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Connections that are known and not taken yet.
-const KNOWN_MAX: usize = 16;
-/// Between two tries to accept where the system has no more descriptors.
+/// The maximum number of authenticated connections that wait for the server to take them.
+const AUTHENTICATED_QUEUE_MAX: usize = 16;
+/// The delay after a failed accept, which usually means that file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Connects to peers, and to nobody else.
+/// Returns a dialer that connects only to authenticated peers.
 pub(crate) fn dialer(identity: Arc<PeerTls>, metrics: &Metrics) -> Dialer {
-    let strangers = Arc::new(RejectedPeers::new("peer_out", metrics));
+    let rejected_peers = Arc::new(RejectedPeers::new("peer_out", metrics));
     let connector = connector();
     Dialer::new(CONNECT_TIMEOUT + HANDSHAKE_TIMEOUT, move |uri, node| {
         let mut connector = connector.clone();
-        let strangers = Arc::clone(&strangers);
+        let rejected_peers = Arc::clone(&rejected_peers);
         let identity = Arc::clone(&identity);
         async move {
             let stream = connector
@@ -48,7 +48,7 @@ pub(crate) fn dialer(identity: Arc<PeerTls>, metrics: &Metrics) -> Dialer {
                 .await;
             let stream = handshake.inspect_err(|error| {
                 let address = uri.authority().map(ToString::to_string).unwrap_or_default();
-                strangers.record(&address, error.reason(), error);
+                rejected_peers.record(&address, error.reason(), error);
             })?;
             Ok(Connection::new(stream))
         }
@@ -56,16 +56,21 @@ pub(crate) fn dialer(identity: Arc<PeerTls>, metrics: &Metrics) -> Dialer {
     })
 }
 
-/// Connections from peers. The task behind them ends with the stream.
+/// Returns a stream of authenticated peer connections. Dropping the stream stops the accept task.
 pub(crate) fn incoming(
     listener: TcpListener,
     identity: Arc<PeerTls>,
-    strangers: RejectedPeers,
+    rejected_peers: RejectedPeers,
 ) -> BoxStream<'static, io::Result<Connection>> {
-    let (known, connections) = mpsc::channel(KNOWN_MAX);
+    let (authenticated, connections) = mpsc::channel(AUTHENTICATED_QUEUE_MAX);
     let mut accepting = JoinSet::new();
-    accepting.spawn(accept(listener, identity, Arc::new(strangers), known));
-    // The set goes where the stream goes, and ends its task when it is dropped.
+    accepting.spawn(accept(
+        listener,
+        identity,
+        Arc::new(rejected_peers),
+        authenticated,
+    ));
+    // The stream owns the `JoinSet`, which aborts the task when it is dropped.
     ReceiverStream::new(connections)
         .map(move |connection| {
             let _owned = &accepting;
@@ -74,38 +79,40 @@ pub(crate) fn incoming(
         .boxed()
 }
 
-/// Accepts until nobody takes the connections any more.
+/// Accepts connections until the receiver is dropped.
 async fn accept(
     listener: TcpListener,
     identity: Arc<PeerTls>,
-    strangers: Arc<RejectedPeers>,
-    known: mpsc::Sender<Connection>,
+    rejected_peers: Arc<RejectedPeers>,
+    authenticated: mpsc::Sender<Connection>,
 ) {
     let mut tasks = JoinSet::new();
     let mut handshakes = HandshakeLimit::default();
     loop {
         let accepted = tokio::select! {
-            () = known.closed() => return,
+            () = authenticated.closed() => return,
             Some(_) = tasks.join_next() => continue,
             accepted = listener.accept() => accepted,
         };
         let (stream, address) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "connection of a peer not accepted");
+                tracing::warn!(%error, "failed to accept a peer connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
         };
         let identity = Arc::clone(&identity);
-        let strangers = Arc::clone(&strangers);
-        let known = known.clone();
-        let place = handshakes.begin();
+        let rejected_peers = Arc::clone(&rejected_peers);
+        let authenticated = authenticated.clone();
+        let slot = handshakes.begin();
         tasks.spawn(async move {
-            match place.hold(shake_hands(stream, &identity)).await {
-                // A receiver that is gone is stopping.
-                Ok(connection) => drop(known.send(connection).await),
-                Err(error) => strangers.record(&address, error.reason(), &error),
+            match slot.hold(shake_hands(stream, &identity)).await {
+                Ok(connection) => {
+                    // Sending fails only if the node is stopping.
+                    let _ = authenticated.send(connection).await;
+                }
+                Err(error) => rejected_peers.record(&address, error.reason(), &error),
             }
         });
     }
@@ -113,7 +120,7 @@ async fn accept(
 
 async fn shake_hands(stream: TcpStream, identity: &PeerTls) -> Result<Connection, HandshakeError> {
     if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%error, "small messages of a peer may wait");
+        tracing::debug!(%error, "failed to set TCP_NODELAY; small messages to a peer may be delayed");
     }
     let (stream, node) = identity.accept(stream, HANDSHAKE_TIMEOUT).await?;
     Ok(Connection::of(node, stream))

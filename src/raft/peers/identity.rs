@@ -1,7 +1,16 @@
-//! Who speaks: the header of every message between peers, and the check of one that comes in.
+//! Builds the identity header of every peer message, and checks the headers of incoming messages.
 //!
-//! Refused are only: a sender that its certificate does not name (over TLS), another cluster, a wrong receiver, another protocol, a member that was removed, one that is known under another
-//! incarnation (its data directory was wiped), a message for another incarnation of this node, and a vote that is not its sender's own. A sender that the membership does not list is not refused, for this node's membership may be stale.
+//! A message is refused only if:
+//!
+//! - its sender differs from the node in the TLS certificate;
+//! - its cluster, receiver or protocol version is wrong;
+//! - its sender was removed from the cluster;
+//! - its sender is known under a different incarnation, because its data directory was wiped;
+//! - it is addressed to a different incarnation of this node; or
+//! - it carries a vote that is not its sender's own.
+//!
+//! A sender that is missing from the membership is accepted, because this node's membership may be
+//! stale.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
@@ -18,30 +27,31 @@ use crate::observe::{KnownBug, LogThrottle, Metrics};
 use crate::pb::peer::{Header, VoteState};
 use crate::store::{AppliedState, ClusterId, Incarnation};
 
-/// The version of the messages in `proto/peer.proto`. A node refuses others.
+/// The version of the messages in `proto/peer.proto`. A node refuses all other versions.
 pub(crate) const PROTOCOL: u32 = 1;
 
-/// The reason of a refusal of a member that was removed. It stands in the answer's metadata, for the sender must hear it.
+/// The refusal reason for a removed member. It is sent in the response metadata so that the member
+/// learns of its removal.
 const REMOVED: &str = "removed";
 
-/// Metadata of a refusal that the sender's program reads.
+/// The metadata key of a machine-readable refusal reason.
 const REFUSAL: &str = "raftgate-refusal";
 
-/// The reason of a refusal while this node does not know its cluster.
+/// The refusal reason while this node does not know its cluster yet.
 const NOT_JOINED: &str = "not_joined";
 
-/// This node's name in all its messages.
+/// The identity that this node sends with all its messages.
 #[derive(Debug)]
 pub(crate) struct Identity {
-    /// Set once: from the start, or when the cluster gave it.
+    /// The node ID. It is set once, either at startup or when the cluster assigns it.
     node_id: OnceLock<NodeId>,
     incarnation: Incarnation,
     incarnation_bytes: Bytes,
-    /// Set once, when the node knows its cluster and has that on disk.
+    /// The cluster. It is set once, after the node has stored the cluster ID on disk.
     cluster: OnceLock<Cluster>,
     applied: watch::Receiver<AppliedState>,
     metrics: Metrics,
-    /// Refusals that were told, by reason and by who the sender says it is.
+    /// The throttle for logging refusals, keyed by reason and claimed sender.
     refused: LogThrottle<(&'static str, Option<NodeId>)>,
 }
 
@@ -72,7 +82,7 @@ impl Identity {
         }
     }
 
-    /// This node's id; 0 until it has one.
+    /// Returns this node's ID, or 0 if it has none yet.
     pub(crate) fn node_id(&self) -> NodeId {
         self.node_id.get().copied().unwrap_or(0)
     }
@@ -81,7 +91,7 @@ impl Identity {
         self.incarnation
     }
 
-    /// From here on this node belongs to `id`, as `node_id`; the first call counts.
+    /// Records that this node belongs to cluster `id` as `node_id`. Later calls have no effect.
     pub(crate) fn join(&self, id: ClusterId, node_id: NodeId) {
         let _ = self.node_id.set(node_id);
         let text = Arc::from(id.to_string());
@@ -100,7 +110,8 @@ impl Identity {
         self.cluster.get().map(|cluster| Arc::clone(&cluster.text))
     }
 
-    /// The header of a message to `receiver`. Before the node belongs to a cluster its id is empty, and every receiver refuses.
+    /// Builds the header of a message to `receiver`. Until this node belongs to a cluster, the
+    /// cluster ID is empty and every receiver refuses the message.
     pub(crate) fn header(&self, receiver: NodeId) -> Header {
         Header {
             cluster_id: self
@@ -116,8 +127,11 @@ impl Identity {
         }
     }
 
-    /// The same of a message that the receiver's vote, or its word that it has something on disk, may follow: `incarnation` is that of the
-    /// data directory that is a member. Another one under its id knows nothing of what the first one promised.
+    /// Builds a header that is addressed to one `incarnation` of the receiver.
+    ///
+    /// This is used for requests whose response grants a vote or confirms that data is on disk. A
+    /// different data directory under the same node ID would not know the promises that the member
+    /// has made.
     pub(crate) fn header_to(&self, receiver: NodeId, incarnation: Incarnation) -> Header {
         let is_known = incarnation != Incarnation::default();
         let receiver_incarnation = if is_known {
@@ -131,7 +145,8 @@ impl Identity {
         }
     }
 
-    /// Checks a header that came in from a node that has proved to be `sender`; a refusal tells the sender why and is counted.
+    /// Checks an incoming header against the authenticated `sender`. A refusal is counted, and its
+    /// status explains the reason.
     pub(crate) fn admit(&self, header: Option<&Header>, sender: Proved) -> Result<(), Status> {
         self.check_claim(header.map(|header| header.sender), sender)?;
         match self.refusal(header) {
@@ -142,7 +157,7 @@ impl Identity {
         }
     }
 
-    /// Checks that a message claims to be from the node that its sender has proved to be.
+    /// Checks that the sender named in a message is the authenticated sender.
     pub(crate) fn check_claim(
         &self,
         claimed: Option<NodeId>,
@@ -151,7 +166,8 @@ impl Identity {
         match (claimed, sender.0) {
             (Some(claimed), Some(proved)) if claimed != proved => {
                 let detail = format!(
-                    "the message is of node {claimed}, and the certificate of node {proved}"
+                    "the message is from node {claimed}, but the certificate belongs to node \
+                     {proved}"
                 );
                 Err(self.refuse("certificate", detail, Some(claimed)))
             }
@@ -159,8 +175,8 @@ impl Identity {
         }
     }
 
-    /// Checks that a vote is its sender's own: who leads, stands for election or hands leadership over speaks for itself alone. One that is
-    /// missing is for the reader of the message to refuse.
+    /// Checks that a vote belongs to its sender, because a leader or candidate may act only for
+    /// itself. A missing vote is rejected later, when the message is parsed.
     pub(crate) fn check_vote(
         &self,
         header: Option<&Header>,
@@ -173,7 +189,7 @@ impl Identity {
         {
             Some(voter) if sender != Some(voter) => {
                 let detail = format!(
-                    "the message is of node {}, and its vote of node {voter}",
+                    "the message is from node {}, but its vote belongs to node {voter}",
                     sender.unwrap_or(0)
                 );
                 Err(self.refuse("vote", detail, sender))
@@ -188,10 +204,11 @@ impl Identity {
             .with_label_values(&[reason])
             .inc();
         if [NOT_JOINED, REMOVED].contains(&reason) {
-            // Peers may ask before this node knows its cluster, and a removed one until it hears that it is; they try again.
-            tracing::debug!(reason, detail, sender, "message of a peer refused");
+            // These refusals are expected. Peers retry until this node knows its cluster, and a
+            // removed node retries until it learns of its removal.
+            tracing::debug!(reason, detail, sender, "peer message refused");
         } else if let Some(count) = self.refused.note((reason, sender), Instant::now()) {
-            tracing::warn!(reason, detail, sender, count, "messages of a peer refused");
+            tracing::warn!(reason, detail, sender, count, "peer messages refused");
         }
         let mut status = Status::failed_precondition(detail);
         if reason == REMOVED {
@@ -229,17 +246,18 @@ impl Identity {
             return Some((
                 "receiver",
                 format!(
-                    "message for node {} came to node {}",
+                    "a message for node {} arrived at node {}",
                     header.receiver,
                     self.node_id()
                 ),
             ));
         }
-        let is_meant = header.receiver_incarnation.is_empty()
+        let is_for_this_incarnation = header.receiver_incarnation.is_empty()
             || header.receiver_incarnation == self.incarnation_bytes;
-        if !is_meant && !KnownBug::IdReuse.is_on() {
+        if !is_for_this_incarnation && !KnownBug::IdReuse.is_on() {
             let detail = format!(
-                "node {} is a member with another data directory than this one: remove that member and add this node under a new id",
+                "node {} is a member with a different data directory: remove that member and \
+                 add this node under a new id",
                 self.node_id()
             );
             return Some(("incarnation", detail));
@@ -268,7 +286,8 @@ impl Identity {
         let known = applied.membership.membership().get_node(&header.sender)?;
         let detail = || {
             format!(
-                "node {} is known with another data directory: remove that member and add this node under a new id",
+                "node {} is known with a different data directory: remove that member and add \
+                 this node under a new id",
                 header.sender
             )
         };
@@ -277,7 +296,7 @@ impl Identity {
     }
 }
 
-/// Whether a peer's refusal says that this node was removed from the cluster.
+/// Returns true if a peer's refusal says that this node was removed from the cluster.
 pub(crate) fn says_removed(status: &Status) -> bool {
     status
         .metadata()

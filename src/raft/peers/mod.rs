@@ -1,8 +1,11 @@
 //! Connections to the other nodes.
 //!
-//! Two a peer: one for what must not wait (heartbeats, votes, status) and one for entries, snapshots and forwarded calls, so that a
-//! snapshot on a slow link never costs an election. They connect on first use and again after a failure; HTTP/2 pings find a dead one
-//! within [`PING_INTERVAL`] + [`PING_TIMEOUT`], long before TCP does.
+//! Each peer has two connections. One carries urgent messages (heartbeats, votes and status), and
+//! the other carries entries, snapshots and forwarded calls. A snapshot on a slow link therefore
+//! never causes an election.
+//!
+//! Connections are established on first use and again after a failure. HTTP/2 pings detect a dead
+//! connection within [`PING_INTERVAL`] + [`PING_TIMEOUT`], long before TCP would.
 
 pub(super) mod handshakes;
 pub(super) mod identity;
@@ -29,7 +32,7 @@ use self::transport::{Dialer, LiveConnections};
 use crate::model::NodeId;
 use crate::pb::peer::peer_client::PeerClient;
 
-/// A message between peers, decoded, at most.
+/// The maximum size of a decoded peer message.
 pub(super) const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 const PING_INTERVAL: Duration = Duration::from_millis(500);
@@ -37,13 +40,13 @@ const PING_TIMEOUT: Duration = Duration::from_secs(1);
 const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
-/// One other node.
+/// The connections to one other node.
 #[derive(Debug)]
 pub(super) struct Peer {
     address: String,
     control: PeerClient<Channel>,
     bulk: PeerClient<Channel>,
-    /// Of `bulk`.
+    /// The number of live connections of the `bulk` client.
     connections: LiveConnections,
 }
 
@@ -67,17 +70,17 @@ impl Peer {
         })
     }
 
-    /// For small messages that must not wait.
+    /// Returns the client for small, urgent messages.
     pub(super) fn control(&self) -> PeerClient<Channel> {
         self.control.clone()
     }
 
-    /// For everything else.
+    /// Returns the client for large or slow calls.
     pub(super) fn bulk(&self) -> PeerClient<Channel> {
         self.bulk.clone()
     }
 
-    /// Whether [`Peer::bulk`] has a connection on which the peer has answered.
+    /// Returns true if [`Peer::bulk`] has a connection on which the peer has responded.
     pub(super) fn is_connected(&self) -> bool {
         self.connections.any()
     }
@@ -94,17 +97,17 @@ fn endpoint(address: &str) -> Result<Endpoint, CallError> {
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES))
 }
 
-/// All of them, by id and address.
+/// The connections to all peers, by node ID and address.
 #[derive(Debug)]
 pub(super) struct Peers {
     known: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
     dialer: Dialer,
-    /// Where connections are made and read, whoever asks for them first.
+    /// The runtime that drives all connections, regardless of which runtime first requests them.
     runtime: Handle,
 }
 
 impl Peers {
-    /// Nobody yet; connections are made by `dialer`, on the runtime of the caller.
+    /// Creates an empty set of peers. `dialer` makes the connections, on the caller's runtime.
     pub(super) fn new(dialer: Dialer) -> Peers {
         Peers {
             known: Mutex::default(),
@@ -113,7 +116,8 @@ impl Peers {
         }
     }
 
-    /// The connections to `id` at `address`; others to that id are forgotten.
+    /// Returns the connections to node `id` at `address`. Cached connections to a different address
+    /// are dropped.
     pub(super) fn get(&self, id: NodeId, address: &str) -> Result<Arc<Peer>, CallError> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(peer) = known.get(&id).filter(|peer| peer.address == address) {
@@ -124,34 +128,34 @@ impl Peers {
         Ok(peer)
     }
 
-    /// Connections to `node`, or to whoever is at `address`. They are made when they are needed.
+    /// Creates uncached, lazy connections to `address`. If `node` is `None`, any node may respond.
     pub(super) fn at(&self, address: &str, node: Option<NodeId>) -> Result<Peer, CallError> {
         let _entered = self.runtime.enter();
         Peer::new(address, node, &self.dialer)
     }
 }
 
-/// Why a call to a peer has no answer.
+/// An error from a call to a peer.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(super) enum CallError {
-    /// It certainly never left this node.
+    /// The request definitely never left this node.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// The peer refused it before doing anything.
+    /// The peer refused the request without acting on it.
     #[error("refused: {0}")]
     Refused(String),
-    /// The peer refused it, since the cluster removed this node.
+    /// The peer refused the request because this node was removed from the cluster.
     #[error("refused: {0}")]
     Removed(String),
-    /// No answer in time.
+    /// The peer did not respond in time.
     #[error("no response within {0:?}")]
     Timeout(Duration),
-    /// It broke off on the way.
-    #[error("broke off: {0}")]
+    /// The call failed after the request may have been sent.
+    #[error("interrupted: {0}")]
     Broken(String),
 }
 
-/// Waits for a call at most `limit`, and tells its failures apart.
+/// Awaits a call for at most `limit`, and classifies any failure.
 pub(super) async fn call<T>(
     limit: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,
@@ -169,7 +173,8 @@ pub(super) async fn call<T>(
 fn classify(status: &Status) -> CallError {
     let mut source = status.source();
     while let Some(error) = source {
-        // hyper calls a request canceled that it never gave to a connection: the connection ended before.
+        // hyper reports a request as canceled if the connection closed before the request was
+        // dispatched.
         let is_canceled = error
             .downcast_ref::<hyper::Error>()
             .is_some_and(hyper::Error::is_canceled);
@@ -178,7 +183,7 @@ fn classify(status: &Status) -> CallError {
         }
         source = error.source();
     }
-    // Only this project's own checks answer with this code; the transport never does.
+    // Only raftgate's own checks use this code. The transport never does.
     if status.code() == Code::FailedPrecondition {
         let reason = status.message().to_owned();
         return if says_removed(status) {
@@ -211,22 +216,22 @@ mod tests {
         drop(listener);
         let peer = peers().get(2, &address).unwrap();
         let mut client = peer.control();
-        let answer = call(
+        let result = call(
             Duration::from_secs(5),
             client.hello(HelloRequest::default()),
         )
         .await;
-        assert!(matches!(answer, Err(CallError::NotSent(_))), "{answer:?}");
+        assert!(matches!(result, Err(CallError::NotSent(_))), "{result:?}");
     }
 
     #[tokio::test]
-    async fn what_has_no_time_left_is_not_sent() {
-        let answer: Result<(), _> = call(Duration::ZERO, async { panic!("it was sent") }).await;
-        assert!(matches!(answer, Err(CallError::NotSent(_))), "{answer:?}");
+    async fn a_call_with_no_time_left_is_not_sent() {
+        let result: Result<(), _> = call(Duration::ZERO, async { panic!("it was sent") }).await;
+        assert!(matches!(result, Err(CallError::NotSent(_))), "{result:?}");
     }
 
     #[tokio::test]
-    async fn what_no_connection_took_any_more_was_never_sent() {
+    async fn a_request_on_a_closed_connection_was_never_sent() {
         let (stream, _other) = tokio::io::duplex(1024);
         let executor = hyper_util::rt::TokioExecutor::new();
         let stream = hyper_util::rt::TokioIo::new(stream);
@@ -243,17 +248,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_that_breaks_off_may_have_been_sent() {
+    async fn a_request_on_an_interrupted_connection_may_have_been_sent() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
-                // Preface and frames, up to the message itself (RFC 9113 3.4, 4.1).
+                // Read the preface and all frames up to the first DATA frame (RFC 9113 3.4, 4.1).
                 stream.read_exact(&mut [0; 24]).await.unwrap();
-                let mut head = [u8::MAX; 9];
-                while head[3] != 0 {
-                    stream.read_exact(&mut head).await.unwrap();
-                    let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
+                let mut frame_header = [u8::MAX; 9];
+                while frame_header[3] != 0 {
+                    stream.read_exact(&mut frame_header).await.unwrap();
+                    let length =
+                        u32::from_be_bytes([0, frame_header[0], frame_header[1], frame_header[2]]);
                     stream
                         .read_exact(&mut vec![0; usize::try_from(length).unwrap()])
                         .await
@@ -263,11 +269,11 @@ mod tests {
         });
         let peer = peers().get(2, &address).unwrap();
         let mut client = peer.control();
-        let answer = call(
+        let result = call(
             Duration::from_secs(5),
             client.hello(HelloRequest::default()),
         )
         .await;
-        assert!(matches!(answer, Err(CallError::Broken(_))), "{answer:?}");
+        assert!(matches!(result, Err(CallError::Broken(_))), "{result:?}");
     }
 }

@@ -1,8 +1,8 @@
-//! openraft's network over the peers' gRPC.
+//! Implements openraft's network traits with the peer gRPC service.
 //!
-//! Deadlines are this project's own where entries and snapshots travel: openraft passes the heartbeat interval as an append's time to
-//! live, and a 4 MiB entry on a slow disk would be sent again for ever. A batch of entries is cut by bytes; openraft goes on after the
-//! part that was taken.
+//! Entries and snapshots use raftgate's own timeouts. openraft sets an append's time to live to the
+//! heartbeat interval, so a 4 MiB entry on a slow disk would be resent forever. Batches are
+//! truncated to a byte limit, and openraft continues after the accepted part.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -30,24 +30,25 @@ use crate::store::{
     Blocking, Entry, Incarnation, Member, Snapshot, SnapshotFile, TypeConfig, Vote,
 };
 
-/// Entries of one append, together; a single larger one goes alone.
+/// The maximum total size of the entries in one append. A single larger entry is sent alone.
 const APPEND_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// How long an append with entries may take: transfer, sync and answer.
+/// The timeout of an append with entries, covering the transfer, sync and response.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
-/// The least that an append without entries gets.
+/// The minimum timeout of an append without entries.
 const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_millis(100);
-/// Bytes of one message of a snapshot.
+/// The size of one snapshot chunk.
 const SNAPSHOT_CHUNK_BYTES: usize = 512 * 1024;
-/// How long a snapshot may stand still on its way.
+/// The maximum time that a snapshot transfer may stall.
 pub(crate) const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the receiver may take to install a snapshot that has arrived.
+/// The time limit for the receiver to install a fully transferred snapshot.
 const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// Between tries to reach a peer that is away. A refused connection costs little, and a restarted peer must not wait.
+/// The first and subsequent delays between attempts to reach an unreachable peer. They are short
+/// because a refused connection is cheap, and a restarted peer should not have to wait.
 const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(100)];
 
 type Source = <TypeConfig as RaftTypeConfig>::ErrorSource;
 
-/// Makes a [`Network`] a peer.
+/// Creates a [`Network`] for each peer.
 #[derive(Debug, Clone)]
 pub(crate) struct NetworkFactory {
     pub(crate) identity: Arc<Identity>,
@@ -92,7 +93,8 @@ impl Network {
         self.identity.header_to(self.target, self.incarnation)
     }
 
-    /// Unreachable makes openraft wait before the next try; a broken connection is tried again at once.
+    /// Converts a call error for openraft. `Unreachable` makes openraft back off, whereas a broken
+    /// connection is retried immediately.
     fn rpc_error(&self, action: RPCTypes, error: CallError) -> RPCError<TypeConfig> {
         match error {
             CallError::Timeout(timeout) => RPCError::Timeout(Timeout {
@@ -113,8 +115,8 @@ fn malformed(error: WireError) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(&error))
 }
 
-/// How many of the entries, at least one, fit into one append.
-fn fitting(entries: &[Entry]) -> usize {
+/// Returns how many entries fit into one append. The first entry is always included.
+fn count_fitting(entries: &[Entry]) -> usize {
     let mut bytes = 0;
     let count = entries.iter().take_while(|entry| {
         bytes += wire::entry_bytes(entry);
@@ -131,7 +133,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         mut rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let count = fitting(&rpc.entries);
+        let count = count_fitting(&rpc.entries);
         let partial = (count < rpc.entries.len()).then(|| rpc.entries[count - 1].log_id);
         rpc.entries.truncate(count);
         let peer = self.peer()?;
@@ -209,7 +211,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             tracing::warn!(
                 target = self.target,
                 reason = response.refused,
-                "leadership not taken over"
+                "the target refused to take over leadership"
             );
         }
         Ok(Ok(()))
@@ -241,23 +243,23 @@ impl Network {
             crc32c,
         };
         let (parts, receiver) = mpsc::channel(2);
-        let answer = client.snapshot(ReceiverStream::new(receiver));
-        tokio::pin!(answer);
-        let answered = tokio::select! {
+        let transfer = client.snapshot(ReceiverStream::new(receiver));
+        tokio::pin!(transfer);
+        let early_response = tokio::select! {
             biased;
-            answered = &mut answer => Some(answered),
+            early_response = &mut transfer => Some(early_response),
             fed = self.feed(parts, head, &file) => {
                 fed?;
                 None
             }
         };
-        let answer = async {
-            match answered {
-                Some(answered) => answered,
-                None => answer.await,
+        let transfer = async {
+            match early_response {
+                Some(early_response) => early_response,
+                None => transfer.await,
             }
         };
-        let response = call(SNAPSHOT_INSTALL_TIMEOUT, answer)
+        let response = call(SNAPSHOT_INSTALL_TIMEOUT, transfer)
             .await
             .map_err(|error| {
                 StreamingError::from(self.rpc_error(RPCTypes::InstallSnapshot, error))
@@ -267,7 +269,8 @@ impl Network {
         Ok(SnapshotResponse::new(vote))
     }
 
-    /// Hands the snapshot to the stream, part by part. A receiver that takes nothing for [`SNAPSHOT_CHUNK_TIMEOUT`] ends it.
+    /// Sends the snapshot to the stream in chunks. Fails if the receiver accepts nothing for
+    /// [`SNAPSHOT_CHUNK_TIMEOUT`].
     async fn feed(
         &self,
         parts: mpsc::Sender<pb::SnapshotRequest>,
@@ -280,7 +283,7 @@ impl Network {
             let message = pb::SnapshotRequest { part: Some(part) };
             match parts.send_timeout(message, SNAPSHOT_CHUNK_TIMEOUT).await {
                 Ok(()) => {}
-                // The receiver hung up; the call's own answer says why.
+                // The receiver closed the stream. The call's response contains the reason.
                 Err(mpsc::error::SendTimeoutError::Closed(_)) => return Ok(()),
                 Err(mpsc::error::SendTimeoutError::Timeout(_)) => {
                     let error = CallError::Timeout(SNAPSHOT_CHUNK_TIMEOUT);
@@ -300,7 +303,7 @@ impl Network {
         }
     }
 
-    /// Reads from a snapshot; an error is one of this node's disk.
+    /// Runs `read` on a snapshot file. Errors are reported as local storage errors.
     async fn read_file<T: Send + 'static>(
         &self,
         file: &SnapshotFile,
@@ -342,11 +345,11 @@ mod tests {
             )
         };
         let mib = 1024 * 1024;
-        assert_eq!(fitting(&[]), 0);
-        assert_eq!(fitting(&[entry(1, 10), entry(2, 10)]), 2);
-        assert_eq!(fitting(&[entry(1, 5 * mib), entry(2, 10)]), 1);
+        assert_eq!(count_fitting(&[]), 0);
+        assert_eq!(count_fitting(&[entry(1, 10), entry(2, 10)]), 2);
+        assert_eq!(count_fitting(&[entry(1, 5 * mib), entry(2, 10)]), 1);
         assert_eq!(
-            fitting(&[entry(1, 2 * mib), entry(2, mib), entry(3, 2 * mib)]),
+            count_fitting(&[entry(1, 2 * mib), entry(2, mib), entry(3, 2 * mib)]),
             2
         );
     }

@@ -1,7 +1,8 @@
-//! Unencrypted connections between nodes, over TCP.
+//! Unencrypted TCP connections between nodes.
 //!
-//! A peer that uses TLS is recognised by its first byte: TLS records start with 20 to 23, HTTP/2 with a frame length below 2^20
-//! or with the letter P. Neither side could make sense of the other's bytes, so the log names the cause instead.
+//! A peer that uses TLS is recognised by its first byte. TLS records start with 20 to 23, whereas
+//! HTTP/2 starts with a frame length below 2^20 or with the letter P. Neither side could parse the
+//! other's data, so this module logs the actual cause.
 
 use std::io;
 use std::io::IoSlice;
@@ -21,10 +22,10 @@ use super::rejected_peers::RejectedPeers;
 use super::transport::{CONNECT_TIMEOUT, Connection, Dialer};
 use crate::observe::Metrics;
 
-/// First bytes of records of TLS (RFC 8446 5.1).
+/// The possible first bytes of a TLS record (RFC 8446 5.1).
 const TLS_RECORDS: std::ops::RangeInclusive<u8> = 20..=23;
 
-/// TCP to a peer, by name or address.
+/// Returns a TCP connector for peers, which accepts hostnames and IP addresses.
 pub(crate) fn connector() -> HttpConnector {
     let mut connector = HttpConnector::new();
     connector.set_nodelay(true);
@@ -32,13 +33,13 @@ pub(crate) fn connector() -> HttpConnector {
     connector
 }
 
-/// Connects to peers.
+/// Returns a dialer for unencrypted peer connections.
 pub(crate) fn dialer(metrics: &Metrics) -> Dialer {
-    let strangers = Arc::new(RejectedPeers::new("peer_out", metrics));
+    let rejected_peers = Arc::new(RejectedPeers::new("peer_out", metrics));
     let connector = connector();
     Dialer::new(CONNECT_TIMEOUT, move |uri, _| {
         let mut connector = connector.clone();
-        let strangers = Arc::clone(&strangers);
+        let rejected_peers = Arc::clone(&rejected_peers);
         async move {
             let address = uri.authority().map(ToString::to_string).unwrap_or_default();
             let stream = connector
@@ -46,40 +47,45 @@ pub(crate) fn dialer(metrics: &Metrics) -> Dialer {
                 .await
                 .map_err(io::Error::other)?
                 .into_inner();
-            Ok(Connection::new(ClearText::new(stream, address, strangers)))
+            Ok(Connection::new(ClearText::new(
+                stream,
+                address,
+                rejected_peers,
+            )))
         }
         .boxed()
     })
 }
 
-/// Connections from peers.
+/// Returns a stream of unencrypted connections from peers.
 pub(crate) fn incoming(
     listener: TcpListener,
-    strangers: RejectedPeers,
+    rejected_peers: RejectedPeers,
 ) -> BoxStream<'static, io::Result<Connection>> {
-    let strangers = Arc::new(strangers);
+    let rejected_peers = Arc::new(rejected_peers);
     let accepted = TcpIncoming::from(listener).with_nodelay(Some(true));
     let connection = move |stream: TcpStream| {
         let address = stream
             .peer_addr()
             .map_or_else(|_| "gone".to_owned(), |address| address.to_string());
-        Connection::new(ClearText::new(stream, address, Arc::clone(&strangers)))
+        Connection::new(ClearText::new(stream, address, Arc::clone(&rejected_peers)))
     };
     accepted.map(move |stream| stream.map(&connection)).boxed()
 }
 
-/// A stream whose first byte is looked at.
+/// A stream that fails if its first incoming byte indicates TLS.
 struct ClearText {
     stream: TcpStream,
-    /// Who to tell about whom; `None` once the first byte is there.
-    unknown: Option<(String, Arc<RejectedPeers>)>,
+    /// The peer's address and the recorder for a rejection. This is `None` once the first byte has
+    /// arrived.
+    unchecked: Option<(String, Arc<RejectedPeers>)>,
 }
 
 impl ClearText {
-    fn new(stream: TcpStream, address: String, strangers: Arc<RejectedPeers>) -> ClearText {
+    fn new(stream: TcpStream, address: String, rejected_peers: Arc<RejectedPeers>) -> ClearText {
         ClearText {
             stream,
-            unknown: Some((address, strangers)),
+            unchecked: Some((address, rejected_peers)),
         }
     }
 }
@@ -92,15 +98,18 @@ impl AsyncRead for ClearText {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        if self.unknown.is_some()
+        if self.unchecked.is_some()
             && let Some(first) = buffer.filled().get(before).copied()
-            && let Some((address, strangers)) = self.unknown.take()
+            && let Some((address, rejected_peers)) = self.unchecked.take()
             && TLS_RECORDS.contains(&first)
         {
-            const WHY: &str =
+            const TLS_MISMATCH: &str =
                 "it uses TLS, and this node does not: set cluster.tls on all nodes, or on none";
-            strangers.record(&address, "tls", &WHY);
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, WHY)));
+            rejected_peers.record(&address, "tls", &TLS_MISMATCH);
+            return Poll::Ready(Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                TLS_MISMATCH,
+            )));
         }
         read
     }

@@ -1,18 +1,20 @@
-//! Counts and logs connections from peers that are rejected: wrong cluster, wrong node, wrong protocol or certificate.
+//! Counts and logs peer connections that are rejected because of a wrong cluster, node, protocol or
+//! certificate.
 //!
-//! A misconfigured peer retries many times a second, so each reason is logged once a minute at most.
+//! A misconfigured peer retries many times a second, so each reason is logged at most once a
+//! minute.
 
 use std::fmt::Display;
 use std::time::Instant;
 
 use crate::observe::{CounterVec, LogThrottle, Metrics};
 
-/// Those at one place.
+/// The recorder of rejected connections in one direction.
 pub(crate) struct RejectedPeers {
-    /// `peer_in` or `peer_out`.
+    /// The direction, as the metric label `peer_in` or `peer_out`.
     place: &'static str,
     failures: CounterVec,
-    told: LogThrottle<&'static str>,
+    throttle: LogThrottle<&'static str>,
 }
 
 impl RejectedPeers {
@@ -20,14 +22,15 @@ impl RejectedPeers {
         RejectedPeers {
             place,
             failures: metrics.node_tls_failures.clone(),
-            told: LogThrottle::default(),
+            throttle: LogThrottle::default(),
         }
     }
 
-    /// One more, at `address`; `reason` is of a closed set.
+    /// Records a rejected connection with `address`. `reason` is a metric label, so it must come
+    /// from a fixed set.
     pub(crate) fn record(&self, address: &dyn Display, reason: &'static str, why: &dyn Display) {
         self.failures.with_label_values(&[self.place, reason]).inc();
-        let Some(count) = self.told.note(reason, Instant::now()) else {
+        let Some(count) = self.throttle.note(reason, Instant::now()) else {
             return tracing::debug!(%address, reason, place = self.place, "connection between peers failed: {why}");
         };
         match self.place {

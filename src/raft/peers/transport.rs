@@ -1,4 +1,4 @@
-//! How peers reach each other: TCP in clear text, TLS over it, or what a simulation brings.
+//! The transports between peers: plain TCP, TLS, or a custom transport for simulations.
 
 use std::fmt;
 use std::future::Future;
@@ -26,31 +26,32 @@ use crate::model::NodeId;
 use crate::observe::Metrics;
 use crate::tls::PeerTls;
 
-/// How long making a connection may take, its handshake not counted.
+/// The timeout for establishing a connection, excluding the TLS handshake.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How peers reach this node and this node reaches them.
+/// The transport for peer connections in both directions.
 pub enum Transport {
-    /// TCP; peers connect to this listener, and nobody asks who they are.
+    /// Plain TCP. Peers connect to this listener and are not authenticated.
     Tcp(TcpListener),
     /// TLS over TCP.
     Tls {
-        /// Where peers connect.
+        /// The listener that peers connect to.
         listener: TcpListener,
-        /// Who this node is.
+        /// This node's TLS identity.
         identity: Arc<PeerTls>,
     },
-    /// Something else.
+    /// A transport supplied by the caller, such as a simulated network.
     Custom {
-        /// Connections from peers.
+        /// The incoming connections from peers.
         incoming: BoxStream<'static, io::Result<Connection>>,
-        /// Makes one to a peer.
+        /// The dialer for outgoing connections.
         dialer: Dialer,
     },
 }
 
 impl Transport {
-    /// Connections from `incoming`, and to peers by `connect`, which is told host and port.
+    /// Creates a transport that accepts connections from `incoming` and opens them by calling
+    /// `connect` with a host and port.
     pub fn custom<F>(
         incoming: impl Stream<Item = io::Result<Connection>> + Send + 'static,
         connect: impl Fn(String, u16) -> F + Send + Sync + 'static,
@@ -79,13 +80,13 @@ impl Transport {
         }
     }
 
-    /// Connections from peers, as they come.
+    /// Returns the stream of incoming peer connections.
     pub(crate) fn incoming(self, metrics: &Metrics) -> BoxStream<'static, io::Result<Connection>> {
-        let strangers = RejectedPeers::new("peer_in", metrics);
+        let rejected_peers = RejectedPeers::new("peer_in", metrics);
         match self {
-            Transport::Tcp(listener) => plaintext::incoming(listener, strangers),
+            Transport::Tcp(listener) => plaintext::incoming(listener, rejected_peers),
             Transport::Tls { listener, identity } => {
-                handshakes::incoming(listener, identity, strangers)
+                handshakes::incoming(listener, identity, rejected_peers)
             }
             Transport::Custom { incoming, .. } => incoming,
         }
@@ -109,7 +110,7 @@ impl fmt::Debug for Transport {
 type Connect =
     dyn Fn(Uri, Option<NodeId>) -> BoxFuture<'static, io::Result<Connection>> + Send + Sync;
 
-/// Connects to the host and port of a URI, where a certain node is expected, or any.
+/// A connector to the host and port of a URI, which can require a specific node to respond.
 #[derive(Clone)]
 pub struct Dialer {
     connect: Arc<Connect>,
@@ -136,7 +137,8 @@ impl Dialer {
         }
     }
 
-    /// A channel to `node` that connects when it is first used, and what tells whether it is connected.
+    /// Returns a channel to `node` that connects on first use, and a counter of its live
+    /// connections.
     pub(crate) fn channel(
         &self,
         endpoint: Endpoint,
@@ -153,7 +155,7 @@ impl Dialer {
                 async move {
                     let connection = connection.await?;
                     Ok::<_, io::Error>(TokioIo::new(Connection {
-                        life: Some(Life {
+                        live_guard: Some(LiveGuard {
                             counted,
                             has_begun: false,
                         }),
@@ -165,25 +167,26 @@ impl Dialer {
     }
 }
 
-/// How many connections of a channel the peer has spoken on and are open: the kernel also takes them for a process that is stuck.
+/// The number of a channel's open connections on which the peer has sent data. An open connection
+/// alone proves nothing, because the kernel accepts connections even for a stuck process.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LiveConnections(Arc<AtomicUsize>);
 
 impl LiveConnections {
-    /// Whether there is one.
+    /// Returns true if there is at least one live connection.
     pub(crate) fn any(&self) -> bool {
         self.0.load(Ordering::Acquire) > 0
     }
 }
 
-/// Of one connection: from the peer's first byte until this is dropped.
+/// A guard that counts a connection as live from the peer's first byte until the guard is dropped.
 #[derive(Debug)]
-struct Life {
+struct LiveGuard {
     counted: LiveConnections,
     has_begun: bool,
 }
 
-impl Life {
+impl LiveGuard {
     fn begin(&mut self) {
         if !self.has_begun {
             self.has_begun = true;
@@ -192,7 +195,7 @@ impl Life {
     }
 }
 
-impl Drop for Life {
+impl Drop for LiveGuard {
     fn drop(&mut self) {
         if self.has_begun {
             self.counted.0.fetch_sub(1, Ordering::AcqRel);
@@ -207,25 +210,26 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 pub struct Connection {
     stream: Box<dyn Duplex>,
     proved: Proved,
-    /// Where it is counted; only connections to peers are.
-    life: Option<Life>,
+    /// The guard that counts this connection as live. Only outgoing connections have one.
+    live_guard: Option<LiveGuard>,
 }
 
-/// The node that the other side of a connection proved to be; `None` where nobody asked.
+/// The authenticated node at the other end of a connection, or `None` if the transport does not
+/// authenticate.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Proved(pub(crate) Option<NodeId>);
 
 impl Connection {
-    /// On any stream of bytes in both directions.
+    /// Wraps a bidirectional byte stream as an unauthenticated connection.
     pub fn new(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Connection {
         Connection {
             stream: Box::new(stream),
             proved: Proved::default(),
-            life: None,
+            live_guard: None,
         }
     }
 
-    /// With a peer that has proved to be `node`.
+    /// Wraps a stream whose peer has authenticated as `node`.
     pub(crate) fn of(
         node: NodeId,
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -233,7 +237,7 @@ impl Connection {
         Connection {
             stream: Box::new(stream),
             proved: Proved(Some(node)),
-            life: None,
+            live_guard: None,
         }
     }
 }
@@ -254,10 +258,10 @@ impl AsyncRead for Connection {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        if let Some(life) = &mut self.life
+        if let Some(live_guard) = &mut self.live_guard
             && buffer.filled().len() > before
         {
-            life.begin();
+            live_guard.begin();
         }
         read
     }

@@ -1,6 +1,7 @@
-//! Between openraft's types and this project's messages.
+//! Converts between openraft's types and raftgate's peer messages.
 //!
-//! Everything that comes in may be wrong: a missing part is a [`WireError`], never a default that could pass for a real vote or log id.
+//! Incoming messages may be malformed. A missing part is always a [`WireError`], never a default
+//! value that could be mistaken for a real vote or log ID.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,7 @@ use crate::store::{
     SnapshotMeta, StoredMembership, TypeConfig, Vote,
 };
 
-/// A message that does not say what it must.
+/// An error for a message with a missing or invalid part.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("malformed message: {0}")]
 pub(crate) struct WireError(pub(crate) &'static str);
@@ -173,13 +174,15 @@ fn read_entry(message: pb::Entry) -> Result<Entry, WireError> {
     Ok(Entry::new(id, payload))
 }
 
-/// A command of a message as bytes of its own. What a message holds are slices of the connection's read buffer: kept in the log's tail,
-/// each of some hundred bytes would hold a buffer of 8 KiB in memory.
+/// Copies a command out of its message.
+///
+/// A message's bytes are slices of the connection's read buffer. Without the copy, each command of
+/// a few hundred bytes in the log's tail would keep an 8 KiB buffer alive.
 pub(crate) fn own(command: &Bytes) -> Proposal {
     Proposal(Bytes::copy_from_slice(command))
 }
 
-/// Bytes that an entry takes on the wire, about.
+/// Returns the approximate encoded size of an entry in bytes.
 pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     const OVERHEAD: usize = 64;
     match &entry.payload {
@@ -324,7 +327,7 @@ pub(crate) fn read_incarnation(bytes: &Bytes) -> Result<Incarnation, WireError> 
         .map_err(|_| WireError("incarnation is not 16 bytes"))
 }
 
-/// `None` where the bytes are empty.
+/// Parses a cluster ID. Returns `None` if `bytes` is empty.
 pub(crate) fn read_cluster_id(bytes: &Bytes) -> Result<Option<ClusterId>, WireError> {
     if bytes.is_empty() {
         return Ok(None);
@@ -415,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_an_error() {
+    fn a_missing_part_is_an_error() {
         assert!(read_append_request(pb::AppendRequest::default()).is_err());
         assert!(read_vote(Some(&pb::VoteState::default())).is_err());
         assert!(

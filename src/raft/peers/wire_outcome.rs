@@ -1,4 +1,4 @@
-//! Outcomes on the wire: a follower that forwarded a command gets the leader's outcome back, or why there is none.
+//! Encodes and decodes the outcomes and errors that the leader returns for forwarded commands.
 
 use super::wire::WireError;
 use crate::model::{Kind, Name, Outcome, Refusal, ResourceKey, ResultItem, Revision};
@@ -189,12 +189,12 @@ fn read_not_applied_kind(message: &pb::NotApplied) -> NotAppliedKind {
         Kind::NoQuorum => NotAppliedKind::NoQuorum,
         Kind::Busy => NotAppliedKind::Busy,
         Kind::Unsupported => NotAppliedKind::Unsupported,
-        // That storage or process is the leader's: another leader will come.
+        // These failures concern the leader and not this node, and a new leader will be elected.
         Kind::StorageFailed | Kind::Stopping | Kind::Removed => NotAppliedKind::NoLeader,
     }
 }
 
-/// What the leader made of a change of members: the log index that shows it, or why not.
+/// Encodes the result of a membership change: the log index of the new membership, or the error.
 pub(crate) fn change_response(result: Result<u64, MemberError>) -> pb::ChangeMemberResponse {
     use pb::change_member_response::Result;
     let result = match result {

@@ -1,14 +1,16 @@
 //! Batches proposals on their way to the leader.
 //!
-//! A Raft round has fixed costs (an append to each follower, a sync on each node, wake-ups), and so has a call to the leader. At
-//! most one batch is therefore in flight to a leader. Proposals that arrive in the meantime queue in its [`Lane`] and form the
-//! next batch. A proposal that finds the lane free is sent immediately.
+//! A Raft round has fixed costs (an append to each follower, a sync on each node, wake-ups), and so
+//! does a call to the leader. At most one batch is therefore in flight to a leader. Proposals that
+//! arrive in the meantime queue in its [`Lane`] and form the next batch. A proposal that finds the
+//! lane free is sent immediately.
 //!
-//! A proposal that is still in the lane has certainly not been proposed. If its deadline passes or the leader changes, it is
-//! removed and reported as *not applied*. For this reason proposals stay in the lane until there is a connection to the leader,
-//! which may be down.
+//! A proposal that is still in the lane has definitely not been proposed. If its deadline passes or
+//! the leader changes, it is removed and reported as *not applied*. For this reason, proposals stay
+//! in the lane until there is a connection to the leader, which may be down.
 //!
-//! The leader uses a lane for itself too: it batches its own clients' commands with those of its followers.
+//! The leader also uses a lane for itself, to batch its own clients' commands with those of its
+//! followers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -28,16 +30,16 @@ use crate::raft::peers::wire_outcome::read_propose_result;
 use crate::raft::peers::{CallError, Peer, call};
 use crate::raft::shared::Shared;
 
-/// Commands of one batch.
+/// The maximum number of commands in one batch.
 pub(crate) const BATCH_COUNT_MAX: usize = 1024;
-/// Bytes of the commands of one batch; a larger one goes alone.
+/// The maximum total size of the commands in one batch. A single larger command is sent alone.
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
-/// How often a proposal without an answer looks whether its leader still leads.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval at which a pending proposal checks whether the leader has changed.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-type Answer = Result<Outcome, ProposeError>;
+type ProposalResult = Result<Outcome, ProposeError>;
 
-/// What waits for leaders, by the leader's id.
+/// The proposal queues, by leader ID.
 #[derive(Debug, Default)]
 pub(crate) struct Lanes {
     lanes: Mutex<BTreeMap<NodeId, Arc<Lane>>>,
@@ -55,7 +57,7 @@ impl Lanes {
     }
 }
 
-/// What waits to go to one leader.
+/// The queue of proposals for one leader.
 #[derive(Debug, Default)]
 struct Lane {
     queue: Mutex<Queue>,
@@ -63,10 +65,10 @@ struct Lane {
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// By number, in rising order.
+    /// The queued proposals, in ascending order of their numbers.
     waiting: VecDeque<Waiting>,
     next_number: u64,
-    /// Whether a task takes batches out of it.
+    /// Whether a task is currently sending batches from this queue.
     is_busy: bool,
 }
 
@@ -75,7 +77,7 @@ struct Waiting {
     number: u64,
     command: Bytes,
     deadline: Instant,
-    answer: oneshot::Sender<Answer>,
+    sender: oneshot::Sender<ProposalResult>,
     _admitted: Admitted,
 }
 
@@ -84,12 +86,12 @@ impl Lane {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The number, and whether the caller must start a batch.
+    /// Queues a proposal. Returns its number, and whether the caller must start the sending task.
     fn push(
         &self,
         command: Bytes,
         deadline: Instant,
-        answer: oneshot::Sender<Answer>,
+        sender: oneshot::Sender<ProposalResult>,
         admitted: Admitted,
     ) -> (u64, bool) {
         let mut queue = self.queue();
@@ -99,7 +101,7 @@ impl Lane {
             number,
             command,
             deadline,
-            answer,
+            sender,
             _admitted: admitted,
         });
         let start = !queue.is_busy;
@@ -107,7 +109,7 @@ impl Lane {
         (number, start)
     }
 
-    /// Takes a proposal out again; false where a batch has it.
+    /// Removes a proposal from the queue. Returns false if it is already part of a batch.
     fn withdraw(&self, number: u64) -> bool {
         let mut queue = self.queue();
         let position = queue
@@ -116,14 +118,15 @@ impl Lane {
         position.is_ok_and(|position| queue.waiting.remove(position).is_some())
     }
 
-    /// Whether anything waits. Where nothing does, the caller's turn is over.
-    fn goes_on(&self) -> bool {
+    /// Returns true if proposals are queued. Otherwise marks the lane as idle, and the sending task
+    /// must exit.
+    fn has_more(&self) -> bool {
         let mut queue = self.queue();
         queue.is_busy = !queue.waiting.is_empty();
         queue.is_busy
     }
 
-    /// What the next batch takes; nothing where nobody waits for an answer any more.
+    /// Removes and returns the next batch. It is empty if all queued proposals were abandoned.
     fn take(&self) -> Vec<Waiting> {
         let mut queue = self.queue();
         let mut batch = Vec::new();
@@ -133,41 +136,41 @@ impl Lane {
             if batch.len() == BATCH_COUNT_MAX || (bytes > BATCH_BYTES_MAX && !batch.is_empty()) {
                 break;
             }
-            // Where nobody waits for the answer any more, nothing is sent.
+            // Skip proposals whose caller has stopped waiting.
             batch.extend(
                 queue
                     .waiting
                     .pop_front()
-                    .filter(|waiting| !waiting.answer.is_closed()),
+                    .filter(|waiting| !waiting.sender.is_closed()),
             );
         }
         batch
     }
 }
 
-/// A command on its way to a leader.
+/// A handle to a queued command, used to await its outcome.
 pub(crate) struct Ticket {
     leader: NodeId,
     lane: Arc<Lane>,
     number: u64,
     deadline: Instant,
-    answered: oneshot::Receiver<Answer>,
+    receiver: oneshot::Receiver<ProposalResult>,
 }
 
-fn answer_all(batch: Vec<Waiting>, error: &ProposeError) {
-    let answers = vec![Err(error.clone()); batch.len()];
-    answer(batch, answers);
+fn fail_all(batch: Vec<Waiting>, error: &ProposeError) {
+    let results = vec![Err(error.clone()); batch.len()];
+    send_results(batch, results);
 }
 
-/// Who has stopped waiting needs no answer.
-fn answer(batch: Vec<Waiting>, answers: Vec<Answer>) {
-    for (waiting, answer) in batch.into_iter().zip(answers) {
-        let _ = waiting.answer.send(answer);
+/// Sends each result to its caller, ignoring callers that have stopped waiting.
+fn send_results(batch: Vec<Waiting>, results: Vec<ProposalResult>) {
+    for (waiting, result) in batch.into_iter().zip(results) {
+        let _ = waiting.sender.send(result);
     }
 }
 
 impl Shared {
-    /// Puts a command on its way to `leader`, which may be this node.
+    /// Queues a command for `leader`, which may be this node.
     pub(crate) fn enqueue(
         self: &Arc<Self>,
         leader: NodeId,
@@ -188,13 +191,13 @@ impl Shared {
         }
         let admitted = self.admission.admit(command.len())?;
         let lane = self.lanes.lane(leader);
-        let (answer, answered) = oneshot::channel();
-        let (number, start) = lane.push(command, deadline, answer, admitted);
+        let (sender, receiver) = oneshot::channel();
+        let (number, start) = lane.push(command, deadline, sender, admitted);
         if start {
             let shared = Arc::clone(self);
             let lane = Arc::clone(&lane);
             let batches = async move {
-                while lane.goes_on() {
+                while lane.has_more() {
                     shared.send_next(leader, &lane).await;
                 }
             };
@@ -205,24 +208,24 @@ impl Shared {
             lane,
             number,
             deadline,
-            answered,
+            receiver,
         })
     }
 
-    /// Waits for what becomes of a command until its deadline.
-    pub(crate) async fn outcome(&self, mut ticket: Ticket) -> Answer {
+    /// Waits for the outcome of a command until its deadline.
+    pub(crate) async fn outcome(&self, mut ticket: Ticket) -> ProposalResult {
         let leader = ticket.leader;
         let deadline = ticket.deadline;
         loop {
-            let look = deadline.min(Instant::now() + LOOK_INTERVAL);
-            if let Ok(answer) = tokio::time::timeout_at(look, &mut ticket.answered).await {
-                return answer.unwrap_or_else(|_| Err(unknown("this node is stopping")));
+            let next_check = deadline.min(Instant::now() + LEADER_CHECK_INTERVAL);
+            if let Ok(result) = tokio::time::timeout_at(next_check, &mut ticket.receiver).await {
+                return result.unwrap_or_else(|_| Err(unknown("this node is stopping")));
             }
             let late = Instant::now() >= deadline;
             if (late || self.leader() != Some(leader)) && ticket.lane.withdraw(ticket.number) {
                 return Err(not_applied(
                     NotAppliedKind::NoLeader,
-                    format!("leader {leader} accepts nothing"),
+                    format!("leader {leader} is not accepting proposals"),
                 ));
             }
             if late {
@@ -231,7 +234,8 @@ impl Shared {
         }
     }
 
-    /// The next batch, and its answers to those who wait, at most until the last one's deadline.
+    /// Sends the next batch and delivers its results. Waits at most until the latest deadline in
+    /// the batch.
     async fn send_next(self: &Arc<Self>, leader: NodeId, lane: &Lane) {
         let connected = match leader == self.node_id() {
             true => None,
@@ -244,11 +248,11 @@ impl Shared {
         match connected {
             None => self.send_here(batch, last).await,
             Some(Ok(peer)) => {
-                let answers = self.call_leader(leader, &peer, &batch, last).await;
-                answer(batch, answers);
+                let results = self.call_leader(leader, &peer, &batch, last).await;
+                send_results(batch, results);
             }
             Some(Err(error)) => {
-                answer_all(
+                fail_all(
                     batch,
                     &not_applied(
                         NotAppliedKind::NoLeader,
@@ -259,18 +263,22 @@ impl Shared {
         }
     }
 
-    /// One batch to this node's own Raft core.
+    /// Submits a batch to this node's own Raft core.
     async fn send_here(self: &Arc<Self>, batch: Vec<Waiting>, last: Instant) {
-        if !self.hold(last).await {
-            return answer_all(
+        if !self.wait_for_hand_over(last).await {
+            return fail_all(
                 batch,
-                &not_applied(NotAppliedKind::NoLeader, "the leader hands leadership over"),
+                &not_applied(
+                    NotAppliedKind::NoLeader,
+                    "the leader is transferring leadership",
+                ),
             );
         }
-        // What Raft was given counts as waiting until Raft lets go of it, also when nobody waits for it any more.
+        // The batch keeps its admission permits until Raft finishes with it, even if all callers
+        // have stopped waiting.
         let shared = Arc::clone(self);
         let write = self.tasks.spawn(async move {
-            let answers = shared
+            let results = shared
                 .write(
                     batch
                         .iter()
@@ -278,29 +286,29 @@ impl Shared {
                         .collect(),
                 )
                 .await;
-            answer(batch, answers);
+            send_results(batch, results);
         });
         if let Ok(Err(error)) = tokio::time::timeout_at(last, write).await {
             tracing::error!(%error, "a batch of proposals ended without results");
         }
     }
 
-    /// Waits while this node hands leadership over, so that its log stands still and the next leader can have all of it. False where
-    /// `deadline` came first.
-    async fn hold(&self, deadline: Instant) -> bool {
+    /// Waits while this node is transferring leadership, so that the log stops growing and the next
+    /// leader can catch up. Returns false if `deadline` passes first.
+    async fn wait_for_hand_over(&self, deadline: Instant) -> bool {
         let mut handing_over = self.handing_over.subscribe();
         let over = handing_over.wait_for(|count| *count == 0);
         tokio::time::timeout_at(deadline, over).await.is_ok()
     }
 
-    /// As many answers as proposals.
+    /// Forwards a batch to the leader and returns exactly one result per proposal.
     async fn call_leader(
         &self,
         leader: NodeId,
         peer: &Peer,
         batch: &[Waiting],
         deadline: Instant,
-    ) -> Vec<Answer> {
+    ) -> Vec<ProposalResult> {
         let now = Instant::now();
         let proposals = batch.iter().map(|waiting| pb::Proposal {
             command: waiting.command.clone(),
@@ -349,17 +357,17 @@ mod tests {
     use super::*;
     use crate::raft::proposals::Admission;
 
-    /// Pushes a command of so many bytes.
-    fn push(lane: &Lane, bytes: usize) -> (u64, bool, oneshot::Receiver<Answer>) {
-        let (answer, answered) = oneshot::channel();
+    /// Pushes a command of the given size.
+    fn push(lane: &Lane, bytes: usize) -> (u64, bool, oneshot::Receiver<ProposalResult>) {
+        let (sender, receiver) = oneshot::channel();
         let admitted = Admission::new().admit(bytes).unwrap();
         let (number, start) = lane.push(
             Bytes::from(vec![0; bytes]),
             Instant::now(),
-            answer,
+            sender,
             admitted,
         );
-        (number, start, answered)
+        (number, start, receiver)
     }
 
     fn numbers(batch: Vec<Waiting>) -> Vec<u64> {
@@ -367,21 +375,21 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_while_calls_are_under_way_goes_together() {
+    fn proposals_that_arrive_during_a_call_share_a_batch() {
         let lane = Lane::default();
         let pushed: Vec<_> = (0..6).map(|_| push(&lane, 10)).collect();
         let starts: Vec<bool> = pushed.iter().map(|(_, start, _)| *start).collect();
         assert_eq!(starts, [true, false, false, false, false, false]);
         assert!(lane.withdraw(3), "nothing was sent yet");
         drop(pushed);
-        let (number, _, _answered) = push(&lane, 10);
+        let (number, _, _receiver) = push(&lane, 10);
         assert_eq!(
             numbers(lane.take()),
             [number],
-            "nobody waits for the first ones any more"
+            "the first proposals were abandoned"
         );
         assert!(!lane.withdraw(number), "a batch has it");
-        assert!(!lane.goes_on());
+        assert!(!lane.has_more());
         assert!(
             push(&lane, 10).1,
             "the batch is over, the next proposal starts one"
@@ -399,7 +407,7 @@ mod tests {
         assert_eq!(
             numbers(lane.take()),
             [2],
-            "what is larger than a batch goes alone"
+            "a command larger than a batch is sent alone"
         );
         assert_eq!(numbers(lane.take()), [3]);
         let _many: Vec<_> = (0..=BATCH_COUNT_MAX).map(|_| push(&lane, 1)).collect();

@@ -1,7 +1,9 @@
-//! Proposing a command: here where this node leads, else over one hop.
+//! Proposes commands, locally on the leader or by forwarding them from a follower.
 //!
-//! Every failure is told apart by one question, may it have happened? *Not applied* is tried again inside the deadline. *Unknown* ends
-//! the call, unless the command carries an idempotency key that the State machine remembers (invariant I9).
+//! Every failure is classified by whether the command may have been applied. A *not applied*
+//! failure is retried until the deadline if there was no leader or quorum. An *unknown* outcome
+//! ends the call, unless the command has an idempotency key that the state machine remembers
+//! (invariant I9).
 
 pub(super) mod batches;
 pub(super) mod reads;
@@ -23,25 +25,28 @@ use crate::model::{Command, CommandBody, Outcome};
 use crate::observe::KnownBug;
 use crate::store::{Proposal, decode_command, encode_command};
 
-/// Bytes of one encoded command: a full transaction with what surrounds its documents. Fits into a peers' message.
+/// The maximum size of an encoded command: a full transaction plus its encoding overhead. It fits
+/// into one peer message.
 pub(super) const COMMAND_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + 2 * 1024 * 1024;
-/// Proposals that wait on one node.
+/// The maximum number of pending proposals on one node.
 const PENDING_MAX: usize = 4096;
-/// Bytes of the proposals that wait on one node. Each stands in memory several times: as an entry, and in what is sent to peers.
+/// The maximum total size of the pending proposals on one node. Each is in memory several times: as
+/// a log entry and in the messages to peers.
 const PENDING_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// How long a command waits for the feature level that it needs, once there is a leader.
-const LEVEL_PATIENCE: Duration = Duration::from_secs(1);
-/// What one permit of the byte count stands for.
+/// The time that a command waits for its required feature level, once there is a leader.
+const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of bytes that one semaphore permit represents.
 const PERMIT_BYTES: usize = 1024;
 
-/// Bounds what waits. A proposal that nobody waits for any more still counts until Raft lets go of it.
+/// Limits the number and size of pending proposals. An abandoned proposal still counts until Raft
+/// has finished with it.
 #[derive(Debug)]
 pub(super) struct Admission {
     count: Arc<Semaphore>,
     bytes: Arc<Semaphore>,
 }
 
-/// Held as long as a proposal waits.
+/// The permits that a proposal holds while it is pending.
 #[derive(Debug)]
 pub(super) struct Admitted {
     _count: OwnedSemaphorePermit,
@@ -65,7 +70,10 @@ impl Admission {
                 _count: count,
                 _bytes: bytes,
             }),
-            _ => Err(not_applied(NotAppliedKind::Busy, "too many proposals wait")),
+            _ => Err(not_applied(
+                NotAppliedKind::Busy,
+                "too many proposals are pending",
+            )),
         }
     }
 }
@@ -113,13 +121,13 @@ impl Shared {
                 limit: COMMAND_BYTES_MAX,
             });
         }
-        let mut doubt = None;
+        let mut unknown_outcome = None;
         loop {
             let error = match self.propose_once(&bytes, level, deadline).await {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => error,
             };
-            let again = match &error {
+            let should_retry = match &error {
                 ProposeError::NotApplied { kind, .. } => {
                     matches!(kind, NotAppliedKind::NoLeader | NotAppliedKind::NoQuorum)
                 }
@@ -127,11 +135,12 @@ impl Shared {
                 ProposeError::TooLarge { .. } => false,
             };
             if matches!(error, ProposeError::Unknown { .. }) {
-                doubt = Some(error.clone());
+                unknown_outcome = Some(error.clone());
             }
-            if !again || !self.pause(deadline).await {
-                // Once in doubt, a later "not applied" speaks only of its own try.
-                return Err(doubt.unwrap_or(error));
+            if !should_retry || !self.pause(deadline).await {
+                // Report an earlier unknown outcome, because a later "not applied" covers only its
+                // own attempt.
+                return Err(unknown_outcome.unwrap_or(error));
             }
         }
     }
@@ -151,14 +160,18 @@ impl Shared {
             .await
     }
 
-    /// Refuses what the cluster's feature level does not have. What this node knows of it may be a moment old: a new cluster agrees on its first
-    /// one right after its first leader.
+    /// Refuses a command that needs a higher feature level than the cluster has. It waits briefly
+    /// first, because a new cluster sets its first level just after electing its first leader.
     async fn check_level(&self, needed: u32, deadline: Instant) -> Result<(), ProposeError> {
         let mut states = self.states.clone();
         let is_reached = states.wait_for(|state| state.feature_level() >= needed);
-        // It ends by the time, or by the node's own end.
-        let _ = tokio::time::timeout_at(deadline.min(Instant::now() + LEVEL_PATIENCE), is_reached)
-            .await;
+        // The wait ends on a timeout or when the node stops. The level is checked below in either
+        // case.
+        let _ = tokio::time::timeout_at(
+            deadline.min(Instant::now() + FEATURE_LEVEL_TIMEOUT),
+            is_reached,
+        )
+        .await;
         let present = states.borrow().feature_level();
         match CommandBody::refusal(needed, present) {
             Some(reason) => Err(not_applied(NotAppliedKind::Unsupported, reason)),
@@ -187,13 +200,14 @@ impl Shared {
         })
     }
 
-    /// What a peer proposes: here, or not at all. One result for each command, in their order.
+    /// Proposes commands that a peer forwarded, without forwarding them again. Returns one result
+    /// per command, in order.
     pub(super) async fn propose_for_peer(
         self: &Arc<Self>,
         commands: Vec<(Bytes, Instant)>,
     ) -> Vec<Result<Outcome, ProposeError>> {
         let enqueue = async |(command, deadline): (Bytes, Instant)| {
-            // What this version cannot read would stop every node that applies it.
+            // A command that this version cannot decode would stop every node that applies it.
             let body = decode_command(&command)
                 .map_err(|error| not_applied(NotAppliedKind::Unsupported, error.to_string()))?
                 .body;
@@ -214,14 +228,14 @@ impl Shared {
         results
     }
 
-    /// Writes at this node: one result for each command, in their order.
+    /// Submits commands to this node's Raft core. Returns one result per command, in order.
     pub(super) async fn write(&self, commands: Vec<Bytes>) -> Vec<Result<Outcome, ProposeError>> {
         let count = commands.len();
-        if self.divergence.aside().is_some() {
-            // Its outcomes would come from a State that is not the majority's.
+        if self.divergence.isolation_reason().is_some() {
+            // The outcomes would be computed from a state that differs from the majority's.
             let error = not_applied(
                 NotAppliedKind::NoLeader,
-                "the leader has diverged and hands leadership over",
+                "the leader has diverged and is transferring leadership",
             );
             return vec![Err(error); count];
         }
@@ -236,7 +250,8 @@ impl Shared {
     }
 }
 
-/// Hands all to the Raft core at once. As many results, in the same order, unless the core stops: then fewer.
+/// Submits all commands to the Raft core in one call. Returns their results in order, but fewer
+/// results if the core stops.
 async fn write_all(raft: &Raft, commands: Vec<Bytes>) -> Vec<Result<Outcome, ProposeError>> {
     let mut results = Vec::with_capacity(commands.len());
     let Ok(mut written) = raft
@@ -251,7 +266,9 @@ async fn write_all(raft: &Raft, commands: Vec<Bytes>) -> Vec<Result<Outcome, Pro
                 .response
                 .ok_or_else(|| unknown("the entry has no outcome")),
             Err(ClientWriteError::ForwardToLeader(forward)) => Err(match forward.leader_id {
-                Some(id) => not_applied(NotAppliedKind::NoLeader, format!("node {id} leads")),
+                Some(id) => {
+                    not_applied(NotAppliedKind::NoLeader, format!("node {id} is the leader"))
+                }
                 None => not_applied(NotAppliedKind::NoQuorum, "no leader with a quorum"),
             }),
             Err(error) => Err(unknown(error.to_string())),
@@ -260,10 +277,10 @@ async fn write_all(raft: &Raft, commands: Vec<Bytes>) -> Vec<Result<Outcome, Pro
     results
 }
 
-/// How long a peer's proposal may wait at most, whatever it asks for.
+/// The upper limit on the wait time that a peer may request.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// The deadline of a request that asks for `wait_ms`.
+/// Returns the deadline for a peer's request with the given `wait_ms`.
 pub(super) fn deadline_of(wait_ms: u64) -> Instant {
     Instant::now() + Duration::from_millis(wait_ms).min(WAIT_MAX)
 }
@@ -273,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_waits_is_bounded_by_count_and_bytes() {
+    fn pending_proposals_are_bounded_by_count_and_bytes() {
         let admission = Admission::new();
         let large: Vec<_> = (0..8)
             .map(|_| admission.admit(PENDING_BYTES_MAX / 8).unwrap())

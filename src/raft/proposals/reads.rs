@@ -1,8 +1,9 @@
-//! Linearizable reads (ReadIndex, Raft 6.4), many to a round.
+//! Linearizable reads (ReadIndex, Raft 6.4), batched into rounds.
 //!
-//! A round asks a quorum once whether the leader still leads. A reader joins only a round that has not begun, so what the round finds
-//! committed holds everything that was acknowledged before the reader asked. Readers that arrive while a round is under way wait for
-//! the next; 64 of them share one. A follower's round is one call to the leader, whose own rounds serve it.
+//! In each round, the leader confirms its leadership with a quorum. A reader joins only a round
+//! that has not started, so the round's commit index covers every write that was acknowledged
+//! before the read. All readers that arrive during a round share the next one. On a follower, a
+//! round is one call to the leader, which serves it from its own rounds.
 
 use std::future::Future;
 
@@ -12,19 +13,20 @@ use tokio_util::sync::CancellationToken;
 use crate::model::State;
 use crate::store::{AppliedState, LogId};
 
-/// Readers that may wait for the next round.
+/// The maximum number of readers that may wait for the next round.
 const WAITING_MAX: usize = 8192;
 
-/// What a round found: everything up to this log id was committed when it began, or why it found nothing.
+/// The result of a round: a log ID that covers everything committed when the round began, or an
+/// error message.
 pub(crate) type RoundAnswer = Result<LogId, String>;
 
-/// Joins rounds.
+/// The handle through which readers join rounds.
 #[derive(Debug)]
 pub(crate) struct Rounds {
     readers: mpsc::Sender<oneshot::Sender<RoundAnswer>>,
 }
 
-/// What [`run`] takes the readers from.
+/// The queue from which [`run`] receives readers.
 pub(crate) type Waiting = mpsc::Receiver<oneshot::Sender<RoundAnswer>>;
 
 impl Rounds {
@@ -33,19 +35,19 @@ impl Rounds {
         (Rounds { readers }, waiting)
     }
 
-    /// Takes part in the next round.
+    /// Joins the next round and waits for its result.
     pub(crate) async fn join(&self) -> RoundAnswer {
         let (sender, receiver) = oneshot::channel();
         self.readers
             .try_send(sender)
-            .map_err(|_| "too many reads wait, or this node is stopping".to_owned())?;
+            .map_err(|_| "too many reads are pending, or this node is stopping".to_owned())?;
         receiver
             .await
             .unwrap_or_else(|_| Err("this node is stopping".to_owned()))
     }
 }
 
-/// Runs `round` again and again while readers wait, until `stopping`.
+/// Runs `round` repeatedly while readers are waiting, until `stopping` is cancelled.
 pub(crate) async fn run<F>(mut waiting: Waiting, stopping: CancellationToken, round: impl Fn() -> F)
 where
     F: Future<Output = RoundAnswer>,
@@ -53,10 +55,10 @@ where
     let rounds = async {
         let mut readers = Vec::new();
         while waiting.recv_many(&mut readers, WAITING_MAX).await > 0 {
-            let answer = round().await;
+            let result = round().await;
             for reader in readers.drain(..) {
-                // A reader whose deadline passed is gone.
-                let _ = reader.send(answer.clone());
+                // Sending fails if the reader's deadline has passed.
+                let _ = reader.send(result.clone());
             }
         }
     };
@@ -66,8 +68,9 @@ where
 /// Waits until this node may serve a read at `read`. Returns `None` if the node stops first.
 ///
 /// `read` can be the uncommitted first entry of a leader, which a later leader may replace. An idle
-/// cluster may then never reach its index. Log ids are ordered by leader first, so any applied entry
-/// of a later leader ends the wait. That is safe because it follows all earlier committed entries.
+/// cluster may then never reach its index. Log IDs are ordered by leader first, so any applied
+/// entry of a later leader ends the wait. That is safe because such an entry follows all earlier
+/// committed entries.
 pub(crate) async fn wait_applied(
     mut applied: watch::Receiver<AppliedState>,
     read: LogId,
@@ -116,7 +119,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn readers_share_rounds_and_never_one_that_has_begun() {
+    async fn readers_share_a_round_but_never_join_one_in_progress() {
         let (rounds, waiting) = Rounds::new();
         let rounds = Arc::new(rounds);
         let begun = Arc::new(AtomicU64::new(0));

@@ -12,16 +12,17 @@ use crate::raft::peers::call;
 use crate::raft::shared::Shared;
 use crate::raft::status::MemberLive;
 
-/// How long a member is asked to wait at a time: its answer is a sign of life.
-const SLICE: Duration = Duration::from_millis(500);
-/// A member that has given no answer for this long leaves the wait.
+/// The time that a member waits in each request. It is short, so that the responses show that the
+/// member is alive.
+const WAIT_PER_REQUEST: Duration = Duration::from_millis(500);
+/// The time without a response after which a member is no longer waited for.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// How long a member that was silent when the wait began may take to show that it is back.
-const LAST_TRY: Duration = Duration::from_millis(100);
-/// Between two tries at a member that refuses connections.
+/// The timeout of the single request to a member that was already unresponsive when the wait began.
+const LAST_TRY_TIMEOUT: Duration = Duration::from_millis(100);
+/// The delay between requests to a member that refuses connections.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// What members must serve at least.
+/// The minimum revision and endpoints version that members must serve.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Awaited {
     pub(crate) revision: Revision,
@@ -72,10 +73,12 @@ impl Shared {
         }
     }
 
-    /// What this node's table serves once that is `awaited` or later, or at the deadline.
+    /// Waits until this node's table reaches `awaited` or the deadline passes, and returns the
+    /// version that it then serves.
     pub(crate) async fn await_published(&self, awaited: Awaited, deadline: Instant) -> Published {
         let mut published = self.published.clone();
-        // Both a passed deadline and a publisher that is gone end the wait; what is served then is the answer.
+        // The wait also ends at the deadline or if the publisher is dropped. Either way, return the
+        // current version.
         let is_reached = |published: &Published| {
             awaited.is_reached(published.revision, published.endpoints_version)
         };
@@ -83,19 +86,20 @@ impl Shared {
         *self.published.borrow()
     }
 
-    /// A member that the board knows to be silent is asked once more, briefly: it may just have come back.
+    /// Waits until one member serves `awaited`. A member that is known to be unresponsive gets one
+    /// short request, because it may have just recovered.
     async fn wait_for_member(&self, id: NodeId, awaited: Awaited, deadline: Instant) -> MemberLive {
         let mut published = self.board.report(id).map(|report| report.published);
-        let mut answered_at = self.board.silent_since(id).unwrap_or_else(Instant::now);
-        let mut last_try = answered_at.elapsed() >= SILENCE_MAX;
+        let mut responded_at = self.board.silent_since(id).unwrap_or_else(Instant::now);
+        let mut last_try = responded_at.elapsed() >= SILENCE_MAX;
         loop {
-            answered_at = answered_at.max(self.board.silent_since(id).unwrap_or(answered_at));
+            responded_at = responded_at.max(self.board.silent_since(id).unwrap_or(responded_at));
             let now = Instant::now();
-            let silent_at = answered_at + SILENCE_MAX;
+            let silent_at = responded_at + SILENCE_MAX;
             let reason = if now >= silent_at && !last_try {
                 Some(format!(
                     "no response for {} s",
-                    (now - answered_at).as_secs()
+                    (now - responded_at).as_secs()
                 ))
             } else {
                 (now >= deadline).then(|| "not published in time".to_owned())
@@ -108,13 +112,13 @@ impl Shared {
                     reason,
                 };
             }
-            let (wait, patience) = if last_try {
-                (Duration::ZERO, LAST_TRY)
+            let (wait, timeout) = if last_try {
+                (Duration::ZERO, LAST_TRY_TIMEOUT)
             } else {
-                (SLICE.min(deadline - now), silent_at - now)
+                (WAIT_PER_REQUEST.min(deadline - now), silent_at - now)
             };
-            let limit = patience.min(deadline + RETRY_DELAY - now);
-            match self.ask_published(id, awaited, wait, limit).await {
+            let limit = timeout.min(deadline + RETRY_DELAY - now);
+            match self.request_published(id, awaited, wait, limit).await {
                 Some((revision, version)) if awaited.is_reached(revision, version.unwrap_or(0)) => {
                     return MemberLive {
                         id,
@@ -135,7 +139,7 @@ impl Shared {
                 }
                 Some((revision, _)) => {
                     published = Some(revision);
-                    answered_at = Instant::now();
+                    responded_at = Instant::now();
                 }
                 None if last_try => {}
                 None => tokio::time::sleep(RETRY_DELAY).await,
@@ -144,8 +148,8 @@ impl Shared {
         }
     }
 
-    /// The member's revision and, if it reports that, the version of its endpoints.
-    async fn ask_published(
+    /// Requests the member's published revision and, if it reports one, its endpoints version.
+    async fn request_published(
         &self,
         id: NodeId,
         awaited: Awaited,
@@ -166,9 +170,9 @@ impl Shared {
             wait_ms,
             endpoints_version,
         };
-        let answer = call(limit, client.await_published(request)).await.ok()?;
-        let published = Revision(answer.revision);
+        let response = call(limit, client.await_published(request)).await.ok()?;
+        let published = Revision(response.revision);
         self.board.note_published(id, published);
-        Some((published, answer.endpoints_version))
+        Some((published, response.endpoints_version))
     }
 }

@@ -1,4 +1,4 @@
-//! The beginning of a cluster, and nodes that may not take part in it.
+//! Tests of forming a cluster, and of nodes that must be kept out of it.
 
 use super::*;
 
@@ -26,7 +26,7 @@ async fn a_node_without_a_cluster_says_that_it_is_starting() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_node_does_not_come_back_under_its_id() {
+async fn a_wiped_node_cannot_rejoin_under_its_id() {
     let mut cluster = Cluster::start(3).await;
     put_at(&cluster.node(1), "orders", "kept").await;
     cluster.stop_node(3).await;
@@ -40,7 +40,8 @@ async fn a_wiped_node_does_not_come_back_under_its_id() {
     let reason = node.status().bootstrap_failed.unwrap();
     assert!(reason.contains("already belongs to cluster"), "{reason}");
     put_at(&cluster.node(1), "orders", "goes on").await;
-    // Nor with a list of members that is out of date: where it expects node 2, node 1 answers.
+    // An outdated member list does not help either. Here node 1 responds at the address listed for
+    // node 2.
     cluster.stop_node(3).await;
     std::fs::remove_dir_all(cluster.data_dir(3)).unwrap();
     let [one, two] = [1, 2].map(|id| cluster.members[&id].clone());
@@ -59,10 +60,10 @@ async fn a_wiped_node_does_not_come_back_under_its_id() {
     cluster.stop().await;
 }
 
-/// A majority is down, one of it is wiped, and the one that knows what was committed comes last: the wiped one and the other must not make a
-/// majority that knows nothing of it.
+/// A majority is down, one of its nodes is wiped, and the node with the committed data starts last.
+/// The wiped node and the remaining one must not form a majority that lacks that data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_node_does_not_come_back_while_the_others_start() {
+async fn a_wiped_node_cannot_rejoin_while_the_others_start() {
     let mut cluster = Cluster::start(3).await;
     for round in 1..=3 {
         let revision = put_at(&cluster.node(1), "orders", &format!("kept {round}")).await;
@@ -71,9 +72,9 @@ async fn a_wiped_node_does_not_come_back_while_the_others_start() {
             cluster.stop_node(id).await;
         }
         let wiped = cluster.data_dir(2);
-        let aside = cluster.directory.path().join("aside");
-        std::fs::rename(&wiped, &aside).unwrap();
-        // It asks the others again and again, from the moment on at which they answer.
+        let backup = cluster.directory.path().join("aside");
+        std::fs::rename(&wiped, &backup).unwrap();
+        // The wiped node polls continuously, so it reaches the others as soon as they start.
         cluster.start_node(2).await;
         cluster.start_node(1).await;
         let node = cluster.node(2);
@@ -88,7 +89,7 @@ async fn a_wiped_node_does_not_come_back_while_the_others_start() {
         );
         cluster.stop_node(2).await;
         std::fs::remove_dir_all(&wiped).unwrap();
-        std::fs::rename(&aside, &wiped).unwrap();
+        std::fs::rename(&backup, &wiped).unwrap();
         cluster.start_node(2).await;
         cluster.start_node(3).await;
         cluster.all_at(revision).await;
@@ -96,9 +97,10 @@ async fn a_wiped_node_does_not_come_back_while_the_others_start() {
     cluster.stop().await;
 }
 
-/// Should a wiped node ever get the cluster's id, it is no part of a majority: the others' messages are for the data directory that it lost.
+/// Even if a wiped node obtains the cluster ID, it cannot count towards a majority, because
+/// messages are addressed to its lost data directory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_data_directory_under_a_members_id_counts_for_nobody() {
+async fn a_different_data_directory_under_a_members_id_does_not_count() {
     let mut cluster = Cluster::start(3).await;
     let revision = put_at(&cluster.node(1), "orders", "kept").await;
     cluster.all_at(revision).await;
@@ -155,7 +157,7 @@ async fn another_data_directory_under_a_members_id_counts_for_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_interrupted_bootstrap_goes_on() {
+async fn an_interrupted_bootstrap_resumes() {
     let mut cluster = Cluster::prepare(3).await;
     cluster.start_node(1).await;
     cluster.start_node(2).await;

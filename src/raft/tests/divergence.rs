@@ -1,4 +1,4 @@
-//! One node's State is made another than the log makes it: who finds it, and who goes on.
+//! Tests that corrupt one node's state, and check which nodes detect it and which keep serving.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,18 +8,18 @@ use tokio::task::JoinHandle;
 
 use super::*;
 
-/// How long a divergence may go unnoticed.
+/// The time limit for detecting a divergence.
 const FOUND_WITHIN: Duration = Duration::from_secs(5);
 
-/// Writes at every node in turn until it is stopped.
-struct Stream {
+/// A task that writes through each node in turn until it is stopped.
+struct WriteStream {
     stop: Arc<AtomicBool>,
     written: Arc<AtomicU64>,
     task: JoinHandle<()>,
 }
 
-impl Stream {
-    fn start(cluster: &Cluster) -> Stream {
+impl WriteStream {
+    fn start(cluster: &Cluster) -> WriteStream {
         let nodes: Vec<Node> = cluster
             .running
             .values()
@@ -34,21 +34,22 @@ impl Stream {
                 if stopped.load(Ordering::Relaxed) {
                     return;
                 }
-                // Leadership moves in between; what is certain not to have happened is tried again by the node itself.
+                // Leadership moves during the test. The node itself retries writes that were not
+                // applied.
                 let key = format!("write {write}");
                 let command = put(&[(&format!("r{}", write % 50), spec(&key))], Some(&key));
                 node.propose(command, Instant::now() + SOON).await.unwrap();
                 counted.fetch_add(1, Ordering::Relaxed);
             }
         });
-        Stream {
+        WriteStream {
             stop,
             written,
             task,
         }
     }
 
-    /// Waits for so many further writes.
+    /// Waits for `count` more writes.
     async fn more(&self, count: u64) {
         let before = self.written.load(Ordering::Relaxed);
         eventually("writes go on", || {
@@ -63,7 +64,7 @@ impl Stream {
     }
 }
 
-/// Waits until every running node knows that `victim` has diverged, at most [`FOUND_WITHIN`].
+/// Waits until every running node knows that `victim` has diverged, for at most [`FOUND_WITHIN`].
 async fn found_everywhere(cluster: &Cluster, victim: NodeId) {
     let started = Instant::now();
     eventually("every node has found it", || {
@@ -80,7 +81,7 @@ async fn found_everywhere(cluster: &Cluster, victim: NodeId) {
     assert!(started.elapsed() < FOUND_WITHIN, "{:?}", started.elapsed());
 }
 
-/// The victim stands aside, and the others serve.
+/// Checks that the victim has isolated itself and that the other nodes still serve.
 async fn check_sides(cluster: &Cluster, victim: NodeId) {
     let own = cluster.node(victim);
     eventually("another node leads", || {
@@ -88,7 +89,7 @@ async fn check_sides(cluster: &Cluster, victim: NodeId) {
         status.leader.is_some_and(|leader| leader != victim) && status.quorum
     })
     .await;
-    // That it differs is found from one peer already, and that it is the one that is wrong from two.
+    // One peer is enough to detect a difference, but two are needed to know which node is wrong.
     eventually("the metric shows", || {
         cluster.running[&victim].metrics.raft_stands_aside.get() == 1
     })
@@ -99,8 +100,9 @@ async fn check_sides(cluster: &Cluster, victim: NodeId) {
     ));
     for (&id, running) in cluster.running.iter().filter(|(id, _)| **id != victim) {
         running.node.read(Instant::now() + SOON).await.unwrap();
-        // Until the third node told its digest of the revision, two differ and nobody knows which of them stands alone.
-        eventually(&format!("node {id} knows who stands alone"), || {
+        // Until the third node reports its digest, it is unknown which of the two differing nodes
+        // is wrong.
+        eventually(&format!("node {id} knows which node diverged"), || {
             let status = running.node.status();
             let diverged = status
                 .members
@@ -114,7 +116,7 @@ async fn check_sides(cluster: &Cluster, victim: NodeId) {
         for kind in ["state", "revision"] {
             assert!(
                 running.metrics.divergences.with_label_values(&[kind]).get() <= 1,
-                "one alarm a peer and kind"
+                "one alarm per peer and kind"
             );
         }
     }
@@ -123,7 +125,7 @@ async fn check_sides(cluster: &Cluster, victim: NodeId) {
 /// Makes one node diverge under a stream of writes.
 async fn diverge(pick: impl Fn(NodeId) -> NodeId) -> (Cluster, NodeId) {
     let cluster = Cluster::start(3).await;
-    let stream = Stream::start(&cluster);
+    let stream = WriteStream::start(&cluster);
     stream.more(30).await;
     let victim = pick(cluster.leader().await);
     cluster.running[&victim]
@@ -137,12 +139,13 @@ async fn diverge(pick: impl Fn(NodeId) -> NodeId) -> (Cluster, NodeId) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_diverges_is_found_and_does_not_stand_for_election() {
+async fn a_diverged_follower_is_detected_and_starts_no_election() {
     let (mut cluster, victim) = diverge(|leader| leader % 3 + 1).await;
-    // Without the leader, the victim and the third node are left: the victim never stands.
+    // Without the leader, only the victim and the third node remain. The victim never starts an
+    // election.
     for _ in 0..3 {
         let leader = cluster.leader().await;
-        // The third must hold all that is committed, or nobody could be elected.
+        // The third node must have all committed entries, or it could not be elected.
         let last = || {
             cluster
                 .running
@@ -162,7 +165,8 @@ async fn a_follower_that_diverges_is_found_and_does_not_stand_for_election() {
         let healthy = cluster.node(leader);
         healthy.read(Instant::now() + SOON).await.unwrap();
     }
-    // Only the victim's log is long enough to win an election: nobody leads until the old leader is back.
+    // Only the victim's log is long enough to win an election, so there is no leader until the old
+    // one returns.
     let leader = cluster.leader().await;
     let third = (1..=3).find(|&id| id != leader && id != victim).unwrap();
     cluster.stop_node(third).await;
@@ -193,7 +197,7 @@ async fn a_follower_that_diverges_is_found_and_does_not_stand_for_election() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_diverges_hands_leadership_over() {
     let (cluster, victim) = diverge(|leader| leader).await;
-    // Nor is it given back: who hands over passes it by, and it refuses.
+    // The victim never gets leadership back: other leaders skip it, and it would refuse.
     for _ in 0..4 {
         let leader = cluster.leader().await;
         assert_ne!(leader, victim);
@@ -204,7 +208,7 @@ async fn a_leader_that_diverges_hands_leadership_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_majority_on_any_side_all_alarm_and_nobody_stops() {
+async fn without_a_majority_all_nodes_raise_the_alarm_and_keep_serving() {
     let cluster = Cluster::start(2).await;
     put_at(&cluster.node(1), "orders", "before").await;
     cluster.running[&2].tamper.store(true, Ordering::Relaxed);
@@ -231,7 +235,7 @@ async fn without_a_majority_on_any_side_all_alarm_and_nobody_stops() {
     cluster.stop().await;
 }
 
-/// Writes a snapshot of what the stopped node has, and of what no command made besides.
+/// Writes a snapshot of the stopped node's state with a change that no command made.
 async fn tamper_on_disk(cluster: &Cluster, id: NodeId) {
     let options = StoreOptions {
         dir: cluster.data_dir(id),
@@ -279,7 +283,7 @@ async fn a_divergence_that_is_on_disk_is_found_again_after_every_restart() {
     for _ in 0..2 {
         cluster.start_node(3).await;
         cluster.leader().await;
-        // Nobody writes: the newest log ids are compared.
+        // Without any writes, the nodes compare their newest log IDs.
         found_everywhere(&cluster, 3).await;
         check_sides(&cluster, 3).await;
         cluster.stop_node(3).await;
@@ -311,10 +315,11 @@ async fn thousands_of_writes_a_restart_and_a_snapshot_raise_no_alarm() {
         writers
     };
     round(&cluster, 1).join_all().await;
-    // A follower is away while the others write past the purge, and comes back into a stream of writes: it gets a snapshot.
+    // A follower is down while the others write past the purge point. It restarts during further
+    // writes and receives a snapshot.
     let leader = cluster.leader().await;
-    let away = leader % 3 + 1;
-    cluster.stop_node(away).await;
+    let offline = leader % 3 + 1;
+    cluster.stop_node(offline).await;
     let purged_before = cluster.node(leader).status().purged_index;
     let large = "x".repeat(900_000);
     let mut number = 0;
@@ -323,21 +328,22 @@ async fn thousands_of_writes_a_restart_and_a_snapshot_raise_no_alarm() {
         put_at(&cluster.node(leader), "large", &format!("{number}{large}")).await;
     }
     let writers = round(&cluster, 2);
-    cluster.start_node(away).await;
+    cluster.start_node(offline).await;
     writers.join_all().await;
     round(&cluster, 3).join_all().await;
     let revision = cluster.node(leader).state().revision();
     assert!(revision.0 > 3 * WRITERS * WRITES);
     cluster.all_at(revision).await;
     assert!(
-        cluster.running[&away]
+        cluster.running[&offline]
             .metrics
             .raft_snapshots_installed
             .get()
             >= 1,
         "caught up by a snapshot"
     );
-    // Every node has compared its newest log id with every other's, and all agree.
+    // Wait until every node has compared its newest log ID with all others, then check that all
+    // agree.
     let compared = |running: &Running| {
         let status = running.node.status();
         status.members.iter().all(|member| {

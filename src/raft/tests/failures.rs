@@ -1,13 +1,14 @@
-//! A disk that fails, and a core that ends.
+//! Tests of disk failures and of a Raft core that exits.
 
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_disk_fails_leaves_raft_for_good_and_the_others_go_on() {
+async fn a_node_whose_disk_fails_leaves_raft_and_the_others_continue() {
     let mut cluster = Cluster::start(3).await;
     let revision = put_at(&cluster.node(1), "orders", "before").await;
     cluster.all_at(revision).await;
-    // A new cluster's own first command shall not be the one that meets the broken disk.
+    // Wait for the cluster's own first command, so that it is not the one that hits the broken
+    // disk.
     eventually("the first feature level", || {
         cluster.node(1).state().feature_level() > 0
     })
@@ -15,8 +16,9 @@ async fn a_node_whose_disk_fails_leaves_raft_for_good_and_the_others_go_on() {
     let broken = cluster.leader().await;
     cluster.running[&broken].log.break_disk();
     let node = cluster.node(broken);
-    // Appended at the leader, and perhaps committed by the others: unknown. "Not applied" is true only where an entry of Raft's own met the
-    // broken disk before it, as after an election; it is held to that at the end.
+    // The leader appends the entry and the others may commit it, so the outcome is unknown. "Not
+    // applied" is correct only if one of Raft's own entries hit the broken disk first, as after an
+    // election. The end of the test verifies that claim.
     let lost = node
         .propose(put(&[("lost", spec("?"))], None), Instant::now() + SOON)
         .await;
@@ -63,7 +65,7 @@ async fn a_node_whose_disk_fails_leaves_raft_for_good_and_the_others_go_on() {
     assert_eq!(
         text_of(&node.state(), "orders"),
         Some(spec("before")),
-        "what is known is still served"
+        "the last known state is still served"
     );
 
     let other = (1..=3).find(|&id| id != broken).unwrap();
@@ -90,11 +92,11 @@ async fn a_node_whose_disk_fails_leaves_raft_for_good_and_the_others_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_core_that_ends_by_itself_is_reported() {
+async fn an_unexpected_exit_of_the_core_is_reported() {
     let cluster = Cluster::start(1).await;
     let node = cluster.node(1);
     put_at(&node, "orders", "before").await;
-    // As after a panic inside of it: nobody asked this node to stop.
+    // Simulate a panic in the core: it exits although the node was not asked to stop.
     node.end_core().await;
     eventually("the end shows", || node.status().storage_failed.is_some()).await;
     assert!(!node.status().quorum);

@@ -1,9 +1,9 @@
-//! Leaders that come, go, and hand over.
+//! Tests of leader failure, election and transfer.
 
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_cluster_goes_on_without_its_leader_and_takes_it_back() {
+async fn the_cluster_survives_losing_its_leader_and_lets_it_rejoin() {
     let mut cluster = Cluster::start(3).await;
     put_at(&cluster.node(1), "orders", "before").await;
     let old = cluster.leader().await;
@@ -51,7 +51,8 @@ async fn leadership_is_handed_over_without_a_gap() {
     cluster.stop().await;
 }
 
-/// The next leader has all of the log although it never stops growing: each hand-over is one election, which its target wins.
+/// The next leader gets the entire log despite continuous writes. Each transfer is one election,
+/// which the target wins.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_handed_over_under_writes() {
     let cluster = Cluster::start(3).await;
@@ -108,7 +109,7 @@ async fn without_a_quorum_nothing_is_applied_and_nothing_is_read() {
     assert_eq!(
         node.status().leader,
         None,
-        "who leads nobody is not shown as the leader"
+        "a leader without a quorum is not shown as the leader"
     );
     let deadline = Duration::from_millis(500);
     let started = Instant::now();
@@ -159,7 +160,7 @@ async fn a_node_that_no_leader_reaches_knows_that_it_is_behind() {
     for number in 0..20 {
         put_at(&cluster.node(other), "orders", &number.to_string()).await;
     }
-    // It asks the others, and none of them finds it at its new address.
+    // The node can poll the others, but they cannot reach it at its new address.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     cluster
         .start_as(moved, Some(moved), BTreeMap::new(), None, listener)
@@ -195,7 +196,8 @@ async fn an_idle_follower_learns_of_a_commit_before_the_next_heartbeat() {
             let applied = states.wait_for(|state| state.revision() >= revision);
             tokio::time::timeout(SOON, applied).await.unwrap().unwrap();
         }
-        // One write follows the other: if followers learned of it by a heartbeat, each would take about the whole interval.
+        // The writes are back to back. If followers learned of commits only from heartbeats, each
+        // would take almost a full interval.
         heartbeats_awaited += usize::from(committed.elapsed() > heartbeat / 2);
     }
     assert!(
@@ -206,7 +208,7 @@ async fn an_idle_follower_learns_of_a_commit_before_the_next_heartbeat() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_waits_for_a_connection_to_a_dead_leader_is_not_applied_and_never_unknown() {
+async fn a_request_waiting_for_a_dead_leader_is_not_applied_and_never_unknown() {
     let mut cluster = Cluster::start(3).await;
     let revision = put_at(&cluster.node(1), "orders", "before").await;
     cluster.all_at(revision).await;
@@ -214,7 +216,7 @@ async fn what_waits_for_a_connection_to_a_dead_leader_is_not_applied_and_never_u
     for id in 1..=3 {
         cluster.stop_node(id).await;
     }
-    // Something takes connections where the leader was, and says nothing.
+    // A listener at the leader's address accepts connections but never responds.
     let _silent = bind(&cluster.members[&leader]).await;
     let follower = (1..=3).find(|&id| id != leader).unwrap();
     cluster.start_node(follower).await;

@@ -1,4 +1,4 @@
-//! Members come and go.
+//! Tests of adding, promoting and removing members.
 
 use openraft::async_runtime::WatchReceiver;
 
@@ -6,7 +6,8 @@ use super::*;
 use crate::store::{Membership, Payload};
 
 impl Cluster {
-    /// Starts an empty node that asks `member` to be let in, or waits to be added.
+    /// Starts an empty node that joins through `member`, or waits to be added if `member` is
+    /// `None`.
     async fn join(
         &mut self,
         label: u64,
@@ -21,7 +22,7 @@ impl Cluster {
         address
     }
 
-    /// The ids of voters and learners, as a node sees them.
+    /// Returns the IDs of the voters and of the learners, as node `label` sees them.
     fn roles(&self, label: u64) -> (Vec<NodeId>, Vec<NodeId>) {
         let members = self.node(label).status().members;
         let of = |role| {
@@ -40,9 +41,16 @@ impl Cluster {
             .await
     }
 
-    /// Makes a change of which the outcome may be unknown, because the cluster has just as many members as it needs and a busy machine may
-    /// cost it the leader in between: as a client would, by looking and asking again.
-    async fn change_surely(&self, label: u64, change: MemberChange, is_done: impl Fn() -> bool) {
+    /// Makes a change and retries after an unknown outcome, as a client would.
+    ///
+    /// The cluster has no spare members, so a busy machine can cause it to lose its leader during
+    /// the change.
+    async fn change_with_retries(
+        &self,
+        label: u64,
+        change: MemberChange,
+        is_done: impl Fn() -> bool,
+    ) {
         let deadline = Instant::now() + SOON;
         loop {
             match self.change(label, change).await {
@@ -55,11 +63,11 @@ impl Cluster {
         }
     }
 
-    /// Every node but `label` is at `revision`, with one digest.
+    /// Waits until every node except `label` has reached `revision` with the same digest.
     async fn all_but(&mut self, label: u64, revision: Revision) {
-        let away = self.running.remove(&label).unwrap();
+        let unreachable = self.running.remove(&label).unwrap();
         self.all_at(revision).await;
-        self.running.insert(label, away);
+        self.running.insert(label, unreachable);
     }
 
     async fn refuses(&self, label: u64) -> String {
@@ -73,7 +81,7 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_joins_votes_and_leaves_for_ever() {
+async fn a_node_joins_votes_and_is_removed_permanently() {
     let mut cluster = Cluster::start(3).await;
     put_at(&cluster.node(1), "orders", "before").await;
     let leader = cluster.leader().await;
@@ -83,7 +91,7 @@ async fn a_node_joins_votes_and_leaves_for_ever() {
         cluster.node(4).state().revision() == Revision(1)
     })
     .await;
-    // The core tells of itself a moment after the State machine has.
+    // The core updates its metrics slightly later than the state machine.
     eventually("it knows the members", || {
         cluster.roles(4) == (vec![1, 2, 3], vec![4])
     })
@@ -97,7 +105,7 @@ async fn a_node_joins_votes_and_leaves_for_ever() {
     assert_eq!(
         cluster.change(4, MemberChange::Promote(4)).await,
         Ok(()),
-        "it is so already"
+        "promoting a voter has no effect"
     );
     assert_eq!(cluster.roles(follower), (vec![1, 2, 3, 4], vec![]));
     cluster.stop_node(leader).await;
@@ -155,7 +163,7 @@ async fn a_node_joins_votes_and_leaves_for_ever() {
         Err(MemberError::NotFound(_))
     ));
     cluster.all_but(4, Revision(3)).await;
-    // Started again it hears it again, from a node that was started again too.
+    // After a restart, the node learns of its removal again, even from a peer that also restarted.
     cluster.stop_node(1).await;
     cluster.start_node(1).await;
     cluster.stop_node(4).await;
@@ -214,30 +222,31 @@ async fn a_node_that_waits_is_added_by_any_member() {
         matches!(&again, Err(MemberError::Refused(reason)) if reason.contains("belongs to cluster")),
         "{again:?}"
     );
-    let nobody = TcpListener::bind("127.0.0.1:0")
+    let unused_address = TcpListener::bind("127.0.0.1:0")
         .await
         .unwrap()
         .local_addr()
         .unwrap()
         .to_string();
-    let away = cluster
+    let unreachable = cluster
         .node(1)
-        .add_member(&nobody, None, Instant::now() + SOON)
+        .add_member(&unused_address, None, Instant::now() + SOON)
         .await;
     assert!(
-        matches!(&away, Err(MemberError::NotApplied { .. })),
-        "{away:?}"
+        matches!(&unreachable, Err(MemberError::NotApplied { .. })),
+        "{unreachable:?}"
     );
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_that_never_catches_up_keeps_nobody_from_removing_it() {
+async fn a_learner_that_never_catches_up_can_be_removed() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     cluster.join(4, None, Some(leader)).await;
     let node = cluster.node(leader);
-    // One that has not been asked yet is not reachable either, and an answer on its way would then make it so.
+    // A learner that has not been polled yet also counts as unreachable, but a response in flight
+    // could still make it reachable.
     eventually("the learner is a member that answers", || {
         node.status()
             .members
@@ -266,7 +275,7 @@ async fn a_learner_that_never_catches_up_keeps_nobody_from_removing_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_disk_is_refused_and_replaced_by_its_own_steps() {
+async fn a_node_with_a_lost_disk_is_refused_and_replaced_as_its_error_advises() {
     let mut cluster = Cluster::start(3).await;
     put_at(&cluster.node(1), "orders", "kept").await;
     let lost = cluster.leader().await % 3 + 1;
@@ -298,22 +307,22 @@ async fn a_lost_disk_is_refused_and_replaced_by_its_own_steps() {
 async fn a_change_that_would_leave_no_majority_is_refused() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    let away = leader % 3 + 1;
+    let unreachable = leader % 3 + 1;
     let other = (leader + 1) % 3 + 1;
-    cluster.stop_node(away).await;
+    cluster.stop_node(unreachable).await;
     let refused = cluster.change(leader, MemberChange::Remove(other)).await;
     assert!(
         matches!(&refused, Err(MemberError::Conflict(reason)) if reason.contains("no majority")),
         "{refused:?}"
     );
-    let refused = cluster.change(other, MemberChange::Lead(away)).await;
+    let refused = cluster.change(other, MemberChange::Lead(unreachable)).await;
     assert!(
         matches!(refused, Err(MemberError::Conflict(_))),
         "{refused:?}"
     );
-    let is_gone = || !cluster.roles(other).0.contains(&away);
+    let is_gone = || !cluster.roles(other).0.contains(&unreachable);
     cluster
-        .change_surely(other, MemberChange::Remove(away), is_gone)
+        .change_with_retries(other, MemberChange::Remove(unreachable), is_gone)
         .await;
     assert_eq!(
         cluster.roles(other).0,
@@ -321,7 +330,7 @@ async fn a_change_that_would_leave_no_majority_is_refused() {
             .into_iter()
             .collect::<Vec<_>>()
     );
-    // The leader goes too: it hands over first.
+    // The leader can be removed too. It transfers leadership first.
     assert_eq!(
         cluster.change(leader, MemberChange::Remove(leader)).await,
         Ok(())
@@ -341,14 +350,14 @@ async fn a_change_that_would_leave_no_majority_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_goes_to_the_voter_that_was_asked_for() {
+async fn leadership_moves_to_the_requested_voter() {
     let mut cluster = Cluster::start(3).await;
     cluster.join(4, None, Some(1)).await;
     eventually("the learner is in", || cluster.node(4).node_id() == 4).await;
     for round in 0..6 {
         let target = cluster.leader().await % 3 + 1;
         let mut tries = Vec::new();
-        // On a machine that keeps a node from running, another election can come in between.
+        // On an overloaded machine, another election may intervene.
         while tries.last() != Some(&(Ok(()), target)) {
             assert!(tries.len() < 5, "{tries:?}");
             let moved = cluster
@@ -370,10 +379,10 @@ async fn leadership_goes_to_the_voter_that_was_asked_for() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_joint_configuration_that_was_left_is_finished() {
+async fn an_abandoned_joint_configuration_is_finished() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    // A leader changes the members once it has committed an entry of its own.
+    // A leader can change the membership only after it has committed an entry of its own.
     put_at(&cluster.node(leader), "orders", "before").await;
     let core = cluster.node(leader).core();
     let before = std::sync::Arc::clone(&core.metrics().borrow_watched().membership_config);
@@ -397,7 +406,7 @@ async fn a_joint_configuration_that_was_left_is_finished() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_is_not_let_in() {
+async fn an_invalid_join_request_is_refused() {
     let mut cluster = Cluster::start(1).await;
     cluster.name = "other";
     cluster.join(2, None, Some(1)).await;
@@ -408,7 +417,7 @@ async fn a_stranger_is_not_let_in() {
             .contains("its cluster.name is \"other\", here it is \"test\"")
     );
     cluster.name = "test";
-    // It says that it is where the first node is.
+    // A candidate claims the first node's address.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let member = cluster.members[&1].clone();
     let mut client = PeerClient::connect(format!("http://{member}"))
@@ -447,9 +456,10 @@ async fn a_stranger_is_not_let_in() {
     cluster.stop().await;
 }
 
-/// What needs a feature level waits for the first one, as it does for the first leader.
+/// A command that needs a feature level waits for the first level, just as it waits for the first
+/// leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_cluster_takes_what_needs_its_first_level() {
+async fn a_new_cluster_accepts_a_command_that_needs_its_first_level() {
     let mut cluster = Cluster::prepare(3).await;
     cluster.start_node(1).await;
     let node = cluster.node(1);
@@ -462,7 +472,7 @@ async fn a_new_cluster_takes_what_needs_its_first_level() {
         let node = node.clone();
         tokio::spawn(async move { node.propose(command, deadline).await })
     };
-    // Nobody leads: that is what it says.
+    // Without a leader, the error reports the missing leader and not the feature level.
     match stage(Instant::now() + Duration::from_millis(200))
         .await
         .unwrap()
@@ -480,9 +490,9 @@ async fn a_new_cluster_takes_what_needs_its_first_level() {
     cluster.stop().await;
 }
 
-/// Node 3 applies nothing until it is released, and is asked meanwhile.
+/// Node 3 receives the requests while it is blocked from applying entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_is_answered_once_the_node_that_answers_shows_it() {
+async fn a_change_returns_only_once_the_called_node_reflects_it() {
     let mut cluster = Cluster::prepare(3).await;
     for id in 1..=3 {
         cluster.start_node(id).await;
@@ -511,7 +521,7 @@ async fn a_change_is_answered_once_the_node_that_answers_shows_it() {
     .await;
     cluster.running[&3].brake.send_replace(false);
     assert_eq!(raise.await.unwrap(), (Ok(()), FEATURE_LEVEL_MAX));
-    // The node that is about to be changed answers for itself.
+    // The node that is being demoted handles the request itself.
     cluster.running[&3].brake.send_replace(true);
     let demote = {
         let late = late.clone();

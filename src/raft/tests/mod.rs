@@ -1,4 +1,4 @@
-//! Three nodes in one process, on loopback, on real disks.
+//! Tests with several nodes in one process, using loopback connections and real disks.
 
 mod bootstrap;
 mod divergence;
@@ -37,7 +37,7 @@ use crate::tls::PeerTls;
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// One running node and what a test needs to stop and start it again.
+/// A running node, with the handles that tests use to inspect and disturb it.
 struct Running {
     node: Node,
     metrics: Metrics,
@@ -53,13 +53,14 @@ struct Cluster {
     name: &'static str,
     members: BTreeMap<NodeId, String>,
     running: BTreeMap<NodeId, Running>,
-    /// Who speaks TLS; the others speak in clear text.
+    /// The TLS identities by node. Nodes without an identity use plaintext.
     identities: BTreeMap<NodeId, Arc<PeerTls>>,
     settings: RaftSettings,
 }
 
 impl Cluster {
-    /// The header of a message to node 1 from somebody who says that he is `sender`, with a data directory that no node has.
+    /// Builds a header for node 1 that claims to come from `sender`, with an incarnation that no
+    /// node has.
     fn strange_header(&self, sender: u64) -> pb::Header {
         let cluster_id = uuid::Uuid::parse_str(&self.node(1).cluster_id().unwrap()).unwrap();
         pb::Header {
@@ -72,7 +73,7 @@ impl Cluster {
         }
     }
 
-    /// `size` nodes on ports of their own, all started.
+    /// Starts `size` nodes, each on its own port, and waits for a leader.
     async fn start(size: u64) -> Cluster {
         Cluster::start_with(size, RaftSettings::default()).await
     }
@@ -117,7 +118,8 @@ impl Cluster {
             .await;
     }
 
-    /// Starts a node that the test calls `label`; its id may be another, or come later.
+    /// Starts a node that the test refers to as `label`. Its node ID may differ or be assigned
+    /// later.
     async fn start_as(
         &mut self,
         label: u64,
@@ -190,7 +192,7 @@ impl Cluster {
         self.running[&id].node.clone()
     }
 
-    /// The leader that a running node has, once it has a quorum.
+    /// Waits until a running node is the leader with a quorum, and returns its ID.
     async fn leader(&self) -> NodeId {
         let found = || {
             let leads = |running: &&Running| {
@@ -214,7 +216,8 @@ impl Cluster {
                 .collect::<BTreeSet<_>>()
         };
         let mut digests = Vec::new();
-        // Not every entry makes a revision (a feature level does not): State is one at one index.
+        // Compare the states at one log index, because some entries, such as a feature level,
+        // change the state without a new revision.
         eventually("all nodes caught up", || {
             let before = indexes();
             let states: Vec<_> = self
@@ -241,7 +244,7 @@ impl Cluster {
     }
 }
 
-/// Binds an address that a node has just left.
+/// Binds an address that a node has just released, retrying until it is free.
 async fn bind(address: &str) -> TcpListener {
     let deadline = Instant::now() + SOON;
     loop {
@@ -253,10 +256,10 @@ async fn bind(address: &str) -> TcpListener {
     }
 }
 
-async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + SOON;
-    while !holds() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
+    while !condition() {
+        assert!(Instant::now() < deadline, "not in time: {description}");
         sleep(Duration::from_millis(10)).await;
     }
 }
@@ -304,7 +307,8 @@ async fn put_at(node: &Node, name: &str, text: &str) -> Revision {
     outcome.revision()
 }
 
-/// The same across a change of leader: with a key, what broke off is asked again.
+/// Writes like [`put_at`], but with an idempotency key, so that the write is retried across a
+/// leader change.
 async fn put_once_at(node: &Node, name: &str, text: &str) {
     node.propose(
         put(&[(name, spec(text))], Some(text)),
@@ -417,10 +421,10 @@ async fn a_full_transaction_commits_from_a_follower() {
 async fn a_node_that_lags_past_the_purge_gets_a_snapshot() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    let away = (1..=3).find(|&id| id != leader).unwrap();
+    let offline = (1..=3).find(|&id| id != leader).unwrap();
     let first = put_at(&cluster.node(leader), "orders", "first").await;
     cluster.all_at(first).await;
-    cluster.stop_node(away).await;
+    cluster.stop_node(offline).await;
     let node = cluster.node(leader);
     let purged_before = node.status().purged_index;
     let large = "x".repeat(900_000);
@@ -434,9 +438,9 @@ async fn a_node_that_lags_past_the_purge_gets_a_snapshot() {
         );
         revision = put_at(&node, "large", &format!("{}{large}", revision.0)).await;
     }
-    cluster.start_node(away).await;
+    cluster.start_node(offline).await;
     cluster.all_at(revision).await;
-    let installed = cluster.running[&away]
+    let installed = cluster.running[&offline]
         .metrics
         .raft_snapshots_installed
         .get();
@@ -445,7 +449,7 @@ async fn a_node_that_lags_past_the_purge_gets_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn waiting_for_endpoints_names_who_serves_older_ones() {
+async fn waiting_for_endpoints_reports_members_with_older_versions() {
     let cluster = Cluster::start(3).await;
     put_at(&cluster.node(1), "orders", "live").await;
     let publish = |id: NodeId, version| {
@@ -473,7 +477,7 @@ async fn waiting_for_endpoints_names_who_serves_older_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn waiting_for_live_names_who_is_late_and_who_is_silent() {
+async fn waiting_for_live_reports_late_and_unresponsive_members() {
     let mut cluster = Cluster::start(3).await;
     let revision = put_at(&cluster.node(1), "orders", "live").await;
     let publish = |cluster: &Cluster, id: NodeId| {
@@ -509,7 +513,7 @@ async fn waiting_for_live_names_who_is_late_and_who_is_silent() {
     assert_eq!(
         live[2].revision,
         Some(revision),
-        "the last that was heard of it"
+        "the last revision that the member reported"
     );
     assert!(started.elapsed() < Duration::from_secs(5));
 

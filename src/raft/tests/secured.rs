@@ -1,4 +1,4 @@
-//! Peers over TLS.
+//! Tests of peer connections over TLS.
 
 use tokio::net::TcpStream;
 
@@ -19,7 +19,7 @@ fn tls_failures(running: &Running, place: &str, reason: &str) -> u64 {
         .get()
 }
 
-/// Calls node 1 as node `id` of `pki` is able to.
+/// Returns a client for node 1 that authenticates as node `id` of `pki`.
 async fn client(cluster: &Cluster, pki: &Pki, id: NodeId) -> PeerClient<tonic::transport::Channel> {
     let dialer = Transport::Tls {
         listener: TcpListener::bind("127.0.0.1:0").await.unwrap(),
@@ -31,7 +31,7 @@ async fn client(cluster: &Cluster, pki: &Pki, id: NodeId) -> PeerClient<tonic::t
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_nodes_elect_commit_change_their_leader_and_let_a_node_in_over_tls() {
+async fn election_commit_failover_and_join_work_over_tls() {
     let mut cluster = Cluster::prepare(3).await;
     let pki = Pki::new();
     for id in 1..=3 {
@@ -66,7 +66,7 @@ async fn three_nodes_elect_commit_change_their_leader_and_let_a_node_in_over_tls
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_of_another_node_than_the_certificates_is_refused_and_counted() {
+async fn a_sender_that_differs_from_its_certificate_is_refused_and_counted() {
     let mut cluster = Cluster::prepare(1).await;
     let pki = Pki::new();
     cluster.identities.insert(1, identity(&pki, 1));
@@ -120,7 +120,7 @@ async fn a_message_of_another_node_than_the_certificates_is_refused_and_counted(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_with_and_without_tls_and_of_another_ca_tell_each_other_apart() {
+async fn tls_and_ca_mismatches_are_detected_and_counted() {
     let mut cluster = Cluster::prepare(3).await;
     let pki = Pki::new();
     let other = Pki::new();
@@ -151,7 +151,7 @@ async fn nodes_with_and_without_tls_and_of_another_ca_tell_each_other_apart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_that_say_nothing_do_not_keep_a_peer_out() {
+async fn idle_connections_do_not_lock_a_peer_out() {
     let mut cluster = Cluster::prepare(1).await;
     let pki = Pki::new();
     cluster.identities.insert(1, identity(&pki, 1));
@@ -175,10 +175,10 @@ async fn connections_that_say_nothing_do_not_keep_a_peer_out() {
     cluster.stop().await;
 }
 
-/// Both commit all the same; what it takes is printed, for people.
+/// Checks that commits succeed with both transports, and prints their latency.
 #[expect(clippy::print_stdout, reason = "a measurement is for reading")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_commit_takes_in_clear_text_and_over_tls() {
+async fn commit_latency_with_and_without_tls() {
     let pki = Pki::new();
     let mut notes = Vec::new();
     for is_secured in [false, true] {

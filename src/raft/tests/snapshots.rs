@@ -1,4 +1,4 @@
-//! Snapshots that arrive whole, broken off, damaged or unwanted.
+//! Tests of receiving complete, truncated, damaged and stale snapshots.
 
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
@@ -10,7 +10,7 @@ use super::*;
 use crate::pb::peer::snapshot_request::Part;
 use crate::raft::peers::wire;
 
-/// A node, and the snapshot of another one with its head as a peer would send it.
+/// A receiving node, and another node's snapshot with the header that a peer would send.
 struct Receiving {
     cluster: Cluster,
     client: PeerClient<Channel>,
@@ -84,7 +84,7 @@ impl Receiving {
                 protocol: 1,
                 receiver_incarnation: Bytes::new(),
             }),
-            // Of a leader that is none any more.
+            // The vote of a deposed leader.
             vote: Some(pb::VoteState {
                 leader: Some(pb::LeaderId {
                     term: 0,
@@ -106,7 +106,7 @@ impl Receiving {
         }
     }
 
-    /// Sends the head and `bytes`.
+    /// Sends a snapshot that consists of the header `head` and `bytes`.
     async fn send(
         &self,
         head: pb::SnapshotHead,
@@ -140,7 +140,7 @@ impl Receiving {
             .count()
     }
 
-    /// The node goes on, with what it had.
+    /// Checks that the node still works with its previous state and has no temporary files.
     async fn check(&self) {
         eventually("no temporary file is left", || self.temporary_files() == 0).await;
         let node = self.cluster.node(1);
@@ -155,7 +155,7 @@ impl Receiving {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_that_is_damaged_mislabelled_or_unwanted_leaves_nothing_behind() {
     let receiving = Receiving::start().await;
-    // The sender's disk flipped a bit before it took the checksum.
+    // The sender's disk flipped a bit before the checksum was computed.
     let mut damaged = receiving.bytes.clone();
     let middle = damaged.len() / 2;
     damaged[middle] ^= 1;
@@ -167,7 +167,7 @@ async fn a_snapshot_that_is_damaged_mislabelled_or_unwanted_leaves_nothing_behin
     assert!(error.message().contains("wrong checksum"), "{error}");
     receiving.check().await;
 
-    // The same bit on the way.
+    // The same bit is flipped in transit.
     let error = receiving
         .send(receiving.head.clone(), &damaged)
         .await
@@ -202,12 +202,12 @@ async fn a_snapshot_that_is_damaged_mislabelled_or_unwanted_leaves_nothing_behin
     assert!(error.message().contains("covers something else"), "{error}");
     receiving.check().await;
 
-    // Whole and good, from a leader that was voted out.
-    let answer = receiving
+    // An intact snapshot from a deposed leader.
+    let response = receiving
         .send(receiving.head.clone(), &receiving.bytes)
         .await
         .unwrap();
-    let term = answer
+    let term = response
         .vote
         .and_then(|vote| vote.leader)
         .map(|leader| leader.term);
@@ -239,7 +239,7 @@ async fn a_snapshot_whose_sender_dies_gives_way_to_the_next_one() {
                 .unwrap();
         }
         eventually("it arrives", || receiving.temporary_files() == 1).await;
-        // One at a time: what arrives together takes the disk once.
+        // Only one snapshot is received at a time, which bounds the disk space in use.
         let error = receiving
             .send(receiving.head.clone(), &receiving.bytes)
             .await

@@ -1,12 +1,12 @@
-//! Peers that are none, and peers that give up.
+//! Tests of invalid peers and cancelled calls.
 
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_are_refused_and_counted() {
+async fn invalid_peers_are_refused_and_counted() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.running[&1];
-    // The membership counts once it is applied.
+    // The membership is enforced only once it is applied.
     node.node.read(Instant::now() + SOON).await.unwrap();
     let mut client = PeerClient::connect(format!("http://{}", cluster.members[&1]))
         .await
@@ -88,7 +88,8 @@ async fn strangers_are_refused_and_counted() {
         .await
         .unwrap();
 
-    // Nobody leads, votes or hands leadership over in another's name, this node's own among them.
+    // A peer cannot lead, vote or transfer leadership in the name of another node, including the
+    // receiver.
     let term = node.node.status().term;
     for voter in [1, 2] {
         let header = || Some(good.clone());
@@ -155,14 +156,14 @@ async fn strangers_are_refused_and_counted() {
     cluster.stop().await;
 }
 
-/// A frame of HTTP/2.
+/// Builds an HTTP/2 frame.
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_calls_that_were_given_up_at_once_do_not_end_a_connection() {
+async fn many_cancelled_calls_do_not_close_a_connection() {
     const SETTINGS: u8 = 4;
     const PING: u8 = 6;
     const GOAWAY: u8 = 7;
@@ -177,13 +178,13 @@ async fn many_calls_that_were_given_up_at_once_do_not_end_a_connection() {
     .concat();
     for call in 0..100 {
         let id = call * 2 + 1;
-        // POST http /, with the end of the headers; then the reset "cancelled".
+        // A HEADERS frame for `POST http /` with END_HEADERS, then RST_STREAM with CANCEL.
         bytes.extend(frame(1, 4, id, &[0x83, 0x86, 0x84]));
         bytes.extend(frame(3, 0, id, &8u32.to_be_bytes()));
     }
     bytes.extend(frame(PING, 0, 0, &[7; 8]));
     stream.write_all(&bytes).await.unwrap();
-    let answered = async {
+    let ping_acknowledged = async {
         loop {
             let mut head = [0; 9];
             stream.read_exact(&mut head).await.unwrap();
@@ -195,6 +196,6 @@ async fn many_calls_that_were_given_up_at_once_do_not_end_a_connection() {
             }
         }
     };
-    tokio::time::timeout(SOON, answered).await.unwrap();
+    tokio::time::timeout(SOON, ping_acknowledged).await.unwrap();
     cluster.stop().await;
 }

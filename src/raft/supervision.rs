@@ -1,0 +1,79 @@
+//! Tasks that detect an exit of the Raft core, and stop it after a removal or a storage failure.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+
+use super::shared::{Raft, Shared};
+
+/// The time limit for each step of a shutdown.
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Reports an unexpected exit of the Raft core, such as a panic, as a storage failure.
+///
+/// Otherwise the node would look healthy but never receive another update. For users, the effect is
+/// the same as that of failed storage.
+pub(super) async fn watch_core(shared: Arc<Shared>, raft: Raft) {
+    let mut metrics = raft.metrics();
+    let ended = async {
+        loop {
+            if let Err(error) = &metrics.borrow_and_update().running_state {
+                return error.to_string();
+            }
+            if metrics.changed().await.is_err() {
+                return "its metrics channel was closed".to_owned();
+            }
+        }
+    };
+    if let Some(reason) = shared.stopping.run_until_cancelled(ended).await
+        && !shared.stopping.is_cancelled()
+        && shared.removed.borrow().is_none()
+    {
+        shared.failure.set(&format!("raft core ended: {reason}"));
+    }
+}
+
+/// Stops the Raft core, with a timeout because a stuck disk can block it.
+pub(super) async fn stop_core(raft: &Raft) {
+    match tokio::time::timeout(STOP_TIMEOUT, raft.shutdown()).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::warn!(%error, "raft core did not shut down cleanly"),
+        Err(_) => tracing::warn!("raft core is still running"),
+    }
+}
+
+pub(super) async fn stop_raft_on_removal(shared: Arc<Shared>) {
+    let mut removed = shared.removed.subscribe();
+    let Some(Ok(_)) = shared
+        .stopping
+        .run_until_cancelled(removed.wait_for(Option::is_some))
+        .await
+    else {
+        return;
+    };
+    shared.metrics.raft_is_leader.set(0);
+    if let Some(raft) = shared.raft() {
+        stop_core(&raft).await;
+    }
+}
+
+pub(super) async fn stop_raft_on_storage_failure(shared: Arc<Shared>) {
+    let mut failed = shared.storage_failed.clone();
+    let failure = async {
+        let reason = failed.wait_for(Option::is_some).await.ok()?;
+        reason.clone()
+    };
+    let Some(Some(reason)) = shared.stopping.run_until_cancelled(failure).await else {
+        return;
+    };
+    tracing::error!(
+        reason,
+        "storage failed: the Raft part of this process stops permanently"
+    );
+    shared.metrics.storage_failed.set(1);
+    shared.metrics.raft_is_leader.set(0);
+    if let Some(raft) = shared.raft() {
+        stop_core(&raft).await;
+    }
+}
