@@ -1,4 +1,5 @@
-//! The backends behind the proxies: each answers every request with its name, unless it is told to misbehave.
+//! The backends behind the proxies. Each responds to every request with its name, unless a fault
+//! makes it misbehave.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -17,81 +18,81 @@ use tokio::task::JoinSet;
 
 use crate::routes::BACKEND_HEADER;
 
-/// How long a slow backend thinks: far below every timeout.
-const SLOW: Duration = Duration::from_millis(400);
-/// Between two attempts at its own port, which a connection of somebody else may have.
-const LISTEN_AGAIN: Duration = Duration::from_millis(20);
+/// The response delay of a slow backend, far below every timeout.
+const SLOW_DELAY: Duration = Duration::from_millis(400);
+/// The delay between attempts to rebind the backend's port, which another connection may be using.
+const REBIND_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How a backend behaves. A change ends all of its connections, as the end of its process does.
+/// A backend's behaviour. Changing it closes all connections, as if the process had exited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Manner {
-    /// It answers.
+pub(crate) enum Behaviour {
+    /// Responds normally.
     Well,
-    /// It does not listen.
+    /// Does not listen.
     Gone,
-    /// It resets a connection once a request has come.
+    /// Resets the connection after receiving a request.
     Resets,
-    /// It answers late.
+    /// Responds after a delay.
     Slow,
-    /// It ends its half of a connection once a request has come, and says nothing.
+    /// Closes its half of the connection after receiving a request, without responding.
     HalfCloses,
 }
 
-/// A backend that answers until it is dropped.
+/// A backend server that runs until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Backend {
     pub(crate) name: String,
     pub(crate) address: SocketAddr,
-    manner: watch::Sender<Manner>,
+    behaviour: watch::Sender<Behaviour>,
     _tasks: JoinSet<()>,
 }
 
 impl Backend {
-    /// Listens on any port of `host`.
+    /// Starts a backend on a free port of `host`.
     pub(crate) async fn start(name: String, host: &str) -> anyhow::Result<Backend> {
         let listener = TcpListener::bind((host, 0)).await?;
         let address = listener.local_addr()?;
         let header = HeaderValue::from_str(&name)?;
         let mut tasks = JoinSet::new();
-        let (manner, told) = watch::channel(Manner::Well);
-        tasks.spawn(serve(listener, address, header, told));
+        let (behaviour, updates) = watch::channel(Behaviour::Well);
+        tasks.spawn(serve(listener, address, header, updates));
         Ok(Backend {
             name,
             address,
-            manner,
+            behaviour,
             _tasks: tasks,
         })
     }
 
-    /// From now on it behaves so.
-    pub(crate) fn behave(&self, manner: Manner) {
-        self.manner.send_replace(manner);
+    /// Changes the backend's behaviour.
+    pub(crate) fn behave(&self, behaviour: Behaviour) {
+        self.behaviour.send_replace(behaviour);
     }
 }
 
-/// One manner after the other, each with connections of its own.
+/// Runs the server, closing all connections whenever its behaviour changes.
 async fn serve(
     listener: TcpListener,
     address: SocketAddr,
     name: HeaderValue,
-    mut told: watch::Receiver<Manner>,
+    mut updates: watch::Receiver<Behaviour>,
 ) {
     let mut listener = Some(listener);
     loop {
-        let manner = *told.borrow_and_update();
-        if manner == Manner::Gone {
+        let behaviour = *updates.borrow_and_update();
+        if behaviour == Behaviour::Gone {
             listener = None;
         } else if listener.is_none() {
             listener = TcpListener::bind(address).await.ok();
         }
         let changed = match &listener {
             Some(listener) => tokio::select! {
-                changed = told.changed() => changed,
-                () = accept(listener, &name, manner) => return,
+                changed = updates.changed() => changed,
+                () = accept(listener, &name, behaviour) => return,
             },
-            None if manner == Manner::Gone => told.changed().await,
+            None if behaviour == Behaviour::Gone => updates.changed().await,
             None => {
-                tokio::time::sleep(LISTEN_AGAIN).await;
+                tokio::time::sleep(REBIND_INTERVAL).await;
                 Ok(())
             }
         };
@@ -101,58 +102,61 @@ async fn serve(
     }
 }
 
-async fn accept(listener: &TcpListener, name: &HeaderValue, manner: Manner) {
+async fn accept(listener: &TcpListener, name: &HeaderValue, behaviour: Behaviour) {
     let mut connections = JoinSet::new();
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             continue;
         };
         while connections.try_join_next().is_some() {}
-        match manner {
-            Manner::Resets | Manner::HalfCloses => connections.spawn(break_off(stream, manner)),
-            Manner::Well | Manner::Slow | Manner::Gone => {
-                connections.spawn(answer(stream, name.clone(), manner))
+        match behaviour {
+            Behaviour::Resets | Behaviour::HalfCloses => {
+                connections.spawn(break_off(stream, behaviour))
+            }
+            Behaviour::Well | Behaviour::Slow | Behaviour::Gone => {
+                connections.spawn(respond(stream, name.clone(), behaviour))
             }
         };
     }
 }
 
-async fn answer(stream: TcpStream, name: HeaderValue, manner: Manner) {
+async fn respond(stream: TcpStream, name: HeaderValue, behaviour: Behaviour) {
     let service = service_fn(|_: Request<Incoming>| {
         let mut response = Response::new(Empty::<Bytes>::new());
         response.headers_mut().insert(BACKEND_HEADER, name.clone());
         async move {
-            if manner == Manner::Slow {
-                tokio::time::sleep(SLOW).await;
+            if behaviour == Behaviour::Slow {
+                tokio::time::sleep(SLOW_DELAY).await;
             }
             Ok::<_, Infallible>(response)
         }
     });
-    // How a connection ends is the proxy's affair.
+    // The proxy may close the connection in any way, so errors are ignored.
     let _ = hyper::server::conn::http1::Builder::new()
         .serve_connection(TokioIo::new(stream), service)
         .await;
 }
 
-/// Reads some of a request and answers nothing. What fails here was broken off by the other side.
-async fn break_off(mut stream: TcpStream, manner: Manner) {
-    let mut head = [0u8; 4096];
-    if stream.read(&mut head).await.is_err() {
+/// Reads part of a request and ends the connection without a response. Errors only mean that the
+/// peer closed it first.
+async fn break_off(mut stream: TcpStream, behaviour: Behaviour) {
+    let mut buffer = [0u8; 4096];
+    if stream.read(&mut buffer).await.is_err() {
         return;
     }
-    if manner == Manner::Resets {
-        // Without time to linger, closing is a reset.
+    if behaviour == Behaviour::Resets {
+        // With a linger time of zero, closing the socket sends a reset.
         let _ = stream.set_zero_linger();
         return;
     }
     let _ = stream.shutdown().await;
-    while stream.read(&mut head).await.is_ok_and(|count| count > 0) {}
+    while stream.read(&mut buffer).await.is_ok_and(|count| count > 0) {}
 }
 
-/// What a client without a gateway meets at the backend.
-pub(crate) async fn probe(address: SocketAddr) -> Manner {
+/// Sends a request directly to a backend, and returns the behaviour that it observes.
+pub(crate) async fn probe(address: SocketAddr) -> Behaviour {
     let Ok(mut stream) = TcpStream::connect(address).await else {
-        return Manner::Gone;
+        return Behaviour::Gone;
     };
     let began = tokio::time::Instant::now();
     if stream
@@ -160,13 +164,13 @@ pub(crate) async fn probe(address: SocketAddr) -> Manner {
         .await
         .is_err()
     {
-        return Manner::Resets;
+        return Behaviour::Resets;
     }
     match stream.read(&mut [0u8; 4096]).await {
-        Err(_) => Manner::Resets,
-        Ok(0) => Manner::HalfCloses,
-        Ok(_) if began.elapsed() >= SLOW => Manner::Slow,
-        Ok(_) => Manner::Well,
+        Err(_) => Behaviour::Resets,
+        Ok(0) => Behaviour::HalfCloses,
+        Ok(_) if began.elapsed() >= SLOW_DELAY => Behaviour::Slow,
+        Ok(_) => Behaviour::Well,
     }
 }
 
@@ -175,23 +179,23 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_backend_behaves_as_it_is_told() {
+    async fn backend_follows_its_configured_behaviour() {
         let backend = Backend::start("backend-0".to_owned(), "127.0.0.1")
             .await
             .unwrap();
-        for manner in [
-            Manner::Gone,
-            Manner::Resets,
-            Manner::Slow,
-            Manner::HalfCloses,
-            Manner::Gone,
-            Manner::Well,
+        for behaviour in [
+            Behaviour::Gone,
+            Behaviour::Resets,
+            Behaviour::Slow,
+            Behaviour::HalfCloses,
+            Behaviour::Gone,
+            Behaviour::Well,
         ] {
-            backend.behave(manner);
+            backend.behave(behaviour);
             let seen = crate::cluster::wait_for(Duration::from_secs(5), || async {
-                Some(probe(backend.address).await).filter(|&seen| seen == manner)
+                Some(probe(backend.address).await).filter(|&seen| seen == behaviour)
             });
-            assert_eq!(seen.await, Some(manner));
+            assert_eq!(seen.await, Some(behaviour));
         }
     }
 }

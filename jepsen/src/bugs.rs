@@ -1,9 +1,11 @@
-//! The test of the suite itself: programs with a known bug must be caught, each within so many seeds, and the sound program must pass the
-//! seeds that caught them.
+//! Tests the suite itself. It must catch each known bug within a limited number of seeds, and the
+//! correct program must pass with the seed that caught the bug.
 //!
-//! The program under test must be built with the feature `known-bugs`; without `RAFTGATE_KNOWN_BUG` it is sound.
+//! The program under test must be built with the `known-bugs` feature. It behaves correctly unless
+//! `RAFTGATE_KNOWN_BUG` is set.
 //!
-//! A bug is caught where a verdict fails that the bug can make fail. A run whose fault never took effect fails too, and catches nothing.
+//! A bug counts as caught only if a verdict that it can affect fails. A run whose fault never took
+//! effect also fails, but does not count.
 
 use std::fmt::Write as _;
 use std::process::{ExitCode, Termination as _};
@@ -18,36 +20,37 @@ use crate::terminal::say;
 use crate::test::{Outcome, Results};
 use crate::verdict;
 
-/// What the nodes read.
+/// The environment variable that enables a known bug in a node.
 const BUG_VARIABLE: &str = "RAFTGATE_KNOWN_BUG";
 const DELAY_VARIABLE: &str = "RAFTGATE_SYNC_DELAY_MS";
 
-/// All bugs, one after the other.
+/// Checks that the suite catches each known bug.
 #[derive(Debug, Args)]
 pub(crate) struct Bugs {
-    /// Only the bug of this name.
+    /// Run only the bug with this name.
     #[arg(long)]
     only: Option<String>,
-    /// Seeds that a bug gets at most. Which one catches it also depends on the run.
+    /// The maximum number of seeds per bug. The seed that catches a bug can vary between runs.
     #[arg(long, default_value_t = 10)]
     seeds: u64,
-    /// The first of them.
+    /// The first seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Seconds of each test.
+    /// The duration of each test, in seconds.
     #[arg(long, default_value_t = 20)]
     time: u64,
 }
 
-/// A bug, and where it shows.
+/// A known bug and the test that exposes it.
 struct Case {
     bug: &'static str,
     breaks: &'static str,
     workload: &'static str,
     nemesis: &'static str,
-    /// The verdicts that catch it.
+    /// The verdicts whose failure counts as catching the bug.
     by: &'static [&'static str],
-    /// Syncs are late by up to so many milliseconds, in the sound program too.
+    /// The maximum delay added to each disk sync, in milliseconds. Also applies to the correct
+    /// program.
     delay_ms: u32,
 }
 
@@ -171,7 +174,7 @@ const fn case(
 }
 
 impl Case {
-    /// The verdicts that catch the bug.
+    /// Returns the failed verdicts that count as catching the bug.
     fn caught<'a>(&self, results: &'a Results) -> Vec<&'a str> {
         let failed = results
             .verdicts
@@ -185,27 +188,31 @@ impl Case {
 }
 
 impl Bugs {
-    /// Runs all; the table stands in the store too.
-    pub(crate) async fn run(&self, ground: &TestEnvironment) -> anyhow::Result<ExitCode> {
+    /// Runs the selected cases, prints a table of results, and saves the table in the store.
+    pub(crate) async fn run(&self, test_env: &TestEnvironment) -> anyhow::Result<ExitCode> {
         let cases: Vec<&Case> = CASES
             .iter()
             .filter(|case| self.only.as_ref().is_none_or(|only| only == case.bug))
             .collect();
         let names = || CASES.map(|case| case.bug).join(", ");
-        anyhow::ensure!(!cases.is_empty(), "there is no such bug, only {}", names());
+        anyhow::ensure!(
+            !cases.is_empty(),
+            "unknown bug; valid values are {}",
+            names()
+        );
         let mut worst = Outcome::Pass;
         let mut table =
             "| bug | breaks | workload, fault | caught with seed | by | the sound program |\n|---|---|---|---|---|---|\n"
                 .to_owned();
         for case in cases {
-            let (line, outcome) = self.try_to_catch(case, ground).await?;
+            let (line, outcome) = self.try_to_catch(case, test_env).await?;
             writeln!(table, "{line}")?;
             if outcome != Outcome::Pass {
                 worst = Outcome::Fail;
             }
         }
-        std::fs::create_dir_all(&ground.store)?;
-        std::fs::write(ground.store.join("bugs.md"), &table).context("write bugs.md")?;
+        std::fs::create_dir_all(&test_env.store)?;
+        std::fs::write(test_env.store.join("bugs.md"), &table).context("write bugs.md")?;
         say!("{table}");
         Ok(worst.report())
     }
@@ -213,7 +220,7 @@ impl Bugs {
     async fn try_to_catch(
         &self,
         case: &Case,
-        ground: &TestEnvironment,
+        test_env: &TestEnvironment,
     ) -> anyhow::Result<(String, Outcome)> {
         let begin = format!(
             "| `{}` | {} | {}, {} |",
@@ -221,13 +228,13 @@ impl Bugs {
         );
         for seed in self.seed..self.seed + self.seeds {
             say!("known bug {}", case.bug);
-            let results = self.run_one(case, seed, Some(case.bug), ground).await?;
+            let results = self.run_one(case, seed, Some(case.bug), test_env).await?;
             let caught = case.caught(&results);
             if caught.is_empty() {
                 continue;
             }
             say!("the sound program");
-            let sound = check::overall(&self.run_one(case, seed, None, ground).await?);
+            let sound = check::overall(&self.run_one(case, seed, None, test_env).await?);
             let word = verdict::word(sound);
             return Ok((
                 format!("{begin} {seed} | {} | {word} |", caught.join(", ")),
@@ -245,7 +252,7 @@ impl Bugs {
         case: &Case,
         seed: u64,
         bug: Option<&str>,
-        ground: &TestEnvironment,
+        test_env: &TestEnvironment,
     ) -> anyhow::Result<Results> {
         let request = Request {
             workload: case.workload.to_owned(),
@@ -254,8 +261,8 @@ impl Bugs {
             time: self.time,
             seed,
         };
-        let mut ground = ground.clone();
-        ground.store = ground
+        let mut test_env = test_env.clone();
+        test_env.store = test_env
             .store
             .join(bug.map_or_else(|| format!("sound-{}", case.bug), |bug| format!("bug-{bug}")));
         let variables = [
@@ -268,9 +275,9 @@ impl Bugs {
         let set = variables
             .into_iter()
             .filter_map(|(name, value)| Some((name.to_owned(), value?)));
-        ground.settings.environment = set.collect();
-        let finished = runner::run(&request, &ground).await?;
-        verdict::tell(&finished.results);
+        test_env.settings.environment = set.collect();
+        let finished = runner::run(&request, &test_env).await?;
+        verdict::print(&finished.results);
         if let Some(bug) = bug {
             let log =
                 std::fs::read_to_string(finished.directory.join("node1.log")).unwrap_or_default();
@@ -291,7 +298,7 @@ mod tests {
     use crate::test::Verdict;
 
     #[test]
-    fn only_a_verdict_of_its_own_catches_a_bug() {
+    fn only_a_related_verdict_catches_a_bug() {
         let failed = |names: &[&str]| {
             let verdict = |name: &&str| Verdict {
                 name: (*name).to_owned(),

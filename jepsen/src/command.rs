@@ -1,4 +1,4 @@
-//! The command line: what to run, where, and with which exit status.
+//! The command line: arguments, choice of isolation, and exit status.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, ExitStatus, Stdio, Termination as _};
@@ -18,61 +18,63 @@ use crate::terminal::say;
 use crate::test::Outcome;
 use crate::{check, report, verdict};
 
-/// Set for the suite that runs inside its own namespaces: where its scratch files are. Not `RAFTGATE_...`, which the nodes would read.
+/// The variable that passes the scratch directory to the suite inside its namespaces. It has no
+/// `RAFTGATE_` prefix, because the nodes would read it.
 const SCRATCH: &str = "JEPSEN_SCRATCH";
-/// Scratch directories are named by the process of the suite.
+/// The prefix of scratch directory names. The suite's process ID follows it.
 const SCRATCH_PREFIX: &str = "raftgate-jepsen-";
-/// Where Debian has the library that lies about the time.
+/// The locations of libfaketime on Debian.
 const FAKETIME: [&str; 3] = [
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1",
     "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1",
     "/usr/lib/faketime/libfaketimeMT.so.1",
 ];
 
-/// Exit status where the gateway failed, and where the suite did.
+/// The exit status if the gateway failed a test.
 const GATEWAY_FAILED: u8 = 1;
 const SUITE_FAILED: u8 = 2;
 const INTERRUPTED: u8 = 130;
 
-/// How long the suite inside may take to end after ctrl-c.
-const INTERRUPT_PATIENCE: Duration = Duration::from_secs(10);
+/// The time that the suite inside the namespaces gets to exit after Ctrl-C.
+const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs a raftgate cluster, breaks it, and judges what its clients saw.
+/// Runs a raftgate cluster, injects faults, and checks the history of its clients.
 #[derive(Debug, Parser)]
 #[command(name = "raftgate-jepsen", version)]
 struct Arguments {
     #[command(subcommand)]
-    what: What,
+    action: Action,
     #[command(flatten)]
     places: Places,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum Action {
     /// Runs one test.
     Test(Request),
-    /// Runs every fault with the workload that sees most of it, and prints a table.
+    /// Runs every fault with the workload best suited to it, and prints a table.
     Matrix(matrix::Matrix),
-    /// Runs programs with known bugs until each is caught, and the sound one with the same seeds.
+    /// Runs builds with known bugs until each is caught, then the correct build with the same
+    /// seeds.
     Bugs(bugs::Bugs),
-    /// Runs a test again: the same seed, the same faults.
+    /// Repeats a test with the same seed and faults.
     Replay {
         /// A test's directory in the store.
         directory: PathBuf,
     },
-    /// Judges a history again, and writes its reports anew. One that was cut short does not pass.
+    /// Checks a history again and regenerates its reports. A truncated history does not pass.
     Check {
-        /// A `history.edn`, with the `test.edn` that the run wrote beside it.
+        /// The path of a `history.edn`. Its `test.edn` must be in the same directory.
         history: PathBuf,
     },
 }
 
-/// Does what the command line says.
+/// Parses the command line and runs the command.
 pub(crate) fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let done = match &arguments.what {
-        What::Check { history } => check_again(history),
-        _ => as_before(arguments).and_then(|arguments| prepare_and_run(&arguments)),
+    let done = match &arguments.action {
+        Action::Check { history } => check_again(history),
+        _ => inherit_replay_options(arguments).and_then(|arguments| prepare_and_run(&arguments)),
     };
     done.unwrap_or_else(|error| {
         say!("the suite failed (this says nothing about the gateway): {error:#}");
@@ -80,13 +82,13 @@ pub(crate) fn main() -> ExitCode {
     })
 }
 
-/// Takes what a replay does not say itself from the run that it repeats.
-fn as_before(mut arguments: Arguments) -> anyhow::Result<Arguments> {
-    if let What::Replay { directory } = &arguments.what {
+/// For a replay, fills in options that were not given from the original run.
+fn inherit_replay_options(mut arguments: Arguments) -> anyhow::Result<Arguments> {
+    if let Action::Replay { directory } = &arguments.action {
         let (_, earlier) = Request::load(directory)?;
         arguments.places.take_over(earlier);
         for (name, value) in &arguments.places.environment {
-            say!("as before: {name}={value}");
+            say!("from the original run: {name}={value}");
         }
     }
     Ok(arguments)
@@ -97,10 +99,11 @@ fn check_again(history: &Path) -> anyhow::Result<ExitCode> {
     let results = check::judge_again(&test, &events);
     let directory = history.parent().context("a file in a directory")?;
     report::write(directory, &test, &events, &results)?;
-    Ok(verdict::tell(&results))
+    Ok(verdict::print(&results))
 }
 
-/// Outside: builds, chooses, makes the scratch directory, and runs inside. Inside: runs.
+/// Builds the gateway, chooses the isolation, creates the scratch directory and runs the command,
+/// in new namespaces if possible. Inside those namespaces, only runs the command.
 fn prepare_and_run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -122,13 +125,13 @@ fn prepare_and_run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         .try_for_each(check_program)?;
     let (isolation, words) = isolation(&arguments.places);
     say!(
-        "testing {}; nodes are kept apart by {words}",
+        "testing {}; nodes are isolated by {words}",
         binary.display()
     );
     let parent = std::env::temp_dir();
     remove_abandoned(&parent)?;
     let scratch = parent.join(format!("{SCRATCH_PREFIX}{}", std::process::id()));
-    std::fs::create_dir_all(&scratch).with_context(|| format!("make {}", scratch.display()))?;
+    std::fs::create_dir_all(&scratch).with_context(|| format!("create {}", scratch.display()))?;
     let done = runtime.block_on(async {
         match isolation {
             Isolation::Loopback => run(arguments, isolation, &scratch).await,
@@ -139,7 +142,7 @@ fn prepare_and_run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     done
 }
 
-/// Removes the scratch directories of suites that were killed: nothing else of them is left.
+/// Removes the scratch directories of killed suites, which leave nothing else behind.
 fn remove_abandoned(parent: &Path) -> anyhow::Result<()> {
     for entry in std::fs::read_dir(parent)?.flatten() {
         let name = entry.file_name();
@@ -159,12 +162,12 @@ fn isolation(places: &Places) -> (Isolation, String) {
         None => Isolation::choose(),
         Some(kept) => (
             Isolation::from(kept),
-            format!("{} (as asked)", Isolation::from(kept).name()),
+            format!("{} (as requested)", Isolation::from(kept).name()),
         ),
     }
 }
 
-/// Runs this program again, with the same arguments, in namespaces of its own.
+/// Re-executes this program with the same arguments in new namespaces.
 async fn run_inside(scratch: &Path, binary: &Path) -> anyhow::Result<ExitCode> {
     let mut command = isolation::inside(&std::env::current_exe()?);
     command
@@ -179,16 +182,17 @@ async fn run_inside(scratch: &Path, binary: &Path) -> anyhow::Result<ExitCode> {
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
         status = child.wait() => return Ok(exit_code(status?)),
-        // A terminal has sent it to the suite inside too, which cleans up and ends; a `kill` has not.
+        // A terminal also sends SIGINT to the inner suite, which cleans up and exits. A `kill` does
+        // not, so the wait is limited.
         _ = tokio::signal::ctrl_c() => {
-            if let Ok(status) = tokio::time::timeout(INTERRUPT_PATIENCE, child.wait()).await {
+            if let Ok(status) = tokio::time::timeout(INTERRUPT_TIMEOUT, child.wait()).await {
                 return Ok(exit_code(status?));
             }
         }
-        // Nobody has sent this to the suite inside.
+        // The inner suite does not receive this SIGTERM.
         _ = terminate.recv() => {}
     }
-    // All that it started ends with it.
+    // Killing the child also kills all of its descendants.
     child.kill().await?;
     Ok(ExitCode::from(INTERRUPTED))
 }
@@ -203,7 +207,7 @@ async fn run(
     isolation: Isolation,
     scratch: &Path,
 ) -> anyhow::Result<ExitCode> {
-    let ground = TestEnvironment {
+    let test_env = TestEnvironment {
         settings: Settings {
             binary: binary(arguments)?,
             other_binary: arguments
@@ -226,36 +230,36 @@ async fn run(
         store: std::path::absolute(&arguments.places.store)?,
     };
     let mut terminate = signal(SignalKind::terminate())?;
-    // Dropping the run ends its processes and thaws its disks.
+    // Dropping the run kills its processes and thaws its disks.
     tokio::select! {
-        done = run_on(arguments, &ground) => done,
+        done = run_on(arguments, &test_env) => done,
         _ = tokio::signal::ctrl_c() => { say!("interrupted"); Ok(ExitCode::from(INTERRUPTED)) }
         _ = terminate.recv() => { say!("terminated"); Ok(ExitCode::from(INTERRUPTED)) }
     }
 }
 
-async fn run_on(arguments: &Arguments, ground: &TestEnvironment) -> anyhow::Result<ExitCode> {
-    let request = match &arguments.what {
-        What::Test(request) => request.clone(),
-        What::Replay { directory } => Request::load(directory)?.0,
-        What::Matrix(matrix) => return matrix.run(ground).await,
-        What::Bugs(bugs) => return bugs.run(ground).await,
-        What::Check { history } => return check_again(history),
+async fn run_on(arguments: &Arguments, test_env: &TestEnvironment) -> anyhow::Result<ExitCode> {
+    let request = match &arguments.action {
+        Action::Test(request) => request.clone(),
+        Action::Replay { directory } => Request::load(directory)?.0,
+        Action::Matrix(matrix) => return matrix.run(test_env).await,
+        Action::Bugs(bugs) => return bugs.run(test_env).await,
+        Action::Check { history } => return check_again(history),
     };
     let Finished {
         results,
         directory,
         history,
         not_injectable,
-    } = runner::run(&request, ground).await?;
+    } = runner::run(&request, test_env).await?;
     for (fault, reason) in &not_injectable {
         say!("not injectable: {}: {reason}", fault.name());
     }
     if history.is_empty() {
-        say!("not injectable: the test was not run, which is no pass");
+        say!("not injectable: the test was not run, so it did not pass");
         return Ok(Outcome::NotTested.report());
     }
-    let code = verdict::tell(&results);
+    let code = verdict::print(&results);
     say!("results in {}", directory.display());
     if check::overall(&results) != Outcome::Pass {
         say!(
@@ -266,37 +270,38 @@ async fn run_on(arguments: &Arguments, ground: &TestEnvironment) -> anyhow::Resu
     Ok(code)
 }
 
-/// A program that is none fails the suite, not the gateway.
+/// Checks that `program` is raftgate, so that a wrong path is not reported as a gateway failure.
 fn check_program(program: &Path) -> anyhow::Result<()> {
-    let told = Command::new(program)
+    let output = Command::new(program)
         .arg("--version")
         .stdin(Stdio::null())
         .output();
-    let told = told.with_context(|| format!("{} cannot be run", program.display()))?;
-    let words = String::from_utf8_lossy(&told.stdout);
+    let output = output.with_context(|| format!("{} cannot be run", program.display()))?;
+    let words = String::from_utf8_lossy(&output.stdout);
     anyhow::ensure!(
-        told.status.success() && words.starts_with("raftgate "),
-        "{} is not raftgate: to --version it says {:?}",
+        output.status.success() && words.starts_with("raftgate "),
+        "{} is not raftgate: --version printed {:?}",
         program.display(),
         words.trim()
     );
     Ok(())
 }
 
-/// The program under test. The one with known bugs has a target directory of its own, so that it never takes the place of the sound one.
+/// Returns the program under test, and builds it if necessary. The build with known bugs has its
+/// own target directory, so that it never replaces the correct build.
 fn binary(arguments: &Arguments) -> anyhow::Result<PathBuf> {
     if let Some(binary) = &arguments.places.binary {
         return std::path::absolute(binary).context("the path of --binary");
     }
     let own = std::env::current_exe()?;
-    let beside = own.parent().context("a program in a directory")?;
-    let release = beside.ends_with("release");
+    let directory = own.parent().context("a program in a directory")?;
+    let release = directory.ends_with("release");
     let mut build = Command::new("cargo");
     build
         .args(["build", "-p", "raftgate", "--bin", "raftgate"])
         .args(release.then_some("--release"));
-    let program = if matches!(arguments.what, What::Bugs(_)) {
-        let target = beside
+    let program = if matches!(arguments.action, Action::Bugs(_)) {
+        let target = directory
             .parent()
             .context("a target directory")?
             .join("known-bugs");
@@ -307,14 +312,14 @@ fn binary(arguments: &Arguments) -> anyhow::Result<PathBuf> {
             .join(if release { "release" } else { "debug" })
             .join("raftgate")
     } else {
-        beside.join("raftgate")
+        directory.join("raftgate")
     };
     if program.is_file() {
         return Ok(program);
     }
-    say!("there is no {}; building it", program.display());
+    say!("{} does not exist; building it", program.display());
     if !build.status().context("cargo build")?.success() {
-        bail!("cargo build failed; give the program with --binary");
+        bail!("cargo build failed; specify the program with --binary");
     }
     Ok(program)
 }
@@ -345,10 +350,10 @@ mod tests {
     }
 
     #[test]
-    fn only_what_dead_suites_left_is_removed() {
+    fn only_directories_of_dead_suites_are_removed() {
         let parent = tempfile::tempdir().unwrap();
         let own = format!("{SCRATCH_PREFIX}{}", std::process::id());
-        // Above every number that the kernel gives.
+        // This is higher than any real process ID.
         let dead = format!("{SCRATCH_PREFIX}{}", u32::MAX);
         for name in [&own, &dead, "raftgate-jepsen-notes"] {
             std::fs::create_dir(parent.path().join(name)).unwrap();

@@ -1,85 +1,93 @@
-//! What the clients did and saw: the one thing that checkers judge.
+//! The history of client operations and faults, which is the only input to the checkers.
 //!
-//! The last event of a history that is complete is its end, which says how many there are, with a checksum over them, and what only the run itself saw.
+//! A complete history finishes with an end event. It contains the number of preceding events, their
+//! checksum, and the runner's own verdicts.
 //!
-//! Each operation is invoked once and ends at most once: `ok` (it happened), `fail` (it certainly did not), `info` (nobody knows; the
-//! process that asked is never used again). An operation that never ended counts as `info`.
+//! Each operation is invoked once and completes at most once, as `ok` (it happened), `fail` (it
+//! definitely did not) or `info` (the outcome is unknown, and the process is never used again). An
+//! operation that never completed counts as `info`.
 
 use crate::test::Verdict;
 
-/// Who did it.
+/// The actor that performs an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Process {
-    /// A client; one operation at a time.
+    /// A client, which runs one operation at a time.
     Client(u32),
-    /// What breaks and heals.
+    /// The nemesis, which injects and heals faults.
     Nemesis,
 }
 
-/// Where in its life an operation is.
+/// The type of an event: an invocation or one of three outcomes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Kind {
-    /// It begins.
+    /// The operation begins.
     Invoke,
-    /// It happened.
+    /// The operation happened.
     Ok,
-    /// It certainly did not happen.
+    /// The operation definitely did not happen.
     Fail,
-    /// It may have happened.
+    /// The operation may or may not have happened.
     Info,
 }
 
 /// One line of the history.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Event {
-    /// Its place in the history, from 0.
+    /// The event's position in the history, starting at 0.
     pub(crate) index: u64,
-    /// Nanoseconds since the test began, by one monotonic clock.
+    /// Nanoseconds since the test began, from a single monotonic clock.
     pub(crate) time: u64,
     pub(crate) process: Process,
     pub(crate) kind: Kind,
-    /// The node that was asked (from 1); none for the nemesis.
+    /// The ID of the node that received the request, or `None` for the nemesis.
     pub(crate) node: Option<u32>,
     pub(crate) op: Op,
-    /// Why it failed or is unknown.
+    /// The reason why the operation failed or its outcome is unknown.
     pub(crate) error: Option<String>,
 }
 
-/// What is asked, and in an `ok` event what came of it.
+/// An operation's arguments and, in an `ok` event, its result.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Op {
-    /// A linearizable read of routes; one key for `register`, both keys of a pair for `txn`, read in one answer of one revision.
+    /// A linearizable read at a single revision: one key for `register`, both keys of a pair for
+    /// `txn`.
     Read { keys: Vec<Key>, seen: Option<Read> },
-    /// A transaction: all of it or nothing. A precondition that does not hold makes it fail.
+    /// An atomic transaction, which fails if any precondition is not met.
     Write {
         writes: Vec<(Key, Value)>,
         preconditions: Vec<(Key, u64)>,
         idempotency_key: Option<String>,
         made: Option<Written>,
     },
-    /// All routes of the `set` workload with a linearizable read, at the end of a test and now and then.
+    /// A linearizable read of all routes of the `set` workload, done occasionally and at the end.
     ReadAll { seen: Option<ReadAll> },
-    /// The revision and digest that a node has, from its `/v1/table`: what it serves now.
+    /// A read of the revision and digest that a node currently serves, from `/v1/table`.
     Poll { seen: Option<Polled> },
-    /// One watch stream of the revisions after `after`. If `until` is set, it must deliver that one.
+    /// A watch stream of the revisions after `after`. If `until` is set, the stream must deliver
+    /// that revision.
     Watch {
         after: u64,
         until: Option<u64>,
         seen: Option<Watched>,
     },
     /// A request through a proxy.
-    Request { key: Key, answer: Option<Answered> },
-    /// A change of the cluster's membership, in words, and who is no member after it.
+    Request {
+        key: Key,
+        response: Option<ProxyResponse>,
+    },
+    /// A membership change, with its description and the node that it removes, if any.
     Membership { change: String, leaves: Option<u32> },
-    /// A fault that begins (`invoke`), has taken effect (`ok`) or did not (`fail`). `heals`: it ends the fault of that name.
+    /// A fault that begins (`invoke`), took effect (`ok`) or did not (`fail`). If `heals` is set,
+    /// the operation ends the fault with that name.
     Fault {
         name: String,
         nodes: Vec<u32>,
         heals: bool,
         detail: String,
     },
-    /// The test is over, and this is its last event: the verdicts of the run itself, which no other event shows, when the machine kept
-    /// the suite waiting, and what stands before it; a history of a suite before there was a seal has none.
+    /// The last event of a test. It contains the runner's own verdicts, the scheduling stalls, and
+    /// a seal over the preceding events. Histories from older versions have no seal.
     End {
         verdicts: Vec<Verdict>,
         stalls: Vec<Stall>,
@@ -87,58 +95,60 @@ pub(crate) enum Op {
     },
 }
 
-/// What tells all the events before the end from some of them.
+/// The count and checksum of the events before the end event, which reveal missing or changed
+/// events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Seal {
-    /// How many there are.
+    /// The number of events.
     pub(crate) events: u64,
-    /// CRC-32C of their lines, each with its line feed.
+    /// The CRC-32C of the events' lines, including line feeds.
     pub(crate) crc32c: u32,
 }
 
-/// A time in which the suite itself was not scheduled, in nanoseconds: what it measured then is also the machine's doing.
+/// A period in which the suite was not scheduled, in nanoseconds. Timings from that period may
+/// reflect the machine rather than the gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stall {
-    /// Since the test began.
+    /// The start, relative to the beginning of the test.
     pub(crate) begin: u64,
     pub(crate) length: u64,
 }
 
-/// A route of the workload.
+/// The number that identifies one of the workload's routes.
 pub(crate) type Key = u32;
 
-/// What a workload writes into a route; every write of a test writes another one.
+/// A value that a workload stores in a route. Every write in a test uses a unique value.
 pub(crate) type Value = u64;
 
-/// What a read of some keys saw.
+/// The result of reading some keys.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Read {
-    /// The revision it was answered at (`Raftgate-Revision`).
+    /// The revision of the response (`Raftgate-Revision`).
     pub(crate) revision: u64,
-    /// For each key, in the order asked: the route's own revision and value; none where it does not exist.
+    /// The revision and value of each requested route, in order, or `None` if it does not exist.
     pub(crate) items: Vec<Option<(u64, Value)>>,
 }
 
-/// What an acknowledged write made.
+/// The result of an acknowledged write.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Written {
     pub(crate) revision: u64,
     pub(crate) changed: bool,
 }
 
-/// What a read of everything saw.
+/// The result of reading all routes.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct ReadAll {
     pub(crate) revision: u64,
     pub(crate) items: Vec<(Key, u64, Value)>,
 }
 
-/// What a node serves.
+/// The table that a node serves.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Polled {
     pub(crate) revision: u64,
     pub(crate) digest: String,
-    /// Which life of the node answered: counted up at each start.
+    /// The node's life: the number of times that it had been started.
     pub(crate) life: u32,
 }
 
@@ -170,24 +180,25 @@ pub(crate) enum WatchEnd {
     Malformed,
 }
 
-/// How a proxy answered.
+/// The response to a proxied request.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Answered {
+pub(crate) struct ProxyResponse {
     pub(crate) status: u16,
-    /// `Raftgate-Revision` of the answer.
+    /// The `Raftgate-Revision` header.
     pub(crate) revision: Option<u64>,
-    /// The value that the route adds to the answer (a response header that its filter sets).
+    /// The route's value, from a response header that its filter sets.
     pub(crate) value: Option<Value>,
-    /// The backend that answered, as it calls itself.
+    /// The name of the backend that responded.
     pub(crate) backend: Option<String>,
-    /// `Proxy-Status`, where the gateway answered itself.
+    /// The `Proxy-Status` header, if the gateway generated the response.
     pub(crate) proxy_status: Option<String>,
-    /// The life of the node.
+    /// The node's life: the number of times that it had been started.
     pub(crate) life: u32,
 }
 
-impl Answered {
-    /// Error type (RFC 9209, 2.3) and service that the gateway blames: `connection_refused` and `backend-1`.
+impl ProxyResponse {
+    /// Returns the error type (RFC 9209, 2.3) and the service that the gateway blames, such as
+    /// `connection_refused` and `backend-1`.
     pub(crate) fn upstream_error(&self) -> Option<(&str, &str)> {
         let (error, details) = self
             .proxy_status
@@ -199,10 +210,10 @@ impl Answered {
     }
 }
 
-/// How many backends stand behind the proxies of a test.
+/// The number of backends in a test.
 pub(crate) const BACKENDS: u64 = 4;
 
-/// The backend that a value names, as it calls itself in its answers: a write of the value points the route there.
+/// Returns the name of the backend that a route points to after `value` is written.
 pub(crate) fn backend_of(value: Value) -> String {
     format!("backend-{}", value % BACKENDS)
 }

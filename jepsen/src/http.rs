@@ -1,23 +1,24 @@
-//! The clients of HTTP, made in one place.
+//! Builds all of the suite's HTTP clients.
 //!
-//! The suite asks for no TLS, yet its clients have it in them: cargo joins the features of what it builds in one call, and the gateway's
-//! reqwest has TLS without a provider of its own, which panics where the process has chosen none. So the suite asks for the same feature,
-//! is the same program however it is built, and chooses the provider before the first client is made.
+//! The suite does not use TLS, but Cargo unifies features across a workspace build. The gateway
+//! enables reqwest's TLS without a crypto provider, which panics unless the process has installed
+//! one. The suite therefore enables the same feature, so that it behaves the same however it is
+//! built, and installs the provider before it creates a client.
 
 use std::time::Duration;
 
 use reqwest::{Client, ClientBuilder};
 
-/// A builder of clients that go straight to where they are told to, with this time for a connection and this for an answer.
-pub(crate) fn builder(connect: Duration, answer: Duration) -> ClientBuilder {
-    // An error says that it was chosen before: by the client before this one.
+/// Returns a client builder with the given connect and response timeouts, and no HTTP proxy.
+pub(crate) fn builder(connect: Duration, response: Duration) -> ClientBuilder {
+    // An error only means that an earlier call installed the provider.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    // No certificate is ever looked at: the machine's need not be there, and are not read once a client.
+    // The suite verifies no certificates, so do not require or load the system's roots.
     Client::builder()
         .no_proxy()
         .tls_certs_only([])
         .connect_timeout(connect)
-        .timeout(answer)
+        .timeout(response)
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! What can be injected here, decided before a test begins: one whose fault cannot be would run to its end and say nothing.
+//! Determines before a test begins which faults can be injected. Otherwise a test with an
+//! unavailable fault would run to its end and show nothing.
 
 use crate::cluster::Settings;
 use crate::nemesis::{self, Fault};
@@ -6,7 +7,7 @@ use crate::report;
 use crate::request::Request;
 use crate::test::{Outcome, Verdict, Workload};
 
-/// The faults asked for by name that cannot be injected here, and what would make them so.
+/// Returns the requested faults that cannot be injected here, each with its missing requirement.
 pub(crate) fn refused(
     request: &Request,
     settings: &Settings,
@@ -23,13 +24,16 @@ pub(crate) fn refused(
         .collect()
 }
 
-/// The verdict of a test that was not run: no pass, and no fault of the gateway's either.
+/// Returns the verdict for a test that was not run, which is neither a pass nor a gateway failure.
 pub(crate) fn not_run(refused: &[(Fault, String)]) -> Verdict {
     let reasons = refused
         .iter()
         .map(|(fault, reason)| format!("{}: {reason}", fault.name()))
         .collect::<Vec<_>>();
-    let detail = format!("not run, for it is not injectable: {}", reasons.join("; "));
+    let detail = format!(
+        "not run, because a fault is not injectable: {}",
+        reasons.join("; ")
+    );
     Verdict {
         name: report::INJECTABLE.to_owned(),
         outcome: Outcome::NotTested,
@@ -47,7 +51,7 @@ mod tests {
     use crate::test::Results;
 
     #[test]
-    fn what_cannot_be_injected_is_known_before_the_test_and_no_pass() {
+    fn uninjectable_fault_is_detected_early_and_does_not_pass() {
         let directory = tempfile::tempdir().unwrap();
         let binary = directory.path().join("raftgate");
         std::fs::write(

@@ -1,7 +1,8 @@
-//! The history on disk while it grows: whatever ends the suite, what happened before can be read and checked.
+//! Writes the history to disk during a test, so that it can be checked even if the suite is killed.
 //!
-//! `history.edn` is only ever appended to. Its last line is the end ([`Op::End`](crate::history::Op::End)), written after the last
-//! operation; a history without that line was cut short, and no checker lets it pass.
+//! `history.edn` is append-only. Its last line is the end event
+//! ([`Op::End`](crate::history::Op::End)), written after the last operation. A history without that
+//! line is truncated and never passes.
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -15,10 +16,10 @@ use crate::record::Recorder;
 use crate::report;
 use crate::terminal::say;
 
-/// Between two writes: what a suite that is killed loses.
+/// The interval between writes, which bounds how much history a killed suite loses.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// Writes down what a recorder has. What is left is written when it is dropped.
+/// A writer that appends a recorder's events to a file. Dropping it writes the remaining events.
 #[derive(Debug)]
 pub(crate) struct Journal {
     recorder: Arc<Recorder>,
@@ -28,7 +29,7 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    /// An empty history in a test's directory.
+    /// Creates an empty history file in a test's directory.
     pub(crate) fn create(directory: &Path, recorder: &Arc<Recorder>) -> anyhow::Result<Journal> {
         let path = directory.join(report::HISTORY);
         let file = File::create(&path).with_context(|| format!("{}: create", path.display()))?;
@@ -40,7 +41,7 @@ impl Journal {
         })
     }
 
-    /// Writes every now and then until this is dropped; gives the error that ends it.
+    /// Writes new events periodically. Returns only if a write fails.
     pub(crate) async fn keep(&mut self) -> anyhow::Error {
         loop {
             tokio::time::sleep(INTERVAL).await;
@@ -50,7 +51,7 @@ impl Journal {
         }
     }
 
-    /// Writes what was recorded since the last time.
+    /// Writes the events recorded since the last call.
     pub(crate) fn catch_up(&mut self) -> anyhow::Result<()> {
         let events = self.recorder.events_from(self.written);
         let mut write = || -> std::io::Result<()> {
@@ -78,7 +79,7 @@ mod tests {
     use crate::history::{Kind, Op};
 
     #[tokio::test]
-    async fn what_was_recorded_is_on_disk_soon_and_all_of_it_at_the_end() {
+    async fn events_are_written_periodically_and_on_drop() {
         let directory = tempfile::tempdir().unwrap();
         let recorder = Arc::new(Recorder::new());
         let mut journal = Journal::create(directory.path(), &recorder).unwrap();
@@ -107,7 +108,7 @@ mod tests {
         });
         drop(journal);
         assert_eq!(lines(), 3);
-        // The end is of the lines as they stand there.
+        // The seal matches the lines in the file.
         let whole = std::fs::read_to_string(directory.path().join(report::HISTORY)).unwrap();
         let end = whole.trim_end().rfind('\n').unwrap() + 1;
         let crc32c = crc32c::crc32c(&whole.as_bytes()[..end]);

@@ -1,9 +1,14 @@
-//! Fault injection for raftgate, as a black box: it runs real nodes, speaks to their admin API and their proxies, breaks things, and
-//! judges the history of what the clients saw. It shares no code with the gateway.
+//! Black-box fault injection for raftgate. The suite runs real nodes, sends requests to their admin
+//! API and proxies, injects faults, and checks the history that the clients observed. It shares no
+//! code with the gateway.
 //!
-//! [`runner`] runs one test: a [`cluster`] of processes, the clients of a [`workload`], and the faults of a [`nemesis`], all recorded by
-//! one [`record::Recorder`] and kept on disk by a [`journal::Journal`]. [`check`] judges the history, [`report`] writes it down.
-//! [`command`] is the command line, [`matrix`] all tests in a row, [`bugs`] the test of the suite itself.
+//! [`runner`] runs one test, which consists of a [`cluster`] of processes, the clients of a
+//! [`workload`] and the faults of a [`nemesis`]. A [`record::Recorder`] records all operations, and
+//! a [`journal::Journal`] writes them to disk. [`check`] turns the history into verdicts, and
+//! [`report`] writes the results.
+//!
+//! [`command`] is the command line, [`matrix`] runs all tests in sequence, and [`bugs`] tests the
+//! suite itself.
 
 mod backend;
 mod bugs;

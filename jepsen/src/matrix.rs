@@ -1,4 +1,4 @@
-//! The matrix: every fault with the workload that sees most of what it breaks.
+//! The test matrix, which runs every fault with the workload most likely to expose its effects.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,24 +16,24 @@ use crate::terminal::say;
 use crate::test::Outcome;
 use crate::verdict;
 
-/// All tests, one after the other.
+/// Runs all tests in sequence.
 #[derive(Debug, Args)]
 pub(crate) struct Matrix {
-    /// Members of the clusters.
+    /// The number of cluster members.
     #[arg(long, default_value = "3", value_parser = request::nodes, value_name = "3|5")]
     nodes: u32,
-    /// Seconds of each test.
+    /// The duration of each test, in seconds.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=TIME_MAX))]
     time: u64,
-    /// The first test's seed; each next test has the next.
+    /// The seed of the first test. It increases by one for each test.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Only tests whose name contains this.
+    /// Run only tests whose name contains this text.
     #[arg(long)]
     only: Option<String>,
 }
 
-/// What all tests gave together.
+/// Statistics aggregated over all tests.
 #[derive(Debug, Default)]
 struct Totals {
     sums: BTreeMap<String, f64>,
@@ -42,7 +42,7 @@ struct Totals {
     outcomes: BTreeMap<String, u64>,
 }
 
-/// Numbers of one test that make one number of all.
+/// The statistics that are summed over all tests.
 const SUMMED: [&str; 8] = [
     "operations",
     "acknowledged",
@@ -60,7 +60,7 @@ const GREATEST: [&str; 3] = [
 ];
 
 impl Totals {
-    /// One more test ended like this.
+    /// Counts a test with this outcome.
     fn count(&mut self, outcome: &str) {
         *self.outcomes.entry(outcome.to_owned()).or_default() += 1;
     }
@@ -82,7 +82,7 @@ impl Totals {
 }
 
 impl fmt::Display for Totals {
-    /// The table of `RESULTS.md`.
+    /// Formats the summary table of `RESULTS.md`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let sum = |name: &str| self.sums.get(name).copied().unwrap_or(0.0);
         let greatest = |name: &str| {
@@ -141,7 +141,7 @@ impl fmt::Display for Totals {
     }
 }
 
-/// Workloads whose every fault is an own test, and `none` and `mix` besides.
+/// The workloads. Each is also run with `none` and with `mix`.
 const WORKLOADS: [&str; 8] = [
     "register",
     "txn",
@@ -153,10 +153,10 @@ const WORKLOADS: [&str; 8] = [
     "limits",
 ];
 
-/// Columns of the table of tests.
+/// The number of columns in the table of tests.
 const COLUMNS: usize = 12;
 
-/// Faults without a nemesis, and why.
+/// Faults that the nemesis does not inject, each with the reason.
 const ELSEWHERE: [(&str, &str); 3] = [
     (
         "reorder",
@@ -173,18 +173,18 @@ const ELSEWHERE: [(&str, &str); 3] = [
 ];
 
 impl Matrix {
-    /// Runs all; after each test the table so far stands in the store too.
-    pub(crate) async fn run(&self, ground: &TestEnvironment) -> anyhow::Result<ExitCode> {
+    /// Runs the selected tests, and saves the table in the store after each one.
+    pub(crate) async fn run(&self, test_env: &TestEnvironment) -> anyhow::Result<ExitCode> {
         let requests = self.requests()?;
         let mut worst = Outcome::Pass;
         let mut broken = 0;
         let mut totals = Totals::default();
         let mut rows = Vec::new();
-        std::fs::create_dir_all(&ground.store)?;
+        std::fs::create_dir_all(&test_env.store)?;
         for request in &requests {
-            match runner::run(request, ground).await {
+            match runner::run(request, test_env).await {
                 Ok(finished) => {
-                    verdict::tell(&finished.results);
+                    verdict::print(&finished.results);
                     let only_refused =
                         !finished.not_injectable.is_empty() && faults(&finished.history) == 0;
                     let outcome = if only_refused {
@@ -214,16 +214,16 @@ impl Matrix {
                     ));
                 }
             }
-            // What an interruption leaves is what was done.
+            // Save after every test, so that an interruption keeps the results so far.
             let text = self.text(&rows, requests.len(), &totals);
-            std::fs::write(ground.store.join("matrix.md"), text).context("write matrix.md")?;
+            std::fs::write(test_env.store.join("matrix.md"), text).context("write matrix.md")?;
         }
         say!("{}", self.text(&rows, requests.len(), &totals));
         anyhow::ensure!(broken == 0, "{broken} tests could not be run");
         Ok(worst.report())
     }
 
-    /// The summary, all rows, and what no row tests.
+    /// Formats the summary, the table of tests, and the list of faults that are not injected.
     fn text(&self, rows: &[String], of: usize, totals: &Totals) -> String {
         let Matrix {
             nodes,
@@ -285,14 +285,14 @@ impl Matrix {
         let only = self.only.as_deref().unwrap_or_default();
         anyhow::ensure!(
             !chosen.is_empty(),
-            "no test has {only:?} in its name; there are {}",
+            "no test has {only:?} in its name; valid names are {}",
             all.join(", ")
         );
         Ok(chosen)
     }
 }
 
-/// What sees most of a fault.
+/// Returns the workload most likely to expose a fault's effects.
 fn workload_for(fault: Fault) -> &'static str {
     match fault {
         Fault::LeaderTransfer
@@ -362,7 +362,7 @@ fn row(request: &Request, outcome: Outcome, finished: &runner::Finished) -> Stri
     )
 }
 
-/// Faults that took effect.
+/// Counts the faults that took effect.
 fn faults(history: &[Event]) -> usize {
     let took_effect = |event: &&Event| {
         event.kind == Kind::Ok && matches!(event.op, Op::Fault { heals: false, .. })
@@ -374,7 +374,7 @@ fn worse(one: Outcome, other: Outcome) -> Outcome {
     let rank = |outcome| match outcome {
         Outcome::Fail => 0,
         Outcome::Unknown => 1,
-        // A fault that cannot be injected here is named, and fails nothing.
+        // A fault that cannot be injected here is reported, but does not fail the matrix.
         Outcome::Pass | Outcome::NotTested => 2,
     };
     if rank(other) < rank(one) { other } else { one }
@@ -385,7 +385,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_choice_of_nothing_is_an_error_that_names_all() {
+    fn filter_without_matches_lists_all_tests() {
         let matrix = |only: &str| Matrix {
             nodes: 3,
             time: 1,
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tests_numbers_are_summed_or_the_worst_stands() {
+    fn totals_are_sums_or_maximums() {
         let mut totals = Totals::default();
         for (acknowledged, recovery) in [(10.0, 0.5), (5.0, 0.25)] {
             totals.add(&[
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_that_is_not_complete_says_so() {
+    fn incomplete_table_is_marked() {
         let matrix = Matrix {
             nodes: 3,
             time: 9,

@@ -1,8 +1,9 @@
-//! How long a node was down during a rolling restart. The nemesis writes it into the history, checkers read it.
+//! A node's downtime during a rolling restart. The nemesis writes it to the history, and the
+//! checkers read it.
 
 use std::fmt;
 
-/// From SIGTERM until the node said that it was ready, in milliseconds since the test began.
+/// The period from SIGTERM until the node was ready, in milliseconds since the test began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Down {
     pub(crate) node: u32,
@@ -18,7 +19,7 @@ impl fmt::Display for Down {
 }
 
 impl Down {
-    /// All that a detail tells of, between semicolons, whatever else it says.
+    /// Parses all downtimes in a semicolon-separated detail text, and ignores anything else.
     pub(crate) fn all_in(detail: &str) -> Vec<Down> {
         detail.split(';').filter_map(Down::read).collect()
     }
@@ -43,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn downtimes_round_trip() {
         let downs = [
             Down {
                 node: 1,

@@ -1,4 +1,5 @@
-//! The parts of a test, each with a bound: whatever the gateway does, a test ends, and says which part did not.
+//! Limits the duration of each phase of a test, so that the test always ends and reports which
+//! phase timed out.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -8,7 +9,7 @@ use tokio::time::timeout;
 use crate::report;
 use crate::test::{Outcome, Verdict};
 
-/// What became of the parts so far.
+/// The durations and timeouts of the phases so far.
 #[derive(Debug, Default)]
 pub(crate) struct Phases {
     ended: String,
@@ -16,18 +17,18 @@ pub(crate) struct Phases {
 }
 
 impl Phases {
-    /// Does one part; none where it was not done by its bound, and then it is given up.
+    /// Runs a phase. If it exceeds its time limit, cancels it and returns `None`.
     pub(crate) async fn run<T>(
         &mut self,
         name: &str,
-        most: Duration,
+        time_limit: Duration,
         work: impl Future<Output = T>,
     ) -> Option<T> {
         let began = Instant::now();
-        match timeout(most, work).await {
+        match timeout(time_limit, work).await {
             Ok(done) => {
                 let comma = if self.ended.is_empty() { "" } else { ", " };
-                // Into a string nothing fails.
+                // Writing to a string cannot fail.
                 let _ = write!(
                     self.ended,
                     "{comma}{name} {:.1} s",
@@ -36,21 +37,21 @@ impl Phases {
                 Some(done)
             }
             Err(_) => {
-                self.was_late(name, most, "");
+                self.was_late(name, time_limit, "");
                 None
             }
         }
     }
 
-    /// A part that looks at its own bound has passed it, with what was missing.
-    pub(crate) fn was_late(&mut self, name: &str, most: Duration, missing: &str) {
+    /// Records that a phase exceeded its time limit, along with the unmet condition.
+    pub(crate) fn was_late(&mut self, name: &str, time_limit: Duration, missing: &str) {
         let colon = if missing.is_empty() { "" } else { ": " };
         self.late.push(format!(
-            "{name} did not end within {most:?}{colon}{missing}"
+            "{name} did not end within {time_limit:?}{colon}{missing}"
         ));
     }
 
-    /// How long each took, or which did not end.
+    /// Returns a verdict that lists the duration of each phase, or the phases that timed out.
     pub(crate) fn verdict(&self) -> Verdict {
         let (outcome, detail) = if self.late.is_empty() {
             (Outcome::Pass, self.ended.clone())
@@ -70,7 +71,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_part_that_does_not_end_is_given_up_and_named() {
+    async fn late_phase_is_cancelled_and_reported() {
         let mut phases = Phases::default();
         assert_eq!(
             phases

@@ -1,15 +1,16 @@
-//! The recorder: every operation's begin and end, in one order and by one clock.
+//! Records the invocation and completion of every operation, in one order and with one clock.
 //!
-//! An invocation is recorded before anything is sent and an end after everything was received, both under one lock: an operation that
-//! ended before another began stands before it in the history. The recorder also hands out the numbers of processes, so that none is
-//! used again after an unknown outcome.
+//! An invocation is recorded before the request is sent, and a completion after the whole response
+//! is received, both under the same lock. An operation that ended before another began therefore
+//! precedes it in the history. The recorder also allocates process numbers, so that none is reused
+//! after an unknown outcome.
 
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::history::{Event, Kind, Op, Process};
 
-/// Collects the history of one test. Shared by all that act.
+/// The history of one test, shared by all clients and the nemesis.
 #[derive(Debug)]
 pub(crate) struct Recorder {
     began: OnceLock<Instant>,
@@ -24,7 +25,7 @@ struct State {
     counts: Counts,
 }
 
-/// How the operations of clients ended so far, for the terminal.
+/// The outcomes of client operations so far, for progress output.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) ok: u64,
@@ -33,7 +34,7 @@ pub(crate) struct Counts {
 }
 
 impl Recorder {
-    /// For a test that has not begun.
+    /// Creates a recorder whose clock has not started.
     pub(crate) fn new() -> Recorder {
         Recorder {
             began: OnceLock::new(),
@@ -41,24 +42,24 @@ impl Recorder {
         }
     }
 
-    /// The test begins now, if it has not yet; so does the time of all events.
+    /// Starts the clock for all events, unless it is already running.
     pub(crate) fn begin(&self) {
         self.began.get_or_init(Instant::now);
     }
 
-    /// A process that was never used before.
+    /// Allocates an unused process number.
     pub(crate) fn new_process(&self) -> Process {
         let mut state = self.lock();
         state.processes += 1;
         Process::Client(state.processes - 1)
     }
 
-    /// Records that `process` asks for `op`.
+    /// Records that `process` invokes `op`.
     pub(crate) fn invoke(&self, process: Process, node: Option<u32>, op: Op) {
         self.add(process, Kind::Invoke, node, op, None);
     }
 
-    /// Records how it ended; an error is given where it is not `ok`.
+    /// Records the completion of an operation, with an error unless it is `ok`.
     pub(crate) fn end(
         &self,
         process: Process,
@@ -70,34 +71,35 @@ impl Recorder {
         self.add(process, kind, node, op, error);
     }
 
-    /// Records the last event, made of all before it: nothing can come between.
+    /// Builds the end event from all earlier events and records it, under one lock so that no event
+    /// can intervene.
     pub(crate) fn finish(&self, end: impl FnOnce(&[Event]) -> Op) {
         let mut state = self.lock();
         let op = end(&state.events);
         self.push(&mut state, Process::Nemesis, Kind::Ok, None, op, None);
     }
 
-    /// Writes that were sent and not answered yet.
+    /// Returns the number of writes that have not completed.
     pub(crate) fn writes_in_flight(&self) -> u32 {
         self.lock().writes_in_flight
     }
 
-    /// How the clients' operations ended so far.
+    /// Returns the outcomes of client operations so far.
     pub(crate) fn counts(&self) -> Counts {
         self.lock().counts
     }
 
-    /// Since the test began: with its first event at the latest.
+    /// Returns the time since the test began, and starts the clock if necessary.
     pub(crate) fn elapsed(&self) -> Duration {
         self.began.get_or_init(Instant::now).elapsed()
     }
 
-    /// The history so far.
+    /// Returns the history so far.
     pub(crate) fn events(&self) -> Vec<Event> {
         self.events_from(0)
     }
 
-    /// The history so far without its first events.
+    /// Returns the events from index `first` onwards.
     pub(crate) fn events_from(&self, first: usize) -> Vec<Event> {
         self.lock().events.get(first..).unwrap_or_default().to_vec()
     }
@@ -143,7 +145,7 @@ impl Recorder {
         });
     }
 
-    /// A holder that panicked pushed a whole event or none.
+    /// Locks the state. Poisoning is ignored, because a panic cannot leave a partial event.
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,4 +1,4 @@
-//! What was asked for: one test, as it stands on the command line and in `test.json`.
+//! The parameters of a test, as given on the command line and saved in `test.json`.
 
 use std::path::{Path, PathBuf};
 
@@ -11,44 +11,46 @@ use crate::cluster::isolation::Isolation;
 use crate::nemesis::{Fault, MIX, NONE};
 use crate::test::Workload;
 
-/// The file from which a test is run again.
+/// The file from which a test is replayed.
 pub(crate) const FILE: &str = "test.json";
 
-/// Seconds of one test at most: its plan and its history are held in memory.
+/// The maximum duration of a test in seconds. It is limited because the plan and history are kept
+/// in memory.
 pub(crate) const TIME_MAX: u64 = 24 * 3600;
 
-/// One test.
+/// The parameters of one test.
 #[derive(Debug, Clone, PartialEq, Eq, Args, Serialize, Deserialize)]
 pub(crate) struct Request {
-    /// What the clients do: register, txn, set, watch, traffic, membership, endpoints, limits.
+    /// The workload: register, txn, set, watch, traffic, membership, endpoints or limits.
     #[arg(long, default_value = "register", value_parser = |text: &str| workload(text).map(|_| text.to_owned()))]
     pub(crate) workload: String,
-    /// What breaks, by name, with commas between; `none` breaks nothing, `mix` has two to four lanes of faults.
+    /// The faults to inject, separated by commas. `none` injects nothing, and `mix` runs two to
+    /// four concurrent lanes of faults.
     #[arg(long, value_delimiter = ',', default_value = "none", value_parser = nemeses())]
     pub(crate) nemesis: Vec<String>,
-    /// Members of the cluster.
+    /// The number of cluster members.
     #[arg(long, default_value = "3", value_parser = nodes, value_name = "3|5")]
     pub(crate) nodes: u32,
-    /// Seconds of operations and faults, before everything is healed.
+    /// The duration of operations and faults in seconds, before all faults are healed.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=TIME_MAX))]
     pub(crate) time: u64,
-    /// What all choices are made of. The same seed makes the same schedule of faults and the same choices of the clients.
+    /// The random seed. The same seed produces the same fault schedule and client choices.
     #[arg(long, default_value_t = 1)]
     pub(crate) seed: u64,
 }
 
-/// What else made a run what it was; `replay` does it again in the same way.
+/// The other settings of a run, which `replay` reuses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Circumstances {
     pub(crate) binary: Option<PathBuf>,
     pub(crate) other_binary: Option<PathBuf>,
     pub(crate) isolation: Option<Kept>,
-    /// Variables of the nodes: a known bug that is switched on.
+    /// Environment variables for the nodes, such as one that enables a known bug.
     pub(crate) environment: Vec<(String, String)>,
 }
 
-/// `test.json`
+/// The contents of `test.json`.
 #[derive(Debug, Serialize, Deserialize)]
 struct Saved {
     #[serde(flatten)]
@@ -57,28 +59,29 @@ struct Saved {
     circumstances: Circumstances,
 }
 
-/// Where things are, and how nodes are kept apart.
+/// Options for file locations and node isolation.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Places {
-    /// The raftgate to test. Default: the one beside this program, built if it is missing.
+    /// The raftgate executable to test. Default: the one next to this program, built if it is
+    /// missing.
     #[arg(long, global = true, overrides_with = "binary")]
     pub(crate) binary: Option<PathBuf>,
-    /// Another build of raftgate, to which a rolling upgrade goes and from which it comes back.
+    /// A second build of raftgate, which a rolling upgrade switches to and back from.
     #[arg(long, global = true)]
     pub(crate) other_binary: Option<PathBuf>,
-    /// Where results go.
+    /// The directory for results.
     #[arg(long, global = true, default_value = "store")]
     pub(crate) store: PathBuf,
-    /// How nodes are kept apart. Default: as well as the machine allows.
+    /// The method that isolates nodes. Default: the best that the machine allows.
     #[arg(long, global = true, value_enum)]
     pub(crate) isolation: Option<Kept>,
-    /// Further variables of the nodes, of a run that is done again.
+    /// Additional environment variables for the nodes, restored for a replay.
     #[arg(skip)]
     pub(crate) environment: Vec<(String, String)>,
 }
 
 impl Places {
-    /// Those of an earlier run, where the command line says nothing else.
+    /// Fills in options that the command line did not set from an earlier run.
     pub(crate) fn take_over(&mut self, earlier: Circumstances) {
         let Circumstances {
             binary,
@@ -93,7 +96,7 @@ impl Places {
     }
 }
 
-/// How nodes are kept apart.
+/// The isolation method, as a command-line value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Kept {
@@ -121,7 +124,7 @@ impl From<Kept> for Isolation {
     }
 }
 
-/// Every name of a nemesis, for the command line and its help.
+/// Returns a parser that accepts every nemesis name and lists them in the help.
 fn nemeses() -> PossibleValuesParser {
     PossibleValuesParser::new(
         [NONE, MIX]
@@ -130,7 +133,8 @@ fn nemeses() -> PossibleValuesParser {
     )
 }
 
-/// How many members a cluster may have: an even number survives no more than the odd one below it, and no fault here asks for others.
+/// Parses the cluster size. An even size tolerates no more failures than the odd size below it, and
+/// no fault needs other sizes.
 pub(crate) fn nodes(text: &str) -> Result<u32, String> {
     match text {
         "3" => Ok(3),
@@ -139,7 +143,7 @@ pub(crate) fn nodes(text: &str) -> Result<u32, String> {
     }
 }
 
-/// A workload by its name.
+/// Looks up a workload by name.
 pub(crate) fn workload(name: &str) -> Result<Workload, String> {
     let known = [
         ("register", Workload::Register),
@@ -157,14 +161,14 @@ pub(crate) fn workload(name: &str) -> Result<Workload, String> {
         .map(|(_, workload)| *workload);
     found.ok_or_else(|| {
         format!(
-            "there is no workload {name:?}, only {}",
+            "unknown workload {name:?}; valid values are {}",
             known.map(|(name, _)| name).join(", ")
         )
     })
 }
 
 impl Request {
-    /// The test's name, and that of its directory in the store.
+    /// Returns the test's name, which is also its directory name in the store.
     pub(crate) fn name(&self) -> String {
         format!(
             "{}-{}-{}",
@@ -174,14 +178,14 @@ impl Request {
         )
     }
 
-    /// Whether every fault asked for is done to connections, so that nodes need loopback addresses and proxies.
-    pub(crate) fn is_of_connections(&self) -> bool {
+    /// Returns true if all requested faults act on TCP connections, and so need loopback isolation.
+    pub(crate) fn acts_on_connections(&self) -> bool {
         let of_connections =
-            |name: &String| Fault::by_name(name).is_some_and(Fault::is_of_connections);
+            |name: &String| Fault::by_name(name).is_some_and(Fault::acts_on_connections);
         !self.nemesis.is_empty() && self.nemesis.iter().all(of_connections)
     }
 
-    /// The arguments that ask for it.
+    /// Returns the command-line arguments for this test.
     pub(crate) fn arguments(&self) -> String {
         let Request {
             workload,
@@ -196,7 +200,7 @@ impl Request {
         )
     }
 
-    /// Writes it down for `replay`.
+    /// Saves the test for `replay`.
     pub(crate) fn save(
         &self,
         directory: &Path,
@@ -213,14 +217,14 @@ impl Request {
         .context("write test.json")
     }
 
-    /// Reads it back.
+    /// Loads a saved test.
     pub(crate) fn load(directory: &Path) -> anyhow::Result<(Request, Circumstances)> {
         let path = directory.join(FILE);
         let text =
             std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
         let saved: Saved = serde_json::from_str(&text)
-            .with_context(|| format!("{} is not a test", path.display()))?;
-        // Anybody may have edited it.
+            .with_context(|| format!("{} is not a valid test file", path.display()))?;
+        // Validate the values, because the file may have been edited.
         let checked =
             nodes(&saved.request.nodes.to_string()).and_then(|_| workload(&saved.request.workload));
         checked.map_err(|wrong| anyhow::anyhow!("{}: {wrong}", path.display()))?;
@@ -233,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_saved_is_loaded() {
+    fn saved_test_round_trips() {
         let directory = tempfile::tempdir().unwrap();
         let nemesis = vec!["kill-leader".to_owned(), "mix".to_owned()];
         let request = Request {
@@ -256,7 +260,7 @@ mod tests {
             Request::load(directory.path()).unwrap(),
             (request.clone(), circumstances.clone())
         );
-        // What the command line says comes first.
+        // The command line takes precedence.
         let mut places = Places {
             binary: None,
             other_binary: None,
@@ -269,7 +273,7 @@ mod tests {
             (places.binary, places.isolation, places.environment.len()),
             (Some("/b".into()), Some(Kept::Namespaces), 1)
         );
-        // Tests of before say less.
+        // Files from older versions have no `circumstances`.
         std::fs::write(
             directory.path().join(FILE),
             serde_json::to_string(&request).unwrap(),
@@ -292,7 +296,7 @@ mod tests {
                     nemesis,
                     ..request.clone()
                 }
-                .is_of_connections(),
+                .acts_on_connections(),
                 is
             );
         }

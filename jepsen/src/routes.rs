@@ -1,32 +1,34 @@
-//! The routes of a test: a key's name, the spec that holds a value, and the way back.
+//! Converts between a test's keys and values and the routes that store them.
 
 use serde_json::{Value as Json, json};
 
 use crate::history::{BACKENDS, Key, Value, backend_of};
 
-/// The response header in which a route shows its value.
+/// The response header that contains a route's value.
 pub(crate) const VALUE_HEADER: &str = "x-test-value";
-/// The response header in which a backend gives its name.
+/// The response header that contains a backend's name.
 pub(crate) const BACKEND_HEADER: &str = "x-test-backend";
-/// What the names of all routes of a test begin with.
+/// The name prefix of all routes in a test.
 pub(crate) const PREFIX: &str = "key-";
 
-/// A key's route. The two keys of a pair share a prefix, so that one page reads both.
+/// Returns the name of a key's route. The keys of a pair share a prefix, so that one request can
+/// read both.
 pub(crate) fn name(key: Key) -> String {
     format!("{}{}", pair_prefix(key), key % 2)
 }
 
-/// What the names of a key and its partner begin with, and no other's.
+/// Returns the name prefix that is unique to a key's pair.
 pub(crate) fn pair_prefix(key: Key) -> String {
     format!("{PREFIX}{:05}-", key / 2)
 }
 
-/// The host that a key's route serves.
+/// Returns the hostname that a key's route serves.
 pub(crate) fn hostname(key: Key) -> String {
     format!("{}.test", name(key))
 }
 
-/// The spec of a key's route with a value: shown in a header of every answer, and named by the backend.
+/// Builds the spec of a key's route. The value is added to every response as a header, and also
+/// selects the backend.
 pub(crate) fn spec(key: Key, value: Value) -> Json {
     json!({
         "hostnames": [hostname(key)],
@@ -39,21 +41,21 @@ pub(crate) fn spec(key: Key, value: Value) -> Json {
     })
 }
 
-/// The services that values name.
+/// Returns the names of the backend services.
 pub(crate) fn services() -> impl Iterator<Item = String> {
     (0..BACKENDS).map(backend_of)
 }
 
-/// What an answer says of a route.
+/// A route as returned by the admin API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Item {
     pub(crate) key: Key,
-    /// The route's own revision.
+    /// The revision at which the route last changed.
     pub(crate) revision: u64,
     pub(crate) value: Value,
 }
 
-/// Reads a route of the admin API.
+/// Parses a route from the admin API. Returns `None` if it is not a route of the test.
 pub(crate) fn read(resource: &Json) -> Option<Item> {
     let (pair, half) = resource["name"]
         .as_str()?
@@ -73,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn routes_round_trip() {
         for key in [0, 1, 7, 12_345] {
             let resource = json!({"kind": "Route", "name": name(key), "revision": 9, "spec": spec(key, 4_000_000_002)});
             assert_eq!(

@@ -1,7 +1,9 @@
-//! One test from its beginning to its verdict.
+//! Runs one test from setup to verdict.
 //!
-//! Cluster, clients, faults; then everything is healed, the recovery is timed, every key is used once more at every node; then the
-//! checkers judge. What goes wrong in the suite itself is an error here; what the gateway does wrong is a verdict. Each part has a bound.
+//! The runner starts the cluster, the clients and the faults. It then heals all faults, times the
+//! recovery, uses every key once more at every node, and runs the checkers. Each phase has a time
+//! limit. A failure of the suite is returned as an error, and a failure of the gateway as a
+//! verdict.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,58 +30,60 @@ use crate::test::{Outcome, Results, Test, Verdict, Workload};
 use crate::workload::{self, TestContext};
 use crate::{check, report, routes};
 
-/// How long a new cluster may take to form.
-const FORM_PATIENCE: Duration = Duration::from_secs(60);
-/// How long all may take before the first fault.
-const SETUP_PATIENCE: Duration = Duration::from_secs(90);
-/// How long a healed cluster may take to recover.
-const RECOVERY_PATIENCE: Duration = Duration::from_secs(60);
-/// The last faults are healed in less after the end of their time: the longest wait for a snapshot.
-const FAULTS_PATIENCE: Duration = Duration::from_secs(150);
-/// Operations go on for so long after the last fault.
+/// The time limit for a new cluster to form.
+const FORM_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time limit for all setup before the first fault.
+const SETUP_TIMEOUT: Duration = Duration::from_secs(90);
+/// The time limit for a healed cluster to recover.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time limit for the last faults to finish after the fault phase ends. It covers the longest
+/// wait for a snapshot.
+const FAULTS_TIMEOUT: Duration = Duration::from_secs(150);
+/// The time for which clients continue after the last fault.
 const AFTERMATH: Duration = Duration::from_secs(2);
-/// Clients end their operation under way in less.
-const CLIENTS_PATIENCE: Duration = Duration::from_secs(20);
-/// How long it may take to heal everything and to see each node answer or end.
-const HEAL_PATIENCE: Duration = Duration::from_secs(90);
-/// How long a started node may take to its first answer.
-const START_PATIENCE: Duration = Duration::from_secs(60);
-/// How long the last writes and reads may take.
-const FINAL_PATIENCE: Duration = Duration::from_secs(90);
-/// How long it may take to end all processes and to give the disks back.
-const STOP_PATIENCE: Duration = Duration::from_secs(60);
-/// Between two lines of progress.
-const PROGRESS: Duration = Duration::from_secs(5);
+/// The time limit for clients to finish their operations in flight.
+const CLIENTS_TIMEOUT: Duration = Duration::from_secs(20);
+/// The time limit for healing everything, until each node responds or exits.
+const HEAL_TIMEOUT: Duration = Duration::from_secs(90);
+/// The time limit for a started node's first response.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time limit for the final writes and reads.
+const FINAL_TIMEOUT: Duration = Duration::from_secs(90);
+/// The time limit for killing all nodes and unmounting their disks.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The interval between progress lines.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Where a test runs.
+/// The cluster settings and the result directory for tests.
 #[derive(Debug, Clone)]
 pub(crate) struct TestEnvironment {
     pub(crate) settings: Settings,
     pub(crate) store: PathBuf,
 }
 
-/// What came of a test.
+/// The results and history of a finished test.
 #[derive(Debug)]
 pub(crate) struct Finished {
     pub(crate) results: Results,
     pub(crate) directory: PathBuf,
     pub(crate) history: Vec<Event>,
-    /// Faults that cannot be injected here, and why.
+    /// The faults that cannot be injected here, with the reasons.
     pub(crate) not_injectable: Vec<(Fault, String)>,
 }
 
 /// Runs a test and writes all its files.
-pub(crate) async fn run(request: &Request, ground: &TestEnvironment) -> anyhow::Result<Finished> {
+pub(crate) async fn run(request: &Request, test_env: &TestEnvironment) -> anyhow::Result<Finished> {
     let time = humantime::format_rfc3339_millis(SystemTime::now())
         .to_string()
         .replace(':', "");
-    let directory = ground.store.join(request.name()).join(time);
-    std::fs::create_dir_all(&directory).with_context(|| format!("make {}", directory.display()))?;
-    let mut ground = ground.clone();
-    if request.is_of_connections() && ground.settings.isolation != Isolation::Loopback {
-        ground.settings.isolation = Isolation::Loopback;
+    let directory = test_env.store.join(request.name()).join(time);
+    std::fs::create_dir_all(&directory)
+        .with_context(|| format!("create {}", directory.display()))?;
+    let mut test_env = test_env.clone();
+    if request.acts_on_connections() && test_env.settings.isolation != Isolation::Loopback {
+        test_env.settings.isolation = Isolation::Loopback;
         say!(
-            "{} is done to connections: nodes have loopback addresses and a TCP proxy for each link",
+            "{} acts on TCP connections: using loopback addresses with a proxy for each link",
             request.nemesis.join(",")
         );
     }
@@ -89,7 +93,7 @@ pub(crate) async fn run(request: &Request, ground: &TestEnvironment) -> anyhow::
         isolation,
         environment,
         ..
-    } = ground.settings.clone();
+    } = test_env.settings.clone();
     let binary = Some(binary);
     let isolation = Some(isolation.into());
     request.save(
@@ -112,7 +116,7 @@ pub(crate) async fn run(request: &Request, ground: &TestEnvironment) -> anyhow::
         nodes: request.nodes,
         seconds: request.time,
         seed: request.seed,
-        isolation: ground.settings.isolation.name().to_owned(),
+        isolation: test_env.settings.isolation.name().to_owned(),
         command: format!(
             "cargo run --release -p raftgate-jepsen -- replay {}",
             directory.display()
@@ -121,7 +125,7 @@ pub(crate) async fn run(request: &Request, ground: &TestEnvironment) -> anyhow::
     report::write_test(&directory, &test)?;
     say!("{}", request.arguments());
     say!("results in {}", directory.display());
-    let not_injectable = injectable::refused(request, &ground.settings, test.workload);
+    let not_injectable = injectable::refused(request, &test_env.settings, test.workload);
     if !not_injectable.is_empty() {
         let results = Results {
             verdicts: vec![injectable::not_run(&not_injectable)],
@@ -135,7 +139,7 @@ pub(crate) async fn run(request: &Request, ground: &TestEnvironment) -> anyhow::
             not_injectable,
         });
     }
-    let mut settings = ground.settings.clone();
+    let mut settings = test_env.settings.clone();
     settings.nodes = request.nodes;
     settings.spares = if request.workload == "membership" {
         workload::membership::SPARES
@@ -143,7 +147,7 @@ pub(crate) async fn run(request: &Request, ground: &TestEnvironment) -> anyhow::
         0
     };
     settings.logs.clone_from(&directory);
-    settings.scratch = ground
+    settings.scratch = test_env
         .settings
         .scratch
         .join(directory.file_name().context("a directory with a name")?);
@@ -162,16 +166,14 @@ pub(crate) async fn run(request: &Request, ground: &TestEnvironment) -> anyhow::
     let mut phases = Phases::default();
     let recorder = Arc::new(Recorder::new());
     let mut journal = Journal::create(&directory, &recorder)?;
-    let canary = SchedulingMonitor::start(&recorder)?;
+    let monitor = SchedulingMonitor::start(&recorder)?;
     let played = tokio::select! {
         played = play(request, &cluster, &recorder, &mut phases) => played,
         error = journal.keep() => Err(error),
     };
-    // Whoever looks into a failure wants the data as it was.
+    // Keep the nodes' data after a failure, for debugging.
     let kept = (!played.as_ref().is_ok_and(Played::passed)).then_some(directory.as_path());
-    let stopped = phases
-        .run("stop", STOP_PATIENCE, stop(&cluster, kept))
-        .await;
+    let stopped = phases.run("stop", STOP_TIMEOUT, stop(&cluster, kept)).await;
     let scratch = cluster.settings.scratch.clone();
     drop(cluster);
     let played = played?;
@@ -183,7 +185,7 @@ pub(crate) async fn run(request: &Request, ground: &TestEnvironment) -> anyhow::
     verdicts.extend(played.limits.clone());
     recorder.finish(|before| Op::End {
         verdicts,
-        stalls: canary.stalls(),
+        stalls: monitor.stalls(),
         seal: Some(report::seal(before)),
     });
     journal.catch_up()?;
@@ -203,24 +205,24 @@ pub(crate) async fn run(request: &Request, ground: &TestEnvironment) -> anyhow::
     })
 }
 
-/// What happened in a test.
+/// The runner's own observations of a test.
 #[derive(Debug, Default)]
 struct Played {
-    /// From the end of the healing to one leader and one table.
+    /// The time from the end of healing until all nodes agreed on a leader and a table.
     recovery: Option<Duration>,
-    /// What the gateway did wrong, as the runner and the faults saw it.
+    /// Incorrect gateway behaviour that the runner or a fault observed.
     wrong: Vec<String>,
-    /// Nodes that refused to start, or ended, where no fault explains it, with their last words.
+    /// Unexplained node exits and refusals to start, with their last log lines.
     ended: Vec<String>,
     not_injectable: Vec<(Fault, String)>,
-    /// Why the membership did not change, where it should have.
+    /// The reason why the membership workload could not make changes.
     no_changes: Option<String>,
-    /// I11, if the workload is about rate limits.
+    /// The verdict on I11, if the workload tests rate limits.
     limits: Option<Verdict>,
 }
 
 impl Played {
-    /// The verdict of what the runner itself looked at.
+    /// Returns the verdict on the runner's final checks.
     fn verdict(&self) -> Verdict {
         let (outcome, detail) = match (self.wrong.as_slice(), self.recovery) {
             ([], Some(recovery)) => (
@@ -232,7 +234,7 @@ impl Played {
             ),
             ([], None) => (
                 Outcome::Fail,
-                "it did not come to the last writes and reads".to_owned(),
+                "the test did not reach the final writes and reads".to_owned(),
             ),
             (wrong, _) => (Outcome::Fail, wrong.join("; ")),
         };
@@ -243,7 +245,7 @@ impl Played {
         }
     }
 
-    /// Whether all nodes live that a fault does not excuse.
+    /// Returns a verdict that fails if any node exited unexpectedly.
     fn nodes(&self) -> Verdict {
         let (outcome, detail) = match self.ended.as_slice() {
             [] => (Outcome::Pass, "no node ended by itself".to_owned()),
@@ -256,12 +258,13 @@ impl Played {
         }
     }
 
-    /// Whether the runner saw nothing wrong.
+    /// Returns true if the runner observed no failure.
     fn passed(&self) -> bool {
         self.verdict().outcome == Outcome::Pass && self.ended.is_empty()
     }
 
-    /// Whether the membership was changed as the workload of that name must: at least once.
+    /// For the `membership` workload, returns a verdict that requires at least one successful
+    /// change.
     fn membership(&self, workload: Workload, history: &[Event]) -> Option<Verdict> {
         let changes = history
             .iter()
@@ -307,8 +310,8 @@ async fn play(
     let (stop_faults, faults_stop) = watch::channel(false);
     let mut played = Played::default();
     let setup = set_up(request, cluster, recorder, clients_stop);
-    let (scene, changes) = match phases
-        .run("setup", SETUP_PATIENCE, setup)
+    let (context, changes) = match phases
+        .run("setup", SETUP_TIMEOUT, setup)
         .await
         .transpose()?
     {
@@ -320,23 +323,23 @@ async fn play(
         }
     };
     played.no_changes = changes;
-    let stage = FaultContext::new(TestContext {
+    let fault_context = FaultContext::new(TestContext {
         stop: faults_stop,
-        ..scene.clone()
+        ..context.clone()
     });
-    let usable = |fault| nemesis::refusal(fault, &cluster.settings, scene.workload).is_none();
+    let usable = |fault| nemesis::refusal(fault, &cluster.settings, context.workload).is_none();
     let plan = Plan::new(
         &request.nemesis,
         request.seed,
         Duration::from_secs(request.time),
         usable,
     )?;
-    let mut clients = workload::start(&scene)?;
+    let mut clients = workload::start(&context)?;
     let length = Duration::from_secs(request.time);
     let faults = phases.run(
         "faults",
-        length + FAULTS_PATIENCE,
-        nemesis::play(&stage, plan),
+        length + FAULTS_TIMEOUT,
+        nemesis::play(&fault_context, plan),
     );
     let end = async {
         watch_progress(recorder, length).await;
@@ -346,28 +349,28 @@ async fn play(
     faults.transpose()?;
     tokio::time::sleep(AFTERMATH).await;
     stop_clients.send_replace(true);
-    let ended = phases.run("clients", CLIENTS_PATIENCE, async {
+    let ended = phases.run("clients", CLIENTS_TIMEOUT, async {
         while let Some(client) = clients.join_next().await {
             client.context("a client")?;
         }
         anyhow::Ok(())
     });
     ended.await.transpose()?;
-    // Those that did not end.
+    // Abort any clients that did not finish in time.
     clients.shutdown().await;
-    let notes = stage.notes();
+    let notes = fault_context.notes();
     for line in notes.seen {
         say!("  {line}");
     }
     played.not_injectable = notes.not_injectable;
     played.wrong = notes.wrong;
     played.ended = notes.ended;
-    conclude(&scene, phases, &mut played).await?;
+    conclude(&context, phases, &mut played).await?;
     Ok(played)
 }
 
-/// The cluster forms, and every route is written once. Gives also why the membership cannot be changed, where it should be. The inner
-/// error is what the gateway did not do.
+/// Forms the cluster and writes every route once. Also returns the reason if the workload cannot
+/// change the membership. The inner error describes a gateway failure.
 async fn set_up(
     request: &Request,
     cluster: &Arc<Cluster>,
@@ -378,9 +381,9 @@ async fn set_up(
     for id in cluster.members() {
         cluster.start(id).await?;
     }
-    if let Err(missing) = cluster.wait_recovered(FORM_PATIENCE).await {
+    if let Err(missing) = cluster.wait_recovered(FORM_TIMEOUT).await {
         return Ok(Err(format!(
-            "the cluster did not form within {FORM_PATIENCE:?}: {missing}"
+            "the cluster did not form within {FORM_TIMEOUT:?}: {missing}"
         )));
     }
     let mut backends = Vec::new();
@@ -400,7 +403,7 @@ async fn set_up(
         _ => None,
     };
     recorder.begin();
-    let scene = TestContext {
+    let context = TestContext {
         cluster: Arc::clone(cluster),
         recorder: Arc::clone(recorder),
         workload,
@@ -417,64 +420,64 @@ async fn set_up(
         limits: Arc::default(),
         stop,
     };
-    Ok(match workload::initial_writes(&scene).await? {
-        None => Ok((scene, changes)),
+    Ok(match workload::initial_writes(&context).await? {
+        None => Ok((context, changes)),
         Some(refused) => Err(refused),
     })
 }
 
-/// Heals everything, times the recovery, and uses every key at every node that runs.
+/// Heals all faults, times the recovery, and uses every key at every running node.
 async fn conclude(
-    scene: &TestContext,
+    context: &TestContext,
     phases: &mut Phases,
     played: &mut Played,
 ) -> anyhow::Result<()> {
-    let cluster = &scene.cluster;
+    let cluster = &context.cluster;
     let Some(ended) = phases
-        .run("heal", HEAL_PATIENCE, heal(cluster))
+        .run("heal", HEAL_TIMEOUT, heal(cluster))
         .await
         .transpose()?
     else {
         return Ok(());
     };
     let healed = Instant::now();
-    // Those of a fault were told with its name.
-    let untold = |told: &String| {
+    // Skip exits that a fault has already reported under its own name.
+    let is_unreported = |exit: &String| {
         !played
             .ended
             .iter()
-            .any(|known| known.ends_with(told.as_str()))
+            .any(|known| known.ends_with(exit.as_str()))
     };
-    let ended: Vec<String> = ended.into_iter().filter(untold).collect();
+    let ended: Vec<String> = ended.into_iter().filter(is_unreported).collect();
     played.ended.extend(ended);
     for id in cluster.members() {
         if !cluster.node(id).runs().await {
-            // The rest has to go on without it.
+            // Continue the final checks without this node.
             cluster.set_member(id, false);
         }
     }
     if cluster.members().is_empty() {
         return Ok(());
     }
-    if let Err(missing) = cluster.wait_recovered(RECOVERY_PATIENCE).await {
-        phases.was_late("recovery", RECOVERY_PATIENCE, &missing);
+    if let Err(missing) = cluster.wait_recovered(RECOVERY_TIMEOUT).await {
+        phases.was_late("recovery", RECOVERY_TIMEOUT, &missing);
         return Ok(());
     }
     let recovery = healed.elapsed();
-    let finals = phases.run("final reads", FINAL_PATIENCE, async {
-        let mut wrong = workload::proves_each_key(scene).await?;
-        if let Err(missing) = cluster.wait_recovered(RECOVERY_PATIENCE).await {
+    let finals = phases.run("final reads", FINAL_TIMEOUT, async {
+        let mut wrong = workload::check_each_key(context).await?;
+        if let Err(missing) = cluster.wait_recovered(RECOVERY_TIMEOUT).await {
             wrong.push(format!("after the last writes: {missing}"));
         }
-        wrong.extend(workload::looks_at_each_node(scene).await?);
-        if scene.workload == Workload::Endpoints {
-            wrong.extend(workload::endpoints::conclude(scene).await);
+        wrong.extend(workload::check_each_node(context).await?);
+        if context.workload == Workload::Endpoints {
+            wrong.extend(workload::endpoints::conclude(context).await);
         }
-        if scene.workload == Workload::Watch {
-            wrong.extend(workload::watches::conclude(scene).await?);
+        if context.workload == Workload::Watch {
+            wrong.extend(workload::watches::conclude(context).await?);
         }
-        if scene.workload == Workload::Limits {
-            played.limits = Some(workload::limits::conclude(scene).await?);
+        if context.workload == Workload::Limits {
+            played.limits = Some(workload::limits::conclude(context).await?);
         }
         anyhow::Ok(wrong)
     });
@@ -485,13 +488,14 @@ async fn conclude(
     Ok(())
 }
 
-/// Mends what faults have left, and starts every member that does not run. Gives all that ended by themselves so far.
+/// Undoes any remaining effects of faults, and starts every stopped member. Returns all unexpected
+/// exits so far.
 async fn heal(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     cluster.network.heal().await?;
     for id in cluster.members() {
         let node = cluster.node(id);
         if node.runs().await {
-            // Harmless to one that is not stopped.
+            // SIGCONT is harmless if the process is not paused.
             node.signal(Signal::CONT).await?;
         }
         node.disk.mend().await?;
@@ -508,8 +512,8 @@ async fn heal(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     }
     for id in cluster.members() {
         let node = cluster.node(id);
-        // One that neither answers nor ends is the recovery's affair.
-        wait_for(START_PATIENCE, || async {
+        // The recovery check reports a node that neither responds nor exits.
+        wait_for(START_TIMEOUT, || async {
             (!node.runs().await || cluster.get(id, "/v1/cluster").await.is_some()).then_some(())
         })
         .await;
@@ -517,7 +521,7 @@ async fn heal(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     Ok(ended_nodes(cluster).await)
 }
 
-/// What of the members ended although nothing of the suite ended it, also where it was started again since; with its last words.
+/// Describes all unexpected exits of members, including those that were restarted since.
 async fn ended_nodes(cluster: &Cluster) -> Vec<String> {
     let mut ended = Vec::new();
     for id in cluster.members() {
@@ -526,7 +530,7 @@ async fn ended_nodes(cluster: &Cluster) -> Vec<String> {
     ended
 }
 
-/// Ends the cluster, and keeps its data where that is asked for.
+/// Stops the cluster. If `kept` is set, first copies the nodes' data there.
 async fn stop(cluster: &Cluster, kept: Option<&Path>) -> anyhow::Result<()> {
     if let Some(directory) = kept {
         keep_data(cluster, directory).await;
@@ -534,13 +538,13 @@ async fn stop(cluster: &Cluster, kept: Option<&Path>) -> anyhow::Result<()> {
     cluster.destroy().await
 }
 
-/// A line every few seconds until the test's time is over.
+/// Prints progress every few seconds until the test's duration has elapsed.
 async fn watch_progress(recorder: &Recorder, length: Duration) {
-    let mut told = 0;
+    let mut printed = 0;
     loop {
         let left = length.saturating_sub(recorder.elapsed());
-        tokio::time::sleep(left.min(PROGRESS)).await;
-        let events = recorder.events_from(told);
+        tokio::time::sleep(left.min(PROGRESS_INTERVAL)).await;
+        let events = recorder.events_from(printed);
         for event in &events {
             if let Op::Fault {
                 name,
@@ -550,19 +554,19 @@ async fn watch_progress(recorder: &Recorder, length: Duration) {
             } = &event.op
                 && event.kind != Kind::Invoke
             {
-                let what = if *heals { "healed" } else { "broke " };
+                let action = if *heals { "healed" } else { "broke " };
                 let error = event
                     .error
                     .as_deref()
                     .map(|error| format!("failed: {error}"))
                     .unwrap_or_default();
                 say!(
-                    "  {:6.1} s {what} {name} {nodes:?} {detail}{error}",
+                    "  {:6.1} s {action} {name} {nodes:?} {detail}{error}",
                     event.time as f64 / 1e9
                 );
             }
         }
-        told += events.len();
+        printed += events.len();
         let counts = recorder.counts();
         say!(
             "  {:6.1} s {} ok, {} failed, {} unknown",
@@ -577,7 +581,7 @@ async fn watch_progress(recorder: &Recorder, length: Duration) {
     }
 }
 
-/// Copies what the nodes' disks hold beside the logs. Whatever cannot be copied is left out.
+/// Copies the nodes' data next to the logs, and skips any that cannot be copied.
 async fn keep_data(cluster: &Cluster, directory: &Path) {
     for node in &cluster.nodes {
         if node.runs().await && node.kill().await.is_err() {
@@ -587,7 +591,7 @@ async fn keep_data(cluster: &Cluster, directory: &Path) {
         if let Err(error) =
             crate::cluster::shell::run("cp", &[Path::new("-a"), &node.data(), &kept]).await
         {
-            say!("  the data of node {} is not kept: {error:#}", node.id);
+            say!("  could not keep the data of node {}: {error:#}", node.id);
         }
     }
 }

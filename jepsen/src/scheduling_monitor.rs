@@ -1,5 +1,5 @@
-//! A thread that only sleeps, and records when it was woken late. The host then had no CPU time for the suite, and what was
-//! measured at that moment does not show the gateway alone.
+//! Detects scheduling stalls with a thread that sleeps and records late wakeups. During a stall the
+//! host had no CPU time for the suite, so timings from that period do not reflect only the gateway.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,14 +9,14 @@ use std::time::Duration;
 use crate::history::Stall;
 use crate::record::Recorder;
 
-/// How long it sleeps.
+/// The duration of each sleep.
 const SLEEP: Duration = Duration::from_millis(5);
-/// It notes what came later than this; the shortest time that a checker has a bound for is four times as long.
+/// The minimum delay that counts as a stall, a quarter of the tightest time limit of any checker.
 const STALL_MIN: Duration = Duration::from_millis(50);
-/// So many are kept: the longest.
+/// The maximum number of stalls kept. The shortest are dropped first.
 const STALLS_MAX: usize = 1_000;
 
-/// A canary that lives until it is dropped.
+/// A monitoring thread that runs until it is dropped.
 #[derive(Debug)]
 pub(crate) struct SchedulingMonitor {
     stalls: Arc<Mutex<Vec<Stall>>>,
@@ -25,7 +25,7 @@ pub(crate) struct SchedulingMonitor {
 }
 
 impl SchedulingMonitor {
-    /// Notes times by the recorder's clock.
+    /// Starts the thread, which uses the recorder's clock.
     pub(crate) fn start(recorder: &Arc<Recorder>) -> anyhow::Result<SchedulingMonitor> {
         let (stalls, stop): (Arc<Mutex<Vec<Stall>>>, Arc<AtomicBool>) = Default::default();
         let kept = Arc::clone(&stalls);
@@ -52,7 +52,7 @@ impl SchedulingMonitor {
         })
     }
 
-    /// What it noted, in the order of time.
+    /// Returns the recorded stalls in chronological order.
     pub(crate) fn stalls(&self) -> Vec<Stall> {
         let mut stalls = self
             .stalls
@@ -68,7 +68,7 @@ impl Drop for SchedulingMonitor {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // It can only have ended.
+            // Ignore the result, because the thread has exited either way.
             let _ = thread.join();
         }
     }
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_came_late_is_noted_and_the_longest_are_kept() {
+    fn only_the_longest_late_wakeups_are_kept() {
         let kept = Mutex::default();
         let wake = |at: u64, slept: u64| {
             note(

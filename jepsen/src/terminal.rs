@@ -1,10 +1,10 @@
-//! The terminal: progress goes to standard error, so that it is seen at once and does not mix with results.
+//! Progress output. It goes to standard error, which is unbuffered and separate from the results.
 
-/// A line of progress.
+/// Prints a line of progress.
 macro_rules! say {
     ($($words:tt)*) => {{
         use std::io::Write as _;
-        // Nobody may be listening; the test goes on.
+        // The test continues even if standard error is closed.
         let _ = writeln!(std::io::stderr().lock(), $($words)*);
     }};
 }

@@ -1,21 +1,21 @@
-//! What a test was, and what came of it.
+//! The parameters and results of a test.
 
-/// A test, as it was asked for. Enough to run it again.
+/// The parameters of a test, which are sufficient to repeat it.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Test {
     pub(crate) workload: Workload,
-    /// Names of the faults, empty for none.
+    /// The names of the requested faults, if any.
     pub(crate) nemeses: Vec<String>,
     pub(crate) nodes: u32,
     pub(crate) seconds: u64,
     pub(crate) seed: u64,
-    /// How the nodes were kept apart, in words: namespaces or loopback.
+    /// The isolation method: `namespaces` or `loopback`.
     pub(crate) isolation: String,
-    /// The command that runs it again.
+    /// The command that replays the test.
     pub(crate) command: String,
 }
 
-/// What the clients do.
+/// The operations that the clients perform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Workload {
     Register,
@@ -28,32 +28,33 @@ pub(crate) enum Workload {
     Limits,
 }
 
-/// What the checkers say.
+/// The output of the checkers.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Results {
-    /// One a checked invariant, and those of the run itself (coverage, enough operations).
+    /// One verdict per invariant, plus those on the run itself, such as coverage.
     pub(crate) verdicts: Vec<Verdict>,
-    /// Numbers by name: operations, acknowledged, lost, faults, recovery time, failed requests ...
+    /// Statistics by name, such as operation counts, lost writes and recovery time.
     pub(crate) numbers: Vec<(String, f64)>,
 }
 
-/// One checker's.
+/// The result for one invariant or check.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Verdict {
-    /// `I1` ... `I11` of the design, or `coverage`, `operations`.
+    /// An invariant (`I1` to `I11`), or a check such as `coverage` or `operations`.
     pub(crate) name: String,
     pub(crate) outcome: Outcome,
-    /// What was seen; for a failure the first events that show it.
+    /// A summary of the evidence. For a failure, the first events that show it.
     pub(crate) detail: String,
 }
 
-/// A run passes where all are `Pass` or `NotTested`, and at least one is `Pass`.
+/// The outcome of a check. A run passes if all outcomes are `Pass` or `NotTested`, and at least one
+/// is `Pass`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Pass,
     Fail,
-    /// Could not be decided in time: not a pass.
+    /// The check was inconclusive, which is not a pass.
     Unknown,
-    /// This workload says nothing about it.
+    /// The workload does not test this invariant.
     NotTested,
 }

@@ -1,4 +1,4 @@
-//! The summary at the end of a test.
+//! Prints the summary at the end of a test.
 
 use std::process::{ExitCode, Termination as _};
 
@@ -6,7 +6,7 @@ use crate::check::overall;
 use crate::terminal::say;
 use crate::test::{Outcome, Results};
 
-/// In one word.
+/// Returns a short label for an outcome.
 pub(crate) fn word(outcome: Outcome) -> &'static str {
     match outcome {
         Outcome::Pass => "pass",
@@ -16,8 +16,8 @@ pub(crate) fn word(outcome: Outcome) -> &'static str {
     }
 }
 
-/// Prints every verdict and number; gives the exit status.
-pub(crate) fn tell(results: &Results) -> ExitCode {
+/// Prints all verdicts and statistics, and returns the exit status.
+pub(crate) fn print(results: &Results) -> ExitCode {
     for verdict in &results.verdicts {
         say!(
             "{:10} {:10} {}",

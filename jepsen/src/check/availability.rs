@@ -1,18 +1,20 @@
-//! Availability: traffic goes on with the last table through every fault (I6), and a change of the table fails no request (I7).
+//! Checks availability: nodes keep serving traffic from their last table during every fault (I6),
+//! and a table change never fails a request (I7).
 //!
-//! A proxied request failed where it got no answer, or a status of 500 and above. A failure is excused only where the node could not have
-//! answered, or where the answer is the right one:
+//! A proxied request fails if it gets no response or a status of 500 or above. A failure is excused
+//! only if the node could not have responded, or if the error is the correct response:
 //!
-//! | fault | excused at its nodes |
+//! | fault | excused failures at the affected nodes |
 //! |---|---|
-//! | kill, crash, power cut, damaged data, removal | from the fault until the node answers again, at most 5 s after its start |
-//! | pause | from the fault until 1 s after the process goes on |
-//! | restart in good order | what began between SIGTERM and the node's being ready: what was under way has to be finished, and nobody else suffers |
-//! | disk full, slow, broken | nothing while it lasts; the restart that heals it, as a kill |
-//! | broken backends | 502, 503 and 504 whose `Proxy-Status` blames one of them, at every node, until 1 s after their healing |
-//! | partitions, loss, delay, clocks, leader transfer, storms of changes | nothing |
+//! | kill, crash, power cut, damaged data, removal | from the fault until the node responds again, at most 5 s after it starts |
+//! | pause | from the fault until 1 s after the process resumes |
+//! | graceful restart | requests sent between SIGTERM and readiness; requests in flight and at other nodes must succeed |
+//! | full, slow or broken disk | none during the fault; the restart that heals it counts as a kill |
+//! | broken backends | 502, 503 and 504 whose `Proxy-Status` names a broken backend, at every node, until 1 s after healing |
+//! | partitions, loss, delay, clocks, leader transfer, storms of changes | none |
 //!
-//! While all nodes are down none can respond. Of such a fault I6 is judged by the requests of the 5 s after their start.
+//! No node can respond while all nodes are down. For such a fault, I6 is checked with the requests
+//! in the first 5 s after the nodes restart.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
@@ -21,37 +23,37 @@ use super::Finding;
 use super::effect::Effects;
 use super::fault::{Class, Faults, Window};
 use super::operation::Operation;
-use crate::history::{Answered, Kind, Op};
+use crate::history::{Kind, Op, ProxyResponse};
 use crate::test::Outcome;
 
-/// How long a node may take from its start to its first answer.
+/// The maximum time from a node's start to its first response.
 const START_NANOS: u64 = 5_000_000_000;
 
-/// How long what a pause or a broken backend did to connections may be felt.
-const ECHO_NANOS: u64 = 1_000_000_000;
+/// The time for which a pause or a broken backend may still affect connections after healing.
+const AFTEREFFECT_NANOS: u64 = 1_000_000_000;
 
-/// How long after its acknowledgement a change may still be under way to some node.
+/// The maximum time for an acknowledged change to reach every node.
 const PUBLISH_NANOS: u64 = 1_000_000_000;
 
-/// A request without an answer counts where the history goes on for this long.
-const PATIENCE_NANOS: u64 = 10_000_000_000;
+/// The minimum time that the history must continue before a pending request counts as failed.
+const PENDING_TIMEOUT_NANOS: u64 = 10_000_000_000;
 
-/// What came of it.
+/// The findings and request counts of the availability check.
 pub(crate) struct Availability {
     pub(super) findings: [Finding; 2],
     pub(crate) requests: u64,
-    /// Those that a fault excuses among them.
+    /// The number of failed requests, including excused failures.
     pub(crate) failed: u64,
     pub(crate) excused: u64,
 }
 
-/// Judges every proxied request.
+/// Checks every proxied request.
 pub(crate) fn check(
     operations: &[Operation<'_>],
     effects: &Effects<'_>,
     faults: &Faults<'_>,
 ) -> Availability {
-    let signs = Signs::gather(operations);
+    let served = ServedTimes::gather(operations);
     let changes = Changes::gather(effects, operations);
     let last = operations
         .iter()
@@ -67,15 +69,15 @@ pub(crate) fn check(
     let cold_starts = cold_starts(operations, faults);
     let mut in_faults = 0;
     let mut in_changes = 0;
-    let mut of_faults = Vec::new();
-    let mut of_changes = Vec::new();
+    let mut fault_violations = Vec::new();
+    let mut change_violations = Vec::new();
     for operation in operations {
         let Op::Request { key, .. } = operation.invoke.op else {
             continue;
         };
         let begin = operation.invoke.time;
         let end = operation.end.map_or(last, |end| end.time);
-        if operation.end.is_none() && end < begin + PATIENCE_NANOS {
+        if operation.end.is_none() && end < begin + PENDING_TIMEOUT_NANOS {
             continue;
         }
         found.requests += 1;
@@ -94,35 +96,40 @@ pub(crate) fn check(
         if faults
             .windows
             .iter()
-            .any(|window| excuses(window, operation, (begin, end), &signs))
+            .any(|window| excuses(window, operation, (begin, end), &served))
         {
             found.excused += 1;
             continue;
         }
-        let what = format!(
+        let description = format!(
             "{}: a request for route {key} failed: {why}",
             operation.place()
         );
         match (fault, changing) {
-            (Some(window), _) => {
-                of_faults.push(format!("{what}, which {} does not excuse", window.name))
+            (Some(window), _) => fault_violations.push(format!(
+                "{description}, which {} does not excuse",
+                window.name
+            )),
+            (None, true) => {
+                change_violations.push(format!("{description}, while the table changed"))
             }
-            (None, true) => of_changes.push(format!("{what}, while the table changed")),
-            (None, false) => of_faults.push(format!("{what}, with no fault and no change")),
+            (None, false) => {
+                fault_violations.push(format!("{description}, with no fault and no change"))
+            }
         }
     }
     found.findings = [
         Finding::of(
             "I6",
             in_faults,
-            "requests answered during faults",
-            &of_faults,
+            "requests served during faults",
+            &fault_violations,
         ),
         Finding::of(
             "I7",
             in_changes,
-            "requests answered while the table changed",
-            &of_changes,
+            "requests served while the table changed",
+            &change_violations,
         ),
     ];
     if found.excused > 0 && found.findings[0].outcome != Outcome::Fail {
@@ -134,7 +141,7 @@ pub(crate) fn check(
     found
 }
 
-/// The first seconds after each fault that ended all nodes that get requests.
+/// Returns the startup period after each fault that stopped all nodes that receive requests.
 fn cold_starts(operations: &[Operation<'_>], faults: &Faults<'_>) -> Vec<Range<u64>> {
     let requests = operations
         .iter()
@@ -153,13 +160,13 @@ fn cold_starts(operations: &[Operation<'_>], faults: &Faults<'_>) -> Vec<Range<u
         .collect()
 }
 
-/// Why a request failed; none for one that was served.
+/// Returns the reason why a request failed, or `None` if it was served.
 fn failure(operation: &Operation<'_>) -> Option<String> {
     match operation.op() {
         Op::Request {
-            answer: Some(answer),
+            response: Some(response),
             ..
-        } if operation.is_ok() => (answer.status >= 500).then(|| answer.status.to_string()),
+        } if operation.is_ok() => (response.status >= 500).then(|| response.status.to_string()),
         _ => {
             let error = operation.end.and_then(|end| end.error.as_deref());
             Some(
@@ -179,19 +186,20 @@ fn excuses(
     window: &Window<'_>,
     operation: &Operation<'_>,
     (begin, end): (u64, u64),
-    signs: &Signs,
+    served: &ServedTimes,
 ) -> bool {
     let Some(node) = operation.node() else {
         return false;
     };
-    let until_up = || signs.up_after(node, window.end);
-    let echo = window.end.saturating_add(ECHO_NANOS);
+    let until_up = || served.up_after(node, window.end);
+    let aftereffect_end = window.end.saturating_add(AFTEREFFECT_NANOS);
     let on = |from: u64, to: u64| from <= end && begin <= to;
     match window.class {
         Class::Down | Class::Data | Class::Removed => {
             window.hits(node) && on(window.begin, until_up())
         }
-        // One that does not say when which node was down, as where it went wrong in between, lasts for all of them.
+        // If the restart recorded no downtime per node, for example because it failed midway, its
+        // whole window applies to all of its nodes.
         Class::Restart if window.downs.is_empty() => {
             window.hits(node) && window.begin <= begin && on(window.begin, until_up())
         }
@@ -204,16 +212,16 @@ fn excuses(
         Class::Disk => {
             window.hits(node) && window.healing < u64::MAX && on(window.healing, until_up())
         }
-        Class::Paused => window.hits(node) && on(window.begin, echo),
+        Class::Paused => window.hits(node) && on(window.begin, aftereffect_end),
         Class::Backend => {
-            let right = matches!(operation.op(), Op::Request { answer: Some(answer), .. } if blames(window, answer));
-            right && on(window.begin, echo)
+            let right = matches!(operation.op(), Op::Request { response: Some(response), .. } if blames(window, response));
+            right && on(window.begin, aftereffect_end)
         }
         Class::Other => false,
     }
 }
 
-/// What a gateway may say of a backend that broke (RFC 9209, 2.3): none of these is an error of its own.
+/// The `Proxy-Status` errors that blame a backend rather than the gateway (RFC 9209, 2.3).
 const UPSTREAM_ERRORS: [&str; 7] = [
     "connection_refused",
     "connection_terminated",
@@ -224,11 +232,12 @@ const UPSTREAM_ERRORS: [&str; 7] = [
     "http_response_timeout",
 ];
 
-/// Whether an answer says that it failed because of one of the window's backends. A window that names none is of all.
-fn blames(window: &Window<'_>, answer: &Answered) -> bool {
-    let Some((error, service)) = answer
+/// Returns true if the response blames one of the window's backends. A window that names no backend
+/// covers all of them.
+fn blames(window: &Window<'_>, response: &ProxyResponse) -> bool {
+    let Some((error, service)) = response
         .upstream_error()
-        .filter(|_| (502..=504).contains(&answer.status))
+        .filter(|_| (502..=504).contains(&response.status))
     else {
         return false;
     };
@@ -241,23 +250,24 @@ fn blames(window: &Window<'_>, answer: &Answered) -> bool {
         && (broken.peek().is_none() || broken.any(|backend| backend == service))
 }
 
-/// When nodes showed that they serve.
-struct Signs(HashMap<u32, Vec<u64>>);
+/// The sorted start times of the requests that each node served.
+struct ServedTimes(HashMap<u32, Vec<u64>>);
 
-impl Signs {
-    fn gather(operations: &[Operation<'_>]) -> Signs {
-        let mut signs: HashMap<u32, Vec<u64>> = HashMap::new();
+impl ServedTimes {
+    fn gather(operations: &[Operation<'_>]) -> ServedTimes {
+        let mut served: HashMap<u32, Vec<u64>> = HashMap::new();
         for operation in operations.iter().filter(|operation| operation.is_ok()) {
-            let serves = matches!(operation.op(), Op::Request { answer: Some(answer), .. } if answer.status < 500);
+            let serves = matches!(operation.op(), Op::Request { response: Some(response), .. } if response.status < 500);
             if let (true, Some(node)) = (serves, operation.node()) {
-                signs.entry(node).or_default().push(operation.invoke.time);
+                served.entry(node).or_default().push(operation.invoke.time);
             }
         }
-        signs.values_mut().for_each(|times| times.sort_unstable());
-        Signs(signs)
+        served.values_mut().for_each(|times| times.sort_unstable());
+        ServedTimes(served)
     }
 
-    /// When a node that was started at `start` first served a request, or should have.
+    /// Returns when a node started at `start` first served a request, or its deadline if that is
+    /// earlier.
     fn up_after(&self, node: u32, start: u64) -> u64 {
         let latest = start.saturating_add(START_NANOS);
         let times = self.0.get(&node).map_or(&[][..], Vec::as_slice);
@@ -267,7 +277,8 @@ impl Signs {
     }
 }
 
-/// When the table may have been changing: spans by their begin, each with the latest end of it and all before.
+/// The periods in which the table may have been changing, sorted by start. Each end is the maximum
+/// over that period and all earlier periods.
 struct Changes(Vec<(u64, u64)>);
 
 impl Changes {
@@ -312,27 +323,28 @@ mod tests {
 
     const NODE: u32 = 2;
 
-    /// Requests before, during and after a fault of a node. What happens during it is told by the caller.
-    fn around(fault: &str, tell: impl Fn(&mut HistoryBuilder)) -> HistoryBuilder {
-        let mut story = HistoryBuilder::new();
-        story
+    /// Builds a history with requests before, during and after a fault at one node. `during` adds
+    /// events while the fault is active.
+    fn around(fault: &str, during: impl Fn(&mut HistoryBuilder)) -> HistoryBuilder {
+        let mut history = HistoryBuilder::new();
+        history
             .ok(0, write(&[(1, 10)], 1))
             .wait(5_000)
             .run(1, NODE, Kind::Ok, request(1, 1, 10))
             .fault(fault, &[NODE])
             .wait(1_000);
-        tell(&mut story);
-        story
+        during(&mut history);
+        history
             .run(2, 1, Kind::Ok, request(1, 1, 10))
             .wait(1_000)
             .heal(fault, &[NODE])
             .wait(500)
             .run(2, NODE, Kind::Ok, request(1, 1, 10));
-        story
+        history
     }
 
     #[test]
-    fn a_node_that_cannot_answer_is_excused_and_no_other() {
+    fn only_a_node_that_cannot_respond_is_excused() {
         for fault in [
             "kill-leader",
             "power-cut",
@@ -340,12 +352,12 @@ mod tests {
             "rolling-restart",
             "flip-bit",
         ] {
-            around(fault, |story| {
-                story.run(1, NODE, Kind::Fail, request(1, 1, 10));
+            around(fault, |history| {
+                history.run(1, NODE, Kind::Fail, request(1, 1, 10));
             })
             .is("I6", Outcome::Pass, "1 failed at nodes that were down");
-            around(fault, |story| {
-                story.run(1, 3, Kind::Fail, request(1, 1, 10));
+            around(fault, |history| {
+                history.run(1, 3, Kind::Fail, request(1, 1, 10));
             })
             .is(
                 "I6",
@@ -356,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn what_breaks_only_the_control_plane_excuses_nothing() {
+    fn control_plane_faults_excuse_nothing() {
         for fault in [
             "partition-leader",
             "clock-jump",
@@ -364,27 +376,27 @@ mod tests {
             "slow-link",
             "a fault that nobody knows",
         ] {
-            let failed = around(fault, |story| {
-                story.run(1, NODE, Kind::Ok, refused(1, 503, Some(1)));
+            let failed = around(fault, |history| {
+                history.run(1, NODE, Kind::Ok, refused(1, 503, Some(1)));
             });
             failed.is("I6", Outcome::Fail, "failed: 503");
-            let unknown = around(fault, |story| {
-                story.run(1, NODE, Kind::Info, request(1, 1, 10));
+            let unknown = around(fault, |history| {
+                history.run(1, NODE, Kind::Info, request(1, 1, 10));
             });
             unknown.is("I6", Outcome::Fail, "no answer");
-            around(fault, |_| ()).is("I6", Outcome::Pass, "1 requests answered during faults");
+            around(fault, |_| ()).is("I6", Outcome::Pass, "1 requests served during faults");
         }
     }
 
     #[test]
     fn a_node_has_to_serve_soon_after_its_start() {
         let late = |millis: u64| {
-            let mut story = around("kill", |_| ());
-            // The last request of it was served: whatever fails from there on is not excused.
-            story
+            let mut history = around("kill", |_| ());
+            // The node has served a request since its restart, so later failures are not excused.
+            history
                 .wait(millis)
                 .run(1, NODE, Kind::Fail, request(1, 1, 10));
-            story
+            history
         };
         late(0).is("I6", Outcome::Fail, "with no fault and no change");
         let mut slow = HistoryBuilder::new();
@@ -406,71 +418,71 @@ mod tests {
             (&[1, NODE], 5_100, Outcome::NotTested),
             (&[NODE], 100, Outcome::NotTested),
         ] {
-            let mut story = HistoryBuilder::new();
-            story
+            let mut history = HistoryBuilder::new();
+            history
                 .run(2, 1, Kind::Ok, request(1, 0, 10))
                 .wait(100)
                 .fault("kill", nodes);
-            story
+            history
                 .run(1, NODE, Kind::Fail, request(1, 0, 10))
                 .heal("kill", nodes)
                 .wait(millis);
-            story
+            history
                 .run(1, NODE, Kind::Ok, request(1, 0, 10))
                 .is("I6", outcome, "");
         }
     }
 
     #[test]
-    fn what_was_under_way_is_finished_before_a_restart_in_good_order() {
+    fn graceful_restart_must_finish_requests_in_flight() {
         for (fault, outcome) in [
             ("rolling-restart", Outcome::Fail),
             ("kill", Outcome::NotTested),
         ] {
-            let mut story = HistoryBuilder::new();
-            story
+            let mut history = HistoryBuilder::new();
+            history
                 .begin(1, NODE, &request(1, 0, 10))
                 .fault(fault, &[NODE])
                 .end(1, NODE, Kind::Fail, request(1, 0, 10));
-            story.heal(fault, &[NODE]).is("I6", outcome, "");
+            history.heal(fault, &[NODE]).is("I6", outcome, "");
         }
     }
 
     #[test]
     fn a_rolling_restart_excuses_one_node_after_the_other() {
-        // The fault begins at 0 ms; the request 1 ms after what is waited for.
+        // The fault begins at 0 ms, and the request is sent 1 ms after the wait ends.
         for (node, at, outcome) in [
             (1, 20, Outcome::NotTested),
             (2, 20, Outcome::Fail),
             (1, 80, Outcome::Fail),
             (2, 80, Outcome::NotTested),
             (3, 80, Outcome::Fail),
-            // The way back, which its healing tells of.
+            // The downgrade, whose downtime is recorded in the healing event.
             (1, 250, Outcome::NotTested),
             (2, 250, Outcome::Fail),
         ] {
-            let mut story = HistoryBuilder::new();
-            story.fault_told(
+            let mut history = HistoryBuilder::new();
+            history.fault_with_detail(
                 "rolling-upgrade",
                 &[1, 2],
                 "node 1: down from 10 to 50 ms, stopped after 5 ms; node 2: down from 60 to 99 ms",
             );
-            story
+            history
                 .wait(at - 2)
                 .run(1, node, Kind::Fail, request(1, 1, 10))
                 .wait(500 - at);
-            story.heal_told(
+            history.heal_with_detail(
                 "rolling-upgrade",
                 &[1, 2],
                 "node 1: down from 240 to 260 ms",
             );
-            story.is("I6", outcome, "");
+            history.is("I6", outcome, "");
         }
     }
 
     #[test]
-    fn broken_backends_excuse_the_answers_that_say_so() {
-        for (answer, outcome) in [
+    fn broken_backends_excuse_responses_that_blame_them() {
+        for (response, outcome) in [
             (
                 failed_upstream(1, 502, 1, "connection_refused", "backend-2"),
                 Outcome::Pass,
@@ -479,7 +491,7 @@ mod tests {
                 failed_upstream(1, 504, 1, "http_response_timeout", "backend-2"),
                 Outcome::Pass,
             ),
-            // Not the status, not the error, not the backend of a broken one; or nobody is blamed.
+            // The status, the error or the backend does not match, or no backend is blamed.
             (
                 failed_upstream(1, 500, 1, "connection_refused", "backend-2"),
                 Outcome::Fail,
@@ -494,21 +506,21 @@ mod tests {
             ),
             (refused(1, 502, Some(1)), Outcome::Fail),
         ] {
-            let mut story = HistoryBuilder::new();
-            story
+            let mut history = HistoryBuilder::new();
+            history
                 .ok(0, write(&[(1, 10)], 1))
                 .wait(5_000)
                 .ok(1, request(1, 1, 10));
-            story
-                .fault_told(
+            history
+                .fault_with_detail(
                     "flapping-backends",
                     &[],
                     "backend-0, backend-2: [Gone, Resets]",
                 )
                 .wait(1_000)
                 .ok(1, request(1, 1, 10));
-            story
-                .ok(1, answer)
+            history
+                .ok(1, response)
                 .heal("flapping-backends", &[])
                 .is("I6", outcome, "");
         }
@@ -516,21 +528,21 @@ mod tests {
 
     #[test]
     fn a_change_fails_no_request() {
-        let mut story = HistoryBuilder::new();
-        story
+        let mut history = HistoryBuilder::new();
+        history
             .begin(0, 1, &write(&[(1, 10)], 1))
             .run(1, NODE, Kind::Ok, request(1, 1, 10));
-        story
+        history
             .end(0, 1, Kind::Ok, write(&[(1, 10)], 1))
             .is("I7", Outcome::Pass, "1 requests");
-        story
+        history
             .wait(500)
             .run(1, NODE, Kind::Ok, refused(1, 502, Some(1)))
             .is("I7", Outcome::Fail, "502, while the table changed");
-        story.is("I6", Outcome::NotTested, "");
-        story
+        history.is("I6", Outcome::NotTested, "");
+        history
             .wait(5_000)
             .run(1, NODE, Kind::Ok, refused(1, 502, Some(1)));
-        story.is("I6", Outcome::Fail, "with no fault and no change");
+        history.is("I6", Outcome::Fail, "with no fault and no change");
     }
 }

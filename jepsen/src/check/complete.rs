@@ -1,7 +1,9 @@
-//! Whether the history is all of it: cut short it lacks what would have shown a loss, and must not pass.
+//! Checks that the history is complete. A truncated history may lack the events that would reveal
+//! data loss, so it must not pass.
 //!
-//! The end is the last event that the run records, after the last read of every key at every node. It says how many events are before it,
-//! with a checksum over their lines, and what only the run itself saw: where it does not, nobody can tell.
+//! A run records an end event after the final read of every key at every node. That event contains
+//! the number of preceding events, a checksum of their lines, and the verdicts that only the runner
+//! can determine. If any of these is missing, the result is unknown.
 
 use super::Finding;
 use super::recovery::seconds;
@@ -9,10 +11,11 @@ use crate::history::{Event, Op, Stall};
 use crate::report;
 use crate::test::{Outcome, Test, Verdict, Workload};
 
-/// What the run itself judges in every test.
+/// The verdicts that the runner must record in every test.
 pub(super) const REQUIRED: [&str; 3] = [report::FINAL, report::NODES, report::PHASES];
 
-/// The last event is the end, and before it stand the events that it was written after, all of them.
+/// Checks that the last event is the end event, and that its count and checksum match the preceding
+/// events.
 pub(crate) fn check(history: &[Event]) -> Finding {
     let unknown = |detail: String| Finding::new("complete", Outcome::Unknown, detail);
     let Some((
@@ -26,22 +29,20 @@ pub(crate) fn check(history: &[Event]) -> Finding {
     else {
         let count = history.len();
         return unknown(format!(
-            "the history was cut short: after {count} events it does not come to its end"
+            "the history was cut short: after {count} events, the end event is missing"
         ));
     };
     let count = before.len() as u64;
     let missing = index.saturating_sub(count);
     let Some(named) = seal else {
-        return unknown(
-            "the end says neither how many events are before it nor their checksum".to_owned(),
-        );
+        return unknown("the end event has no event count or checksum".to_owned());
     };
     if missing > 0 {
         return unknown(format!("{missing} events are missing before the end"));
     }
     if named.events != count {
         return unknown(format!(
-            "the end is not of these events: it names {} events before it, and there are {count}",
+            "the end event does not match: it records {} events, but there are {count}",
             named.events
         ));
     }
@@ -49,7 +50,7 @@ pub(crate) fn check(history: &[Event]) -> Finding {
     if named.crc32c != found {
         let named = named.crc32c;
         return unknown(format!(
-            "the end is not of these events: it names the checksum {named:08x}, and theirs is {found:08x}"
+            "the end event does not match: it records the checksum {named:08x}, but the actual checksum is {found:08x}"
         ));
     }
     Finding::new(
@@ -59,7 +60,8 @@ pub(crate) fn check(history: &[Event]) -> Finding {
     )
 }
 
-/// What the run itself has judged, which no other event shows. What it must judge and did not is unknown.
+/// Returns the verdicts that the runner recorded in the end event. A required verdict that is
+/// missing is reported as unknown.
 pub(crate) fn own_verdicts(test: &Test, history: &[Event]) -> Vec<Verdict> {
     let Some(Op::End { verdicts, .. }) = history.last().map(|last| &last.op) else {
         return Vec::new();
@@ -68,11 +70,12 @@ pub(crate) fn own_verdicts(test: &Test, history: &[Event]) -> Vec<Verdict> {
     let membership = (test.workload == Workload::Membership).then_some(report::MEMBERSHIP);
     let limits = (test.workload == Workload::Limits).then_some(report::LIMITS);
     for name in REQUIRED.into_iter().chain(membership).chain(limits) {
-        let told = verdicts.iter().find(|verdict| verdict.name == name);
-        if told.is_none_or(|told| told.outcome == Outcome::NotTested && REQUIRED.contains(&name)) {
+        let recorded = verdicts.iter().find(|verdict| verdict.name == name);
+        if recorded.is_none_or(|recorded| {
+            recorded.outcome == Outcome::NotTested && REQUIRED.contains(&name)
+        }) {
             own.retain(|verdict| verdict.name != name);
-            let detail =
-                "the end of the history does not tell it, and every run judges it".to_owned();
+            let detail = "this verdict is required, but missing from the end event".to_owned();
             own.push(Verdict {
                 name: name.to_owned(),
                 outcome: Outcome::Unknown,
@@ -83,7 +86,7 @@ pub(crate) fn own_verdicts(test: &Test, history: &[Event]) -> Vec<Verdict> {
     own
 }
 
-/// When the machine kept the suite waiting.
+/// Returns the periods in which the machine did not schedule the suite.
 pub(crate) fn stalls(history: &[Event]) -> &[Stall] {
     match history.last().map(|last| &last.op) {
         Some(Op::End { stalls, .. }) => stalls,
@@ -91,16 +94,14 @@ pub(crate) fn stalls(history: &[Event]) -> &[Stall] {
     }
 }
 
-/// What is said beside a finding of the worst stall that touches it.
-pub(super) fn of_worst_stall<'a>(stalls: impl Iterator<Item = &'a Stall>) -> String {
+/// Describes the longest of `stalls`, as a suffix for a finding's detail.
+pub(super) fn describe_worst_stall<'a>(stalls: impl Iterator<Item = &'a Stall>) -> String {
     let Some(worst) = stalls.max_by_key(|stall| stall.length) else {
         return String::new();
     };
     let length = seconds(worst.length) * 1e3;
     let begin = seconds(worst.begin);
-    format!(
-        "; the machine kept the suite itself waiting for up to {length:.0} ms (at {begin:.1} s)"
-    )
+    format!("; the suite was not scheduled for up to {length:.0} ms (at {begin:.1} s)")
 }
 
 #[cfg(test)]
@@ -113,36 +114,38 @@ mod tests {
 
     #[test]
     fn a_history_without_its_end_does_not_pass() {
-        let mut story = HistoryBuilder::new();
-        story
+        let mut history = HistoryBuilder::new();
+        history
             .ok(0, write(&[(1, 10)], 1))
             .ok(0, read(1, 1, Some((1, 10))));
-        story.is("complete", Outcome::Unknown, "cut short: after 4 events");
-        story
+        history.is("complete", Outcome::Unknown, "cut short: after 4 events");
+        history
             .over()
             .is("complete", Outcome::Pass, "4 events and the end");
-        // What comes after the end, or lacks before it, is no history of a run.
+        // A history with events after the end event, or with missing events, is not complete.
         let mut longer = HistoryBuilder::new();
         longer.over().ok(0, write(&[(1, 10)], 1)).is(
             "complete",
             Outcome::Unknown,
-            "does not come to its end",
+            "the end event is missing",
         );
-        story.events.remove(1);
-        story.is("complete", Outcome::Unknown, "1 events are missing");
+        history.events.remove(1);
+        history.is("complete", Outcome::Unknown, "1 events are missing");
     }
 
     #[test]
-    fn what_lacks_is_unknown_and_what_happened_is_judged() {
-        let mut story = HistoryBuilder::new();
-        story.ok(0, write(&[(1, 10)], 1)).fault("kill-leader", &[1]);
-        let judged = |story: &HistoryBuilder| {
-            crate::check::overall(&crate::check::judge_again(&register(), &story.events))
+    fn truncated_history_is_unknown_unless_it_shows_a_violation() {
+        let mut history = HistoryBuilder::new();
+        history
+            .ok(0, write(&[(1, 10)], 1))
+            .fault("kill-leader", &[1]);
+        let judged = |history: &HistoryBuilder| {
+            crate::check::overall(&crate::check::judge_again(&register(), &history.events))
         };
-        assert_eq!(judged(&story), Outcome::Unknown);
-        story.ok(1, read(1, 0, None));
-        assert_eq!(judged(&story), Outcome::Fail);
-        // With its end, too little is a failure of the run.
+        assert_eq!(judged(&history), Outcome::Unknown);
+        history.ok(1, read(1, 0, None));
+        assert_eq!(judged(&history), Outcome::Fail);
+        // A complete history with too few operations fails.
         let mut whole = HistoryBuilder::new();
         assert_eq!(
             judged(whole.ok(0, write(&[(1, 10)], 1)).over()),
@@ -151,39 +154,39 @@ mod tests {
     }
 
     #[test]
-    fn what_the_run_saw_counts() {
-        let mut story = HistoryBuilder::new();
+    fn verdicts_of_the_runner_count() {
+        let mut history = HistoryBuilder::new();
         let own = Verdict {
             name: "nodes".to_owned(),
             outcome: Outcome::Fail,
             detail: "node 2 has ended".to_owned(),
         };
-        story
+        history
             .ok(0, write(&[(1, 10)], 1))
             .over_with(vec![own], Vec::new())
             .is("nodes", Outcome::Fail, "node 2");
     }
 
-    /// A test that passes.
+    /// Builds a history that passes.
     fn sound() -> HistoryBuilder {
-        let mut story = HistoryBuilder::new();
-        story
+        let mut history = HistoryBuilder::new();
+        history
             .begin(0, 1, &write(&[(1, 10)], 1))
             .ok(1, refused(1, 404, Some(0)))
             .end(0, 1, Kind::Ok, write(&[(1, 10)], 1));
-        story
+        history
             .ok(2, poll(1, "a", 1))
             .run(2, 2, Kind::Ok, poll(1, "a", 1));
         for _ in 0..12 {
-            story
+            history
                 .ok(0, read(1, 1, Some((1, 10))))
                 .ok(1, request(1, 1, 10));
         }
-        story
+        history
     }
 
     #[test]
-    fn what_the_run_must_judge_and_does_not_tell_is_unknown() {
+    fn missing_required_verdict_is_unknown() {
         let membership = Test {
             workload: Workload::Membership,
             ..register()
@@ -199,28 +202,29 @@ mod tests {
             (membership, [&REQUIRED[..], &[report::MEMBERSHIP]].concat()),
         ] {
             for name in names {
-                for told in [None, Some(Outcome::NotTested)] {
+                for recorded in [None, Some(Outcome::NotTested)] {
                     // An untested membership is a failure, which is checked below.
-                    if name == report::MEMBERSHIP && told.is_some() {
+                    if name == report::MEMBERSHIP && recorded.is_some() {
                         continue;
                     }
-                    let mut story = HistoryBuilder::new();
-                    story.events.clone_from(&whole.events);
+                    let mut history = HistoryBuilder::new();
+                    history.events.clone_from(&whole.events);
                     let Some(Op::End { verdicts, .. }) =
-                        story.events.last_mut().map(|last| &mut last.op)
+                        history.events.last_mut().map(|last| &mut last.op)
                     else {
                         panic!("no end")
                     };
                     verdicts.retain(|verdict| verdict.name != name);
-                    verdicts.extend(told.map(|outcome| Verdict {
+                    verdicts.extend(recorded.map(|outcome| Verdict {
                         name: name.to_owned(),
                         outcome,
                         detail: String::new(),
                     }));
-                    let results = crate::check::judge_again(&test, &story.events);
+                    let results = crate::check::judge_again(&test, &history.events);
                     let (outcome, detail) = verdict(&results, name);
                     assert!(
-                        outcome == Outcome::Unknown && detail.contains("does not tell it"),
+                        outcome == Outcome::Unknown
+                            && detail.contains("missing from the end event"),
                         "{name}: {detail}"
                     );
                     assert_eq!(
@@ -243,14 +247,14 @@ mod tests {
             outcome: Outcome::NotTested,
             detail: String::new(),
         };
-        let mut story = sound();
-        story.over_with(vec![untested], Vec::new());
+        let mut history = sound();
+        history.over_with(vec![untested], Vec::new());
         let results = crate::check::judge(
             &Test {
                 workload: Workload::Membership,
                 ..register()
             },
-            &story.events,
+            &history.events,
         );
         assert_eq!(verdict(&results, report::MEMBERSHIP).0, Outcome::Fail);
     }
@@ -258,40 +262,36 @@ mod tests {
     type Chosen = fn(&Op) -> bool;
 
     #[test]
-    fn what_every_test_judges_is_unknown_where_nothing_is_there_to_judge_it_by() {
+    fn required_invariant_without_relevant_events_is_unknown() {
         let polls = |op: &Op| matches!(op, Op::Poll { .. });
         let requests = |op: &Op| matches!(op, Op::Request { .. });
         let reads = |op: &Op| matches!(op, Op::Read { .. });
         let without: [(Chosen, &str, &str); 4] = [
             (polls, "I4", "no digests compared"),
-            (requests, "I5", "no proxied answers"),
-            (
-                requests,
-                "I7",
-                "no requests answered while the table changed",
-            ),
+            (requests, "I5", "no proxied responses"),
+            (requests, "I7", "no requests served while the table changed"),
             (reads, "I1", "no "),
         ];
         for (left_out, name, words) in without {
-            let mut story = sound();
-            story.events.retain(|event| !left_out(&event.op));
-            story
+            let mut history = sound();
+            history.events.retain(|event| !left_out(&event.op));
+            history
                 .events
                 .iter_mut()
                 .zip(0..)
                 .for_each(|(event, index)| event.index = index);
-            story.is(name, Outcome::NotTested, words);
-            story.over().is("complete", Outcome::Pass, "");
-            story.is(name, Outcome::Unknown, words);
+            history.is(name, Outcome::NotTested, words);
+            history.over().is("complete", Outcome::Pass, "");
+            history.is(name, Outcome::Unknown, words);
         }
-        // Of a fault's time there is something to say only where there was one.
-        let mut story = sound();
-        story.over().is("I6", Outcome::NotTested, "");
-        let mut story = sound();
-        story.fault("loss", &[1]).heal("loss", &[1]).over().is(
+        // I6 is required only if a fault took effect.
+        let mut history = sound();
+        history.over().is("I6", Outcome::NotTested, "");
+        let mut history = sound();
+        history.fault("loss", &[1]).heal("loss", &[1]).over().is(
             "I6",
             Outcome::Unknown,
-            "no requests answered during faults",
+            "no requests served during faults",
         );
     }
 }

@@ -1,5 +1,5 @@
-//! Whether the run says anything: each fault that was asked for took effect, enough succeeded before, during and after the faults, and the
-//! proxies had requests to answer all along.
+//! Checks that the run is meaningful: each requested fault took effect, enough operations succeeded
+//! before, during and after the faults, and the proxies received requests during the faults.
 
 use std::collections::BTreeSet;
 
@@ -10,22 +10,24 @@ use crate::history::{Op, Process};
 use crate::nemesis::MIX;
 use crate::test::{Outcome, Test, Workload};
 
-/// How many operations of clients have to succeed in each part of a test.
+/// The minimum number of successful client operations in each phase of a test.
 const SUCCESSES_MIN: u64 = 10;
 
-/// How many kinds of faults of a mix have to take effect at least.
+/// The minimum number of fault kinds that must take effect in a mix.
 const MIX_EFFECTIVE_MIN: usize = 2;
 
-/// Names of parts.
+/// The names of the phases that need proxied requests.
 const ALL: &str = "in all";
 const DURING: &str = "during them";
 
-/// Each fault asked for by name had an effect at least once, and what was to be healed was.
+/// Checks that each requested fault took effect at least once, and that every attempt to heal a
+/// fault succeeded.
 ///
-/// `mix` draws its faults by chance, and one may find its nodes taken by another lane. At least half of those that it drew have to take
-/// effect, and at least two: else what was tested is not what was asked for. Those that never did are named, also in a pass.
+/// `mix` chooses faults at random, and a fault may find its nodes in use by another lane. At least
+/// half of the chosen kinds, and at least two, must take effect for the run to count as a mix.
+/// Kinds that never took effect are listed even if the check passes.
 pub(crate) fn faults(test: &Test, faults: &Faults<'_>) -> Finding {
-    let asked: Vec<&str> = test
+    let requested: Vec<&str> = test
         .nemeses
         .iter()
         .map(String::as_str)
@@ -38,14 +40,14 @@ pub(crate) fn faults(test: &Test, faults: &Faults<'_>) -> Finding {
         .filter(|window| window.effect.is_some())
         .map(|window| window.name)
         .collect();
-    let took_effect = |asked: &str| {
-        if asked == MIX {
+    let took_effect = |requested: &str| {
+        if requested == MIX {
             return effective.len() >= MIX_EFFECTIVE_MIN.max(drawn.len().div_ceil(2));
         }
         let same = |name: &str| {
-            name == asked
+            name == requested
                 || name
-                    .strip_prefix(asked)
+                    .strip_prefix(requested)
                     .is_some_and(|rest| rest.starts_with('-'))
         };
         faults
@@ -63,14 +65,14 @@ pub(crate) fn faults(test: &Test, faults: &Faults<'_>) -> Finding {
         drawn.len(),
         effective.len()
     );
-    let say = |name: &&str| match *name {
+    let describe = |name: &&str| match *name {
         MIX => format!("{mixed}, never {idle}"),
         name => format!("{name} never took effect"),
     };
-    let mut never: Vec<String> = asked
+    let mut never: Vec<String> = requested
         .iter()
         .filter(|name| !took_effect(name))
-        .map(say)
+        .map(describe)
         .collect();
     let unhealed = faults
         .windows
@@ -79,11 +81,11 @@ pub(crate) fn faults(test: &Test, faults: &Faults<'_>) -> Finding {
     never.extend(unhealed.map(|window| format!("{} was not healed", window.name)));
     let mut finding = Finding::of(
         "coverage",
-        asked.len() as u64,
-        "faults asked for took effect",
+        requested.len() as u64,
+        "requested faults took effect",
         &never,
     );
-    if asked.contains(&MIX) && never.is_empty() {
+    if requested.contains(&MIX) && never.is_empty() {
         let idle = if idle.is_empty() {
             String::new()
         } else {
@@ -94,7 +96,8 @@ pub(crate) fn faults(test: &Test, faults: &Faults<'_>) -> Finding {
     finding
 }
 
-/// Enough operations succeeded before the first fault, until the last was healed, and after it.
+/// Checks that enough operations succeeded before the first fault, during the faults, and after the
+/// last fault was healed.
 pub(crate) fn operations(
     test: &Test,
     operations: &[Operation<'_>],
@@ -117,11 +120,12 @@ pub(crate) fn operations(
     Finding::new(
         "operations",
         outcome,
-        format!("succeeded: {}{needed}", say(&parts)),
+        format!("succeeded: {}{needed}", describe(&parts)),
     )
 }
 
-/// Enough proxied requests were sent while something was broken, whatever came of them: without them nothing is known of I6.
+/// Checks that enough proxied requests were sent during the faults, whatever their outcome. I6
+/// cannot be checked without them.
 pub(crate) fn traffic(operations: &[Operation<'_>], faults: &Faults<'_>) -> Finding {
     let sent = operations
         .iter()
@@ -142,11 +146,11 @@ pub(crate) fn traffic(operations: &[Operation<'_>], faults: &Faults<'_>) -> Find
     Finding::new(
         "coverage",
         outcome,
-        format!("proxied requests: {}{needed}", say(&parts)),
+        format!("proxied requests: {}{needed}", describe(&parts)),
     )
 }
 
-/// How many of these times are before, during and after the faults; in all, where there were none.
+/// Counts the times before, during and after the faults, or in total if there were no faults.
 fn parts(times: Vec<u64>, faults: &Faults<'_>) -> Vec<(&'static str, u64)> {
     let count = |from: u64, to: u64| {
         times
@@ -176,7 +180,7 @@ fn parts(times: Vec<u64>, faults: &Faults<'_>) -> Vec<(&'static str, u64)> {
     }
 }
 
-fn say(parts: &[(&str, u64)]) -> String {
+fn describe(parts: &[(&str, u64)]) -> String {
     parts
         .iter()
         .map(|(part, count)| format!("{count} {part}"))
@@ -184,7 +188,8 @@ fn say(parts: &[(&str, u64)]) -> String {
         .join(", ")
 }
 
-/// Polls say that a node answers, and the requests beside a workload that its proxy does: not that the cluster works.
+/// Returns true if the operation shows that the cluster works. Polls and background requests only
+/// show that one node or its proxy responds.
 fn counts(test: &Test, operation: &Operation<'_>) -> bool {
     let client = matches!(operation.invoke.process, Process::Client(_));
     let works = match operation.op() {
@@ -201,20 +206,20 @@ mod tests {
     use crate::history::Kind;
     use crate::test::{Outcome, Test, Workload};
 
-    fn reads(story: &mut HistoryBuilder, count: u64) {
+    fn reads(history: &mut HistoryBuilder, count: u64) {
         for _ in 0..count {
-            story.ok(0, read(1, 0, None));
+            history.ok(0, read(1, 0, None));
         }
     }
 
-    fn requests(story: &mut HistoryBuilder, count: u64) {
+    fn requests(history: &mut HistoryBuilder, count: u64) {
         for _ in 0..count {
-            story.ok(1, refused(1, 404, Some(0)));
+            history.ok(1, refused(1, 404, Some(0)));
         }
     }
 
     #[test]
-    fn the_proxies_have_requests_to_answer_all_along() {
+    fn proxies_must_receive_requests_during_faults() {
         for (counts, outcome, words) in [
             (
                 [10, 10, 10],
@@ -228,57 +233,61 @@ mod tests {
                 "9 during them, 10 after them; 10 are needed during them to judge I6",
             ),
         ] {
-            let mut story = HistoryBuilder::new();
-            requests(&mut story, counts[0]);
-            story.fault("kill", &[1]);
-            requests(&mut story, counts[1]);
-            story.heal("kill", &[1]);
-            requests(&mut story, counts[2]);
-            story.is("coverage", outcome, words);
+            let mut history = HistoryBuilder::new();
+            requests(&mut history, counts[0]);
+            history.fault("kill", &[1]);
+            requests(&mut history, counts[1]);
+            history.heal("kill", &[1]);
+            requests(&mut history, counts[2]);
+            history.is("coverage", outcome, words);
         }
     }
 
     #[test]
-    fn the_requests_beside_a_workload_are_none_of_its_operations() {
-        let mut story = HistoryBuilder::new();
-        requests(&mut story, 20);
-        story.is("operations", Outcome::Fail, "0 in all");
+    fn background_requests_do_not_count_as_operations() {
+        let mut history = HistoryBuilder::new();
+        requests(&mut history, 20);
+        history.is("operations", Outcome::Fail, "0 in all");
         let traffic = Test {
             workload: Workload::Traffic,
             ..register()
         };
         assert_eq!(
-            verdict(&crate::check::judge(&traffic, &story.events), "operations").0,
+            verdict(
+                &crate::check::judge(&traffic, &history.events),
+                "operations"
+            )
+            .0,
             Outcome::Pass
         );
     }
 
     #[test]
-    fn each_fault_asked_for_took_effect() {
+    fn each_requested_fault_must_take_effect() {
         let test = Test {
             nemeses: vec!["kill".to_owned(), "partition".to_owned()],
             ..register()
         };
-        let judged = |story: &HistoryBuilder| {
-            verdict(&crate::check::judge(&test, &story.events), "coverage")
+        let judged = |history: &HistoryBuilder| {
+            verdict(&crate::check::judge(&test, &history.events), "coverage")
         };
-        let mut story = HistoryBuilder::new();
-        requests(&mut story, 10);
-        story.fault("kill-leader", &[1]);
-        requests(&mut story, 10);
-        story
+        let mut history = HistoryBuilder::new();
+        requests(&mut history, 10);
+        history.fault("kill-leader", &[1]);
+        requests(&mut history, 10);
+        history
             .heal("kill-leader", &[1])
             .nemesis("partition", &[1], false, Kind::Fail);
-        story.nemesis("partitioned", &[1], false, Kind::Ok);
-        let (outcome, detail) = judged(&story);
+        history.nemesis("partitioned", &[1], false, Kind::Ok);
+        let (outcome, detail) = judged(&history);
         assert!(
             outcome == Outcome::Fail && detail.contains("partition never took effect"),
             "{detail}"
         );
-        story.fault("partition", &[1]);
-        requests(&mut story, 10);
-        assert_eq!(judged(&story).0, Outcome::Pass);
-        let (outcome, detail) = judged(story.nemesis("partition", &[1], true, Kind::Fail));
+        history.fault("partition", &[1]);
+        requests(&mut history, 10);
+        assert_eq!(judged(&history).0, Outcome::Pass);
+        let (outcome, detail) = judged(history.nemesis("partition", &[1], true, Kind::Fail));
         assert!(
             outcome == Outcome::Fail && detail.contains("partition was not healed"),
             "{detail}"
@@ -293,56 +302,57 @@ mod tests {
             ([10, 9, 10], Outcome::Fail),
             ([10, 10, 9], Outcome::Fail),
         ] {
-            let mut story = HistoryBuilder::new();
-            reads(&mut story, counts[0]);
-            story.fault("kill", &[1]);
-            reads(&mut story, counts[1]);
-            story.heal("kill", &[1]);
-            reads(&mut story, counts[2]);
-            story.is("operations", outcome, &format!("{} after them", counts[2]));
+            let mut history = HistoryBuilder::new();
+            reads(&mut history, counts[0]);
+            history.fault("kill", &[1]);
+            reads(&mut history, counts[1]);
+            history.heal("kill", &[1]);
+            reads(&mut history, counts[2]);
+            history.is("operations", outcome, &format!("{} after them", counts[2]));
         }
         let mix = Test {
             nemeses: vec!["mix".to_owned()],
             ..register()
         };
-        let mut story = HistoryBuilder::new();
-        requests(&mut story, 10);
+        let mut history = HistoryBuilder::new();
+        requests(&mut history, 10);
         for (fault, outcome) in [
             ("kill-all", Outcome::Fail),
             ("kill-all", Outcome::Fail),
             ("loss", Outcome::Pass),
         ] {
-            story.fault(fault, &[1]);
-            requests(&mut story, 10);
-            story.heal(fault, &[1]);
-            requests(&mut story, 10);
+            history.fault(fault, &[1]);
+            requests(&mut history, 10);
+            history.heal(fault, &[1]);
+            requests(&mut history, 10);
             assert_eq!(
-                verdict(&crate::check::judge(&mix, &story.events), "coverage").0,
+                verdict(&crate::check::judge(&mix, &history.events), "coverage").0,
                 outcome
             );
         }
-        // Of five kinds, two are less than half, and three are not.
+        // Two of five kinds are less than half, but three are enough.
         for missed in ["kill-majority", "pause-leader", "stuck-disk"] {
-            story.nemesis(missed, &[1], false, Kind::Fail);
+            history.nemesis(missed, &[1], false, Kind::Fail);
         }
-        let judged =
-            |story: &HistoryBuilder| verdict(&crate::check::judge(&mix, &story.events), "coverage");
-        let (outcome, detail) = judged(&story);
+        let judged = |history: &HistoryBuilder| {
+            verdict(&crate::check::judge(&mix, &history.events), "coverage")
+        };
+        let (outcome, detail) = judged(&history);
         assert!(
             outcome == Outcome::Fail
                 && detail.contains("never kill-majority, pause-leader, stuck-disk"),
             "{detail}"
         );
-        story.fault("stuck-disk", &[1]);
-        requests(&mut story, 10);
-        let (outcome, detail) = judged(story.heal("stuck-disk", &[1]));
+        history.fault("stuck-disk", &[1]);
+        requests(&mut history, 10);
+        let (outcome, detail) = judged(history.heal("stuck-disk", &[1]));
         let named = "of 5 kinds of faults that the mix drew 3 took effect, never kill-majority, pause-leader";
         assert!(
             outcome == Outcome::Pass && detail.contains(named),
             "{detail}"
         );
-        let mut story = HistoryBuilder::new();
-        reads(&mut story, 3);
-        story.is("operations", Outcome::Fail, "3 in all; 10 are needed");
+        let mut history = HistoryBuilder::new();
+        reads(&mut history, 3);
+        history.is("operations", Outcome::Fail, "3 in all; 10 are needed");
     }
 }

@@ -1,45 +1,50 @@
-//! Effects: what a write does to the table, once, however often it was asked for.
+//! Groups write attempts into effects. An effect is a single change to the table, however often the
+//! client retried it.
 //!
-//! Attempts that share an idempotency key are one effect. Its revision is known from an acknowledgement that it changed something, or
-//! from the own revision of a route that a read saw with its value, for no two writes of a test write the same value. An effect that
-//! nobody acknowledged and nobody saw may have happened or not: it explains nothing and contradicts nothing.
+//! Attempts that share an idempotency key form one effect. Its revision comes from an
+//! acknowledgement that reports a change, or from a read that saw its value with the route's
+//! revision. This works because every write in a test uses a unique value. An effect that was
+//! neither acknowledged nor read may or may not have happened, so it neither explains nor
+//! contradicts other events.
 
 use std::collections::HashMap;
 
 use super::operation::Operation;
 use crate::history::{Key, Kind, Op, Value};
 
-/// One write of some routes.
+/// A write to one or more routes, with all of its attempts.
 #[derive(Debug, Clone)]
 pub(crate) struct Effect<'a> {
-    /// The first attempt, for what is said about it.
+    /// The first attempt, which identifies the effect in messages.
     pub(crate) first: Operation<'a>,
     pub(crate) writes: &'a [(Key, Value)],
     pub(crate) preconditions: &'a [(Key, u64)],
     pub(crate) idempotency_key: Option<&'a str>,
     pub(crate) attempts: u32,
-    /// Where the first attempt began.
+    /// The history index at which the first attempt began.
     pub(crate) begin: u64,
-    /// By where it certainly had happened: the first acknowledgement, or the end of the first read that saw it.
+    /// The history index by which the write had definitely happened: its first acknowledgement, or
+    /// the end of the first read that saw it.
     pub(crate) end: u64,
     pub(crate) acknowledged: bool,
-    /// False where every attempt certainly did nothing.
+    /// False if every attempt definitely failed.
     pub(crate) possible: bool,
-    /// The revision that it made, where that is known.
+    /// The revision that the write created, if known.
     pub(crate) revision: Option<u64>,
-    /// A revision at which it certainly had happened; the highest number where none is known.
+    /// A revision by which the write had definitely happened, or `u64::MAX` if none is known.
     pub(crate) latest: u64,
-    /// Revisions that acknowledgements and reads gave for it beside `revision`, and where: each is a second effect.
+    /// Other revisions reported for this write, each with its location in the history. Each means
+    /// that the write was applied again.
     pub(crate) again: Vec<(u64, String)>,
 }
 
 impl Effect<'_> {
-    /// Whether it certainly happened.
+    /// Returns true if the write definitely happened.
     pub(crate) fn happened(&self) -> bool {
         self.acknowledged || self.revision.is_some() || self.latest != u64::MAX
     }
 
-    /// Words for it: `the write of 3=12 (events 4-9, process 2 at node 1)`.
+    /// Describes the effect, for example `the write of 3=12 (events 4-9, process 2 at node 1)`.
     pub(crate) fn name(&self) -> String {
         let writes = self
             .writes
@@ -66,17 +71,17 @@ impl Effect<'_> {
     }
 }
 
-/// All effects of a history, and who wrote which value.
+/// All effects of a history, indexed by the values that they wrote.
 #[derive(Debug)]
 pub(crate) struct Effects<'a> {
     pub(crate) all: Vec<Effect<'a>>,
     by_value: HashMap<(Key, Value), usize>,
-    /// What breaks the rule that every write writes another value: nothing could be judged by it.
+    /// Violations of the rule that every write uses a unique value, which the checkers rely on.
     pub(crate) wrong: Vec<String>,
 }
 
 impl<'a> Effects<'a> {
-    /// Gathers the writes, and from the reads what revisions they had.
+    /// Collects the writes, and infers their revisions from acknowledgements and reads.
     pub(crate) fn gather(operations: &[Operation<'a>]) -> Effects<'a> {
         let mut effects = Effects {
             all: Vec::new(),
@@ -108,7 +113,7 @@ impl<'a> Effects<'a> {
         effects
     }
 
-    /// The effect that wrote a value into a route.
+    /// Returns the index of the effect that wrote `value` to a route.
     pub(crate) fn writer(&self, key: Key, value: Value) -> Option<usize> {
         self.by_value.get(&(key, value)).copied()
     }
@@ -194,9 +199,9 @@ impl<'a> Effects<'a> {
             }
             Op::Request {
                 key,
-                answer: Some(answer),
+                response: Some(response),
             } => {
-                if let (Some(value), Some(revision)) = (answer.value, answer.revision)
+                if let (Some(value), Some(revision)) = (response.value, response.revision)
                     && let Some(at) = self.writer(*key, value)
                 {
                     self.all[at].latest = self.all[at].latest.min(revision);

@@ -1,7 +1,9 @@
-//! Fault windows: when which fault was on, where, and what it excuses.
+//! Fault windows: when each fault was active, which nodes it affected, and which failures it
+//! excuses.
 //!
-//! A window lasts from the moment a fault is asked for until its healing is done. The nemesis names its faults; what a name means to the
-//! checkers is decided here, by words in it, and a name that is not known excuses nothing.
+//! A window lasts from the invocation of a fault until its healing is complete. This module
+//! classifies faults by keywords in the names that the nemesis records. An unknown name excuses
+//! nothing.
 
 use std::collections::HashMap;
 
@@ -9,30 +11,32 @@ use super::operation::Operation;
 use crate::history::{Kind, Op};
 use crate::node_downtime::Down;
 
-/// What a fault does to the nodes that it names.
+/// The effect of a fault on its target nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Class {
-    /// No process runs, from the fault until it is healed: kill, crash, power cut.
+    /// The process is down until the fault is healed: a kill, crash or power cut.
     Down,
-    /// Stopped by a signal: no process answers, and none has died.
+    /// The process is stopped by a signal. It is alive but does not respond.
     Paused,
-    /// Stopped in good order and started again: nothing that was under way may fail.
+    /// A graceful restart, which must not fail requests in flight.
     Restart,
-    /// The node's data were damaged or taken away while it was down. It may have to stay away for ever.
+    /// The node's data was damaged or deleted while it was down. The node may never return.
     Data,
-    /// A member leaves for good.
+    /// The member leaves the cluster permanently.
     Removed,
-    /// Disk full, slow, stuck or broken: the process lives and serves on. Healing may restart it.
+    /// The disk is full, slow, stuck or broken. The process keeps serving, but healing may restart
+    /// it.
     Disk,
-    /// The backends themselves break: the gateway has to say so with 502, 503 or 504.
+    /// The backends fail, and the gateway must report this with 502, 503 or 504.
     Backend,
-    /// Everything else (networks, clocks, leader transfers, storms of changes): no proxied request may suffer.
+    /// Any other fault (network, clock, leader transfer, storm of changes). No proxied request may
+    /// fail.
     Other,
 }
 
-/// Words in names, the first that fits.
+/// Keywords in fault names, with their classes. The first match wins.
 const CLASSES: [(&str, Class); 26] = [
-    // kill -9, and started again at once.
+    // This fault is a kill -9 followed by an immediate start.
     ("restart-leader", Class::Down),
     ("backend", Class::Backend),
     ("wipe", Class::Data),
@@ -61,7 +65,7 @@ const CLASSES: [(&str, Class); 26] = [
     ("freeze", Class::Disk),
 ];
 
-/// What a fault's name means.
+/// Returns the class of the fault with this name.
 pub(crate) fn class_of(name: &str) -> Class {
     CLASSES
         .iter()
@@ -69,33 +73,34 @@ pub(crate) fn class_of(name: &str) -> Class {
         .map_or(Class::Other, |(_, class)| *class)
 }
 
-/// One fault, from where it was asked for to where it was healed. Times in nanoseconds since the test began.
+/// The period from a fault's invocation to its healing. Times are in nanoseconds since the start of
+/// the test.
 #[derive(Debug, Clone)]
 pub(crate) struct Window<'a> {
     pub(crate) name: &'a str,
     pub(crate) class: Class,
-    /// Empty for a fault of the whole cluster.
+    /// The affected nodes. Empty if the fault affects the whole cluster.
     pub(crate) nodes: &'a [u32],
-    /// What was said of it beside its nodes: the backends that it breaks.
+    /// Additional text recorded with the fault, such as the backends that it breaks.
     pub(crate) detail: &'a str,
     pub(crate) begin: u64,
-    /// When which node was down, where the fault met one after the other and said so.
+    /// The downtime of each node, if the fault stopped nodes in turn and recorded the times.
     pub(crate) downs: Vec<Down>,
-    /// When it had taken effect; none where it never did.
+    /// The time when the fault took effect, or `None` if it never did.
     pub(crate) effect: Option<u64>,
-    /// When its healing began; the end of time where it never did.
+    /// The time when healing began, or `u64::MAX` if it never did.
     pub(crate) healing: u64,
-    /// When its healing was done; the end of time where it never was.
+    /// The time when healing finished, or `u64::MAX` if it never did.
     pub(crate) end: u64,
 }
 
 impl Window<'_> {
-    /// Whether it meets a node.
+    /// Returns true if the fault affects `node`.
     pub(crate) fn hits(&self, node: u32) -> bool {
         self.nodes.is_empty() || self.nodes.contains(&node)
     }
 
-    /// Whether it is on at some time of a span.
+    /// Returns true if the fault is active at any time between `begin` and `end`.
     pub(crate) fn overlaps(&self, begin: u64, end: u64) -> bool {
         self.begin <= end && begin <= self.end
     }
@@ -108,14 +113,14 @@ pub(crate) struct Faults<'a> {
 }
 
 impl<'a> Faults<'a> {
-    /// Pairs faults with what healed them.
+    /// Pairs each fault with the operation that healed it.
     pub(crate) fn gather(operations: &[Operation<'a>]) -> Faults<'a> {
         let mut windows: Vec<Window<'a>> = Vec::new();
         for operation in operations {
             let Op::Fault { heals: false, .. } = operation.invoke.op else {
                 continue;
             };
-            // Which nodes it met may be known only from its effect.
+            // The affected nodes may be known only when the fault completes.
             let Op::Fault {
                 name,
                 nodes,
@@ -129,7 +134,7 @@ impl<'a> Faults<'a> {
                 .end
                 .filter(|end| end.kind == Kind::Ok)
                 .map(|end| end.time);
-            // One that certainly did not happen is over with its answer.
+            // The window of a fault that definitely failed ends with its completion event.
             let end = operation
                 .end
                 .filter(|end| end.kind == Kind::Fail)
@@ -184,14 +189,14 @@ impl<'a> Faults<'a> {
         Faults { windows }
     }
 
-    /// Whether a fault of a class ever met a node.
+    /// Returns true if a fault of this class ever affected `node`.
     pub(crate) fn ever_hit(&self, node: u32, class: Class) -> bool {
         self.windows
             .iter()
             .any(|window| window.class == class && window.effect.is_some() && window.hits(node))
     }
 
-    /// When each node was first meant to go down and come up again.
+    /// Returns the start of the first fault that restarted each node.
     pub(crate) fn first_restarts(&self) -> HashMap<u32, u64> {
         let mut first = HashMap::new();
         let restarts = |class| matches!(class, Class::Down | Class::Data | Class::Restart);
@@ -208,7 +213,8 @@ impl<'a> Faults<'a> {
         first
     }
 
-    /// The nodes that have to answer at the end: all but those that left, lost their data, or were never healed.
+    /// Returns the nodes that must respond at the end of the test. Excludes nodes whose removal or
+    /// data loss was never healed.
     pub(crate) fn survivors(&self, nodes: u32) -> Vec<u32> {
         let away = |node: u32| {
             self.windows
@@ -222,7 +228,7 @@ impl<'a> Faults<'a> {
         (1..=nodes).filter(|node| !away(*node)).collect()
     }
 
-    /// When the last of the faults was healed, if all were.
+    /// Returns the time when the last fault was healed, or `None` if any fault is still active.
     pub(crate) fn last_heal(&self) -> Option<u64> {
         self.windows
             .iter()
@@ -240,7 +246,7 @@ mod tests {
     use crate::check::operation::pair;
 
     #[test]
-    fn names_mean_what_the_matrix_means() {
+    fn fault_names_map_to_their_classes() {
         for (name, class) in [
             ("kill-majority", Class::Down),
             ("power-cut-all", Class::Down),
@@ -273,14 +279,14 @@ mod tests {
 
     #[test]
     fn a_window_lasts_until_its_healing_is_done() {
-        let mut story = HistoryBuilder::new();
-        story
+        let mut history = HistoryBuilder::new();
+        history
             .fault("kill", &[1])
             .fault("kill", &[2])
             .heal("kill", &[2])
             .nemesis("pause", &[3], false, Kind::Fail)
             .fault("clock", &[1]);
-        let (operations, _) = pair(&story.events);
+        let (operations, _) = pair(&history.events);
         let faults = Faults::gather(&operations);
         let ends: Vec<_> = faults
             .windows
@@ -302,13 +308,13 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_left_need_not_answer() {
-        let mut story = HistoryBuilder::new();
-        story
+    fn removed_node_need_not_respond() {
+        let mut history = HistoryBuilder::new();
+        history
             .fault("remove", &[3])
             .fault("wipe", &[2])
             .heal("wipe", &[2]);
-        let (operations, _) = pair(&story.events);
+        let (operations, _) = pair(&history.events);
         assert_eq!(Faults::gather(&operations).survivors(3), [1, 2]);
     }
 }

@@ -1,14 +1,14 @@
-//! Builds histories for the tests of checkers, event by event.
+//! Builds histories event by event, for the tests of the checkers.
 
 use super::complete::REQUIRED;
 use super::{judge, overall};
 use crate::history::{
-    Answered, Event, Key, Kind, Op, Polled, Process, Read, ReadAll, Stall, Value, Written,
+    Event, Key, Kind, Op, Polled, Process, ProxyResponse, Read, ReadAll, Stall, Value, Written,
     backend_of,
 };
 use crate::test::{Outcome, Results, Test, Verdict, Workload};
 
-/// A history that grows. Each event is a millisecond after the one before it.
+/// A history under construction. Consecutive events are one millisecond apart.
 #[derive(Debug, Default)]
 pub(crate) struct HistoryBuilder {
     pub(crate) events: Vec<Event>,
@@ -20,7 +20,7 @@ impl HistoryBuilder {
         HistoryBuilder::default()
     }
 
-    /// Time passes.
+    /// Advances the clock.
     pub(crate) fn wait(&mut self, millis: u64) -> &mut HistoryBuilder {
         self.millis += millis;
         self
@@ -31,7 +31,7 @@ impl HistoryBuilder {
             Process::Client(process),
             Kind::Invoke,
             Some(node),
-            asked(op),
+            invocation(op),
         )
     }
 
@@ -42,11 +42,15 @@ impl HistoryBuilder {
         kind: Kind,
         op: Op,
     ) -> &mut HistoryBuilder {
-        let op = if kind == Kind::Ok { op } else { asked(&op) };
+        let op = if kind == Kind::Ok {
+            op
+        } else {
+            invocation(&op)
+        };
         self.add(Process::Client(process), kind, Some(node), op)
     }
 
-    /// Begins and ends with nothing in between.
+    /// Adds an invocation, immediately followed by its completion.
     pub(crate) fn run(
         &mut self,
         process: u32,
@@ -65,27 +69,27 @@ impl HistoryBuilder {
         self.nemesis(name, nodes, false, Kind::Ok)
     }
 
-    /// A fault that says more than its nodes.
-    pub(crate) fn fault_told(
+    /// Adds a fault with a detail text.
+    pub(crate) fn fault_with_detail(
         &mut self,
         name: &str,
         nodes: &[u32],
         detail: &str,
     ) -> &mut HistoryBuilder {
-        self.nemesis_told(name, nodes, false, Kind::Ok, detail)
+        self.nemesis_with_detail(name, nodes, false, Kind::Ok, detail)
     }
 
     pub(crate) fn heal(&mut self, name: &str, nodes: &[u32]) -> &mut HistoryBuilder {
         self.nemesis(name, nodes, true, Kind::Ok)
     }
 
-    pub(crate) fn heal_told(
+    pub(crate) fn heal_with_detail(
         &mut self,
         name: &str,
         nodes: &[u32],
         detail: &str,
     ) -> &mut HistoryBuilder {
-        self.nemesis_told(name, nodes, true, Kind::Ok, detail)
+        self.nemesis_with_detail(name, nodes, true, Kind::Ok, detail)
     }
 
     pub(crate) fn nemesis(
@@ -95,10 +99,10 @@ impl HistoryBuilder {
         heals: bool,
         kind: Kind,
     ) -> &mut HistoryBuilder {
-        self.nemesis_told(name, nodes, heals, kind, "")
+        self.nemesis_with_detail(name, nodes, heals, kind, "")
     }
 
-    fn nemesis_told(
+    fn nemesis_with_detail(
         &mut self,
         name: &str,
         nodes: &[u32],
@@ -116,12 +120,12 @@ impl HistoryBuilder {
             .add(Process::Nemesis, kind, None, fault)
     }
 
-    /// The test is over, and the run itself saw nothing wrong.
+    /// Adds the end event, with passing verdicts from the runner.
     pub(crate) fn over(&mut self) -> &mut HistoryBuilder {
         self.over_with(Vec::new(), Vec::new())
     }
 
-    /// The same with what the run itself saw; where that leaves out what every run judges, it saw nothing wrong there.
+    /// Adds the end event with the given verdicts and stalls. Required verdicts default to a pass.
     pub(crate) fn over_with(
         &mut self,
         verdicts: Vec<Verdict>,
@@ -152,12 +156,12 @@ impl HistoryBuilder {
         self
     }
 
-    /// The outcome for an invariant, with what was said.
+    /// Returns the outcome and detail of a verdict.
     pub(crate) fn verdict(&self, name: &str) -> (Outcome, String) {
         verdict(&judge(&register(), &self.events), name)
     }
 
-    /// Asserts what the verdict for an invariant is, and that a violation is told with these words.
+    /// Asserts that a verdict has this outcome and that its detail contains `words`.
     #[track_caller]
     pub(crate) fn is(&self, name: &str, outcome: Outcome, words: &str) {
         let (found, detail) = self.verdict(name);
@@ -166,7 +170,7 @@ impl HistoryBuilder {
     }
 }
 
-/// The end of a whole history.
+/// Builds the end event of a complete history.
 pub(crate) fn end_of(before: &[Event], mut verdicts: Vec<Verdict>, stalls: Vec<Stall>) -> Op {
     for name in REQUIRED {
         if verdicts.iter().all(|verdict| verdict.name != name) {
@@ -184,7 +188,7 @@ pub(crate) fn end_of(before: &[Event], mut verdicts: Vec<Verdict>, stalls: Vec<S
     }
 }
 
-/// A test of three nodes without faults.
+/// Returns a three-node register test without faults.
 pub(crate) fn register() -> Test {
     Test {
         workload: Workload::Register,
@@ -206,7 +210,7 @@ pub(crate) fn verdict(results: &Results, name: &str) -> (Outcome, String) {
     (found.outcome, found.detail.clone())
 }
 
-/// Whether no invariant fails; what fails otherwise.
+/// Returns an error that lists the failed and unknown verdicts, unless the results pass.
 pub(crate) fn sound(results: &Results) -> Result<(), String> {
     let wrong = results
         .verdicts
@@ -221,8 +225,8 @@ pub(crate) fn sound(results: &Results) -> Result<(), String> {
     }
 }
 
-/// The operation as it is asked, without what came of it.
-pub(crate) fn asked(op: &Op) -> Op {
+/// Returns the operation without its result, as it appears in an invocation.
+pub(crate) fn invocation(op: &Op) -> Op {
     let mut op = op.clone();
     match &mut op {
         Op::Read { seen, .. } => *seen = None,
@@ -230,7 +234,7 @@ pub(crate) fn asked(op: &Op) -> Op {
         Op::ReadAll { seen } => *seen = None,
         Op::Poll { seen } => *seen = None,
         Op::Watch { seen, .. } => *seen = None,
-        Op::Request { answer, .. } => *answer = None,
+        Op::Request { response, .. } => *response = None,
         Op::Membership { .. } | Op::Fault { .. } | Op::End { .. } => {}
     }
     op
@@ -300,10 +304,10 @@ pub(crate) fn poll(revision: u64, digest: &str, life: u32) -> Op {
     }
 }
 
-/// A proxied request that a backend answered.
+/// Builds a proxied request with a response from a backend.
 pub(crate) fn request(key: Key, revision: u64, value: Value) -> Op {
     let backend = Some(backend_of(value));
-    let answer = Answered {
+    let response = ProxyResponse {
         status: 200,
         revision: Some(revision),
         value: Some(value),
@@ -313,13 +317,13 @@ pub(crate) fn request(key: Key, revision: u64, value: Value) -> Op {
     };
     Op::Request {
         key,
-        answer: Some(answer),
+        response: Some(response),
     }
 }
 
-/// A proxied request that the gateway answered itself.
+/// Builds a proxied request with a response from the gateway itself.
 pub(crate) fn refused(key: Key, status: u16, revision: Option<u64>) -> Op {
-    let answer = Answered {
+    let response = ProxyResponse {
         status,
         revision,
         value: None,
@@ -329,11 +333,11 @@ pub(crate) fn refused(key: Key, status: u16, revision: Option<u64>) -> Op {
     };
     Op::Request {
         key,
-        answer: Some(answer),
+        response: Some(response),
     }
 }
 
-/// A proxied request that the gateway answered itself, for something that a backend did.
+/// Builds a proxied request with an error response from the gateway that blames a backend.
 pub(crate) fn failed_upstream(
     key: Key,
     status: u16,
@@ -344,7 +348,7 @@ pub(crate) fn failed_upstream(
     let proxy_status = Some(format!(
         "raftgate; error={error}; details=\"service {backend}: it broke\""
     ));
-    let answer = Answered {
+    let response = ProxyResponse {
         status,
         revision: Some(revision),
         value: None,
@@ -354,6 +358,6 @@ pub(crate) fn failed_upstream(
     };
     Op::Request {
         key,
-        answer: Some(answer),
+        response: Some(response),
     }
 }

@@ -1,8 +1,9 @@
-//! I11: a rate limit holds for the whole cluster.
+//! Checks that a rate limit applies across the whole cluster (I11).
 //!
-//! The requests of a flood that passed are poured into one bucket, which leaks at the rate that the faults of the moment allow. It must never
-//! hold more than `(N + 1/5) b + (N - 1) R d`. A client under the limit is never refused, and a quota that is used up stays so, except around
-//! faults. Times are seconds since the test began.
+//! The admitted requests of a flood fill one leaky bucket, which drains at the rate that the active
+//! faults allow. Its level must never exceed `(N + 1/5) b + (N - 1) R d` for `N` nodes. Except
+//! around faults, a client under the limit is never refused, and an exhausted quota stays
+//! exhausted. Times are in seconds since the start of the test.
 
 use super::Finding;
 use super::fault::{Class, Faults, Window};
@@ -11,31 +12,32 @@ use crate::history::Event;
 use crate::report::LIMITS;
 use crate::test::{Outcome, Verdict};
 
-/// R: requests per second.
+/// The rate limit `R`, in requests per second.
 pub(crate) const RATE: u32 = 100;
-/// b of the flood. Small, so that the bound is tight enough to show a bug within one fault.
+/// The burst `b` of the flood's limit. It is small so that the bound is tight enough to reveal a
+/// bug within one fault.
 pub(crate) const FLOOD_BURST: u32 = 10;
-/// Its clients at each node: one alone stays under the limit on a slow machine.
+/// The number of flood clients per node. On a slow machine, a single client stays under the limit.
 pub(crate) const FLOOD_CLIENTS: u32 = 3;
-/// d: how old counts may be on a machine that nodes and clients share.
+/// The maximum age `d` of shared counts, on a machine that runs both nodes and clients.
 const COUNT_AGE: f64 = 0.15;
-/// Until a node notices that it cannot reach another.
+/// The maximum time for a node to notice that a peer is unreachable.
 const NOTICED_WITHIN: f64 = 1.3;
-/// From the end of a fault until members are connected again and have exchanged their levels.
+/// The maximum time after a fault until members have reconnected and exchanged their bucket levels.
 pub(crate) const SETTLES_WITHIN: f64 = 3.0;
 
-/// What a client does. Each role has its own limit.
+/// A client's traffic pattern. Each role has its own limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     /// Stays under the limit, and moves between nodes.
     Polite,
     /// Sends more than the limit to every node.
     Flood,
-    /// Used up a daily quota before the test began.
+    /// Exhausted a daily quota before the test began.
     Spent,
 }
 
-/// One response: the backend's, or 429.
+/// A response to a rate-limited request: either the backend's response or a 429.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Sample {
     pub(crate) role: Role,
@@ -52,7 +54,7 @@ fn covers(window: &Window<'_>, time: f64) -> bool {
     (seconds(window.begin)..seconds(window.end) + SETTLES_WITHIN).contains(&time)
 }
 
-/// How many times the limit may pass at `time`.
+/// Returns the multiple of the limit that the cluster may admit at `time`.
 fn allowance(windows: &[Window<'_>], time: f64, nodes: u32) -> f64 {
     let mut present = windows.iter().filter(|window| covers(window, time));
     let Some(window) = present.next() else {
@@ -77,7 +79,8 @@ fn allowance(windows: &[Window<'_>], time: f64, nodes: u32) -> f64 {
     }
 }
 
-/// The burst that one bucket would have needed for the flood, and when.
+/// Returns the burst that a single bucket would need to admit the same flood requests, and the time
+/// of that peak.
 fn burst_needed(samples: &[Sample], windows: &[Window<'_>], nodes: u32) -> (f64, f64) {
     let mut level = 0.0_f64;
     let mut before = 0.0;
@@ -97,7 +100,8 @@ fn burst_needed(samples: &[Sample], windows: &[Window<'_>], nodes: u32) -> (f64,
     worst
 }
 
-/// When all nodes may have lost their counts, which are in memory: each was restarted, with no calm in between.
+/// Returns the time when all nodes may have lost their in-memory counts, because each was restarted
+/// with no fault-free period in between.
 fn all_forgot(windows: &[Window<'_>], nodes: u32) -> f64 {
     let mut remembering: Vec<u32> = (1..=nodes).collect();
     for (index, window) in windows.iter().enumerate() {
@@ -117,7 +121,7 @@ fn all_forgot(windows: &[Window<'_>], nodes: u32) -> f64 {
     f64::MAX
 }
 
-/// Judges `samples`, which are in the order of their times, by the faults of `history`.
+/// Checks `samples`, which must be sorted by time, against the faults in `history`.
 pub(crate) fn check(samples: &[Sample], history: &[Event], nodes: u32) -> Verdict {
     let (operations, _) = pair(history);
     let mut windows = Faults::gather(&operations).windows;
@@ -129,7 +133,7 @@ pub(crate) fn check(samples: &[Sample], history: &[Event], nodes: u32) -> Verdic
 
 fn judge(samples: &[Sample], windows: &[Window<'_>], nodes: u32) -> Verdict {
     let members = f64::from(nodes);
-    // The request in flight of each client may have been admitted long before its response.
+    // Each client's request in flight may have been admitted long before its response arrived.
     let bound = (members + 0.2) * f64::from(FLOOD_BURST)
         + (members - 1.0) * f64::from(RATE) * COUNT_AGE
         + members * f64::from(FLOOD_CLIENTS);
@@ -167,14 +171,14 @@ fn judge(samples: &[Sample], windows: &[Window<'_>], nodes: u32) -> Verdict {
         .iter()
         .filter(|sample| sample.role == Role::Polite && !sample.passed)
         .count();
-    let what = format!(
+    let description = format!(
         "responses; {flood}; {refused} requests under the limit were refused around faults"
     );
     let Finding {
         mut outcome,
         mut detail,
         ..
-    } = Finding::of(LIMITS, samples.len() as u64, &what, &violations);
+    } = Finding::of(LIMITS, samples.len() as u64, &description, &violations);
     let was_seen = |wanted| calm().any(|sample| (sample.role, sample.passed) == wanted);
     if outcome != Outcome::Fail
         && ![
@@ -200,7 +204,7 @@ mod tests {
     use super::*;
     use crate::check::fault::class_of;
 
-    /// From 5 s to 10 s.
+    /// Builds a fault that lasts from 5 s to 10 s.
     fn fault(name: &'static str, nodes: &'static [u32]) -> Vec<Window<'static>> {
         let begin = 5_000_000_000;
         let end = 10_000_000_000;
@@ -217,7 +221,8 @@ mod tests {
         }]
     }
 
-    /// A flood of 400 requests per second for 20 s. Every fourth passes, and from 5 s to 10 s every `nth`.
+    /// Builds a flood of 400 requests per second for 20 s. Every fourth request is admitted, or
+    /// every `nth` between 5 s and 10 s.
     fn samples(nth: u32) -> Vec<Sample> {
         let flood = (0..8000).map(|index| {
             let passed = index
@@ -245,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_gets_what_the_fault_allows() {
+    fn flood_is_bounded_according_to_the_fault() {
         for (windows, nth, expected) in [
             (Vec::new(), 4, Outcome::Pass),
             (Vec::new(), 3, Outcome::Fail),

@@ -1,12 +1,18 @@
-//! Linearizability of single routes (I2), by search: `porcupine-rs`, an implementation of Wing and Gong's algorithm with Lowe's cache.
+//! Checks that each route is linearizable (I2). The search uses `porcupine-rs`, an implementation
+//! of Wing and Gong's algorithm with Lowe's cache.
 //!
-//! Each route is a register with revisions. That reads what the revision order says too, but by another way: it looks at nothing but one
-//! route and real time, and so it also judges where the global revision would be wrong.
+//! Each route is modelled as a register with revisions. This overlaps with the revision order
+//! check, but considers only one route and real time, so it works even if the global revision is
+//! wrong.
 //!
-//! A write with an unknown outcome that no read saw is left out. It may have happened unseen, but then an order exists without it: no two
-//! writes have the same value, and nobody can have asked for a revision that he never saw. (Where somebody did, such writes stay in.) One that
-//! was seen happened before the end of the first read that saw it. So nothing stays open for ever, the history of a route falls into
-//! pieces between which nothing is under way, and memory is bounded: the search remembers a bit an operation of a piece for each step.
+//! A write with an unknown outcome is omitted if no read saw it. It may have happened, but then a
+//! valid order also exists without it, because values are unique and no client can use an unseen
+//! revision as a precondition. (If a client did, such writes are kept.) A write that was seen
+//! happened before the end of the first read that saw it.
+//!
+//! As a result, no operation stays open indefinitely, and a route's history can be split into
+//! pieces wherever no operation is in flight. This bounds memory, because each search step stores
+//! one bit per operation in the piece.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::{Duration, Instant};
@@ -19,31 +25,33 @@ use super::operation::Operation;
 use crate::history::{Key, Op, Value};
 use crate::test::Outcome;
 
-/// How many operations a piece has at least, where the history can be cut.
+/// The minimum number of operations in a piece before the history is split.
 const PIECE_MIN: usize = 1_000;
 
-/// The largest piece that is searched: about 100 MB of memory where the first order tried is the right one.
+/// The maximum number of operations in a piece. Searching it takes about 100 MB if the first order
+/// tried is valid.
 const PIECE_MAX: usize = 30_000;
 
-/// What the search of one piece may remember before it is given up.
+/// The memory budget for searching one piece.
 const MEMORY_BYTES_MAX: usize = 1 << 30;
 
-/// How many steps a second it remembers at most, and what a step takes besides its bits. Measured, and rounded up.
-const STEPS_A_SECOND: usize = 500_000;
+/// The maximum number of search steps stored per second, and the size of a step without its bit
+/// set. Both are measured and rounded up.
+const STEPS_PER_SECOND: usize = 500_000;
 const STEP_BYTES: usize = 150;
 
-/// What a route may hold: its value and its own revision, where that is known.
+/// The state of a route: its value and, if known, its revision.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Held {
-    /// 0 where the route does not exist.
+struct RouteState {
+    /// The route's revision, or 0 if the route does not exist.
     revision: Option<u64>,
     value: Option<Value>,
 }
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// What earlier pieces left.
-    Begin(Held),
+    /// Sets the state that earlier pieces left.
+    Begin(RouteState),
     Read(Option<(u64, Value)>),
     Write {
         value: Value,
@@ -57,27 +65,27 @@ enum Step {
 struct Register;
 
 impl Model for Register {
-    type State = Held;
+    type State = RouteState;
     type Op = Step;
     type Metadata = ();
 
-    fn init() -> Held {
-        Held {
+    fn init() -> RouteState {
+        RouteState {
             revision: Some(0),
             value: None,
         }
     }
 
-    fn step(held: &Held, step: &Step) -> (bool, Held) {
+    fn step(state: &RouteState, step: &Step) -> (bool, RouteState) {
         match step {
             Step::Begin(begin) => (true, begin.clone()),
-            Step::Read(None) => (held.value.is_none(), held.clone()),
+            Step::Read(None) => (state.value.is_none(), state.clone()),
             Step::Read(Some((revision, value))) => {
-                let agrees = held.value == Some(*value)
-                    && held.revision.is_none_or(|known| known == *revision);
+                let agrees = state.value == Some(*value)
+                    && state.revision.is_none_or(|known| known == *revision);
                 (
                     agrees,
-                    Held {
+                    RouteState {
                         revision: Some(*revision),
                         value: Some(*value),
                     },
@@ -89,25 +97,25 @@ impl Model for Register {
                 precondition,
                 certain,
             } => {
-                let allowed = match (held.revision, precondition) {
-                    (Some(present), Some(asked)) => present == *asked,
+                let allowed = match (state.revision, precondition) {
+                    (Some(present), Some(expected)) => present == *expected,
                     _ => true,
                 };
-                let grows = match (held.revision, revision) {
+                let grows = match (state.revision, revision) {
                     (Some(present), Some(made)) => made > &present,
                     _ => true,
                 };
                 match (allowed && grows, certain) {
                     (true, _) => (
                         true,
-                        Held {
+                        RouteState {
                             revision: *revision,
                             value: Some(*value),
                         },
                     ),
-                    // Nothing says that it happened: here it did not.
-                    (false, false) => (true, held.clone()),
-                    (false, true) => (false, held.clone()),
+                    // The write is unconfirmed, so assume that it did not happen in this order.
+                    (false, false) => (true, state.clone()),
+                    (false, true) => (false, state.clone()),
                 }
             }
         }
@@ -120,18 +128,18 @@ struct Timed {
     begin: u64,
     end: u64,
     step: Step,
-    /// For what is said about it.
+    /// The operation's location in the history, for messages.
     place: String,
 }
 
-/// Searches an order for each route, within a time for all.
+/// Searches for a linear order of each route's operations. `timeout` covers all routes together.
 pub(crate) fn check(
     operations: &[Operation<'_>],
     effects: &Effects<'_>,
     timeout: Duration,
 ) -> Finding {
     let deadline = Instant::now() + timeout;
-    let mut looked_at = 0;
+    let mut checked = 0;
     let mut violations = Vec::new();
     let mut unknown = Vec::new();
     for (key, mut history) in by_route(operations, effects) {
@@ -141,7 +149,7 @@ pub(crate) fn check(
         {
             continue;
         }
-        looked_at += history.len() as u64;
+        checked += history.len() as u64;
         history.sort_by_key(|timed| timed.begin);
         match route(&history, deadline) {
             Ok(()) => {}
@@ -164,7 +172,7 @@ pub(crate) fn check(
     }
     Finding::of(
         "I2",
-        looked_at,
+        checked,
         "operations on single routes in a linear order",
         &violations,
     )
@@ -200,13 +208,13 @@ fn by_route(operations: &[Operation<'_>], effects: &Effects<'_>) -> BTreeMap<Key
                 .filter_map(|(key, _)| Some((*key, effect.revision?))),
         );
     }
-    let asked = effects
+    let expected = effects
         .all
         .iter()
         .filter(|effect| effect.happened())
         .flat_map(|effect| effect.preconditions);
-    let guessed: HashSet<Key> = asked
-        .filter(|asked| asked.1 > 0 && !revisions.contains(asked))
+    let guessed: HashSet<Key> = expected
+        .filter(|expected| expected.1 > 0 && !revisions.contains(expected))
         .map(|(key, _)| *key)
         .collect();
     for effect in effects
@@ -222,7 +230,7 @@ fn by_route(operations: &[Operation<'_>], effects: &Effects<'_>) -> BTreeMap<Key
             let precondition = effect
                 .preconditions
                 .iter()
-                .find(|(asked, _)| *asked == key)
+                .find(|(expected, _)| *expected == key)
                 .map(|(_, revision)| *revision);
             let step = Step::Write {
                 value,
@@ -242,53 +250,55 @@ fn by_route(operations: &[Operation<'_>], effects: &Effects<'_>) -> BTreeMap<Key
 }
 
 enum Stop {
-    /// Where the first operation ends that nothing explains.
+    /// The location of the first operation that no order explains.
     Illegal(String),
     Unknown(String),
 }
 
-/// Searches an order of one route's operations, sorted by their beginning, piece by piece.
+/// Searches for an order of one route's operations, piece by piece. `history` must be sorted by
+/// start.
 fn route(history: &[Timed], deadline: Instant) -> Result<(), Stop> {
-    let mut held = Register::init();
+    let mut state = Register::init();
     let mut from = 0;
     while from < history.len() {
         let to = cut(history, from);
         let piece = &history[from..to];
         if piece.len() > PIECE_MAX {
             return Err(Stop::Unknown(format!(
-                "{} operations without a pause are more than is searched",
+                "{} overlapping operations are too many to search",
                 piece.len()
             )));
         }
-        match search(&held, piece, deadline) {
+        match search(&state, piece, deadline) {
             CheckResult::Ok => {}
             CheckResult::Unknown => {
-                return Err(Stop::Unknown("no answer within the time for it".to_owned()));
+                return Err(Stop::Unknown("the search timed out".to_owned()));
             }
-            CheckResult::Illegal => return Err(Stop::Illegal(first(&held, piece, deadline))),
+            CheckResult::Illegal => return Err(Stop::Illegal(first(&state, piece, deadline))),
         }
-        held = piece.iter().fold(held, after);
+        state = piece.iter().fold(state, after);
         from = to;
     }
     Ok(())
 }
 
-/// Where the piece ends that begins at `from`: nothing is under way there.
+/// Returns the end of the piece that starts at `from`. No operation is in flight at that point.
 fn cut(history: &[Timed], from: usize) -> usize {
     let mut open_until = 0;
     for (at, timed) in history.iter().enumerate().skip(from) {
         if at - from >= PIECE_MIN && timed.begin > open_until {
             return at;
         }
-        // What a piece leaves is known only where all its writes have their revision.
+        // The state after a piece is known only if all of its writes have a known revision.
         let open = matches!(timed.step, Step::Write { revision: None, .. });
         open_until = open_until.max(if open { u64::MAX } else { timed.end });
     }
     history.len()
 }
 
-/// What a route holds after an operation of a piece that is in order: revisions grow, so the greatest one.
-fn after(held: Held, timed: &Timed) -> Held {
+/// Returns the route's state after an operation of a valid piece. Revisions increase, so the
+/// highest revision wins.
+fn after(state: RouteState, timed: &Timed) -> RouteState {
     match timed.step {
         Step::Write {
             value,
@@ -296,21 +306,21 @@ fn after(held: Held, timed: &Timed) -> Held {
             ..
         }
         | Step::Read(Some((revision, value)))
-            if Some(revision) > held.revision =>
+            if Some(revision) > state.revision =>
         {
-            Held {
+            RouteState {
                 revision: Some(revision),
                 value: Some(value),
             }
         }
-        _ => held,
+        _ => state,
     }
 }
 
-fn search(held: &Held, piece: &[Timed], deadline: Instant) -> CheckResult {
+fn search(state: &RouteState, piece: &[Timed], deadline: Instant) -> CheckResult {
     let left = deadline
         .saturating_duration_since(Instant::now())
-        .min(patience(piece.len()));
+        .min(search_timeout(piece.len()));
     if left.is_zero() {
         return CheckResult::Unknown;
     }
@@ -325,7 +335,7 @@ fn search(held: &Held, piece: &[Timed], deadline: Instant) -> CheckResult {
     calls.push(Call::<Register> {
         call_time: -2,
         return_time: -1,
-        ..call(0, 0, &Step::Begin(held.clone()))
+        ..call(0, 0, &Step::Begin(state.clone()))
     });
     calls.extend(
         piece
@@ -335,23 +345,23 @@ fn search(held: &Held, piece: &[Timed], deadline: Instant) -> CheckResult {
     check_operations_timeout(&calls, left)
 }
 
-/// How long a piece may be searched. The crate bounds its time and not its memory, so that time stands for both; an order that exists is
-/// found far sooner.
-fn patience(operations: usize) -> Duration {
-    let seconds = MEMORY_BYTES_MAX / (STEPS_A_SECOND * (STEP_BYTES + operations / 8));
+/// Returns the time limit for searching a piece. The crate cannot limit memory, so this limit is
+/// derived from the memory budget. If a valid order exists, it is found much sooner.
+fn search_timeout(operations: usize) -> Duration {
+    let seconds = MEMORY_BYTES_MAX / (STEPS_PER_SECOND * (STEP_BYTES + operations / 8));
     Duration::from_secs(u64::try_from(seconds).unwrap_or(u64::MAX).max(1))
 }
 
-/// The end of the first operation that no order explains. A history that has an order has one for each of its beginnings, so half and
-/// half again finds it.
-fn first(held: &Held, piece: &[Timed], deadline: Instant) -> String {
+/// Returns the location of the first operation that no order explains. Every prefix of a
+/// linearizable history is linearizable, so a binary search finds it.
+fn first(state: &RouteState, piece: &[Timed], deadline: Instant) -> String {
     let mut ends: Vec<(u64, &str)> = piece
         .iter()
         .map(|timed| (timed.end, timed.place.as_str()))
         .collect();
     ends.sort_unstable();
     let legal =
-        |end: &(u64, &str)| search(held, &until(piece, end.0), deadline) != CheckResult::Illegal;
+        |end: &(u64, &str)| search(state, &until(piece, end.0), deadline) != CheckResult::Illegal;
     let at = ends.partition_point(legal);
     ends.get(at)
         .or(ends.last())
@@ -359,7 +369,7 @@ fn first(held: &Held, piece: &[Timed], deadline: Instant) -> String {
         .unwrap_or_default()
 }
 
-/// The history as it was at a point: what ended later is unknown.
+/// Returns the history as it was at `point`. Operations that ended later have an unknown outcome.
 fn until(piece: &[Timed], point: u64) -> Vec<Timed> {
     let known = piece.iter().filter(|timed| timed.begin <= point);
     let cut = known.filter_map(|timed| match &timed.step {
@@ -394,8 +404,8 @@ mod tests {
     use crate::check::operation::pair;
     use crate::history::Kind;
 
-    fn judge(story: &HistoryBuilder) -> Finding {
-        let (operations, wrong) = pair(&story.events);
+    fn judge(history: &HistoryBuilder) -> Finding {
+        let (operations, wrong) = pair(&history.events);
         assert_eq!(wrong, Vec::<String>::new());
         check(
             &operations,
@@ -406,63 +416,63 @@ mod tests {
 
     #[test]
     fn an_order_is_found() {
-        let mut story = HistoryBuilder::new();
-        story
+        let mut history = HistoryBuilder::new();
+        history
             .begin(0, 1, &write(&[(1, 10)], 1))
             .ok(1, read(1, 0, None))
             .ok(1, read(1, 1, Some((1, 10))));
-        story
+        history
             .end(0, 1, Kind::Ok, write(&[(1, 10)], 1))
             .ok(2, write_if(&[(1, 11)], &[(1, 1)], 2));
-        story.run(3, 1, Kind::Info, write(&[(1, 12)], 0)).run(
+        history.run(3, 1, Kind::Info, write(&[(1, 12)], 0)).run(
             4,
             1,
             Kind::Info,
             write(&[(1, 13)], 0),
         );
-        story
+        history
             .ok(1, read(1, 2, Some((2, 11))))
             .ok(1, read(1, 4, Some((4, 13))))
             .run(1, 1, Kind::Fail, write(&[(1, 14)], 0));
-        assert_eq!(judge(&story).outcome, Outcome::Pass);
+        assert_eq!(judge(&history).outcome, Outcome::Pass);
     }
 
     #[test]
     fn no_order_is_found_and_its_first_event_is_named() {
-        let stale = |story: &mut HistoryBuilder| {
-            story
+        let stale = |history: &mut HistoryBuilder| {
+            history
                 .ok(0, write(&[(1, 10)], 1))
                 .ok(0, write(&[(1, 11)], 2))
                 .ok(1, read(1, 2, Some((1, 10))));
         };
-        let skipped = |story: &mut HistoryBuilder| {
-            story
+        let skipped = |history: &mut HistoryBuilder| {
+            history
                 .ok(0, write(&[(1, 10)], 1))
                 .ok(0, write(&[(1, 11)], 2))
                 .ok(0, write_if(&[(1, 12)], &[(1, 1)], 3));
         };
-        let back_and_forth = |story: &mut HistoryBuilder| {
-            story
+        let back_and_forth = |history: &mut HistoryBuilder| {
+            history
                 .begin(0, 1, &write(&[(1, 10)], 1))
                 .ok(1, read(1, 1, Some((1, 10))))
                 .ok(1, read(1, 1, None));
         };
-        for (what, tell) in [
+        for (name, build) in [
             ("stale", &stale as &dyn Fn(&mut HistoryBuilder)),
             ("skipped", &skipped),
             ("back and forth", &back_and_forth),
         ] {
-            let mut story = HistoryBuilder::new();
-            tell(&mut story);
-            let wrong = story.events.last().expect("a story").index;
-            let found = story
+            let mut history = HistoryBuilder::new();
+            build(&mut history);
+            let wrong = history.events.last().expect("the history has events").index;
+            let found = history
                 .ok(7, write(&[(1, 90)], 9))
                 .ok(7, read(1, 9, Some((9, 90))));
             let found = judge(found);
-            assert_eq!(found.outcome, Outcome::Fail, "{what}");
+            assert_eq!(found.outcome, Outcome::Fail, "{name}");
             assert!(
                 found.detail.contains(&format!("-{wrong}, process")),
-                "{what}: {}",
+                "{name}: {}",
                 found.detail
             );
         }
@@ -470,60 +480,60 @@ mod tests {
 
     #[test]
     fn a_revision_that_only_an_unseen_write_can_have_made() {
-        let mut story = HistoryBuilder::new();
-        story
+        let mut history = HistoryBuilder::new();
+        history
             .run(0, 1, Kind::Info, write(&[(1, 10)], 0))
             .ok(1, write_if(&[(1, 11)], &[(1, 4)], 5))
             .ok(1, read(1, 5, Some((5, 11))));
-        assert_eq!(judge(&story).outcome, Outcome::Pass);
-        let mut story = HistoryBuilder::new();
-        story
+        assert_eq!(judge(&history).outcome, Outcome::Pass);
+        let mut history = HistoryBuilder::new();
+        history
             .ok(1, write_if(&[(1, 11)], &[(1, 4)], 5))
             .ok(1, read(1, 5, Some((5, 11))));
-        assert_eq!(judge(&story).outcome, Outcome::Fail);
+        assert_eq!(judge(&history).outcome, Outcome::Fail);
     }
 
     #[test]
     fn long_histories_are_judged_in_pieces() {
-        let mut story = HistoryBuilder::new();
+        let mut history = HistoryBuilder::new();
         for revision in 1..=2_500 {
-            story
+            history
                 .ok(0, write(&[(1, revision)], revision))
                 .ok(1, read(1, revision, Some((revision, revision))));
         }
-        assert_eq!(judge(&story).outcome, Outcome::Pass);
-        story.ok(1, read(1, 2_500, Some((2_499, 2_499))));
-        assert_eq!(judge(&story).outcome, Outcome::Fail);
-        let held = story.ok(1, read(1, 2_500, None));
-        assert_eq!(judge(held).outcome, Outcome::Fail);
+        assert_eq!(judge(&history).outcome, Outcome::Pass);
+        history.ok(1, read(1, 2_500, Some((2_499, 2_499))));
+        assert_eq!(judge(&history).outcome, Outcome::Fail);
+        let state = history.ok(1, read(1, 2_500, None));
+        assert_eq!(judge(state).outcome, Outcome::Fail);
     }
 
     #[test]
-    fn no_time_is_unknown() {
-        let mut story = HistoryBuilder::new();
-        story
+    fn zero_timeout_is_unknown() {
+        let mut history = HistoryBuilder::new();
+        history
             .ok(0, write(&[(1, 10)], 1))
             .ok(1, read(1, 1, Some((1, 10))));
-        let (operations, _) = pair(&story.events);
+        let (operations, _) = pair(&history.events);
         assert_eq!(
             check(&operations, &Effects::gather(&operations), Duration::ZERO).outcome,
             Outcome::Unknown
         );
     }
 
-    /// Forty writes of which nobody knows whether they happened, some of which must have made a revision, and a read that nothing explains:
-    /// too many orders to try.
+    /// The history has 40 writes with unknown outcomes, some of which must have happened, and a
+    /// read that no order explains. There are too many orders to try.
     #[test]
-    fn a_search_without_end_is_given_up() {
-        let mut story = HistoryBuilder::new();
+    fn endless_search_times_out() {
+        let mut history = HistoryBuilder::new();
         for process in 0..40 {
-            story.run(process, 1, Kind::Info, write(&[(1, process.into())], 0));
+            history.run(process, 1, Kind::Info, write(&[(1, process.into())], 0));
         }
-        story
+        history
             .ok(50, write_if(&[(1, 90)], &[(1, 4)], 5))
             .ok(50, write_if(&[(1, 91)], &[(1, 4)], 6))
             .ok(50, read(1, 7, None));
-        let (operations, _) = pair(&story.events);
+        let (operations, _) = pair(&history.events);
         let began = Instant::now();
         let found = check(
             &operations,
@@ -537,7 +547,7 @@ mod tests {
             began.elapsed()
         );
         assert_eq!(
-            (patience(1_000), patience(30_000)),
+            (search_timeout(1_000), search_timeout(30_000)),
             (Duration::from_secs(7), Duration::from_secs(1))
         );
     }

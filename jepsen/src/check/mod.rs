@@ -1,12 +1,14 @@
-//! The checkers: from a history to a verdict.
+//! The checkers, which turn a history into verdicts.
 //!
-//! Events are paired into operations ([`operation`]); writes are gathered with what is known of their revisions ([`effect`]), and placed
-//! on one timeline a route ([`timeline`]). Each checker then says what it found as [`Finding`]s, one an invariant it speaks about;
-//! several may speak about one invariant, and the worst of them is its verdict.
+//! Events are paired into operations ([`operation`]). Writes are grouped and assigned their
+//! revisions ([`effect`]), then placed on one timeline per route ([`timeline`]). Each checker
+//! reports one [`Finding`] per invariant that it covers. If several checkers cover an invariant,
+//! the worst finding is the verdict.
 //!
-//! The history holds every write of the test's routes, from an empty table on: a value that nobody wrote is a violation. Times between
-//! operations are compared by the place of their events in the history: the runner adds an invocation before it sends, and an end
-//! after it received.
+//! The history contains every write to the test's routes, starting from an empty table, so reading
+//! a value that was never written is a violation. Operations are ordered by the positions of their
+//! events in the history. The runner records an invocation before it sends the request, and a
+//! completion after it receives the response.
 
 mod availability;
 mod complete;
@@ -42,26 +44,28 @@ use crate::history::Event;
 use crate::report;
 use crate::test::{Outcome, Results, Test, Verdict, Workload};
 
-/// How many violations a verdict tells of; the rest are counted.
+/// The maximum number of violations listed in a verdict. The rest are only counted.
 const SHOWN_MAX: usize = 5;
 
-/// How long the search for a linear order may take, for all routes together.
+/// The time limit of the linearizability search, for all routes together.
 const LINEAR_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Verdicts that fail where nothing comes after the faults, or too little came at all.
+/// The verdicts that can fail merely because the history was truncated.
 const NEED_THE_END: [&str; 3] = ["I8", "coverage", "operations"];
 
-/// Invariants that every test judges, for it polls what each node serves, writes and reads every route, and has requests at each proxy.
+/// The invariants that every test must cover, because it polls each node, writes and reads every
+/// route, and sends requests to each proxy.
 const IN_EVERY_TEST: [&str; 6] = ["I1", "I2", "I3", "I4", "I5", "I7"];
-/// The same where a fault took effect.
+/// The invariants that a test must also cover if a fault took effect.
 const IN_EVERY_FAULT: [&str; 1] = ["I6"];
-/// What is said where nothing was there to judge them by.
-const UNJUDGED: &str = "in this history, and every test has some: this invariant is not judged";
+/// The suffix for the detail of a required invariant that had no events to check.
+const UNJUDGED: &str =
+    "in this history, although every test should have some; this invariant was not checked";
 
-/// What one checker says about one invariant.
+/// One checker's result for one invariant.
 #[derive(Debug, Clone, PartialEq)]
 struct Finding {
-    /// `I1` ... `I10`, or what of the run itself was looked at.
+    /// The invariant (`I1` to `I10`), or the name of a check on the run itself.
     invariant: &'static str,
     outcome: Outcome,
     detail: String,
@@ -76,11 +80,17 @@ impl Finding {
         }
     }
 
-    /// Fails with the first violations; without any it passes, where something was looked at.
-    fn of(invariant: &'static str, looked_at: u64, what: &str, violations: &[String]) -> Finding {
-        match (violations.len(), looked_at) {
-            (0, 0) => Finding::new(invariant, Outcome::NotTested, format!("no {what}")),
-            (0, _) => Finding::new(invariant, Outcome::Pass, format!("{looked_at} {what}")),
+    /// Builds a finding that fails if there are violations, and lists the first few. Otherwise it
+    /// passes, or is `NotTested` if nothing was checked.
+    fn of(
+        invariant: &'static str,
+        checked: u64,
+        description: &str,
+        violations: &[String],
+    ) -> Finding {
+        match (violations.len(), checked) {
+            (0, 0) => Finding::new(invariant, Outcome::NotTested, format!("no {description}")),
+            (0, _) => Finding::new(invariant, Outcome::Pass, format!("{checked} {description}")),
             (count, _) => {
                 let shown = violations
                     .iter()
@@ -103,7 +113,7 @@ impl Finding {
     }
 }
 
-/// Judges a history, and adds what the run itself has judged.
+/// Checks a history, and adds the verdicts that the runner recorded.
 pub(crate) fn judge(test: &Test, history: &[Event]) -> Results {
     let (operations, mut wrong) = operation::pair(history);
     let effects = Effects::gather(&operations);
@@ -124,10 +134,10 @@ pub(crate) fn judge(test: &Test, history: &[Event]) -> Results {
         .iter_mut()
         .filter(|finding| finding.outcome == Outcome::Fail)
     {
-        // Excuses nothing.
-        finding
-            .detail
-            .push_str(&complete::of_worst_stall(complete::stalls(history).iter()));
+        // Stalls are reported for information only. They do not excuse a failure.
+        finding.detail.push_str(&complete::describe_worst_stall(
+            complete::stalls(history).iter(),
+        ));
     }
     let recovery = recovery::check(&operations, &faults, &nodes, complete::stalls(history));
     let numbers = numbers::of(
@@ -169,17 +179,18 @@ pub(crate) fn judge(test: &Test, history: &[Event]) -> Results {
     Results { verdicts, numbers }
 }
 
-/// Judges a history that may have been cut short: what fails there for want of events is unknown, and what happened is judged as ever.
+/// Checks a history that may be truncated. Verdicts that can fail because of missing events become
+/// unknown, and the others are unchanged.
 pub(crate) fn judge_again(test: &Test, history: &[Event]) -> Results {
     let mut results = judge(test, history);
     if complete::check(history).outcome != Outcome::Pass {
-        let wanting = |verdict: &&mut Verdict| {
+        let needs_more_events = |verdict: &&mut Verdict| {
             verdict.outcome == Outcome::Fail && NEED_THE_END.contains(&verdict.name.as_str())
         };
         results
             .verdicts
             .iter_mut()
-            .filter(wanting)
+            .filter(needs_more_events)
             .for_each(|verdict| verdict.outcome = Outcome::Unknown);
     }
     results
@@ -207,7 +218,8 @@ fn require_own_invariant(verdicts: &mut [Verdict], workload: Workload) {
     }
 }
 
-/// Of a whole history it is unknown what every test judges and this one has nothing to say about. One that was cut short is no pass anyway.
+/// Marks required invariants that were not tested as unknown. Only needed for a complete history,
+/// because a truncated history cannot pass.
 fn must_be_judged(verdicts: &mut [Verdict], had_faults: bool) {
     let must = |name: &str| {
         IN_EVERY_TEST.contains(&name) || (had_faults && IN_EVERY_FAULT.contains(&name))
@@ -221,11 +233,11 @@ fn must_be_judged(verdicts: &mut [Verdict], had_faults: bool) {
     }
 }
 
-/// One verdict an invariant: the worst that was found, with all that was said.
+/// Merges the findings into one verdict per invariant, with the worst outcome and all details.
 fn verdicts(findings: Vec<Finding>) -> Vec<Verdict> {
     let mut by_name: BTreeMap<(usize, &str), Vec<Finding>> = BTreeMap::new();
     for finding in findings {
-        // I2 before I10; the run itself last.
+        // Sort numerically (I2 before I10), with checks on the run itself last.
         let order = finding
             .invariant
             .strip_prefix('I')
@@ -252,7 +264,7 @@ fn verdicts(findings: Vec<Finding>) -> Vec<Verdict> {
     by_name.into_iter().map(verdict).collect()
 }
 
-/// The worst first.
+/// Returns a sort key that puts the worst outcome first.
 fn rank(outcome: Outcome) -> u8 {
     match outcome {
         Outcome::Fail => 0,
@@ -262,7 +274,8 @@ fn rank(outcome: Outcome) -> u8 {
     }
 }
 
-/// Whether the run passes: all verdicts are `Pass` or `NotTested`, and at least one is `Pass`.
+/// Returns the worst outcome. A run passes if all verdicts are `Pass` or `NotTested`, and at least
+/// one is `Pass`.
 pub(crate) fn overall(results: &Results) -> Outcome {
     results
         .verdicts

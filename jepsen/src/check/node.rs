@@ -1,4 +1,7 @@
-//! What nodes serve: the digest of a revision (I4), and that the served revision never goes back (I3).
+//! Checks the tables that nodes serve: equal revisions have equal digests (I4), and the served
+//! revision never decreases (I3).
+//!
+//! A *life* is one run of a node's process, from start to exit.
 
 use std::collections::HashMap;
 
@@ -7,10 +10,11 @@ use super::fault::{Class, Faults};
 use super::operation::Operation;
 use crate::history::{Event, Op};
 
-/// What may be missing after a restart without a quorum: the commits of this long before the end, in nanoseconds.
+/// The age, in nanoseconds, of the commits that a node may be missing after it restarts without a
+/// quorum.
 const UNSAVED_NANOS: u64 = 200_000_000;
 
-/// Equal revision means equal digest, at every node, in every life (I4).
+/// Checks that equal revisions have equal digests, across all nodes and restarts (I4).
 pub(crate) fn digests(operations: &[Operation<'_>]) -> Finding {
     let mut first: HashMap<u64, (&str, &Operation<'_>)> = HashMap::new();
     let mut compared = 0;
@@ -44,19 +48,19 @@ pub(crate) fn digests(operations: &[Operation<'_>]) -> Finding {
     )
 }
 
-/// What one life of a node has served.
+/// The revisions that a node served between two restarts.
 #[derive(Debug, Clone, Copy)]
 struct Life {
-    /// The greatest revision, and where its answer stands.
+    /// The highest revision served. `place` is the history index of that response.
     revision: u64,
     place: u64,
-    /// Time of the last sign of life.
+    /// The time of the last response.
     last: u64,
-    /// The greatest revision that is older than [`UNSAVED_NANOS`] before that sign.
+    /// The highest revision served at least [`UNSAVED_NANOS`] before the last response.
     saved: u64,
 }
 
-/// One answer about what a node serves.
+/// A response that shows which revision a node serves.
 struct Served<'a> {
     begin: &'a Event,
     end: &'a Event,
@@ -66,29 +70,29 @@ struct Served<'a> {
     operation: &'a Operation<'a>,
 }
 
-/// Within one life of a node the served revision never goes back, and a new life goes on from where the one before had been 200 ms
-/// before its end (I3). Lives that begin on damaged or wiped data are new beginnings.
+/// Checks that a node's served revision never decreases (I3). After a restart, it must be at least
+/// the revision served 200 ms before the node stopped, unless the node's data was damaged or wiped.
 pub(crate) fn served(operations: &[Operation<'_>], faults: &Faults<'_>) -> Finding {
-    let answers: Vec<Served<'_>> = operations.iter().filter_map(answer).collect();
+    let responses: Vec<Served<'_>> = operations.iter().filter_map(served_by).collect();
     let mut violations = Vec::new();
-    within_lives(&answers, &mut violations);
-    across_lives(&answers, faults, &mut violations);
+    within_lives(&responses, &mut violations);
+    across_lives(&responses, faults, &mut violations);
     Finding::of(
         "I3",
-        answers.len() as u64,
+        responses.len() as u64,
         "served revisions that never went back",
         &violations,
     )
 }
 
-fn answer<'a>(operation: &'a Operation<'a>) -> Option<Served<'a>> {
+fn served_by<'a>(operation: &'a Operation<'a>) -> Option<Served<'a>> {
     let (life, revision) = match operation.op() {
         Op::Poll { seen: Some(seen) } => (seen.life, seen.revision),
-        // An error may come from before there was a table.
+        // An error response may have been sent before the node had a table.
         Op::Request {
-            answer: Some(answer),
+            response: Some(response),
             ..
-        } if answer.status < 500 => (answer.life, answer.revision?),
+        } if response.status < 500 => (response.life, response.revision?),
         _ => return None,
     };
     let end = operation.end.filter(|_| operation.is_ok())?;
@@ -102,77 +106,77 @@ fn answer<'a>(operation: &'a Operation<'a>) -> Option<Served<'a>> {
     })
 }
 
-fn within_lives(answers: &[Served<'_>], violations: &mut Vec<String>) {
-    let mut marks: Vec<(u64, bool, usize)> = Vec::with_capacity(answers.len() * 2);
-    for (at, answer) in answers.iter().enumerate() {
-        marks.push((answer.begin.index, false, at));
-        marks.push((answer.end.index, true, at));
+fn within_lives(responses: &[Served<'_>], violations: &mut Vec<String>) {
+    let mut marks: Vec<(u64, bool, usize)> = Vec::with_capacity(responses.len() * 2);
+    for (at, response) in responses.iter().enumerate() {
+        marks.push((response.begin.index, false, at));
+        marks.push((response.end.index, true, at));
     }
     marks.sort_unstable();
     let mut greatest: HashMap<(u32, u32), (u64, usize)> = HashMap::new();
-    let mut at_begin: Vec<Option<(u64, usize)>> = vec![None; answers.len()];
+    let mut at_begin: Vec<Option<(u64, usize)>> = vec![None; responses.len()];
     for (_, ended, at) in marks {
-        let answer = &answers[at];
-        let life = (answer.node, answer.life);
+        let response = &responses[at];
+        let life = (response.node, response.life);
         if !ended {
             at_begin[at] = greatest.get(&life).copied();
             continue;
         }
         if let Some((revision, by)) = at_begin[at]
-            && answer.revision < revision
+            && response.revision < revision
         {
             violations.push(format!(
                 "{} was served revision {}, after {} was served {revision} in the same life",
-                answer.operation.place(),
-                answer.revision,
-                answers[by].operation.place()
+                response.operation.place(),
+                response.revision,
+                responses[by].operation.place()
             ));
         }
-        let known = greatest.entry(life).or_insert((answer.revision, at));
-        *known = (*known).max((answer.revision, at));
+        let known = greatest.entry(life).or_insert((response.revision, at));
+        *known = (*known).max((response.revision, at));
     }
 }
 
-fn across_lives(answers: &[Served<'_>], faults: &Faults<'_>, violations: &mut Vec<String>) {
+fn across_lives(responses: &[Served<'_>], faults: &Faults<'_>, violations: &mut Vec<String>) {
     let mut lives: HashMap<(u32, u32), Life> = HashMap::new();
-    let mut ended: Vec<&Served<'_>> = answers.iter().collect();
-    ended.sort_by_key(|answer| answer.end.index);
-    for answer in &ended {
+    let mut ended: Vec<&Served<'_>> = responses.iter().collect();
+    ended.sort_by_key(|response| response.end.index);
+    for response in &ended {
         let new = Life {
             revision: 0,
             place: 0,
             last: 0,
             saved: 0,
         };
-        let life = lives.entry((answer.node, answer.life)).or_insert(new);
-        life.last = life.last.max(answer.end.time);
-        if answer.revision > life.revision {
-            life.revision = answer.revision;
-            life.place = answer.end.index;
+        let life = lives.entry((response.node, response.life)).or_insert(new);
+        life.last = life.last.max(response.end.time);
+        if response.revision > life.revision {
+            life.revision = response.revision;
+            life.place = response.end.index;
         }
     }
-    for answer in &ended {
-        if let Some(life) = lives.get_mut(&(answer.node, answer.life))
-            && answer.end.time + UNSAVED_NANOS <= life.last
+    for response in &ended {
+        if let Some(life) = lives.get_mut(&(response.node, response.life))
+            && response.end.time + UNSAVED_NANOS <= life.last
         {
-            life.saved = life.saved.max(answer.revision);
+            life.saved = life.saved.max(response.revision);
         }
     }
-    for answer in &ended {
-        let before = answer
+    for response in &ended {
+        let before = response
             .life
             .checked_sub(1)
-            .and_then(|life| lives.get(&(answer.node, life)));
-        let Some(before) = before.filter(|_| !faults.ever_hit(answer.node, Class::Data)) else {
+            .and_then(|life| lives.get(&(response.node, life)));
+        let Some(before) = before.filter(|_| !faults.ever_hit(response.node, Class::Data)) else {
             continue;
         };
-        if answer.revision < before.saved {
+        if response.revision < before.saved {
             violations.push(format!(
                 "{} was served revision {} in life {}, and life {} had served {} more than 200 ms before its end",
-                answer.operation.place(),
-                answer.revision,
-                answer.life,
-                answer.life - 1,
+                response.operation.place(),
+                response.revision,
+                response.life,
+                response.life - 1,
                 before.saved
             ));
         }
@@ -187,16 +191,16 @@ mod tests {
 
     #[test]
     fn equal_revisions_have_equal_digests() {
-        let mut story = HistoryBuilder::new();
-        story
+        let mut history = HistoryBuilder::new();
+        history
             .run(0, 1, Kind::Ok, poll(1, "a", 1))
             .run(0, 2, Kind::Ok, poll(2, "b", 1))
             .is("I4", Outcome::NotTested, "");
-        story
+        history
             .run(0, 3, Kind::Ok, poll(1, "a", 2))
             .is("I4", Outcome::Pass, "1 digests");
-        story.run(0, 3, Kind::Ok, poll(2, "c", 2));
-        story.is(
+        history.run(0, 3, Kind::Ok, poll(2, "c", 2));
+        history.is(
             "I4",
             Outcome::Fail,
             "revision 2 has digest b (events 2-3, process 0 at node 2) and c (events 6-7",
@@ -204,41 +208,41 @@ mod tests {
     }
 
     #[test]
-    fn a_life_never_goes_back() {
-        let mut story = HistoryBuilder::new();
-        story
+    fn served_revision_never_decreases_within_a_life() {
+        let mut history = HistoryBuilder::new();
+        history
             .run(0, 1, Kind::Ok, poll(5, "a", 1))
             .run(0, 2, Kind::Ok, poll(4, "b", 1));
-        story
+        history
             .begin(1, 1, &poll(6, "c", 1))
             .run(0, 1, Kind::Ok, poll(7, "d", 1))
             .end(1, 1, Kind::Ok, poll(6, "c", 1));
-        story.is("I3", Outcome::Pass, "4 served revisions");
-        story.run(0, 1, Kind::Ok, poll(6, "c", 1)).is(
+        history.is("I3", Outcome::Pass, "4 served revisions");
+        history.run(0, 1, Kind::Ok, poll(6, "c", 1)).is(
             "I3",
             Outcome::Fail,
             "was served revision 6, after",
         );
-        let mut story = HistoryBuilder::new();
-        story
+        let mut history = HistoryBuilder::new();
+        history
             .ok(3, write(&[(1, 10)], 5))
             .run(0, 1, Kind::Ok, poll(6, "a", 1))
             .run(0, 1, Kind::Ok, request(1, 5, 10));
-        story.is("I3", Outcome::Fail, "in the same life");
+        history.is("I3", Outcome::Fail, "in the same life");
     }
 
     #[test]
     fn a_new_life_may_miss_the_last_200_ms() {
         let lives = |fault: &str, served: u64| {
-            let mut story = HistoryBuilder::new();
-            story
+            let mut history = HistoryBuilder::new();
+            history
                 .run(0, 1, Kind::Ok, poll(5, "a", 1))
                 .wait(300)
                 .run(0, 1, Kind::Ok, poll(9, "b", 1))
                 .fault(fault, &[1])
                 .heal(fault, &[1]);
-            story.run(0, 1, Kind::Ok, poll(served, "", 2));
-            story
+            history.run(0, 1, Kind::Ok, poll(served, "", 2));
+            history
         };
         lives("kill", 9).is("I3", Outcome::Pass, "");
         lives("kill", 6).is("I3", Outcome::Pass, "");

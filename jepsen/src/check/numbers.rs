@@ -1,4 +1,4 @@
-//! The numbers of a run, for summaries and tables. Times are in seconds.
+//! The statistics of a run, for summaries and tables. Times are in seconds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::operation::Operation;
 use super::recovery::Recovery;
 use crate::history::{Kind, Op, Process};
 
-/// All of them, by name, in the order in which they are read.
+/// Returns all statistics by name, in display order.
 pub(crate) fn of(
     operations: &[Operation<'_>],
     effects: &Effects<'_>,
@@ -79,7 +79,7 @@ pub(crate) fn of(
     numbers.0
 }
 
-/// How long each proxied request took that was answered in a window of a fault of this name.
+/// Returns the latencies of the proxied requests that overlap a fault with this name.
 fn latencies(operations: &[Operation<'_>], faults: &Faults<'_>, name: &str) -> Vec<f64> {
     let windows = || {
         faults
@@ -101,10 +101,11 @@ fn latencies(operations: &[Operation<'_>], faults: &Faults<'_>, name: &str) -> V
     latencies
 }
 
-/// What 99 of 100 do not exceed; none of none.
-fn percentile_99(mut of: Vec<f64>) -> Option<f64> {
-    of.sort_unstable_by(f64::total_cmp);
-    of.get((of.len() * 99).div_ceil(100).checked_sub(1)?)
+/// Returns the 99th percentile, or `None` if there are no values.
+fn percentile_99(mut values: Vec<f64>) -> Option<f64> {
+    values.sort_unstable_by(f64::total_cmp);
+    values
+        .get((values.len() * 99).div_ceil(100).checked_sub(1)?)
         .copied()
 }
 
@@ -119,7 +120,7 @@ impl Numbers {
         self.0.push((name.to_owned(), count as f64));
     }
 
-    /// The median and the greatest of sorted times; nothing of none.
+    /// Adds the median and maximum of `sorted`, unless it is empty.
     fn spread(&mut self, name: &str, sorted: &[f64]) {
         if let (Some(median), Some(greatest)) = (
             sorted.get(sorted.len().saturating_sub(1) / 2),
@@ -137,22 +138,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_latency_of_a_window_is_of_its_requests_alone() {
-        let mut story = HistoryBuilder::new();
-        let slow = |story: &mut HistoryBuilder, millis: u64| {
-            story.begin(1, 1, &request(1, 0, 10)).wait(millis).end(
+    fn window_latency_counts_only_requests_in_the_window() {
+        let mut history = HistoryBuilder::new();
+        let slow = |history: &mut HistoryBuilder, millis: u64| {
+            history.begin(1, 1, &request(1, 0, 10)).wait(millis).end(
                 1,
                 1,
                 Kind::Ok,
                 request(1, 0, 10),
             );
         };
-        slow(&mut story, 5_000);
-        story.fault("huge-change", &[]);
-        (0..99).for_each(|_| slow(&mut story, 9));
-        slow(&mut story, 899);
-        story.heal("huge-change", &[]);
-        let results = crate::check::judge(&register(), &story.events);
+        slow(&mut history, 5_000);
+        history.fault("huge-change", &[]);
+        (0..99).for_each(|_| slow(&mut history, 9));
+        slow(&mut history, 899);
+        history.heal("huge-change", &[]);
+        let results = crate::check::judge(&register(), &history.events);
         let p99 = results
             .numbers
             .iter()

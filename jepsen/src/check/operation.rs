@@ -1,32 +1,32 @@
-//! Operations: an invocation and what became of it, paired from the events.
+//! Pairs invocation and completion events into operations.
 //!
-//! A history that does not pair is the suite's own fault, never the gateway's, and no checker can say anything about it: what is wrong
-//! with it is told apart, as the verdict `history`.
+//! Events that cannot be paired indicate a bug in the suite, not in the gateway, and make the other
+//! checks meaningless. Such errors are reported separately, in the `history` verdict.
 
 use std::collections::{BTreeSet, HashMap};
 
 use crate::history::{Event, Kind, Op, Process};
 
-/// One operation, from its invocation to its end.
+/// An invocation and its completion.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Operation<'a> {
     pub(crate) invoke: &'a Event,
-    /// None where the history stops before it.
+    /// The completion, or `None` if the history ends first.
     pub(crate) end: Option<&'a Event>,
 }
 
 impl<'a> Operation<'a> {
-    /// How it ended; unknown where it never did.
+    /// Returns the outcome, which is unknown (`Info`) if the operation never completed.
     pub(crate) fn outcome(&self) -> Kind {
         self.end.map_or(Kind::Info, |end| end.kind)
     }
 
-    /// Whether it certainly happened.
+    /// Returns true if the operation definitely succeeded.
     pub(crate) fn is_ok(&self) -> bool {
         self.outcome() == Kind::Ok
     }
 
-    /// What was asked and, where it happened, what came of it.
+    /// Returns the operation, including its result if it succeeded.
     pub(crate) fn op(&self) -> &'a Op {
         match self.end {
             Some(end) if end.kind == Kind::Ok => &end.op,
@@ -34,17 +34,17 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// The node that was asked.
+    /// Returns the node that received the request.
     pub(crate) fn node(&self) -> Option<u32> {
         self.invoke.node.or(self.end.and_then(|end| end.node))
     }
 
-    /// Where in the history it began.
+    /// Returns the history index of the invocation.
     pub(crate) fn begin(&self) -> u64 {
         self.invoke.index
     }
 
-    /// Where in the history its answer came; the end of time for one without a certain outcome.
+    /// Returns the history index of the completion, or `u64::MAX` if the outcome is unknown.
     pub(crate) fn finish(&self) -> u64 {
         match self.end {
             Some(end) if end.kind != Kind::Info => end.index,
@@ -52,7 +52,8 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// What a reader of the verdict looks for in the history: `events 4-9, process 2 at node 1`.
+    /// Describes the operation's location in the history, such as
+    /// `events 4-9, process 2 at node 1`.
     pub(crate) fn place(&self) -> String {
         let process = match self.invoke.process {
             Process::Client(number) => format!("process {number}"),
@@ -75,19 +76,20 @@ impl<'a> Operation<'a> {
     }
 }
 
-/// Pairs the events. The second is what is wrong with the history, empty for a well-formed one.
+/// Pairs the events into operations. Also returns a list of errors, which is empty for a
+/// well-formed history.
 pub(crate) fn pair(history: &[Event]) -> (Vec<Operation<'_>>, Vec<String>) {
     let mut operations: Vec<Operation<'_>> = Vec::with_capacity(history.len() / 2 + 1);
     let mut open: HashMap<Process, usize> = HashMap::new();
     let mut faults: Vec<usize> = Vec::new();
     let mut retired: HashMap<Process, u64> = HashMap::new();
-    let mut wrong = Vec::new();
+    let mut errors = Vec::new();
     let mut last: Option<(u64, u64)> = None;
     for event in history {
         if let Some((index, time)) = last
             && (event.index <= index || event.time < time)
         {
-            wrong.push(format!(
+            errors.push(format!(
                 "event {} does not come after event {index} in index and time",
                 event.index
             ));
@@ -99,7 +101,7 @@ pub(crate) fn pair(history: &[Event]) -> (Vec<Operation<'_>>, Vec<String>) {
         let fault = matches!(event.op, Op::Fault { .. });
         if event.kind == Kind::Invoke {
             if let Some(at) = retired.get(&event.process) {
-                wrong.push(format!(
+                errors.push(format!(
                     "event {}: its process must not go on after the unknown outcome of event {at}",
                     event.index
                 ));
@@ -107,7 +109,7 @@ pub(crate) fn pair(history: &[Event]) -> (Vec<Operation<'_>>, Vec<String>) {
             if fault {
                 faults.push(operations.len());
             } else if let Some(before) = open.insert(event.process, operations.len()) {
-                wrong.push(format!(
+                errors.push(format!(
                     "event {}: its process is still busy with event {}",
                     event.index,
                     operations[before].begin()
@@ -119,7 +121,8 @@ pub(crate) fn pair(history: &[Event]) -> (Vec<Operation<'_>>, Vec<String>) {
             });
             continue;
         }
-        // Faults overlap and share one process: the oldest open one with the same nodes is the one that ends.
+        // Faults overlap and share one process, so a completion belongs to the oldest open fault
+        // with the same nodes.
         let begun = if fault {
             faults
                 .iter()
@@ -129,24 +132,24 @@ pub(crate) fn pair(history: &[Event]) -> (Vec<Operation<'_>>, Vec<String>) {
             open.remove(&event.process)
         };
         match begun {
-            Some(at) if same_question(&operations[at].invoke.op, &event.op) => {
+            Some(at) if same_request(&operations[at].invoke.op, &event.op) => {
                 operations[at].end = Some(event)
             }
-            Some(at) => wrong.push(format!(
-                "event {} does not end what event {} asked",
+            Some(at) => errors.push(format!(
+                "event {} does not match its invocation, event {}",
                 event.index,
                 operations[at].begin()
             )),
-            None => wrong.push(format!("event {} ends nothing that was begun", event.index)),
+            None => errors.push(format!("event {} has no invocation", event.index)),
         }
-        if event.kind == Kind::Ok && !is_answered(&event.op) {
-            wrong.push(format!("event {} is ok and carries no answer", event.index));
+        if event.kind == Kind::Ok && !has_result(&event.op) {
+            errors.push(format!("event {} is ok but has no result", event.index));
         }
         if event.kind == Kind::Info && matches!(event.process, Process::Client(_)) {
             retired.insert(event.process, event.index);
         }
     }
-    (operations, wrong)
+    (operations, errors)
 }
 
 fn same_fault(begun: &Op, ended: &Op) -> bool {
@@ -162,14 +165,14 @@ fn same_fault(begun: &Op, ended: &Op) -> bool {
                 ..
             },
         ) => {
-            // Which nodes a fault meets (the leader, say) may be known only once it has taken effect.
+            // A fault's target (the leader, for example) may be known only after it takes effect.
             name == name_ended && heals == heals_ended && (nodes == nodes_ended || nodes.is_empty())
         }
         _ => false,
     }
 }
 
-fn same_question(begun: &Op, ended: &Op) -> bool {
+fn same_request(begun: &Op, ended: &Op) -> bool {
     match (begun, ended) {
         (Op::Read { keys, .. }, Op::Read { keys: ended, .. }) => keys == ended,
         (
@@ -201,7 +204,7 @@ fn same_question(begun: &Op, ended: &Op) -> bool {
     }
 }
 
-fn is_answered(op: &Op) -> bool {
+fn has_result(op: &Op) -> bool {
     match op {
         Op::Read { keys, seen } => seen
             .as_ref()
@@ -210,12 +213,12 @@ fn is_answered(op: &Op) -> bool {
         Op::ReadAll { seen } => seen.is_some(),
         Op::Poll { seen } => seen.is_some(),
         Op::Watch { seen, .. } => seen.is_some(),
-        Op::Request { answer, .. } => answer.is_some(),
+        Op::Request { response, .. } => response.is_some(),
         Op::Membership { .. } | Op::Fault { .. } | Op::End { .. } => true,
     }
 }
 
-/// Nodes that are, or may be, no members any more at the end.
+/// Returns the nodes that were, or may have been, removed from the cluster.
 pub(crate) fn left(operations: &[Operation<'_>]) -> BTreeSet<u32> {
     let leaves = |operation: &Operation<'_>| match operation.op() {
         Op::Membership { leaves, .. } if operation.outcome() != Kind::Fail => *leaves,
@@ -232,13 +235,13 @@ mod tests {
 
     #[test]
     fn an_operation_has_an_end_or_none() {
-        let mut story = HistoryBuilder::new();
-        story
+        let mut history = HistoryBuilder::new();
+        history
             .begin(0, 1, &read(1, 0, None))
             .begin(1, 2, &write(&[(1, 10)], 1))
             .end(0, 1, Kind::Ok, read(1, 0, None));
-        let (operations, wrong) = pair(&story.events);
-        assert_eq!(wrong, Vec::<String>::new());
+        let (operations, errors) = pair(&history.events);
+        assert_eq!(errors, Vec::<String>::new());
         assert_eq!(
             operations.iter().map(Operation::place).collect::<Vec<_>>(),
             [
@@ -253,33 +256,33 @@ mod tests {
     }
 
     #[test]
-    fn who_was_removed_or_may_have_been_is_no_member_at_the_end() {
+    fn possibly_removed_nodes_are_not_members_at_the_end() {
         let change = |leaves| Op::Membership {
             change: String::new(),
             leaves,
         };
-        let mut story = HistoryBuilder::new();
-        story
+        let mut history = HistoryBuilder::new();
+        history
             .run(0, 1, Kind::Ok, change(Some(1)))
             .run(1, 1, Kind::Info, change(Some(2)))
             .run(2, 1, Kind::Fail, change(Some(3)));
-        story.run(3, 1, Kind::Ok, change(None));
-        assert_eq!(left(&pair(&story.events).0), BTreeSet::from([1, 2]));
+        history.run(3, 1, Kind::Ok, change(None));
+        assert_eq!(left(&pair(&history.events).0), BTreeSet::from([1, 2]));
     }
 
     #[test]
     fn faults_overlap() {
-        let mut story = HistoryBuilder::new();
-        story
+        let mut history = HistoryBuilder::new();
+        history
             .fault("kill", &[1])
             .fault("kill", &[2])
             .heal("kill", &[1])
             .heal("kill", &[2]);
-        assert!(pair(&story.events).0.iter().all(Operation::is_ok));
+        assert!(pair(&history.events).0.iter().all(Operation::is_ok));
     }
 
     #[test]
-    fn a_history_that_does_not_pair_is_the_suites_own_fault() {
+    fn unpaired_events_fail_the_history_verdict() {
         let mut busy = HistoryBuilder::new();
         busy.begin(0, 1, &poll(1, "a", 1))
             .begin(0, 1, &poll(1, "a", 1));
@@ -292,13 +295,17 @@ mod tests {
         nothing.end(0, 1, Kind::Ok, poll(1, "a", 1)).is(
             "history",
             Outcome::Fail,
-            "event 0 ends nothing",
+            "event 0 has no invocation",
         );
         let mut other = HistoryBuilder::new();
         other
             .begin(0, 1, &poll(1, "a", 1))
             .end(0, 1, Kind::Ok, read(1, 0, None))
-            .is("history", Outcome::Fail, "does not end what event 0 asked");
+            .is(
+                "history",
+                Outcome::Fail,
+                "does not match its invocation, event 0",
+            );
         let mut retired = HistoryBuilder::new();
         retired
             .run(0, 1, Kind::Info, poll(1, "a", 1))
@@ -307,7 +314,7 @@ mod tests {
         let mut unanswered = HistoryBuilder::new();
         unanswered
             .ok(0, Op::Poll { seen: None })
-            .is("history", Outcome::Fail, "carries no answer");
+            .is("history", Outcome::Fail, "has no result");
         let mut disordered = HistoryBuilder::new();
         disordered.ok(0, poll(1, "a", 1)).events[1].index = 0;
         disordered.is(

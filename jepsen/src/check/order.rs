@@ -1,8 +1,10 @@
-//! The order of revisions in real time (I2), and that a restarted node does not answer from before what was acknowledged (I3).
+//! Checks that revisions follow real time (I2), and that a restarted node's reads include all
+//! acknowledged writes (I3).
 //!
-//! A revision is the place of a write in the one order that all nodes agree on. So no two writes have the same; a write that began after
-//! something was answered at revision R has a greater one; and a read that began after it is answered at R or later. This is strict
-//! serializability of transactions, as far as revisions tell it, at the cost of a sort.
+//! A revision is a write's position in the total order that all nodes agree on, so no two writes
+//! share a revision. After a response at revision R, every new write must get a higher revision,
+//! and every new read must see R or later. This checks strict serializability, as far as revisions
+//! reveal it, at the cost of one sort.
 
 use std::collections::HashMap;
 
@@ -12,10 +14,10 @@ use super::fault::Faults;
 use super::operation::Operation;
 use crate::history::Op;
 
-/// The greatest revision that was answered, and by which operation.
+/// The highest revision in any response so far, and the index of its operation.
 type Floor = Option<(u64, usize)>;
 
-/// Checks that revisions are unique and grow in real time.
+/// Checks that revisions are unique and increase in real time.
 pub(crate) fn check(
     operations: &[Operation<'_>],
     effects: &Effects<'_>,
@@ -30,8 +32,8 @@ pub(crate) fn check(
     [
         Finding::of(
             "I2",
-            found.looked_at,
-            "answers in the order of their revisions",
+            found.checked,
+            "responses in revision order",
             &found.violations,
         ),
         Finding::of(
@@ -45,17 +47,17 @@ pub(crate) fn check(
 
 #[derive(Default)]
 struct Found {
-    /// When each node was first restarted.
+    /// The time of each node's first restart.
     restarts: HashMap<u32, u64>,
-    looked_at: u64,
+    checked: u64,
     violations: Vec<String>,
-    /// Reads of nodes that had been restarted.
+    /// The number of reads from nodes that had been restarted.
     after_restart: u64,
     stale_after_restart: Vec<String>,
 }
 
 impl Found {
-    /// A read, or a write that changed nothing, and what was answered before it began.
+    /// Records a read or a write that changed nothing. `stale` describes the violation, if any.
     fn read(&mut self, operation: &Operation<'_>, stale: Option<String>) {
         let restarted = operation.node().and_then(|node| self.restarts.get(&node));
         if restarted.is_some_and(|restarted| *restarted <= operation.invoke.time) {
@@ -84,12 +86,12 @@ fn repeated(effects: &Effects<'_>) -> Vec<String> {
     violations
 }
 
-/// Walks the history once, with the greatest revision that was answered so far.
+/// Scans the history once, tracking the highest revision in any response so far.
 fn sweep(operations: &[Operation<'_>], effects: &Effects<'_>, found: &mut Found) {
     let mut marks: Vec<(u64, bool, usize)> = Vec::with_capacity(operations.len() * 2);
     for (at, operation) in operations.iter().enumerate() {
         marks.push((operation.begin(), false, at));
-        if operation.is_ok() && answered_at(operation.op()).is_some() {
+        if operation.is_ok() && response_revision(operation.op()).is_some() {
             marks.push((operation.finish(), true, at));
         }
     }
@@ -106,11 +108,12 @@ fn sweep(operations: &[Operation<'_>], effects: &Effects<'_>, found: &mut Found)
             }
             continue;
         }
-        let Some((revision, changed)) = answered_at(operation.op()) else {
+        let Some((revision, changed)) = response_revision(operation.op()) else {
             continue;
         };
-        found.looked_at += 1;
-        // A changing write is judged below, once, from its first attempt on: a retry is told the revision that it made long ago.
+        found.checked += 1;
+        // Writes that change the table are checked below, against their first attempt, because a
+        // retry returns the original revision.
         if !changed {
             let stale = at_begin[at].filter(|(least, _)| revision < *least).map(|(least, by)| {
                 let place = operation.place();
@@ -135,9 +138,9 @@ let before = operations[by].place();
     }
 }
 
-/// The revision that an answer was given at, and whether it made that revision. Polls and proxied requests are answered from what the
-/// node has, which may be old: they say nothing here.
-fn answered_at(op: &Op) -> Option<(u64, bool)> {
+/// Returns the revision of a response, and whether the operation created that revision. Returns
+/// `None` for polls and proxied requests, which are served from local state that may be stale.
+fn response_revision(op: &Op) -> Option<(u64, bool)> {
     match op {
         Op::Read {
             seen: Some(seen), ..
@@ -158,61 +161,61 @@ mod tests {
 
     #[test]
     fn overlapping_operations_may_come_in_any_order() {
-        let mut story = HistoryBuilder::new();
-        story
+        let mut history = HistoryBuilder::new();
+        history
             .begin(0, 1, &write(&[(1, 10)], 2))
             .begin(1, 2, &write(&[(1, 11)], 1));
-        story
+        history
             .begin(2, 3, &read(1, 0, None))
             .end(0, 1, Kind::Ok, write(&[(1, 10)], 2));
-        story
+        history
             .end(1, 2, Kind::Ok, write(&[(1, 11)], 1))
             .end(2, 3, Kind::Ok, read(1, 0, None));
-        story
+        history
             .ok(3, read(1, 2, Some((2, 10))))
-            .is("I2", Outcome::Pass, "4 answers");
+            .is("I2", Outcome::Pass, "4 responses");
     }
 
     #[test]
-    fn a_read_after_an_answer_is_not_older() {
-        let mut story = HistoryBuilder::new();
-        story.ok(0, write(&[(1, 10)], 4)).ok(1, read(2, 3, None));
-        story.is(
+    fn read_is_not_older_than_an_earlier_response() {
+        let mut history = HistoryBuilder::new();
+        history.ok(0, write(&[(1, 10)], 4)).ok(1, read(2, 3, None));
+        history.is(
             "I2",
             Outcome::Fail,
             "stale: events 2-3, process 1 at node 1 was answered at revision 3, after events 0-1",
         );
-        let mut story = HistoryBuilder::new();
-        story
+        let mut history = HistoryBuilder::new();
+        history
             .ok(0, read(1, 5, None))
             .ok(1, read(2, 4, None))
             .is("I2", Outcome::Fail, "stale");
     }
 
     #[test]
-    fn a_restarted_node_answers_from_all_that_was_acknowledged() {
+    fn restarted_node_reads_all_acknowledged_writes() {
         for (read_at, outcome) in [(4, Outcome::Pass), (3, Outcome::Fail)] {
-            let mut story = HistoryBuilder::new();
-            story
+            let mut history = HistoryBuilder::new();
+            history
                 .ok(0, write(&[(1, 10)], 4))
                 .fault("power-cut-one", &[2])
                 .heal("power-cut-one", &[2]);
-            story.run(1, 1, Kind::Ok, read(2, 4, None)).is(
+            history.run(1, 1, Kind::Ok, read(2, 4, None)).is(
                 "I3",
                 Outcome::NotTested,
                 "no admin reads of restarted nodes",
             );
-            story
+            history
                 .run(1, 2, Kind::Ok, read(2, read_at, None))
                 .is("I3", outcome, "");
         }
     }
 
     #[test]
-    fn a_write_after_an_answer_makes_a_later_revision() {
-        let mut story = HistoryBuilder::new();
-        story.ok(0, read(2, 5, None)).ok(1, write(&[(1, 10)], 5));
-        story.is(
+    fn write_gets_a_higher_revision_than_an_earlier_response() {
+        let mut history = HistoryBuilder::new();
+        history.ok(0, read(2, 5, None)).ok(1, write(&[(1, 10)], 5));
+        history.is(
             "I2",
             Outcome::Fail,
             "began after events 0-1, process 0 at node 1 was at revision 5",
@@ -221,29 +224,29 @@ mod tests {
 
     #[test]
     fn no_two_writes_make_one_revision() {
-        let mut story = HistoryBuilder::new();
-        story
+        let mut history = HistoryBuilder::new();
+        history
             .begin(0, 1, &write(&[(1, 10)], 1))
             .begin(1, 1, &write(&[(2, 11)], 1));
-        story
+        history
             .end(0, 1, Kind::Ok, write(&[(1, 10)], 1))
             .end(1, 1, Kind::Ok, write(&[(2, 11)], 1));
-        story.is("I2", Outcome::Fail, "revision 1 was made twice");
+        history.is("I2", Outcome::Fail, "revision 1 was made twice");
     }
 
     #[test]
-    fn a_write_of_unknown_outcome_has_its_place_too() {
-        let mut story = HistoryBuilder::new();
-        story
+    fn write_with_unknown_outcome_is_ordered_too() {
+        let mut history = HistoryBuilder::new();
+        history
             .ok(0, read(2, 5, None))
             .run(1, 1, Kind::Info, write(&[(1, 10)], 0))
             .ok(0, read(1, 7, Some((6, 10))));
-        story.is("I2", Outcome::Pass, "");
-        let mut story = HistoryBuilder::new();
-        story
+        history.is("I2", Outcome::Pass, "");
+        let mut history = HistoryBuilder::new();
+        history
             .ok(0, read(2, 5, None))
             .run(1, 1, Kind::Info, write(&[(1, 10)], 0))
             .ok(0, read(1, 7, Some((4, 10))));
-        story.is("I2", Outcome::Fail, "began after");
+        history.is("I2", Outcome::Fail, "began after");
     }
 }

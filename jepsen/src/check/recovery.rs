@@ -1,7 +1,8 @@
-//! Recovery (I8): once all faults are healed the cluster takes writes again, and every node answers linearizable reads, within a bound.
+//! Checks recovery (I8). After all faults are healed, the cluster must accept writes and every node
+//! must serve linearizable reads within a time limit.
 //!
-//! Faults may overlap; what counts is the time at which none was on any more. Where the next fault began before the cluster had recovered,
-//! nothing can be said of that time, and it is left out; the last time is never left out.
+//! Faults may overlap, so recovery is measured from the moment when none is active. A recovery is
+//! skipped if the next fault began before it was complete. The last recovery is always checked.
 
 use std::collections::BTreeSet;
 
@@ -10,25 +11,25 @@ use super::operation::Operation;
 use super::{Finding, complete};
 use crate::history::{Key, Op, Stall};
 
-/// The bound, in nanoseconds.
+/// The maximum recovery time, in nanoseconds.
 const RECOVERY_NANOS_MAX: u64 = 30_000_000_000;
 
-/// The longest time without a write in a rolling restart.
+/// The maximum time without a successful write during a rolling restart.
 const ROLLING_GAP_SECONDS_MAX: f64 = 0.2;
 
-/// What came of it. Times in seconds, sorted.
+/// The findings and timings of the recovery check. Times are in seconds, and sorted.
 pub(crate) struct Recovery {
     pub(super) finding: Finding,
-    /// From the end of the faults until a write and a read at every node had succeeded.
+    /// The times from the end of the faults until a write, and a read at every node, succeeded.
     pub(crate) times: Vec<f64>,
-    /// The longest time without a successful write around each span of faults.
+    /// The longest time without a successful write around each period of faults.
     pub(crate) write_gaps: Vec<f64>,
-    /// The same around all rolling restarts and upgrades; none without one.
+    /// The longest write gap during any rolling restart or upgrade, or `None` if there was none.
     pub(crate) rolling_gap: Option<f64>,
     pub(super) rolling: Finding,
 }
 
-/// Measures every recovery, and judges each that was measured, and that the last one was complete.
+/// Measures each recovery, and checks that it was fast enough and that the last one completed.
 pub(crate) fn check(
     operations: &[Operation<'_>],
     faults: &Faults<'_>,
@@ -36,19 +37,20 @@ pub(crate) fn check(
     stalls: &[Stall],
 ) -> Recovery {
     let spans = spans(faults);
-    let is_answer = |op: &Op| matches!(op, Op::Read { .. } | Op::ReadAll { .. } | Op::Write { .. });
-    let answered = operations
+    let is_read_or_write =
+        |op: &Op| matches!(op, Op::Read { .. } | Op::ReadAll { .. } | Op::Write { .. });
+    let succeeded = operations
         .iter()
-        .filter(|operation| operation.is_ok() && is_answer(operation.op()));
-    let mut answers: Vec<(u64, &Operation<'_>)> = answered
+        .filter(|operation| operation.is_ok() && is_read_or_write(operation.op()));
+    let mut responses: Vec<(u64, &Operation<'_>)> = succeeded
         .filter_map(|operation| Some((operation.end?.time, operation)))
         .collect();
-    answers.sort_by_key(|(time, _)| *time);
+    responses.sort_by_key(|(time, _)| *time);
     let mut violations = Vec::new();
     let mut times = Vec::new();
     for (at, (_, healed)) in spans.iter().enumerate() {
         let next = spans.get(at + 1).map(|(begin, _)| *begin);
-        match recovered(&answers, nodes, *healed, next) {
+        match recovered(&responses, nodes, *healed, next) {
             Ok(when) => {
                 let took = when - healed;
                 times.push(seconds(took));
@@ -86,8 +88,8 @@ pub(crate) fn check(
     }
 }
 
-/// Each node hands its leadership over before it stops: no time without a write is longer than the bound, where nothing else is broken.
-/// When the machine did not let the suite run meanwhile is said beside it, and excuses nothing.
+/// Checks that writes continue during rolling restarts that overlap no other fault, since each node
+/// transfers leadership before it stops. Scheduling stalls are reported, but do not excuse a gap.
 fn rolling_restarts(
     operations: &[Operation<'_>],
     faults: &Faults<'_>,
@@ -132,11 +134,12 @@ fn rolling_restarts(
     };
     finding
         .detail
-        .push_str(&complete::of_worst_stall(stalls.iter().filter(meets)));
+        .push_str(&complete::describe_worst_stall(stalls.iter().filter(meets)));
     (gaps.last().copied(), finding)
 }
 
-/// Spans with some fault on, apart from one another. Faults that end by themselves, as a leader transfer, end with their effect.
+/// Returns the disjoint periods in which any fault was active. A fault that needs no healing, such
+/// as a leader transfer, ends when it takes effect.
 fn spans(faults: &Faults<'_>) -> Vec<(u64, u64)> {
     let mut on: Vec<(u64, u64)> = faults
         .windows
@@ -163,18 +166,19 @@ fn spans(faults: &Faults<'_>) -> Vec<(u64, u64)> {
     spans
 }
 
-/// When a write and a read at each node, all begun after `healed`, had succeeded; or what had not by the `next` fault, or ever. Answers are
-/// sorted by their times.
+/// Returns the time by which a write and a read at each node, all begun after `healed`, had
+/// succeeded. The error lists the operations still missing at the `next` fault or at the end.
+/// `responses` must be sorted by time.
 fn recovered(
-    answers: &[(u64, &Operation<'_>)],
+    responses: &[(u64, &Operation<'_>)],
     nodes: &[u32],
     healed: u64,
     next: Option<u64>,
 ) -> Result<u64, String> {
     let mut waited: BTreeSet<u32> = nodes.iter().copied().collect();
     let mut wrote = false;
-    let from = answers.partition_point(|(time, _)| *time < healed);
-    let until_next = answers[from..]
+    let from = responses.partition_point(|(time, _)| *time < healed);
+    let until_next = responses[from..]
         .iter()
         .take_while(|(time, _)| next.is_none_or(|next| *time <= next));
     for (time, operation) in until_next.filter(|(_, operation)| operation.invoke.time >= healed) {
@@ -199,21 +203,25 @@ fn recovered(
     Err(format!("{} succeeded", missing.join(", ")))
 }
 
-/// Routes that were read before and of which no read succeeded after the last fault.
+/// Returns a violation if some routes were read earlier, but never successfully after the last
+/// fault.
 fn unread(operations: &[Operation<'_>], healed: u64) -> Option<String> {
-    let mut asked: BTreeSet<Key> = BTreeSet::new();
-    let mut answered: BTreeSet<Key> = BTreeSet::new();
+    let mut requested: BTreeSet<Key> = BTreeSet::new();
+    let mut succeeded: BTreeSet<Key> = BTreeSet::new();
     for operation in operations {
         match operation.op() {
             Op::Read { keys, .. } if operation.invoke.time >= healed && operation.is_ok() => {
-                answered.extend(keys)
+                succeeded.extend(keys)
             }
-            Op::Read { keys, .. } => asked.extend(keys),
+            Op::Read { keys, .. } => requested.extend(keys),
             Op::ReadAll { seen: Some(_) } if operation.invoke.time >= healed => return None,
             _ => {}
         }
     }
-    let missing: Vec<String> = asked.difference(&answered).map(Key::to_string).collect();
+    let missing: Vec<String> = requested
+        .difference(&succeeded)
+        .map(Key::to_string)
+        .collect();
     let lacks = healed < u64::MAX && !missing.is_empty();
     lacks.then(|| {
         format!(
@@ -223,7 +231,8 @@ fn unread(operations: &[Operation<'_>], healed: u64) -> Option<String> {
     })
 }
 
-/// The longest time without a successful write that touches each span; without one at all, none.
+/// Returns the longest time without a successful write for each span. Skips spans that have no gap
+/// to measure.
 fn write_gaps(operations: &[Operation<'_>], spans: &[(u64, u64)]) -> Vec<f64> {
     let is_write = |operation: &&Operation<'_>| {
         operation.is_ok() && matches!(operation.op(), Op::Write { .. })
@@ -248,7 +257,7 @@ fn write_gaps(operations: &[Operation<'_>], spans: &[(u64, u64)]) -> Vec<f64> {
     gaps
 }
 
-/// Seconds of nanoseconds.
+/// Converts nanoseconds to seconds.
 #[expect(
     clippy::cast_precision_loss,
     reason = "times of a test are far below 2^53 ns times a thousand"
@@ -263,22 +272,23 @@ mod tests {
     use crate::history::{Kind, Stall};
     use crate::test::Outcome;
 
-    /// A write, a fault of 2 s, and what the caller tells after its end.
-    fn after_a_fault(tell: impl Fn(&mut HistoryBuilder)) -> HistoryBuilder {
-        let mut story = HistoryBuilder::new();
-        story
+    /// Builds a history with a write and a fault of 2 s. `after` adds events once the fault is
+    /// healed.
+    fn after_a_fault(after: impl Fn(&mut HistoryBuilder)) -> HistoryBuilder {
+        let mut history = HistoryBuilder::new();
+        history
             .ok(0, write(&[(1, 10)], 1))
             .ok(0, read(1, 1, Some((1, 10))))
             .wait(1_000)
             .fault("kill", &[1])
             .wait(2_000)
             .heal("kill", &[1]);
-        tell(&mut story);
-        story
+        after(&mut history);
+        history
     }
 
-    fn number(story: &HistoryBuilder, name: &str) -> Option<f64> {
-        let results = crate::check::judge(&register(), &story.events);
+    fn number(history: &HistoryBuilder, name: &str) -> Option<f64> {
+        let results = crate::check::judge(&register(), &history.events);
         results
             .numbers
             .iter()
@@ -287,16 +297,16 @@ mod tests {
     }
 
     #[test]
-    fn the_time_until_a_write_and_a_read_at_every_node() {
-        let story = after_a_fault(|story| {
-            story.wait(100).ok(1, write(&[(1, 20)], 2)).wait(300);
+    fn recovery_lasts_until_a_write_and_a_read_at_every_node() {
+        let history = after_a_fault(|history| {
+            history.wait(100).ok(1, write(&[(1, 20)], 2)).wait(300);
             for node in 1..=3 {
-                story.run(2, node, Kind::Ok, read(1, 2, Some((2, 20))));
+                history.run(2, node, Kind::Ok, read(1, 2, Some((2, 20))));
             }
         });
-        story.is("I8", Outcome::Pass, "1 recoveries in time");
+        history.is("I8", Outcome::Pass, "1 recoveries in time");
         let close = |name: &str, seconds: f64| {
-            let measured = number(&story, name).expect("measured");
+            let measured = number(&history, name).expect("measured");
             assert!((measured - seconds).abs() < 0.02, "{name}: {measured}");
         };
         close("recovery p50 s", 0.4);
@@ -304,24 +314,24 @@ mod tests {
     }
 
     #[test]
-    fn what_never_recovers_or_late() {
+    fn missing_or_late_recovery_fails() {
         after_a_fault(|_| ()).is(
             "I8",
             Outcome::Fail,
             "no write, no read at node 1, no read at node 2, no read at node 3 succeeded",
         );
-        let one_node_short = after_a_fault(|story| {
-            story
+        let one_node_short = after_a_fault(|history| {
+            history
                 .ok(1, write(&[(1, 20)], 2))
                 .run(2, 1, Kind::Ok, read(1, 2, Some((2, 20))))
                 .run(2, 2, Kind::Ok, read(1, 2, Some((2, 20))));
-            story.run(2, 3, Kind::Fail, read(1, 2, None));
+            history.run(2, 3, Kind::Fail, read(1, 2, None));
         });
         one_node_short.is("I8", Outcome::Fail, ": no read at node 3 succeeded");
-        let late = after_a_fault(|story| {
-            story.wait(31_000).ok(1, write(&[(1, 20)], 2));
+        let late = after_a_fault(|history| {
+            history.wait(31_000).ok(1, write(&[(1, 20)], 2));
             (1..=3).for_each(|node| {
-                story.run(2, node, Kind::Ok, read(1, 2, Some((2, 20))));
+                history.run(2, node, Kind::Ok, read(1, 2, Some((2, 20))));
             });
         });
         late.is(
@@ -334,15 +344,15 @@ mod tests {
     #[test]
     fn writes_go_on_in_a_rolling_restart() {
         let restart = |fault: &str, millis: u64| {
-            let mut story = HistoryBuilder::new();
-            story
+            let mut history = HistoryBuilder::new();
+            history
                 .ok(0, write(&[(1, 10)], 1))
                 .fault(fault, &[1])
                 .wait(millis)
                 .ok(0, write(&[(1, 20)], 2))
                 .heal(fault, &[1]);
-            story.ok(0, write(&[(1, 30)], 3));
-            story
+            history.ok(0, write(&[(1, 30)], 3));
+            history
         };
         restart("rolling-restart", 150).is(
             "rolling",
@@ -355,7 +365,7 @@ mod tests {
             number(&restart("rolling-restart", 150), "write gap rolling max s"),
             Some(0.154)
         );
-        // A machine that did not let the suite run excuses nothing, and is named.
+        // A scheduling stall is reported, but does not excuse the gap.
         let mut starved = restart("rolling-upgrade", 250);
         let stall = |begin: u64, length: u64| Stall {
             begin: begin * 1_000_000,
@@ -365,9 +375,9 @@ mod tests {
         starved.is(
             "rolling",
             Outcome::Fail,
-            "kept the suite itself waiting for up to 240 ms (at 0.0 s)",
+            "was not scheduled for up to 240 ms (at 0.0 s)",
         );
-        // A leader that is killed meanwhile cannot hand anything over.
+        // A leader that is killed during the restart cannot transfer its leadership.
         let mut mixed = restart("rolling-restart", 250);
         mixed.events.truncate(4);
         mixed
@@ -381,10 +391,10 @@ mod tests {
 
     #[test]
     fn every_route_is_read_again() {
-        let forgotten = after_a_fault(|story| {
-            story.ok(1, write(&[(2, 20)], 2));
+        let forgotten = after_a_fault(|history| {
+            history.ok(1, write(&[(2, 20)], 2));
             (1..=3).for_each(|node| {
-                story.run(2, node, Kind::Ok, read(2, 2, Some((2, 20))));
+                history.run(2, node, Kind::Ok, read(2, 2, Some((2, 20))));
             });
         });
         forgotten.is(
@@ -395,12 +405,12 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_that_was_not_healed_is_not_recovered_from() {
-        let mut story = HistoryBuilder::new();
-        story
+    fn unhealed_fault_fails_recovery() {
+        let mut history = HistoryBuilder::new();
+        history
             .ok(0, write(&[(1, 10)], 1))
             .is("I8", Outcome::NotTested, "");
-        story
+        history
             .fault("partition", &[1])
             .nemesis("partition", &[1], true, Kind::Fail)
             .is("I8", Outcome::Fail, "");

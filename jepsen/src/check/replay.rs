@@ -1,7 +1,8 @@
-//! Replaying the writes in the order of their revisions explains every read (I2), whole transactions at a time.
+//! Checks that replaying whole transactions in revision order explains every read (I2).
 //!
-//! At revision R the routes are exactly what the writes up to R made of them. A write with an unknown outcome fills the gap where a read
-//! saw its value: the route's own revision is then the write's.
+//! At revision R, the routes must be exactly the result of the writes up to R. A write with an
+//! unknown outcome is included if a read saw its value, because the route's revision then gives the
+//! write's revision.
 
 use std::collections::{HashMap, HashSet};
 
@@ -11,8 +12,8 @@ use super::operation::Operation;
 use super::timeline::Timeline;
 use crate::history::{Key, Op, Value};
 
-/// Checks all reads and all preconditions against the replay, and that what was acknowledged is in the last read of each route. Gives
-/// the number of writes that are lost there, too.
+/// Checks all reads and preconditions against the replay, and that the last read of each route
+/// reflects all acknowledged writes. Also returns the number of lost writes.
 pub(crate) fn check(
     operations: &[Operation<'_>],
     effects: &Effects<'_>,
@@ -65,7 +66,7 @@ struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
-    /// What is wrong with an item that was seen at a revision.
+    /// Returns a violation if the writes do not explain an item that was read at `revision`.
     fn explain(
         &self,
         operation: &Operation<'_>,
@@ -84,7 +85,7 @@ impl<'a> Replay<'a> {
         };
         let saw = format!("{place}: saw {key}={value} of revision {own} at revision {revision}");
         let Some(at) = self.effects.writer(key, value) else {
-            return Some(format!("{saw}, which nobody wrote"));
+            return Some(format!("{saw}, which was never written"));
         };
         let writer = self.effect(at);
         if !writer.possible {
@@ -116,7 +117,8 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Says so where the same read saw the other part of the write that this route lacks.
+    /// Marks a violation as half of a transaction if the same read saw another part of the missing
+    /// write.
     fn add_half(&self, operation: &Operation<'_>, wrong: String, key: Key) -> String {
         let Op::Read {
             keys,
@@ -141,7 +143,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Routes that a read of everything lacks.
+    /// Reports routes that are missing or duplicated in a read of all routes.
     fn missing(
         &self,
         operation: &Operation<'_>,
@@ -163,41 +165,44 @@ impl<'a> Replay<'a> {
         violations.extend(missing.filter_map(|key| self.explain(operation, key, None, revision)));
     }
 
-    /// A conditional write that happened found its routes at the revisions that it named.
+    /// Checks that the preconditions of each applied write were met, and returns how many were
+    /// checked.
     fn preconditions(&self, violations: &mut Vec<String>) -> u64 {
-        let mut looked_at = 0;
+        let mut checked = 0;
         for effect in &self.effects.all {
             let Some(before) = effect.revision.and_then(|revision| revision.checked_sub(1)) else {
                 continue;
             };
-            for &(key, asked) in effect.preconditions {
-                looked_at += 1;
+            for &(key, expected) in effect.preconditions {
+                checked += 1;
                 let present = self.timeline.held(key, before);
-                let holds = match present {
-                    Some(held) if held.exact => held.revision == asked,
-                    Some(held) => asked > 0 && asked <= held.revision,
-                    None => asked == 0,
+                let is_met = match present {
+                    Some(held) if held.exact => held.revision == expected,
+                    Some(held) => expected > 0 && expected <= held.revision,
+                    None => expected == 0,
                 };
-                // A write that nobody saw may have made the revision asked for, where it lies after all that is known.
-                let later = present.is_none_or(|held| asked > held.revision)
-                    && asked <= before
+                // An unseen write may have created the expected revision, if that is later than all
+                // known revisions of the route.
+                let later = present.is_none_or(|held| expected > held.revision)
+                    && expected <= before
                     && self.timeline.is_unsure(key);
-                if !holds && !later {
+                if !is_met && !later {
                     let was = present.map_or_else(
                         || "did not exist".to_owned(),
                         |held| format!("was at {}", held.revision),
                     );
                     violations.push(format!(
-                        "{} asked for route {key} at revision {asked}, which {was}",
+                        "{} asked for route {key} at revision {expected}, which {was}",
                         effect.name()
                     ));
                 }
             }
         }
-        looked_at
+        checked
     }
 
-    /// Acknowledged writes that the last read of their route does not know (I1): neither their value nor a later one.
+    /// Finds lost writes (I1): acknowledged writes for which the route's last read saw neither
+    /// their value nor a later one.
     fn lost(&self, operations: &[Operation<'_>]) -> (u64, Finding) {
         let mut last: HashMap<Key, (&Operation<'_>, u64)> = HashMap::new();
         for operation in operations.iter().filter(|operation| operation.is_ok()) {
@@ -211,7 +216,7 @@ impl<'a> Replay<'a> {
                 }
             }
         }
-        let mut looked_at = HashSet::new();
+        let mut checked = HashSet::new();
         let mut lost = Vec::new();
         for (at, effect) in self
             .effects
@@ -225,7 +230,7 @@ impl<'a> Replay<'a> {
                     continue;
                 };
                 if effect.end < read.begin() {
-                    looked_at.insert(at);
+                    checked.insert(at);
                     if *own < effect.revision.unwrap_or(0) {
                         lost.push(format!(
                             "{} is lost: {} saw route {key} at revision {own}",
@@ -240,8 +245,8 @@ impl<'a> Replay<'a> {
             lost.len() as u64,
             Finding::of(
                 "I1",
-                looked_at.len() as u64,
-                "acknowledged changes that the last reads know",
+                checked.len() as u64,
+                "acknowledged changes present in the last reads",
                 &lost,
             ),
         )
@@ -261,104 +266,109 @@ mod tests {
     use crate::test::Outcome;
 
     fn two_writes() -> HistoryBuilder {
-        let mut story = HistoryBuilder::new();
-        story
+        let mut history = HistoryBuilder::new();
+        history
             .ok(0, write(&[(1, 10), (2, 11)], 1))
             .ok(0, write(&[(1, 20), (2, 21)], 2));
-        story
+        history
     }
 
     #[test]
     fn reads_that_the_writes_explain() {
-        let mut story = two_writes();
-        story.ok(
+        let mut history = two_writes();
+        history.ok(
             1,
             read_all_of(&[1, 2, 3], 2, &[Some((2, 20)), Some((2, 21)), None]),
         );
-        story
+        history
             .run(2, 1, Kind::Fail, write_if(&[(1, 30)], &[(1, 1)], 0))
             .ok(1, write_if(&[(1, 31)], &[(1, 2), (3, 0)], 5));
-        story.ok(1, read_all(6, &[(1, 5, 31), (2, 2, 21)])).is(
+        history.ok(1, read_all(6, &[(1, 5, 31), (2, 2, 21)])).is(
             "I2",
             Outcome::Pass,
             "2 conditional writes",
         );
-        story.is("I1", Outcome::Pass, "");
+        history.is("I1", Outcome::Pass, "");
     }
 
     #[test]
     fn items_that_no_write_explains() {
         for (item, words) in [
-            (Some((2, 99)), "which nobody wrote"),
+            (Some((2, 99)), "which was never written"),
             (Some((1, 10)), "after the write of 1=20 2=21"),
             (Some((3, 20)), "yet to come"),
             (Some((1, 20)), "which is not the revision of the write"),
             (None, "route 1 is missing"),
         ] {
-            let mut story = two_writes();
-            story.ok(1, read(1, 2, item)).is("I2", Outcome::Fail, words);
+            let mut history = two_writes();
+            history
+                .ok(1, read(1, 2, item))
+                .is("I2", Outcome::Fail, words);
         }
-        let mut story = two_writes();
-        story
+        let mut history = two_writes();
+        history
             .run(2, 1, Kind::Fail, write(&[(1, 30)], 0))
             .ok(1, read(1, 3, Some((3, 30))));
-        story.is("I2", Outcome::Fail, "certainly did nothing");
-        let mut story = two_writes();
-        story
+        history.is("I2", Outcome::Fail, "certainly did nothing");
+        let mut history = two_writes();
+        history
             .ok(1, read(1, 3, Some((3, 30))))
             .run(2, 1, Kind::Info, write(&[(1, 30)], 0));
-        story.is("I2", Outcome::Fail, "before it was asked for");
+        history.is("I2", Outcome::Fail, "before it was asked for");
     }
 
     #[test]
     fn half_of_a_transaction_is_not_seen() {
-        let mut story = two_writes();
-        story
+        let mut history = two_writes();
+        history
             .ok(1, read_all_of(&[1, 2], 2, &[Some((2, 20)), Some((1, 11))]))
             .is("I2", Outcome::Fail, "half of a transaction");
-        // One half of a write with an unknown outcome tells its revision; the other half must be there as well.
-        let mut story = two_writes();
-        story.run(2, 1, Kind::Info, write(&[(1, 30), (2, 31)], 0));
-        story
+        // Reading half of a write with an unknown outcome reveals its revision, so the other half
+        // must be visible too.
+        let mut history = two_writes();
+        history.run(2, 1, Kind::Info, write(&[(1, 30), (2, 31)], 0));
+        history
             .ok(1, read_all_of(&[1, 2], 3, &[Some((3, 30)), Some((2, 21))]))
             .is("I2", Outcome::Fail, "half of a transaction");
     }
 
     #[test]
     fn an_unknown_write_fills_a_gap_or_none() {
-        let mut story = two_writes();
-        story
+        let mut history = two_writes();
+        history
             .run(2, 1, Kind::Info, write(&[(1, 30), (2, 31)], 0))
             .ok(1, read(1, 2, Some((2, 20))));
-        story
+        history
             .ok(1, read_all_of(&[1, 2], 9, &[Some((7, 30)), Some((7, 31))]))
             .is("I2", Outcome::Pass, "");
-        story
-            .ok(1, read(1, 10, Some((2, 20))))
-            .is("I2", Outcome::Fail, "after the write of 1=30");
+        history.ok(1, read(1, 10, Some((2, 20)))).is(
+            "I2",
+            Outcome::Fail,
+            "after the write of 1=30",
+        );
     }
 
     #[test]
-    fn a_conditional_write_found_what_it_named() {
-        let mut story = two_writes();
-        story.ok(1, write_if(&[(1, 30)], &[(1, 1)], 3)).is(
+    fn conditional_write_must_match_its_preconditions() {
+        let mut history = two_writes();
+        history.ok(1, write_if(&[(1, 30)], &[(1, 1)], 3)).is(
             "I2",
             Outcome::Fail,
             "asked for route 1 at revision 1, which was at 2",
         );
-        let mut story = two_writes();
-        story.ok(1, write_if(&[(3, 30)], &[(3, 2)], 3)).is(
+        let mut history = two_writes();
+        history.ok(1, write_if(&[(3, 30)], &[(3, 2)], 3)).is(
             "I2",
             Outcome::Fail,
             "which did not exist",
         );
-        let mut story = two_writes();
-        story
+        let mut history = two_writes();
+        history
             .ok(1, write_if(&[(1, 30)], &[(1, 0)], 3))
             .is("I2", Outcome::Fail, "which was at 2");
-        // Revision 3 is that of a write that nobody saw, and perhaps of this one.
-        let mut story = two_writes();
-        story
+        // Revision 3 belongs to an unseen write, which may be the one below.
+        let mut history = two_writes();
+        history
             .run(2, 1, Kind::Info, write(&[(1, 25)], 0))
             .ok(1, write_if(&[(1, 30)], &[(1, 3)], 4))
             .is("I2", Outcome::Pass, "");
@@ -366,28 +376,28 @@ mod tests {
 
     #[test]
     fn a_read_of_everything_has_everything_once() {
-        let mut story = two_writes();
-        story
+        let mut history = two_writes();
+        history
             .ok(1, read_all(2, &[(1, 2, 20)]))
             .is("I2", Outcome::Fail, "route 2 is missing");
-        let mut story = two_writes();
-        story
+        let mut history = two_writes();
+        history
             .ok(1, read_all(2, &[(1, 2, 20), (2, 2, 21), (2, 2, 21)]))
             .is("I2", Outcome::Fail, "a route twice");
     }
 
     #[test]
-    fn what_was_acknowledged_is_in_the_last_read() {
-        let mut story = two_writes();
-        story
+    fn last_read_includes_acknowledged_writes() {
+        let mut history = two_writes();
+        history
             .ok(1, read(1, 1, Some((1, 10))))
             .is("I1", Outcome::Fail, "1=20 2=21");
         assert_eq!(
-            story.verdict("I1").1.matches("is lost").count(),
+            history.verdict("I1").1.matches("is lost").count(),
             1,
             "route 2 was not read again"
         );
-        story
+        history
             .ok(1, read(1, 2, Some((2, 20))))
             .is("I1", Outcome::Pass, "");
     }

@@ -1,4 +1,5 @@
-//! The set (I1): what was acknowledged is in the last read of everything at every node, and nothing is there that nobody wrote.
+//! Checks the set of routes (I1). Each node's last full read must contain every acknowledged write,
+//! and no value that was never written.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -8,14 +9,15 @@ use super::operation::Operation;
 use crate::history::{Key, Op, ReadAll, Value};
 use crate::test::{Outcome, Test, Workload};
 
-/// What came of it.
+/// The result of the set check.
 pub(crate) struct Set {
     pub(super) finding: Finding,
-    /// Acknowledged writes that some node's last read lacks.
+    /// The number of acknowledged writes that are missing from some node's last read.
     pub(crate) lost: u64,
 }
 
-/// Compares the last read of each node with the acknowledged writes. `nodes`: those that have to answer.
+/// Compares each node's last full read with the acknowledged writes. `nodes` lists the nodes that
+/// must respond.
 pub(crate) fn check(
     test: &Test,
     operations: &[Operation<'_>],
@@ -36,7 +38,7 @@ pub(crate) fn check(
     }
     let mut violations = Vec::new();
     let mut lost = HashSet::new();
-    let mut looked_at = HashSet::new();
+    let mut checked = HashSet::new();
     let mut pairs = 0;
     for (node, (read, seen)) in &last {
         let items: HashSet<(Key, Value)> = seen
@@ -51,9 +53,10 @@ pub(crate) fn check(
             .enumerate()
             .filter(|(_, effect)| effect.acknowledged && effect.end < read.begin())
         {
-            looked_at.insert(at);
+            checked.insert(at);
             pairs += 1;
-            // A route that was written again holds something else; that it is right is the replay's to say.
+            // A route may have been overwritten, so only its presence is checked. The replay checks
+            // its value.
             if effect.writes.iter().any(|(key, _)| !keys.contains(key)) {
                 lost.insert(at);
                 violations.push(format!(
@@ -66,7 +69,7 @@ pub(crate) fn check(
         for (key, value) in items {
             match effects.writer(key, value).map(|at| &effects.all[at]) {
                 None => violations.push(format!(
-                    "unexpected at node {node} ({}): {key}={value}, which nobody wrote",
+                    "unexpected at node {node} ({}): {key}={value}, which was never written",
                     read.place()
                 )),
                 Some(effect) if !effect.possible => {
@@ -80,8 +83,8 @@ pub(crate) fn check(
             }
         }
     }
-    let asked = nodes.iter().filter(|_| test.workload == Workload::Set);
-    let silent: Vec<String> = asked
+    let required = nodes.iter().filter(|_| test.workload == Workload::Set);
+    let silent: Vec<String> = required
         .filter(|node| !last.contains_key(node))
         .map(u32::to_string)
         .collect();
@@ -92,10 +95,10 @@ pub(crate) fn check(
             format!("no read of everything from node {}", silent.join(", ")),
         )
     } else {
-        let what = format!(
+        let description = format!(
             "acknowledged writes in the last reads of the nodes ({pairs} pairs of a write and a node)"
         );
-        Finding::of("I1", looked_at.len() as u64, &what, &violations)
+        Finding::of("I1", checked.len() as u64, &description, &violations)
     };
     Set {
         finding,
@@ -110,24 +113,24 @@ mod tests {
     use crate::test::{Outcome, Test, Workload};
 
     fn judged(node_3: &[(Key, u64, Value)]) -> ((Outcome, String), f64) {
-        let mut story = HistoryBuilder::new();
-        story
+        let mut history = HistoryBuilder::new();
+        history
             .ok(0, write(&[(1, 10)], 1))
             .ok(0, write(&[(2, 20)], 2))
             .run(1, 2, Kind::Fail, write(&[(3, 30)], 0));
-        story.run(4, 2, Kind::Info, write(&[(4, 40)], 0));
+        history.run(4, 2, Kind::Info, write(&[(4, 40)], 0));
         for (node, items) in [
             (1, &[(1, 1, 10), (2, 2, 20)][..]),
             (2, &[(1, 1, 10), (2, 2, 20), (4, 3, 40)]),
             (3, node_3),
         ] {
-            story.run(2, node, Kind::Ok, read_all(4, items));
+            history.run(2, node, Kind::Ok, read_all(4, items));
         }
         let test = Test {
             workload: Workload::Set,
             ..register()
         };
-        let results = crate::check::judge(&test, &story.events);
+        let results = crate::check::judge(&test, &history.events);
         let lost = results
             .numbers
             .iter()
@@ -138,10 +141,10 @@ mod tests {
     }
 
     #[test]
-    fn all_that_was_acknowledged_is_there() {
+    fn all_acknowledged_writes_are_present() {
         let ((outcome, detail), lost) = judged(&[(1, 1, 10), (2, 2, 20), (4, 3, 40)]);
         assert_eq!((outcome, lost), (Outcome::Pass, 0.0), "{detail}");
-        // Each once, however many nodes have it.
+        // Each write is counted once, regardless of the number of nodes.
         assert!(
             detail.contains("2 acknowledged writes in the last reads of the nodes (6 pairs"),
             "{detail}"
@@ -149,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_or_unexpected_is_listed() {
+    fn lost_and_unexpected_writes_are_listed() {
         let ((outcome, detail), lost) = judged(&[(1, 1, 10)]);
         assert_eq!((outcome, lost), (Outcome::Fail, 1.0), "{detail}");
         assert!(
@@ -164,23 +167,23 @@ mod tests {
         );
         let ((outcome, detail), _) = judged(&[(1, 1, 10), (2, 2, 20), (9, 3, 90)]);
         assert!(
-            outcome == Outcome::Fail && detail.contains("9=90, which nobody wrote"),
+            outcome == Outcome::Fail && detail.contains("9=90, which was never written"),
             "{detail}"
         );
     }
 
     #[test]
-    fn a_node_that_was_not_read_is_not_known() {
-        let mut story = HistoryBuilder::new();
-        story
+    fn unread_node_makes_the_verdict_unknown() {
+        let mut history = HistoryBuilder::new();
+        history
             .ok(0, write(&[(1, 10)], 1))
             .run(2, 1, Kind::Ok, read_all(1, &[(1, 1, 10)]));
-        story.is("I1", Outcome::Pass, "");
+        history.is("I1", Outcome::Pass, "");
         let set = Test {
             workload: Workload::Set,
             ..register()
         };
-        let (outcome, detail) = verdict(&crate::check::judge(&set, &story.events), "I1");
+        let (outcome, detail) = verdict(&crate::check::judge(&set, &history.events), "I1");
         assert!(
             outcome == Outcome::Unknown && detail.contains("from node 2, 3"),
             "{detail}"

@@ -1,57 +1,59 @@
-//! One table an answer (I5): the revision, the value and the backend of a proxied answer belong together.
+//! Checks that each proxied response comes from a single table (I5): its revision, value and
+//! backend must match.
 
 use super::Finding;
 use super::effect::Effects;
 use super::operation::Operation;
 use super::timeline::Timeline;
-use crate::history::{Answered, Key, Op, backend_of};
+use crate::history::{Key, Op, ProxyResponse, backend_of};
 
-/// Compares each proxied answer with what its route held at the revision that it names.
+/// Compares each proxied response with the value of its route at the reported revision.
 pub(crate) fn check(
     operations: &[Operation<'_>],
     effects: &Effects<'_>,
     timeline: &Timeline,
 ) -> Finding {
     let mut violations = Vec::new();
-    let mut looked_at = 0;
+    let mut checked = 0;
     for operation in operations.iter().filter(|operation| operation.is_ok()) {
         let Op::Request {
             key,
-            answer: Some(answer),
+            response: Some(response),
         } = operation.op()
         else {
             continue;
         };
-        let Some(judged) = judge(operation, *key, answer, effects, timeline) else {
+        let Some(judged) = judge(operation, *key, response, effects, timeline) else {
             continue;
         };
-        looked_at += 1;
+        checked += 1;
         violations.extend(judged.err());
     }
     Finding::of(
         "I5",
-        looked_at,
-        "proxied answers of one table each",
+        checked,
+        "proxied responses, each from a single table",
         &violations,
     )
 }
 
-/// None where the answer says nothing about the table: an error, whose availability others judge, or no revision.
+/// Checks one response. Returns `None` if it says nothing about the table, because it has no
+/// revision or is an error that the availability check covers.
 fn judge(
     operation: &Operation<'_>,
     key: Key,
-    answer: &Answered,
+    response: &ProxyResponse,
     effects: &Effects<'_>,
     timeline: &Timeline,
 ) -> Option<Result<(), String>> {
     let place = operation.place();
-    let Some(value) = answer.value else {
-        if let Some((blamed, revision)) = answer
+    let Some(value) = response.value else {
+        if let Some((blamed, revision)) = response
             .upstream_error()
             .map(|(_, service)| service)
-            .zip(answer.revision)
+            .zip(response.revision)
         {
-            // What nobody saw may have been the table's.
+            // Skip the route if an unseen write may have changed its backend.
             let held = timeline
                 .held(key, revision)
                 .filter(|held| held.exact && !timeline.is_unsure(key))?;
@@ -64,8 +66,9 @@ fn judge(
                 ))
             });
         }
-        // An answer of the gateway itself, without a route: 404. Any other shows no value because no filter ran.
-        let revision = answer.revision.filter(|_| answer.status == 404)?;
+        // Only a 404 means that the route is missing. Other responses of the gateway have no value
+        // because no filter ran.
+        let revision = response.revision.filter(|_| response.status == 404)?;
         return Some(match timeline.held(key, revision) {
             None => Ok(()),
             Some(held) => {
@@ -76,11 +79,11 @@ fn judge(
             }
         });
     };
-    let of_table = answer.revision.map_or(Ok(()), |revision| {
+    let of_table = response.revision.map_or(Ok(()), |revision| {
         at_revision(&place, key, value, revision, operation, effects, timeline)
     });
     let named = backend_of(value);
-    Some(of_table.and(match &answer.backend {
+    Some(of_table.and(match &response.backend {
         Some(backend) if *backend != named => Err(format!(
             "{place}: value {value} of route {key} names {named}, and {backend} answered"
         )),
@@ -99,7 +102,7 @@ fn at_revision(
 ) -> Result<(), String> {
     let saw = format!("{place}: answered {key}={value} at revision {revision}");
     let Some(at) = effects.writer(key, value) else {
-        return Err(format!("{saw}, which nobody wrote"));
+        return Err(format!("{saw}, which was never written"));
     };
     let writer = &effects.all[at];
     if !writer.possible {
@@ -129,22 +132,22 @@ mod tests {
     use super::super::history_builder::{
         HistoryBuilder, failed_upstream, read, refused, request, write,
     };
-    use crate::history::{Answered, Kind, Op};
+    use crate::history::{Kind, Op, ProxyResponse};
     use crate::test::Outcome;
 
     fn two_writes() -> HistoryBuilder {
-        let mut story = HistoryBuilder::new();
-        story
+        let mut history = HistoryBuilder::new();
+        history
             .ok(0, write(&[(1, 10)], 1))
             .ok(0, write(&[(1, 20)], 3))
             .run(1, 1, Kind::Info, write(&[(1, 30)], 0));
-        story
+        history
     }
 
     #[test]
-    fn answers_of_one_table() {
-        let mut story = two_writes();
-        for answer in [
+    fn responses_from_one_table_pass() {
+        let mut history = two_writes();
+        for response in [
             refused(1, 404, Some(0)),
             request(1, 1, 10),
             request(1, 2, 10),
@@ -152,25 +155,25 @@ mod tests {
             request(1, 5, 30),
             request(1, 4, 20),
         ] {
-            story.ok(2, answer);
+            history.ok(2, response);
         }
-        story.is("I5", Outcome::Pass, "6 proxied answers");
+        history.is("I5", Outcome::Pass, "6 proxied responses");
     }
 
     #[test]
-    fn answers_of_two() {
-        for (answer, words) in [
+    fn responses_that_mix_two_tables_fail() {
+        for (response, words) in [
             (request(1, 3, 10), "where the write of 1=20"),
             (request(1, 2, 20), "where the write of 1=10"),
             (request(1, 0, 10), "before the write of 1=10"),
-            (request(1, 3, 99), "which nobody wrote"),
+            (request(1, 3, 99), "which was never written"),
             (refused(1, 404, Some(2)), "no route 1 at revision 2"),
         ] {
-            let mut story = two_writes();
-            story.ok(2, answer).is("I5", Outcome::Fail, words);
+            let mut history = two_writes();
+            history.ok(2, response).is("I5", Outcome::Fail, words);
         }
         let backend = Some("backend-3".to_owned());
-        let answer = Answered {
+        let response = ProxyResponse {
             status: 200,
             revision: Some(1),
             value: Some(10),
@@ -178,13 +181,13 @@ mod tests {
             proxy_status: None,
             life: 1,
         };
-        let mut story = two_writes();
-        story
+        let mut history = two_writes();
+        history
             .ok(
                 2,
                 Op::Request {
                     key: 1,
-                    answer: Some(answer),
+                    response: Some(response),
                 },
             )
             .is(
@@ -195,13 +198,13 @@ mod tests {
     }
 
     #[test]
-    fn the_backend_that_is_blamed_is_the_routes_own() {
+    fn blamed_backend_must_belong_to_the_route() {
         for (blamed, outcome) in [("backend-2", Outcome::Pass), ("backend-0", Outcome::Fail)] {
-            let mut story = HistoryBuilder::new();
-            story
+            let mut history = HistoryBuilder::new();
+            history
                 .ok(0, write(&[(1, 10)], 1))
                 .ok(0, write(&[(1, 20)], 3));
-            story
+            history
                 .ok(2, failed_upstream(1, 502, 2, "connection_refused", blamed))
                 .is("I5", outcome, "");
         }
@@ -209,19 +212,18 @@ mod tests {
 
     #[test]
     fn an_unknown_write_that_traffic_saw_has_happened_by_then() {
-        let mut story = two_writes();
-        story.ok(2, request(1, 5, 30)).ok(2, request(1, 6, 20)).is(
-            "I5",
-            Outcome::Fail,
-            "answered 1=20 at revision 6, where",
-        );
-        let mut story = two_writes();
-        story
+        let mut history = two_writes();
+        history
+            .ok(2, request(1, 5, 30))
+            .ok(2, request(1, 6, 20))
+            .is("I5", Outcome::Fail, "answered 1=20 at revision 6, where");
+        let mut history = two_writes();
+        history
             .ok(2, request(1, 5, 30))
             .ok(2, read(1, 5, Some((3, 20))))
             .is("I2", Outcome::Fail, "after the write of 1=30");
-        let mut story = two_writes();
-        story
+        let mut history = two_writes();
+        history
             .ok(2, request(1, 4, 30))
             .ok(2, read(1, 6, Some((5, 30))))
             .is("I5", Outcome::Fail, "answered 1=30 at revision 4");

@@ -1,7 +1,8 @@
-//! What each route held at each revision, as far as writes whose revision is known say.
+//! The value of each route at each revision, according to the writes that definitely happened.
 //!
-//! An effect of which only an upper bound is known (a proxied answer at revision R gave its value, or a repeated write was told at R that
-//! nothing changes) stands at that bound: from there on it certainly was there, and before it nobody saw it.
+//! For some effects, only an upper bound R is known: a proxied response at revision R showed the
+//! value, or a retry at R reported no change. Such an effect is placed at R, because it was
+//! definitely present from then on and was not seen earlier.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -11,11 +12,12 @@ use crate::history::{Key, Value};
 /// One value of a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Entry {
-    /// The revision from which on it certainly was there.
+    /// The revision from which the value was definitely present.
     pub(crate) revision: u64,
-    /// Whether that is the very revision that made it. Where two claim one revision, that one is in force.
+    /// Whether `revision` created the value, rather than being an upper bound. An exact entry wins
+    /// if two share a revision.
     pub(crate) exact: bool,
-    /// Its place in [`Effects::all`].
+    /// The index of the write in [`Effects::all`].
     pub(crate) effect: usize,
     pub(crate) value: Value,
 }
@@ -24,14 +26,14 @@ pub(crate) struct Entry {
 #[derive(Debug)]
 pub(crate) struct Timeline {
     by_key: HashMap<Key, Vec<Entry>>,
-    /// Routes by the revision from which on they exist.
-    born: BTreeSet<(u64, Key)>,
-    /// Routes for which an effect may have happened that nobody saw.
+    /// The routes, ordered by the revision at which they first exist.
+    created: BTreeSet<(u64, Key)>,
+    /// The routes that a write with an unknown revision may have changed.
     unsure: HashSet<Key>,
 }
 
 impl Timeline {
-    /// Places all effects that certainly happened.
+    /// Builds the timeline from all effects that definitely happened.
     pub(crate) fn build(effects: &Effects<'_>) -> Timeline {
         let mut by_key: HashMap<Key, Vec<Entry>> = HashMap::new();
         let mut unsure = HashSet::new();
@@ -51,33 +53,33 @@ impl Timeline {
                 }
             }
         }
-        let mut born = BTreeSet::new();
+        let mut created = BTreeSet::new();
         for (key, entries) in &mut by_key {
             entries.sort_unstable();
-            born.insert((entries[0].revision, *key));
+            created.insert((entries[0].revision, *key));
         }
         Timeline {
             by_key,
-            born,
+            created,
             unsure,
         }
     }
 
-    /// What a route held at a revision.
+    /// Returns a route's value at `revision`.
     pub(crate) fn held(&self, key: Key, revision: u64) -> Option<Entry> {
         let entries = self.by_key.get(&key)?;
         let after = entries.partition_point(|entry| entry.revision <= revision);
         after.checked_sub(1).map(|last| entries[last])
     }
 
-    /// How many routes existed at a revision, and which.
+    /// Returns the routes that existed at `revision`.
     pub(crate) fn existing(&self, revision: u64) -> impl Iterator<Item = Key> + '_ {
-        self.born
+        self.created
             .range(..=(revision, Key::MAX))
             .map(|(_, key)| *key)
     }
 
-    /// Whether a write of this route may have happened that nobody saw.
+    /// Returns true if a write with an unknown revision may have changed this route.
     pub(crate) fn is_unsure(&self, key: Key) -> bool {
         self.unsure.contains(&key)
     }

@@ -70,7 +70,7 @@ pub(super) fn check(
         );
     }
     let (resumed, across_faults) = count_resumptions(operations, faults);
-    let what = format!(
+    let description = format!(
         "revisions delivered by watches, which resumed {resumed} times, {across_faults} times across a fault"
     );
     let had_faults = faults.windows.iter().any(|window| window.effect.is_some());
@@ -83,11 +83,11 @@ pub(super) fn check(
         let detail = if delivered == 0 {
             "no watch delivered a revision".to_owned()
         } else {
-            format!("{delivered} {what}")
+            format!("{delivered} {description}")
         };
         return Finding::new("I10", Outcome::NotTested, detail);
     }
-    Finding::of("I10", delivered, &what, &violations)
+    Finding::of("I10", delivered, &description, &violations)
 }
 
 /// Returns the first gap, repetition or reordering in a stream.

@@ -1,9 +1,10 @@
-//! A client of the cluster: one operation at a time, each recorded, each answer classified.
+//! A cluster client that runs one operation at a time, and records each with its outcome.
 //!
-//! What an answer means is decided by [`judge_write`] alone. A write is `fail` only where the gateway says that it was not applied, or
-//! where no connection came to be; whatever else is not a success is `info`, and the client goes on under the number of a new process.
+//! Only [`judge_write`] classifies the outcome of a write. A write is `fail` only if the gateway
+//! reports that it was not applied, or if the connection could not be established. Any other error
+//! is `info`, and the client then continues with a new process number.
 
-mod answer;
+mod response;
 mod watch;
 
 use std::sync::Arc;
@@ -13,22 +14,24 @@ use reqwest::{Method, StatusCode};
 use serde_json::{Value as Json, json};
 
 use crate::cluster::Cluster;
-use crate::history::{Answered, Key, Kind, Op, Polled, Process, Read, ReadAll, Value, Written};
+use crate::history::{
+    Key, Kind, Op, Polled, Process, ProxyResponse, Read, ReadAll, Value, Written,
+};
 use crate::http;
 use crate::record::Recorder;
 use crate::routes;
 
-pub(crate) use answer::{Answer, Failure, judge_write};
+pub(crate) use response::{ClientResponse, Failure, judge_write};
 pub(crate) use watch::{Format, WatchRequest};
 
-/// The deadline that a client gives the gateway, and the one that it keeps itself.
+/// The deadline that the client sends to the gateway. The client's own timeout is longer.
 const GATEWAY_TIMEOUT: &str = "2s";
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(4);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The most items of a page.
+/// The maximum number of items per page.
 const PAGE_ITEMS: usize = 1000;
 
-/// One client.
+/// A client that records its operations in the history.
 #[derive(Debug)]
 pub(crate) struct Client {
     cluster: Arc<Cluster>,
@@ -37,18 +40,18 @@ pub(crate) struct Client {
     process: Process,
 }
 
-/// A write that a client wants.
+/// The parameters of a write.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Wish {
+pub(crate) struct WriteSpec {
     pub(crate) writes: Vec<(Key, Value)>,
     pub(crate) preconditions: Vec<(Key, u64)>,
     pub(crate) idempotency_key: Option<String>,
 }
 
-impl Wish {
-    /// Whatever stands there now.
-    pub(crate) fn blind(writes: Vec<(Key, Value)>) -> Wish {
-        Wish {
+impl WriteSpec {
+    /// Creates an unconditional write without an idempotency key.
+    pub(crate) fn blind(writes: Vec<(Key, Value)>) -> WriteSpec {
+        WriteSpec {
             writes,
             preconditions: Vec::new(),
             idempotency_key: None,
@@ -57,7 +60,7 @@ impl Wish {
 }
 
 impl Client {
-    /// A client with connections of its own.
+    /// Creates a client with its own connection pool.
     pub(crate) fn new(cluster: &Arc<Cluster>, recorder: &Arc<Recorder>) -> anyhow::Result<Client> {
         let builder = http::builder(CONNECT_TIMEOUT, CLIENT_TIMEOUT);
         let http = builder
@@ -72,21 +75,26 @@ impl Client {
         })
     }
 
-    /// Writes through a node.
-    pub(crate) async fn write(&mut self, node: u32, wish: &Wish) -> (Kind, Option<Written>) {
+    /// Sends a write to a node.
+    pub(crate) async fn write(
+        &mut self,
+        node: u32,
+        write_spec: &WriteSpec,
+    ) -> (Kind, Option<Written>) {
         let op = |made| Op::Write {
-            writes: wish.writes.clone(),
-            preconditions: wish.preconditions.clone(),
-            idempotency_key: wish.idempotency_key.clone(),
+            writes: write_spec.writes.clone(),
+            preconditions: write_spec.preconditions.clone(),
+            idempotency_key: write_spec.idempotency_key.clone(),
             made,
         };
         self.invoke(node, op(None));
-        let (kind, made, error) = judge_write(self.send(self.write_request(node, wish)).await);
+        let (kind, made, error) =
+            judge_write(self.send(self.write_request(node, write_spec)).await);
         self.end(node, kind, op(made.clone()), error);
         (kind, made)
     }
 
-    /// Reads routes that are all of one pair, or one route.
+    /// Reads one route, or both routes of a pair.
     pub(crate) async fn read(&mut self, node: u32, keys: &[Key]) -> Option<Read> {
         let op = |seen| Op::Read {
             keys: keys.to_vec(),
@@ -97,50 +105,54 @@ impl Client {
             [only] => format!("/v1/routes/{}", routes::name(*only)),
             pair => format!("/v1/routes?prefix={}", routes::pair_prefix(pair[0])),
         };
-        let answer = self.send(self.request(node, Method::GET, &path)).await;
-        self.end_read(node, answer.and_then(|answer| answer.read(keys)), op)
+        let response = self.send(self.request(node, Method::GET, &path)).await;
+        self.end_read(node, response.and_then(|response| response.read(keys)), op)
     }
 
-    /// Reads all routes in one answer.
+    /// Reads all routes in one request.
     pub(crate) async fn read_all(&mut self, node: u32) -> Option<ReadAll> {
         let op = |seen| Op::ReadAll { seen };
         self.invoke(node, op(None));
         let path = format!("/v1/routes?prefix={}&limit={PAGE_ITEMS}", routes::PREFIX);
-        let answer = self.send(self.request(node, Method::GET, &path)).await;
-        self.end_read(node, answer.and_then(|answer| answer.read_all()), op)
+        let response = self.send(self.request(node, Method::GET, &path)).await;
+        self.end_read(node, response.and_then(|response| response.read_all()), op)
     }
 
-    /// Asks a node what it serves.
+    /// Polls the revision and digest of the table that a node serves.
     pub(crate) async fn poll(&mut self, node: u32) -> Option<Polled> {
         let op = |seen| Op::Poll { seen };
         self.invoke(node, op(None));
         let life = self.cluster.node(node).life();
-        let answer = self
+        let response = self
             .send(self.request(node, Method::GET, "/v1/table"))
             .await;
-        let polled = answer.and_then(|answer| self.same_life(node, life)?.polled(&answer));
+        let polled = response.and_then(|response| self.same_life(node, life)?.polled(&response));
         self.end_read(node, polled, op)
     }
 
     /// Sends a request for a key's host through a node's proxy.
-    pub(crate) async fn proxied(&mut self, node: u32, key: Key) -> Option<Answered> {
-        let op = |answer| Op::Request { key, answer };
+    pub(crate) async fn proxied(&mut self, node: u32, key: Key) -> Option<ProxyResponse> {
+        let op = |response| Op::Request { key, response };
         self.invoke(node, op(None));
         let life = self.cluster.node(node).life();
         let url = format!("http://{}/", self.cluster.node(node).proxy);
-        let answer = self
+        let response = self
             .send(self.http.get(url).header("host", routes::hostname(key)))
             .await;
-        let answered = answer.and_then(|answer| Ok(self.same_life(node, life)?.answered(&answer)));
+        let answered =
+            response.and_then(|response| Ok(self.same_life(node, life)?.answered(&response)));
         self.end_read(node, answered, op)
     }
 
-    /// An answer is of the life in which it was asked for; one that spans a restart is nobody's.
+    /// Fails if the node restarted during the request, because the response cannot be attributed to
+    /// either process.
     fn same_life(&self, node: u32, life: u32) -> Result<Life, Failure> {
         if self.cluster.node(node).life() == life {
             Ok(Life(life))
         } else {
-            Err(Failure::unknown("the node was restarted meanwhile"))
+            Err(Failure::unknown(
+                "the node was restarted during the request",
+            ))
         }
     }
 
@@ -155,7 +167,8 @@ impl Client {
         }
     }
 
-    /// Nothing changes by a read: one without an answer certainly did nothing.
+    /// Records the completion of a read. A read has no side effects, so any error is recorded as
+    /// `fail`.
     fn end_read<T: Clone>(
         &mut self,
         node: u32,
@@ -181,9 +194,13 @@ impl Client {
             .header("raftgate-timeout", GATEWAY_TIMEOUT)
     }
 
-    /// One route is a PUT with a condition, anything else a transaction.
-    fn write_request(&self, node: u32, wish: &Wish) -> reqwest::RequestBuilder {
-        let alone = match (wish.writes.as_slice(), wish.preconditions.as_slice()) {
+    /// Builds a (possibly conditional) PUT for a write to a single route, or a transaction
+    /// otherwise.
+    fn write_request(&self, node: u32, write_spec: &WriteSpec) -> reqwest::RequestBuilder {
+        let alone = match (
+            write_spec.writes.as_slice(),
+            write_spec.preconditions.as_slice(),
+        ) {
             (&[(key, value)], []) => Some((key, value, None)),
             (&[(key, value)], &[(same, revision)]) if same == key => {
                 Some((key, value, Some(revision)))
@@ -206,20 +223,23 @@ impl Client {
             }
             None => self
                 .request(node, Method::POST, "/v1/transactions")
-                .json(&transaction(wish)),
+                .json(&transaction(write_spec)),
         };
-        match &wish.idempotency_key {
+        match &write_spec.idempotency_key {
             Some(key) => request.header("idempotency-key", key),
             None => request,
         }
     }
 
-    async fn send(&self, request: reqwest::RequestBuilder) -> Result<Answer, Failure> {
-        let answer = request.send().await.map_err(|error| Failure::of(&error))?;
-        let status = answer.status();
-        let headers = answer.headers().clone();
-        let bytes = answer.bytes().await.map_err(|error| Failure::of(&error))?;
-        Ok(Answer {
+    async fn send(&self, request: reqwest::RequestBuilder) -> Result<ClientResponse, Failure> {
+        let response = request.send().await.map_err(|error| Failure::of(&error))?;
+        let status = response.status();
+        let headers = response.headers().clone();
+        let bytes = response
+            .bytes()
+            .await
+            .map_err(|error| Failure::of(&error))?;
+        Ok(ClientResponse {
             status,
             headers,
             body: serde_json::from_slice(&bytes).unwrap_or(Json::Null),
@@ -227,12 +247,12 @@ impl Client {
     }
 }
 
-/// Which life of a node answered.
+/// The life (start count) of the node that responded.
 struct Life(u32);
 
 impl Life {
-    fn polled(&self, answer: &Answer) -> Result<Polled, Failure> {
-        let table = answer.success()?;
+    fn polled(&self, response: &ClientResponse) -> Result<Polled, Failure> {
+        let table = response.success()?;
         if table["publishedAt"].is_null() {
             return Err(Failure::unknown("the node serves no table yet"));
         }
@@ -246,32 +266,32 @@ impl Life {
         })
     }
 
-    fn answered(&self, answer: &Answer) -> Answered {
-        Answered {
-            status: answer.status.as_u16(),
-            revision: answer.revision(),
-            value: answer
+    fn answered(&self, response: &ClientResponse) -> ProxyResponse {
+        ProxyResponse {
+            status: response.status.as_u16(),
+            revision: response.revision(),
+            value: response
                 .header(routes::VALUE_HEADER)
                 .and_then(|text| text.parse().ok()),
-            backend: answer.header(routes::BACKEND_HEADER).map(str::to_owned),
-            proxy_status: answer.header("proxy-status").map(str::to_owned),
+            backend: response.header(routes::BACKEND_HEADER).map(str::to_owned),
+            proxy_status: response.header("proxy-status").map(str::to_owned),
             life: self.0,
         }
     }
 }
 
-fn transaction(wish: &Wish) -> Json {
-    let preconditions = wish.preconditions.iter();
+fn transaction(write_spec: &WriteSpec) -> Json {
+    let preconditions = write_spec.preconditions.iter();
     let preconditions =
         preconditions.map(|(key, revision)| json!({"kind": "Route", "name": routes::name(*key), "revision": revision}));
-    let operations = wish.writes.iter();
+    let operations = write_spec.writes.iter();
     let operations = operations.map(
         |(key, value)| json!({"op": "put", "kind": "Route", "name": routes::name(*key), "spec": routes::spec(*key, *value)}),
     );
     json!({"preconditions": preconditions.collect::<Vec<_>>(), "operations": operations.collect::<Vec<_>>()})
 }
 
-/// Waits until the service that each backend is exists.
+/// Creates the service for a backend.
 pub(crate) async fn put_service(
     cluster: &Cluster,
     name: &str,
@@ -279,8 +299,8 @@ pub(crate) async fn put_service(
 ) -> anyhow::Result<()> {
     let body = json!({"endpoints": [{"address": address}]});
     let path = format!("/v1/services/{name}");
-    let (status, answer) = cluster.call(1, Method::PUT, &path, &body).await?;
+    let (status, response) = cluster.call(1, Method::PUT, &path, &body).await?;
     let success = StatusCode::from_u16(status).is_ok_and(|status| status.is_success());
-    anyhow::ensure!(success, "PUT {path}: {status} {answer}");
+    anyhow::ensure!(success, "PUT {path}: {status} {response}");
     Ok(())
 }

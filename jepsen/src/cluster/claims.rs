@@ -1,13 +1,14 @@
-//! Who has which nodes: a fault or a change of membership that stops and starts a node must be the only one that does.
+//! Exclusive claims on nodes, so that only one fault or membership change at a time stops and
+//! starts a node.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The nodes that are taken. Cloning shares it.
+/// The set of claimed nodes. Clones share the same set.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Claims(Arc<Mutex<BTreeSet<u32>>>);
 
-/// Nodes that are taken until this is dropped.
+/// A claim on some nodes, released on drop.
 #[derive(Debug)]
 pub(crate) struct Claim {
     nodes: Vec<u32>,
@@ -15,7 +16,7 @@ pub(crate) struct Claim {
 }
 
 impl Claims {
-    /// Takes all of these, or none; the error is one that is taken.
+    /// Claims all of `nodes` or none. The error is the ID of a node that is already claimed.
     pub(crate) fn take(&self, nodes: &[u32]) -> Result<Claim, u32> {
         let mut taken = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(id) = nodes.iter().find(|id| taken.contains(id)) {
@@ -30,7 +31,7 @@ impl Claims {
 }
 
 impl Claim {
-    /// These nodes stay taken.
+    /// Makes the claim permanent.
     pub(crate) fn keep(mut self) {
         self.nodes.clear();
     }
@@ -50,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_are_taken_together_and_given_back() {
+    fn nodes_are_claimed_atomically_and_released() {
         let claims = Claims::default();
         let first = claims.take(&[1, 2]).unwrap();
         assert_eq!(claims.take(&[3, 2]).unwrap_err(), 2);

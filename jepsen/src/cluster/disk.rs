@@ -1,5 +1,5 @@
-//! A node's disk: an ext4 image of its own, so that its power can be cut, it can be filled, frozen and made slow; or a plain directory
-//! where the machine does not allow that.
+//! A node's disk. Each node has its own ext4 image, which faults can power off, fill, freeze or
+//! throttle. If the machine does not allow this, the node uses a plain directory.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,12 +10,12 @@ use anyhow::Context as _;
 use super::power::Switch;
 use super::shell::run;
 
-/// The images are sparse; a node of these tests uses a small part of it.
+/// The size of an image. Images are sparse, and a node uses only a small part.
 const IMAGE_BYTES: u64 = 512 * 1024 * 1024;
-/// The file that fills a disk.
+/// The name of the file that fills a disk.
 const FILLER: &str = "filler";
 
-/// Where a node's data stands.
+/// The storage for a node's data.
 #[derive(Debug)]
 pub(crate) struct Disk {
     directory: PathBuf,
@@ -25,7 +25,7 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// A directory without powers.
+    /// Creates a plain directory, which does not support disk faults.
     pub(crate) fn plain(directory: PathBuf) -> anyhow::Result<Disk> {
         std::fs::create_dir_all(&directory)?;
         Ok(Disk {
@@ -36,13 +36,13 @@ impl Disk {
         })
     }
 
-    /// A new file system in `image`, mounted at `directory`.
+    /// Creates a file system in `image` and mounts it at `directory`.
     pub(crate) async fn format(image: PathBuf, directory: PathBuf) -> anyhow::Result<Disk> {
         std::fs::create_dir_all(&directory)?;
         let file =
             std::fs::File::create(&image).with_context(|| format!("create {}", image.display()))?;
         file.set_len(IMAGE_BYTES)?;
-        // No blocks are kept back for root, so that a full disk is full for the node too.
+        // Reserve no blocks for root, so that a full disk is also full for the node.
         let options = [
             "-q",
             "-F",
@@ -65,17 +65,17 @@ impl Disk {
         Ok(disk)
     }
 
-    /// Whether it has an image of its own.
+    /// Returns true if the disk is an ext4 image.
     pub(crate) fn is_image(&self) -> bool {
         self.image.is_some()
     }
 
-    /// Where it is mounted.
+    /// Returns the mount point, or the plain directory.
     pub(crate) fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// Mounts the image; ext4 replays its journal here.
+    /// Mounts the image, which makes ext4 replay its journal.
     pub(crate) async fn mount(&self) -> anyhow::Result<()> {
         if let Some(image) = &self.image {
             let directory = self.directory.to_string_lossy().into_owned();
@@ -89,7 +89,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Unmounts it; nobody may use it any more.
+    /// Unmounts the image, which must no longer be in use.
     pub(crate) async fn unmount(&self) -> anyhow::Result<()> {
         if self.is_image() {
             run("umount", &[&self.directory]).await?;
@@ -98,17 +98,17 @@ impl Disk {
         Ok(())
     }
 
-    /// What cuts its power.
+    /// Returns a switch that cuts the disk's power.
     pub(crate) fn switch(&self) -> anyhow::Result<Switch> {
         Switch::open(&self.directory)
     }
 
-    /// Whether nothing can be written, as after a power cut.
+    /// Returns true if writes fail, as they do after a power cut.
     pub(crate) fn is_dead(&self) -> bool {
         std::fs::write(self.directory.join("probe"), b"probe").is_err()
     }
 
-    /// Fills it to the last block, and makes sure that nothing can be added.
+    /// Fills the disk to the last block, and verifies that further writes fail.
     pub(crate) async fn fill(&self) -> anyhow::Result<()> {
         let path = self.directory.join(FILLER);
         let free = run(
@@ -121,7 +121,7 @@ impl Disk {
             .filter_map(|word| word.parse().ok())
             .collect();
         let bytes = numbers.iter().product::<u64>();
-        // In steps, for the tree of the file's extents takes blocks too.
+        // Allocate in steps, because the file's extent tree also needs blocks.
         for part in [bytes * 9 / 10, bytes / 20, bytes / 50, bytes / 100] {
             let _ = run(
                 "fallocate",
@@ -136,17 +136,17 @@ impl Disk {
             .await;
         }
         let full = tokio::task::spawn_blocking(move || fill_up(&path)).await?;
-        anyhow::ensure!(full?, "the disk takes more although it was filled");
+        anyhow::ensure!(full?, "the disk still accepts writes after it was filled");
         Ok(())
     }
 
-    /// Removes what filled it.
+    /// Removes the filler file.
     pub(crate) fn empty(&self) -> anyhow::Result<()> {
         std::fs::remove_file(self.directory.join(FILLER))
             .context("remove the file that fills the disk")
     }
 
-    /// Stops every write until [`Disk::thaw`].
+    /// Blocks all writes until [`Disk::thaw`].
     pub(crate) async fn freeze(&self) -> anyhow::Result<()> {
         self.frozen.store(true, Ordering::SeqCst);
         run("fsfreeze", &["-f", &self.directory.to_string_lossy()])
@@ -154,21 +154,21 @@ impl Disk {
             .map(drop)
     }
 
-    /// Whether it is frozen: a second freeze is refused.
+    /// Returns true if the disk is frozen, which it detects by attempting a second freeze.
     pub(crate) async fn is_frozen(&self) -> bool {
         run("fsfreeze", &["-f", &self.directory.to_string_lossy()])
             .await
             .is_err_and(|error| format!("{error:#}").contains("busy"))
     }
 
-    /// Lets writes go on.
+    /// Unblocks writes.
     pub(crate) async fn thaw(&self) -> anyhow::Result<()> {
         run("fsfreeze", &["-u", &self.directory.to_string_lossy()]).await?;
         self.frozen.store(false, Ordering::SeqCst);
         Ok(())
     }
 
-    /// Takes back what a fault that was given up has left: frozen, or full.
+    /// Thaws the disk and removes the filler file, if a cancelled fault left either behind.
     pub(crate) async fn mend(&self) -> anyhow::Result<()> {
         if self.frozen.load(Ordering::SeqCst) {
             self.thaw().await?;
@@ -180,7 +180,8 @@ impl Disk {
         }
     }
 
-    /// The device's numbers, as the block layer's controls take them: `7:3`.
+    /// Returns the major and minor device numbers in the format of the block I/O controller, such
+    /// as `7:3`.
     pub(crate) async fn device(&self) -> anyhow::Result<String> {
         let source = run(
             "findmnt",
@@ -198,7 +199,7 @@ impl Disk {
 }
 
 impl Drop for Disk {
-    /// A frozen file system outlives its mount: whatever happened, it is thawed, and unmounted when its last user is gone.
+    /// Thaws and lazily unmounts the disk, because a frozen file system would outlive its mount.
     fn drop(&mut self) {
         if self.frozen.load(Ordering::SeqCst) {
             let _ = Command::new("fsfreeze")
@@ -219,14 +220,14 @@ fn size_of(path: &Path) -> u64 {
     std::fs::metadata(path).map_or(0, |metadata| metadata.len())
 }
 
-/// Appends until the disk refuses; true once it does.
+/// Appends to a file until a write fails. Returns true if it failed because the disk is full.
 fn fill_up(path: &Path) -> std::io::Result<bool> {
     use std::io::Write as _;
     let mut file = std::fs::File::options()
         .append(true)
         .create(true)
         .open(path)?;
-    // Far more than the steps before left over.
+    // This limit is far more than the space left after `fallocate`.
     for _ in 0..64 * 1024 {
         if let Err(error) = file.write_all(&[0u8; 4096]).and_then(|()| file.sync_data()) {
             return Ok(error.kind() == std::io::ErrorKind::StorageFull);

@@ -1,7 +1,8 @@
-//! How nodes are kept apart, chosen by what the machine allows; and the namespaces that the suite puts itself into.
+//! Chooses how to isolate nodes on this machine, and runs the suite in its own namespaces.
 //!
-//! As root the suite runs itself again in network, mount and process namespaces of its own. Interfaces, mounts and processes are gone
-//! with it, even where it is killed, and nothing of the machine is in reach of its faults.
+//! As root, the suite re-executes itself in new network, mount and PID namespaces. Its interfaces,
+//! mounts and processes disappear when it exits or is killed, and its faults cannot affect the
+//! host.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -10,16 +11,16 @@ use anyhow::Context as _;
 
 use super::shell::{exists, run};
 
-/// How nodes are kept apart.
+/// The method that isolates nodes from each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Isolation {
     /// Network namespaces, and a disk image for each node.
     Namespaces,
-    /// Loopback addresses and a proxy a link.
+    /// Loopback addresses, with a proxy for each link.
     Loopback,
 }
 
-/// Programs without which there are no namespaces.
+/// The programs that namespace isolation requires.
 const TOOLS: [&str; 10] = [
     "setpriv",
     "unshare",
@@ -34,7 +35,8 @@ const TOOLS: [&str; 10] = [
 ];
 
 impl Isolation {
-    /// What the machine allows, and why not more.
+    /// Returns the best isolation that the machine allows, and a description that explains any
+    /// fallback.
     pub(crate) fn choose() -> (Isolation, String) {
         match refusal() {
             None => (
@@ -48,7 +50,7 @@ impl Isolation {
         }
     }
 
-    /// In words, for the test's description.
+    /// Returns the name used in the test's description.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Isolation::Namespaces => "namespaces",
@@ -73,14 +75,15 @@ fn refusal() -> Option<String> {
     match tried {
         Ok(output) if output.status.success() => None,
         Ok(output) => Some(format!(
-            "a trial failed: {}",
+            "a test of namespace support failed: {}",
             String::from_utf8_lossy(&output.stderr).trim()
         )),
-        Err(error) => Some(format!("a trial failed: {error}")),
+        Err(error) => Some(format!("a test of namespace support failed: {error}")),
     }
 }
 
-/// Runs what follows in namespaces of its own; when it ends, or the process that started it dies, all that it started ends.
+/// Builds a command prefix that runs a program in new namespaces. All of its descendants are killed
+/// when it exits or its parent dies.
 fn unshare() -> Command {
     let mut command = Command::new("setpriv");
     command.args([
@@ -100,17 +103,17 @@ fn unshare() -> Command {
     command
 }
 
-/// The command that runs this suite again, inside.
+/// Builds the command that re-executes the suite in new namespaces.
 pub(crate) fn inside(executable: &Path) -> Command {
     let mut command = unshare();
     command.arg(executable);
     command
 }
 
-/// What has to be done first inside: names of network namespaces of our own, and loopback addresses.
+/// Sets up the new namespaces by enabling loopback and mounting a private `/run/netns`.
 pub(crate) async fn prepare_inside() -> anyhow::Result<()> {
     run("ip", &["link", "set", "lo", "up"]).await?;
-    std::fs::create_dir_all("/run/netns").context("make /run/netns")?;
+    std::fs::create_dir_all("/run/netns").context("create /run/netns")?;
     run("mount", &["-t", "tmpfs", "none", "/run/netns"])
         .await
         .map(drop)

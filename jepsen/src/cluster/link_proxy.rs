@@ -1,8 +1,8 @@
-//! One connection through a proxy of the suite, with the faults that are set for each direction.
+//! Proxies one connection between nodes, and applies the faults set for each direction.
 //!
-//! Each direction has a reader, which stamps a chunk with the time at which it is due, and a writer, which forwards the chunks in
-//! order: a delay holds up nothing but what it delays. Chunks are never reordered, because the receiver's TCP would restore the
-//! order anyway; only packets could be.
+//! Each direction has a reader, which stamps each chunk with its due time, and a writer, which
+//! forwards the chunks in order. Delays therefore do not accumulate. Chunks are never reordered,
+//! because TCP would restore the order of reordered packets anyway.
 
 use std::io;
 use std::sync::{Mutex, PoisonError};
@@ -13,33 +13,34 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
-use super::network::{Met, Rule};
+use super::network::{Affected, Rule};
 
-/// What is read at once.
+/// The maximum size of one read.
 const PIECE_BYTES: usize = 16 * 1024;
-/// Pieces that are read and not passed yet; then the sender has to wait.
+/// The maximum number of buffered chunks. Beyond this, the sender has to wait.
 const PIECES_MAX: usize = 64;
-/// What a slow link takes at once: connections share it by turns of this, as they share a wire by packets.
+/// The unit in which connections take turns on a slow link, like packets on a wire.
 const SEGMENT_BYTES: usize = 1400;
 
-/// One link: its present rule, and what came of it. All connections between the two nodes share it.
+/// A link's current rule and counters, shared by all connections between its two nodes.
 #[derive(Debug)]
 pub(super) struct State {
     present: watch::Sender<Present>,
-    met: Mutex<Met>,
-    /// When a slow link has passed all that it was given.
+    met: Mutex<Affected>,
+    /// The time when a slow link will have sent all queued bytes.
     free_at: Mutex<Option<Instant>>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Present {
     rule: Rule,
-    /// How often connections have begun to be half-open: those that began before the last time are.
+    /// The number of times that the half-open rule was enabled. It affects connections opened
+    /// before the latest time.
     waves: u64,
 }
 
 impl State {
-    /// A sound link.
+    /// Creates a link without faults.
     pub(super) fn new() -> State {
         let present = watch::Sender::new(Present {
             rule: Rule::SOUND,
@@ -52,29 +53,29 @@ impl State {
         }
     }
 
-    /// Makes this its rule.
+    /// Replaces the link's rule and resets its counters.
     pub(super) fn apply(&self, rule: Rule) {
         self.present.send_modify(|present| {
             present.waves += u64::from(rule.half_open && !present.rule.half_open);
             present.rule = rule;
         });
-        *self.met.lock().unwrap_or_else(PoisonError::into_inner) = Met::default();
+        *self.met.lock().unwrap_or_else(PoisonError::into_inner) = Affected::default();
         *self.free_at.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// What the present rule did something to.
-    pub(super) fn met(&self) -> Met {
+    /// Returns the traffic that the current rule has affected.
+    pub(super) fn met(&self) -> Affected {
         *self.met.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn count(&self, bytes: usize) {
-        *self.met.lock().unwrap_or_else(PoisonError::into_inner) += Met {
+        *self.met.lock().unwrap_or_else(PoisonError::into_inner) += Affected {
             pieces: 1,
             bytes: bytes as u64,
         };
     }
 
-    /// When so many more bytes have passed a link of this rate.
+    /// Reserves bandwidth for `bytes`, and returns the time when they will have been sent.
     fn reserve(&self, bytes: usize, bytes_per_second: u32) -> Instant {
         let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
@@ -86,14 +87,14 @@ impl State {
     }
 }
 
-/// Passes both ways until either ends, or until a half-open connection is reset.
+/// Forwards data in both directions until either ends, or until a half-open connection is reset.
 pub(super) async fn join(outer: TcpStream, inner: TcpStream, there: &State, back: &State) {
     let _ = (outer.set_nodelay(true), inner.set_nodelay(true));
     let (mut outer_read, mut outer_write) = outer.into_split();
     let (mut inner_read, mut inner_write) = inner.into_split();
-    let there = Way::new(there);
-    let back = Way::new(back);
-    // Whichever ends first takes the other with it: no half of a connection goes on.
+    let there = OneWay::new(there);
+    let back = OneWay::new(back);
+    // The first direction to end also ends the other, so no connection stays half-closed.
     let (end, target, other) = tokio::select! {
         end = there.pump(&mut outer_read, &mut inner_write) => (end, &mut inner_write, &back),
         end = back.pump(&mut inner_read, &mut outer_write) => (end, &mut outer_write, &there),
@@ -101,10 +102,11 @@ pub(super) async fn join(outer: TcpStream, inner: TcpStream, there: &State, back
     if end == End::Closed {
         let _ = target.shutdown().await;
     }
-    // Whoever shall hear nothing hears of no end either.
+    // A half-open connection must not deliver the close either, so wait for the fault to end.
     let was_silent = end != End::Silenced && other.silence_ends().await;
     if was_silent || end == End::Silenced {
-        // A write half that is dropped alone sends an orderly end.
+        // Reunite the halves, because dropping a write half alone would send a FIN instead of a
+        // reset.
         for stream in [
             outer_read.reunite(outer_write),
             inner_read.reunite(inner_write),
@@ -117,42 +119,43 @@ pub(super) async fn join(outer: TcpStream, inner: TcpStream, there: &State, back
     }
 }
 
-/// Why nothing more is passed.
+/// The reason why forwarding stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
-    /// The sender has closed the connection, and all was passed.
+    /// The sender closed the connection, and all data was forwarded.
     Closed,
-    /// The receiver is gone, or a rule has cut the connection.
+    /// The receiver is gone, or a rule broke the connection.
     Broken,
-    /// It was half-open, and that is over.
+    /// The connection was half-open, and that fault has ended.
     Silenced,
 }
 
-/// What is read, and when it may arrive.
+/// A chunk of data and the time when it may be delivered.
 struct Piece {
     due: Instant,
     is_delayed: bool,
     bytes: Vec<u8>,
 }
 
-/// One way of a connection.
-struct Way<'a> {
+/// One direction of a connection.
+struct OneWay<'a> {
     state: &'a State,
-    /// The wave in which it began: that one does not meet it.
-    born: Option<u64>,
+    /// The half-open wave during which the connection was opened, if any. That wave does not affect
+    /// it.
+    opened_in_wave: Option<u64>,
 }
 
-impl<'a> Way<'a> {
-    fn new(state: &'a State) -> Way<'a> {
+impl<'a> OneWay<'a> {
+    fn new(state: &'a State) -> OneWay<'a> {
         let present = *state.present.borrow();
-        Way {
+        OneWay {
             state,
-            born: present.rule.half_open.then_some(present.waves),
+            opened_in_wave: present.rule.half_open.then_some(present.waves),
         }
     }
 
     fn is_silent(&self, present: &Present) -> bool {
-        present.rule.half_open && self.born != Some(present.waves)
+        present.rule.half_open && self.opened_in_wave != Some(present.waves)
     }
 
     async fn pump(
@@ -163,7 +166,7 @@ impl<'a> Way<'a> {
         let (pieces, arrived) = mpsc::channel(PIECES_MAX);
         let reading = async {
             self.read(from, pieces).await;
-            // The writer has the rest, and ends after it.
+            // Let the writer finish forwarding the buffered chunks.
             std::future::pending().await
         };
         tokio::select! {
@@ -187,7 +190,8 @@ impl<'a> Way<'a> {
         }
     }
 
-    /// Passes pieces as the rule says: late, not before a cut is healed, slowly, in part, or not at all.
+    /// Forwards chunks according to the rule, which may delay, block, throttle, truncate or drop
+    /// them.
     async fn pass(
         &self,
         mut arrived: mpsc::Receiver<Piece>,
@@ -200,7 +204,7 @@ impl<'a> Way<'a> {
             bytes,
         }) = arrived.recv().await
         {
-            // Be it over by now, behind another.
+            // Count the chunk even if its delay has already elapsed behind an earlier chunk.
             if is_delayed {
                 self.state.count(bytes.len());
                 sleep_until(due).await;
@@ -240,7 +244,8 @@ impl<'a> Way<'a> {
         }
     }
 
-    /// Passes one piece, as slowly as the link is. A rule that is lifted lets the rest go at once.
+    /// Writes one chunk at the link's rate. If the rate limit is lifted, the rest is sent
+    /// immediately.
     async fn write(
         &self,
         mut bytes: &[u8],
@@ -265,7 +270,8 @@ impl<'a> Way<'a> {
         Ok(())
     }
 
-    /// Takes what arrives and passes nothing, until this is over. There is no way back: the stream has a hole now.
+    /// Discards incoming data until the half-open fault ends. The connection cannot resume, because
+    /// its stream now has a gap.
     async fn swallow(&self, first_bytes: usize, mut arrived: mpsc::Receiver<Piece>) -> End {
         self.state.count(first_bytes);
         let swallowing = async {
@@ -281,11 +287,11 @@ impl<'a> Way<'a> {
         End::Silenced
     }
 
-    /// Waits while it is half-open; false where it was not.
+    /// Waits until the connection is no longer half-open. Returns false if it was not half-open.
     async fn silence_ends(&self) -> bool {
         let mut presents = self.state.present.subscribe();
         let was_silent = self.is_silent(&presents.borrow());
-        // An error says that there is no link any more.
+        // An error only means that the link no longer exists.
         let _ = presents.wait_for(|present| !self.is_silent(present)).await;
         was_silent
     }

@@ -1,7 +1,7 @@
-//! Links between nodes on loopback addresses: a proxy before each node's peer address.
+//! Links between nodes on loopback addresses, with a proxy in front of each node's peer address.
 //!
-//! All members of a cluster share one list of addresses, so there is one proxy a target. Which node a connection comes from is read from
-//! the kernel's tables: the socket that is connected to the proxy belongs to one of the processes that the suite started.
+//! All members share one address list, so there is one proxy per target node. To identify the
+//! source node of a connection, the proxy looks up in `/proc` which node's process owns the socket.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -13,24 +13,24 @@ use tokio::task::JoinSet;
 
 use super::link_proxy;
 use super::link_proxy::State;
-use super::network::{Link, Met, Rule, Rules};
+use super::network::{Affected, Link, Rule, Rules};
 
-/// Which process is which node.
+/// The process ID of each node, by node ID.
 pub(crate) type Owners = Arc<Mutex<BTreeMap<u32, u32>>>;
 
-/// How often the kernel's table is read for one connection.
-const LOOKS_MAX: usize = 5;
+/// The maximum number of reads of `/proc/net/tcp` per connection.
+const LOOKUPS_MAX: usize = 5;
 
-/// All links.
+/// The proxied links between all nodes.
 #[derive(Debug)]
 pub(crate) struct Links {
     states: Arc<BTreeMap<Link, State>>,
-    /// Dropped with it, and with them all connections.
+    /// The proxy tasks. Dropping them closes all connections.
     _proxies: JoinSet<()>,
 }
 
 impl Links {
-    /// Listens at each node's `outside` address and passes on to its `inside` address.
+    /// Listens on each node's `outside` address and forwards to its `inside` address.
     pub(crate) async fn create(
         addresses: &[(u32, SocketAddr, SocketAddr)],
         owners: Owners,
@@ -61,16 +61,18 @@ impl Links {
         })
     }
 
-    /// Makes these the rules of all links.
+    /// Replaces the rules of all links.
     pub(crate) fn apply(&self, rules: &Rules) {
         for (link, state) in self.states.iter() {
             state.apply(rules.get(link).copied().unwrap_or(Rule::SOUND));
         }
     }
 
-    /// What the rule of a link did something to.
-    pub(crate) fn met(&self, link: Link) -> Met {
-        self.states.get(&link).map_or_else(Met::default, State::met)
+    /// Returns the traffic that a link's rule has affected.
+    pub(crate) fn met(&self, link: Link) -> Affected {
+        self.states
+            .get(&link)
+            .map_or_else(Affected::default, State::met)
     }
 }
 
@@ -98,7 +100,7 @@ async fn accept(
         connections.spawn(async move {
             let owner =
                 tokio::task::spawn_blocking(move || owner((source, here), &processes)).await;
-            // A process that is gone already needs no connection.
+            // Drop the connection if its process has already exited.
             if let Ok(Some(node)) = owner {
                 connect(stream, inside, (node, target), &states).await;
             }
@@ -122,11 +124,11 @@ async fn connect(
     link_proxy::join(outer, inner, there, back).await;
 }
 
-/// Which of the processes has the socket with these addresses, its own and the other side's.
+/// Returns the node whose process owns the socket with these local and remote addresses.
 fn owner(addresses: (SocketAddr, SocketAddr), processes: &BTreeMap<u32, u32>) -> Option<u32> {
-    // Where sockets come and go meanwhile, the kernel may leave a row out.
-    let look = || inode(&std::fs::read_to_string("/proc/net/tcp").ok()?, addresses);
-    let socket = format!("socket:[{}]", (0..LOOKS_MAX).find_map(|_| look())?);
+    // The kernel may skip a row if sockets are opened or closed during the read.
+    let lookup = || inode(&std::fs::read_to_string("/proc/net/tcp").ok()?, addresses);
+    let socket = format!("socket:[{}]", (0..LOOKUPS_MAX).find_map(|_| lookup())?);
     let has = |pid: u32| {
         let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
         let mut names = descriptors
@@ -141,8 +143,8 @@ fn owner(addresses: (SocketAddr, SocketAddr), processes: &BTreeMap<u32, u32>) ->
         .find_map(|(&node, &pid)| has(pid).map(|()| node))
 }
 
-/// The inode of the socket with these addresses, from the text of `/proc/net/tcp`. Both count: to another side the kernel gives one local port
-/// out once more, and one that was closed stays in the table.
+/// Finds a socket's inode in the text of `/proc/net/tcp`. Both addresses must match, because the
+/// kernel reuses a local port for different peers, and closed sockets stay in the table.
 fn inode(table: &str, (local, remote): (SocketAddr, SocketAddr)) -> Option<u64> {
     let local = written(local)?;
     let remote = written(remote)?;
@@ -153,7 +155,7 @@ fn inode(table: &str, (local, remote): (SocketAddr, SocketAddr)) -> Option<u64> 
     row.get(9)?.parse().ok()
 }
 
-/// As the kernel writes it: the address as a number in the machine's own order.
+/// Formats an address as in `/proc/net/tcp`, with the IP address in native byte order.
 fn written(address: SocketAddr) -> Option<String> {
     let IpAddr::V4(ip) = address.ip() else {
         return None;
@@ -174,7 +176,7 @@ mod tests {
 
     use super::*;
 
-    /// A proxy before an echo; both ends of its links are this process.
+    /// Starts an echo server behind a proxy. This process owns both ends of the link.
     async fn echo_behind_a_link() -> (Links, SocketAddr) {
         let inside = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let inside_address = inside.local_addr().unwrap();
@@ -186,7 +188,7 @@ mod tests {
                 });
             }
         });
-        // What is free now can be somebody's a moment later.
+        // Retry, because another process may take a free port before it is bound.
         let free = || {
             std::net::TcpListener::bind("127.0.0.1:0")
                 .unwrap()
@@ -210,10 +212,10 @@ mod tests {
     }
 
     async fn round_trip(stream: &mut TcpStream) -> std::io::Result<[u8; 4]> {
-        let mut answer = [0; 4];
+        let mut reply = [0; 4];
         stream.write_all(b"ping").await?;
-        stream.read_exact(&mut answer).await?;
-        Ok(answer)
+        stream.read_exact(&mut reply).await?;
+        Ok(reply)
     }
 
     #[tokio::test]
@@ -230,24 +232,24 @@ mod tests {
         assert_eq!(
             (links.met((1, 2)), links.met((2, 1))),
             (
-                Met {
+                Affected {
                     pieces: 1,
                     bytes: 4
                 },
-                Met::default()
+                Affected::default()
             )
         );
         links.apply(&Rules::new());
-        let mut answer = [0; 4];
-        timeout(Duration::from_secs(5), stream.read_exact(&mut answer))
+        let mut reply = [0; 4];
+        timeout(Duration::from_secs(5), stream.read_exact(&mut reply))
             .await
             .unwrap()
             .unwrap();
-        assert_eq!(&answer, b"ping");
+        assert_eq!(&reply, b"ping");
     }
 
     #[tokio::test]
-    async fn a_way_back_can_be_slow_and_a_loss_ends_the_connection() {
+    async fn return_link_can_be_delayed_and_loss_ends_the_connection() {
         let (links, address) = echo_behind_a_link().await;
         let mut stream = TcpStream::connect(address).await.unwrap();
         links.apply(&Rules::from([(
@@ -276,7 +278,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_delay_holds_nothing_up_but_what_it_delays() {
+    async fn delays_do_not_accumulate() {
         let (links, address) = echo_behind_a_link().await;
         let mut stream = TcpStream::connect(address).await.unwrap();
         links.apply(&Rules::from([(
@@ -291,9 +293,9 @@ mod tests {
             stream.write_all(b"ping").await.unwrap();
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        let mut answers = [0; 40];
-        stream.read_exact(&mut answers).await.unwrap();
-        // One after the other they would take ten delays.
+        let mut replies = [0; 40];
+        stream.read_exact(&mut replies).await.unwrap();
+        // If delays accumulated, this would take ten times the delay.
         assert!(
             (Duration::from_millis(680)..Duration::from_secs(4)).contains(&began.elapsed()),
             "{:?}",
@@ -317,12 +319,12 @@ mod tests {
             },
         )]));
         let began = std::time::Instant::now();
-        let mut answer = vec![0; 5_000];
+        let mut reply = vec![0; 5_000];
         for stream in &mut streams {
             stream.write_all(&vec![7; 5_000]).await.unwrap();
         }
         for stream in &mut streams {
-            stream.read_exact(&mut answer).await.unwrap();
+            stream.read_exact(&mut reply).await.unwrap();
         }
         assert!(
             began.elapsed() >= Duration::from_millis(450),
@@ -330,7 +332,7 @@ mod tests {
             began.elapsed()
         );
         assert_eq!(links.met((1, 2)).bytes, 10_000);
-        // 500 s at this rate.
+        // Sending this much data would take 500 s at the rate below.
         let mut large = vec![0; 100_000];
         links.apply(&Rules::from([(
             (1, 2),
@@ -376,7 +378,7 @@ mod tests {
         assert!((1..1_000).contains(&lost), "{lost}");
         assert_eq!(
             links.met((2, 1)),
-            Met {
+            Affected {
                 pieces: 1,
                 bytes: lost as u64
             }
@@ -384,7 +386,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_half_open_connection_hears_nothing_until_it_is_reset() {
+    async fn half_open_connection_receives_nothing_until_it_is_reset() {
         let (links, address) = echo_behind_a_link().await;
         let mut stream = TcpStream::connect(address).await.unwrap();
         assert_eq!(&round_trip(&mut stream).await.unwrap(), b"ping");
@@ -403,15 +405,15 @@ mod tests {
         );
         assert_eq!(
             links.met((2, 1)),
-            Met {
+            Affected {
                 pieces: 1,
                 bytes: 4
             }
         );
-        // New connections are sound, until the next wave.
+        // New connections work until the rule is enabled again.
         let mut new = TcpStream::connect(address).await.unwrap();
         assert_eq!(&round_trip(&mut new).await.unwrap(), b"ping");
-        // The echo answers the end of what it gets with an end: that does not arrive either.
+        // The echo server closes its side in response, but that close must not arrive either.
         stream.shutdown().await.unwrap();
         assert!(
             timeout(Duration::from_millis(200), stream.read(&mut [0; 4]))

@@ -26,51 +26,51 @@ use isolation::Isolation;
 use links::{Links, Owners};
 use namespaces::Namespaces;
 pub(crate) use network::Direction;
-use network::{Means, Network};
+use network::{Mechanism, Network};
 pub(crate) use node::{Node, NodeLocation};
 pub(crate) use power::Switch;
 pub(crate) use throttle::Throttle;
 
 use crate::http;
 
-/// How long a question to a node's admin API about itself may take.
+/// The timeout for a status request to a node's admin API.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-/// The deadline of another call of a node's admin API, and what its answer may take beyond.
+/// The deadline for other admin API calls. The client waits `CALL_MARGIN` longer for the response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const CALL_MARGIN: Duration = Duration::from_secs(10);
-/// Between two looks at a condition.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// The interval between checks of a condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What a cluster is made of.
+/// The settings of a cluster under test.
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
     pub(crate) binary: PathBuf,
-    /// Another build of it, for upgrades.
+    /// A second build of raftgate, for upgrade tests.
     pub(crate) other_binary: Option<PathBuf>,
     pub(crate) isolation: Isolation,
-    /// Members from the start.
+    /// The number of initial members.
     pub(crate) nodes: u32,
-    /// Nodes that may join later.
+    /// The number of nodes that may join later.
     pub(crate) spares: u32,
-    /// Data and configurations; removed by the caller.
+    /// The directory for data and configuration files. The caller removes it.
     pub(crate) scratch: PathBuf,
-    /// Where the logs go.
+    /// The directory for node logs.
     pub(crate) logs: PathBuf,
-    /// Further variables of the nodes' environment.
+    /// Additional environment variables for the nodes.
     pub(crate) environment: Vec<(String, String)>,
-    /// The library that lies about the time, where clocks shall jump.
+    /// The path of libfaketime, which clock faults require.
     pub(crate) faketime: Option<PathBuf>,
 }
 
-/// All nodes, and what is between them.
+/// All nodes and the network between them.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: Network,
     pub(crate) settings: Settings,
-    /// The address at which nodes reach what the suite itself serves.
+    /// The address at which nodes reach the suite's own servers.
     pub(crate) suite_host: String,
-    /// Who stops and starts which nodes.
+    /// The claims that give one task exclusive control over stopping and starting a node.
     pub(crate) claims: Claims,
     members: Mutex<BTreeSet<u32>>,
     owners: Owners,
@@ -78,7 +78,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Prepares all nodes and starts none.
+    /// Prepares all nodes without starting them.
     pub(crate) async fn create(settings: Settings) -> anyhow::Result<Cluster> {
         let ids: Vec<u32> = (1..=settings.nodes + settings.spares).collect();
         let owners = Owners::default();
@@ -125,7 +125,10 @@ impl Cluster {
                 .iter()
                 .map(|node| (node.id, node.peer.to_string()))
                 .collect();
-            (Means::Namespaces(Namespaces::create(&ids).await?), peers)
+            (
+                Mechanism::Namespaces(Namespaces::create(&ids).await?),
+                peers,
+            )
         } else {
             let outside = |node: &Node| format!("{subnet}.{}:{}", 100 + node.id, node::PEER_PORT);
             let mut addresses = Vec::new();
@@ -134,7 +137,7 @@ impl Cluster {
             }
             let peers = nodes.iter().map(|node| (node.id, outside(node))).collect();
             (
-                Means::Links(Links::create(&addresses, Arc::clone(&owners)).await?),
+                Mechanism::Links(Links::create(&addresses, Arc::clone(&owners)).await?),
                 peers,
             )
         };
@@ -163,12 +166,12 @@ impl Cluster {
         })
     }
 
-    /// A node by its id.
+    /// Returns the node with this ID.
     pub(crate) fn node(&self, id: u32) -> &Node {
         &self.nodes[id as usize - 1]
     }
 
-    /// The ids of the nodes that are members now.
+    /// Returns the IDs of the current members.
     pub(crate) fn members(&self) -> Vec<u32> {
         self.members
             .lock()
@@ -178,7 +181,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Says that a node has become a member, or is none any more.
+    /// Records that a node has joined or left the cluster.
     pub(crate) fn set_member(&self, id: u32, is_member: bool) {
         let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
         if is_member {
@@ -193,13 +196,13 @@ impl Cluster {
         self.start_with(id, &[]).await
     }
 
-    /// Starts a node with further arguments of `serve`.
+    /// Starts a node with additional arguments for `serve`.
     pub(crate) async fn start_with(&self, id: u32, arguments: &[String]) -> anyhow::Result<()> {
         self.start_program(id, &self.settings.binary, arguments)
             .await
     }
 
-    /// Starts a node with a program of its own.
+    /// Starts a node with the given executable.
     pub(crate) async fn start_program(
         &self,
         id: u32,
@@ -233,7 +236,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Ends all processes and gives the disks back.
+    /// Kills all nodes and unmounts their disks.
     pub(crate) async fn destroy(&self) -> anyhow::Result<()> {
         for node in &self.nodes {
             if node.runs().await {
@@ -246,17 +249,17 @@ impl Cluster {
         Ok(())
     }
 
-    /// What a node answers to a GET of its admin API.
+    /// Sends a GET to a node's admin API, and returns the JSON body if it succeeds.
     pub(crate) async fn get(&self, id: u32, path: &str) -> Option<Value> {
         let url = format!("http://{}{path}", self.node(id).admin);
-        let answer = self.http.get(url).send().await.ok()?;
-        if !answer.status().is_success() {
+        let response = self.http.get(url).send().await.ok()?;
+        if !response.status().is_success() {
             return None;
         }
-        answer.json().await.ok()
+        response.json().await.ok()
     }
 
-    /// One of a node's metrics that have no labels.
+    /// Returns the value of one of a node's unlabelled metrics.
     pub(crate) async fn metric(&self, id: u32, name: &str) -> Option<f64> {
         let url = format!("http://{}/metrics", self.node(id).admin);
         let text = self.http.get(url).send().await.ok()?.text().await.ok()?;
@@ -264,8 +267,9 @@ impl Cluster {
             .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
     }
 
-    /// How many seconds a node's clock of the day is before ours, by when it published its table. Not by the date of an answer, which
-    /// stands still after a jump back.
+    /// Returns how many seconds a node's wall clock is ahead of ours, based on when it published
+    /// its table. The `Date` header cannot be used, because it stops advancing after a backward
+    /// jump.
     pub(crate) async fn clock_offset(&self, id: u32) -> Option<i64> {
         let table = self.get(id, "/v1/table").await?;
         let published = humantime::parse_rfc3339_weak(table["publishedAt"].as_str()?).ok()?;
@@ -277,7 +281,7 @@ impl Cluster {
         Some(seconds(published)?.cast_signed() - seconds(SystemTime::now())?.cast_signed())
     }
 
-    /// A call of the admin API that is no operation of a client: status and body.
+    /// Calls the admin API without recording an operation. Returns the status and body.
     pub(crate) async fn call(
         &self,
         id: u32,
@@ -288,30 +292,30 @@ impl Cluster {
         self.call_within(id, method, path, body, CALL_TIMEOUT).await
     }
 
-    /// The same with a deadline of its own, for the gateway too.
+    /// Calls the admin API with a custom deadline, which is also sent to the gateway.
     pub(crate) async fn call_within(
         &self,
         id: u32,
         method: reqwest::Method,
         path: &str,
         body: &Value,
-        patience: Duration,
+        time_limit: Duration,
     ) -> anyhow::Result<(u16, Value)> {
         let url = format!("http://{}{path}", self.node(id).admin);
         let request = self
             .http
             .request(method, url)
-            .timeout(patience + CALL_MARGIN)
+            .timeout(time_limit + CALL_MARGIN)
             .json(body);
-        let request = request.header("raftgate-timeout", format!("{}s", patience.as_secs()));
-        let answer = request.send().await?;
+        let request = request.header("raftgate-timeout", format!("{}s", time_limit.as_secs()));
+        let response = request.send().await?;
         Ok((
-            answer.status().as_u16(),
-            answer.json().await.unwrap_or(Value::Null),
+            response.status().as_u16(),
+            response.json().await.unwrap_or(Value::Null),
         ))
     }
 
-    /// The node that leads: the one that itself says so, with the highest term.
+    /// Returns the node that claims to be the leader in the highest term.
     pub(crate) async fn leader(&self) -> Option<u32> {
         let mut best = None;
         for id in self.members() {
@@ -328,14 +332,15 @@ impl Cluster {
         best.map(|(_, id)| id)
     }
 
-    /// Waits until the members agree on one leader, are ready, and serve one table. The error says what is missing.
-    pub(crate) async fn wait_recovered(&self, patience: Duration) -> Result<(), String> {
-        let deadline = Instant::now() + patience;
+    /// Waits until the members agree on a leader, are ready, and serve the same table. The error
+    /// describes the unmet condition.
+    pub(crate) async fn wait_recovered(&self, time_limit: Duration) -> Result<(), String> {
+        let deadline = Instant::now() + time_limit;
         loop {
             match self.unrecovered().await {
                 None => return Ok(()),
                 Some(missing) if Instant::now() > deadline => return Err(missing),
-                Some(_) => tokio::time::sleep(LOOK_AGAIN).await,
+                Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -347,7 +352,7 @@ impl Cluster {
             let (status, ready) =
                 tokio::join!(self.get(id, "/v1/cluster"), self.get(id, "/readyz/control"));
             let Some(status) = status else {
-                return Some(format!("node {id} does not answer"));
+                return Some(format!("node {id} does not respond"));
             };
             if ready.is_none() {
                 return Some(format!("the control plane of node {id} is not ready"));
@@ -369,18 +374,18 @@ impl Cluster {
     }
 }
 
-/// Looks until there is something, or patience ends.
+/// Polls until the closure returns a value or the time limit expires.
 pub(crate) async fn wait_for<T, F: Future<Output = Option<T>>>(
-    patience: Duration,
-    mut look: impl FnMut() -> F,
+    time_limit: Duration,
+    mut poll: impl FnMut() -> F,
 ) -> Option<T> {
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + time_limit;
     loop {
-        let found = look().await;
+        let found = poll().await;
         if found.is_some() || Instant::now() > deadline {
             return found;
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -421,7 +426,8 @@ fn configuration(
     Ok(text)
 }
 
-/// The node reads its clock's offset from a file, again at every look; other clocks than that of the day stay true.
+/// Returns the environment that makes a node reread its clock offset from a file on every clock
+/// access. Only the wall clock is affected.
 fn clock_environment(
     library: Option<&Path>,
     directory: &Path,

@@ -1,25 +1,27 @@
-//! Nodes in network namespaces of their own, on one bridge, and packets that nftables drops between them.
+//! Puts each node in its own network namespace on a shared bridge, and drops packets between nodes
+//! with nftables.
 //!
-//! The suite itself runs in a namespace that it made for itself (see [`super::isolation`]), so that addresses and names need not be
-//! unique on the machine, and everything is gone with the suite's last process, however it ends.
+//! The suite itself runs in a private namespace (see [`super::isolation`]). Addresses and names
+//! therefore need not be unique on the machine, and everything is cleaned up when the suite's last
+//! process exits.
 
 use std::fmt::Write as _;
 
-use super::network::{Direction, Link, Met, Rules};
+use super::network::{Affected, Direction, Link, Rules};
 use super::node::PEER_PORT;
 use super::shell::{run, run_with};
 
 const BRIDGE: &str = "nodes";
-/// The suite's own place on the bridge.
+/// The suite's address on the bridge.
 pub(crate) const SUITE_HOST: &str = "10.77.0.254";
 
-/// One namespace a node.
+/// The network namespaces, one per node.
 #[derive(Debug)]
 pub(crate) struct Namespaces {
     nodes: Vec<u32>,
 }
 
-/// A node's address.
+/// Returns a node's IP address.
 pub(crate) fn host(node: u32) -> String {
     format!("10.77.0.{node}")
 }
@@ -28,8 +30,9 @@ fn name(node: u32) -> String {
     format!("node{node}")
 }
 
-/// What a program runs behind to be in the node's namespace. Not `ip netns exec`: that makes a mount namespace too, whose copies of the
-/// images' mounts would keep them busy.
+/// Returns the command prefix that runs a program in the node's namespace. `ip netns exec` is
+/// unsuitable because it also creates a mount namespace, whose copies of the mounts would keep the
+/// disk images busy.
 pub(crate) fn wrapper(node: u32) -> Vec<String> {
     vec![
         "nsenter".to_owned(),
@@ -39,10 +42,10 @@ pub(crate) fn wrapper(node: u32) -> Vec<String> {
 }
 
 impl Namespaces {
-    /// Makes bridge and namespaces; those of the test before, if any, are gone after it.
+    /// Creates the bridge and namespaces, after removing those of any previous test.
     pub(crate) async fn create(nodes: &[u32]) -> anyhow::Result<Namespaces> {
         let links = run("ip", &["-br", "link"]).await?;
-        // `port1@if2 UP ...`; with a port goes its other end.
+        // Lines look like `port1@if2 UP ...`. Deleting a port also deletes its veth peer.
         let names = links
             .lines()
             .filter_map(|line| line.split([' ', '@']).next());
@@ -83,7 +86,7 @@ impl Namespaces {
         Ok(namespaces)
     }
 
-    /// Makes these the rules of all links.
+    /// Replaces the rules of all links.
     pub(crate) async fn apply(&self, rules: &Rules) -> anyhow::Result<()> {
         for &node in &self.nodes {
             self.nft(node, &script(node, rules)).await?;
@@ -91,13 +94,13 @@ impl Namespaces {
         Ok(())
     }
 
-    /// Packets that the rule of a link dropped.
-    pub(crate) async fn met(&self, (from, to): Link) -> anyhow::Result<Met> {
+    /// Returns the packets that a link's rule has dropped.
+    pub(crate) async fn met(&self, (from, to): Link) -> anyhow::Result<Affected> {
         let listing = self.nft(to, "list table inet faults\n").await?;
         Ok(met(&listing, &host(from)))
     }
 
-    /// Directs what a node sends to the peer addresses of two others.
+    /// Sets how packets from `sender` to the peer addresses of two other nodes are routed.
     pub(crate) async fn direct(
         &self,
         sender: u32,
@@ -115,14 +118,14 @@ impl Namespaces {
     }
 }
 
-/// The rules for what arrives at a node, in one transaction: there is no moment without them.
+/// Builds the nftables script for a node's incoming packets. It replaces the old rules atomically.
 fn script(node: u32, rules: &Rules) -> String {
     let mut text = String::from(
         "table inet faults\ndelete table inet faults\ntable inet faults {\nchain input {\n",
     );
     text.push_str("type filter hook input priority 0; policy accept;\n");
     for (&(from, _), rule) in rules.iter().filter(|((_, to), _)| *to == node) {
-        let what = match rule {
+        let action = match rule {
             rule if rule.cut => "counter drop".to_owned(),
             rule if rule.loss_percent > 0 => {
                 format!("numgen random mod 100 < {} counter drop", rule.loss_percent)
@@ -130,13 +133,13 @@ fn script(node: u32, rules: &Rules) -> String {
             _ => continue,
         };
         // Writing to a string cannot fail.
-        let _ = writeln!(text, "ip saddr {} {what}", host(from));
+        let _ = writeln!(text, "ip saddr {} {action}", host(from));
     }
     text.push_str("}\n}\n");
     text
 }
 
-/// The rules for what a node sends to the peers of a pair, in one transaction.
+/// Builds the nftables script that atomically redirects a node's packets to a pair of peers.
 fn directions((one, other): (u32, u32), direction: Direction) -> String {
     let one = host(one);
     let other = host(other);
@@ -153,8 +156,8 @@ fn directions((one, other): (u32, u32), direction: Direction) -> String {
     format!("table ip directions\ndelete table ip directions\ntable ip directions {{\n{chain}}}\n")
 }
 
-/// What the listed rule for a source has counted.
-fn met(listing: &str, source: &str) -> Met {
+/// Parses the counters of the rules for `source` from an nftables listing.
+fn met(listing: &str, source: &str) -> Affected {
     let rules = listing
         .lines()
         .filter(|line| line.split_whitespace().any(|word| word == source));
@@ -166,11 +169,11 @@ fn met(listing: &str, source: &str) -> Met {
             .parse::<u64>()
             .ok()
     };
-    let mut met = Met::default();
+    let mut met = Affected::default();
     for (pieces, bytes) in
         rules.filter_map(|line| after(line, "packets ").zip(after(line, "bytes ")))
     {
-        met += Met { pieces, bytes };
+        met += Affected { pieces, bytes };
     }
     met
 }
@@ -183,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_for_the_one_goes_to_the_other() {
+    fn swapped_direction_exchanges_destinations() {
         let swapped = directions((2, 3), Direction::Swapped);
         assert!(
             swapped.contains("ip daddr 10.77.0.2 tcp dport 7081 dnat to 10.77.0.3;"),
@@ -198,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_drops_what_comes_to_it_and_its_counters_are_read() {
+    fn incoming_packets_are_dropped_and_counted() {
         let loss = Rule {
             loss_percent: 30,
             ..Rule::SOUND
@@ -225,11 +228,11 @@ mod tests {
         let listing = "ip saddr 10.77.0.1 counter packets 7 bytes 420 drop\nip saddr 10.77.0.10 counter packets 9 bytes 1 drop\n";
         assert_eq!(
             met(listing, "10.77.0.1"),
-            Met {
+            Affected {
                 pieces: 7,
                 bytes: 420
             }
         );
-        assert_eq!(met(listing, "10.77.0.3"), Met::default());
+        assert_eq!(met(listing, "10.77.0.3"), Affected::default());
     }
 }

@@ -1,7 +1,8 @@
-//! The network between the nodes, and what is wrong with it.
+//! The network between the nodes, and its faults.
 //!
-//! A fault asks for [`Rules`] and gets a [`Token`]; several may hold at once, and a link suffers the worst of all. How a rule comes to
-//! be is the affair of [`Namespaces`] (packets, by nftables) or [`Links`] (TCP connections, by proxies).
+//! A fault adds [`Rules`] and receives a [`Token`] to remove them with. If several rules apply to a
+//! link, the worst of each setting wins. Rules are enforced by [`Namespaces`] (on packets, with
+//! nftables) or by [`Links`] (on TCP connections, with proxies).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,34 +14,36 @@ use tokio::sync::Mutex;
 use super::links::Links;
 use super::namespaces::Namespaces;
 
-/// What goes from one node to another; the way back is another link.
+/// A directed link from one node to another.
 pub(crate) type Link = (u32, u32);
 
-/// What happens to that which goes over a link. Packets can be cut off and lost; all else is for connections through a proxy.
+/// The faults on a link. Packet filtering supports only `cut` and `loss_percent`; the other faults
+/// need a proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Rule {
-    /// Nothing arrives.
+    /// Whether all traffic is blocked.
     pub(crate) cut: bool,
-    /// How much is lost.
+    /// The percentage of packets or chunks that are lost.
     pub(crate) loss_percent: u32,
-    /// How much later it arrives.
+    /// The added latency.
     pub(crate) delay: Duration,
-    /// How many bytes of all connections together arrive in a second; no bound where none.
+    /// The bandwidth limit, shared by all connections. `None` means unlimited.
     pub(crate) bytes_per_second: Option<u32>,
-    /// Of a hundred pieces, how many arrive in part only, and end their connection.
+    /// The percentage of chunks that are truncated, which also ends their connection.
     pub(crate) torn_percent: u32,
-    /// On the connections of before nothing arrives any more, not even their end; they are reset when this is over. New ones are sound.
+    /// Whether existing connections go silent and do not even deliver a close. They are reset when
+    /// the fault ends. New connections are not affected.
     pub(crate) half_open: bool,
 }
 
 impl Rule {
-    /// Nothing arrives.
+    /// A rule that blocks all traffic.
     pub(crate) const CUT: Rule = Rule {
         cut: true,
         ..Rule::SOUND
     };
 
-    /// Everything arrives.
+    /// A rule without faults.
     pub(crate) const SOUND: Rule = Rule {
         cut: false,
         loss_percent: 0,
@@ -65,21 +68,21 @@ impl Rule {
     }
 }
 
-/// What a rule did something to: packets, or pieces of what goes over connections. Those that a rule let pass are not counted.
+/// The packets or TCP chunks that a rule has affected. Unaffected traffic is not counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Met {
+pub(crate) struct Affected {
     pub(crate) pieces: u64,
     pub(crate) bytes: u64,
 }
 
-impl AddAssign for Met {
-    fn add_assign(&mut self, other: Met) {
+impl AddAssign for Affected {
+    fn add_assign(&mut self, other: Affected) {
         self.pieces += other.pieces;
         self.bytes += other.bytes;
     }
 }
 
-impl fmt::Display for Met {
+impl fmt::Display for Affected {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -89,45 +92,45 @@ impl fmt::Display for Met {
     }
 }
 
-/// Rules by link; other links are sound.
+/// Rules by link. Links without an entry have no faults.
 pub(crate) type Rules = BTreeMap<Link, Rule>;
 
-/// Rules that hold.
+/// A handle to a set of active rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Token(u64);
 
-/// How the nodes reach each other.
+/// The network that connects the nodes.
 #[derive(Debug)]
 pub(crate) struct Network {
-    means: Means,
-    held: Mutex<Held>,
+    means: Mechanism,
+    active: Mutex<ActiveRules>,
 }
 
-/// Where what a node sends to two others goes.
+/// The routing of one node's packets to two other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Direction {
-    /// To each what is for it.
+    /// Packets reach their intended destination.
     Right,
-    /// Every packet is answered with a reset: no connection lives on.
+    /// Every packet is rejected with a reset, which ends all connections.
     Reset,
-    /// New connections to the one come to the other.
+    /// New connections to either node reach the other.
     Swapped,
 }
 
-/// By what links are disturbed.
+/// The mechanism that enforces rules.
 #[derive(Debug)]
-pub(crate) enum Means {
+pub(crate) enum Mechanism {
     Namespaces(Namespaces),
     Links(Links),
 }
 
 #[derive(Debug, Default)]
-struct Held {
+struct ActiveRules {
     next: u64,
     rules: BTreeMap<Token, Rules>,
 }
 
-impl Held {
+impl ActiveRules {
     fn effective(&self) -> Rules {
         let mut effective = Rules::new();
         for (link, rule) in self.rules.values().flatten() {
@@ -139,15 +142,15 @@ impl Held {
 }
 
 impl Network {
-    /// A sound network.
-    pub(crate) fn new(means: Means) -> Network {
+    /// Creates a network without faults.
+    pub(crate) fn new(means: Mechanism) -> Network {
         Network {
             means,
-            held: Mutex::default(),
+            active: Mutex::default(),
         }
     }
 
-    /// Directs what a node sends to the peer addresses of two others.
+    /// Sets how packets from `sender` to the peer addresses of two other nodes are routed.
     pub(crate) async fn direct(
         &self,
         sender: u32,
@@ -155,42 +158,44 @@ impl Network {
         direction: Direction,
     ) -> anyhow::Result<()> {
         match &self.means {
-            Means::Namespaces(namespaces) => namespaces.direct(sender, pair, direction).await,
-            Means::Links(_) => anyhow::bail!("proxies of connections cannot swap addresses"),
+            Mechanism::Namespaces(namespaces) => namespaces.direct(sender, pair, direction).await,
+            Mechanism::Links(_) => anyhow::bail!(
+                "TCP proxies cannot swap addresses; this fault needs network namespaces"
+            ),
         }
     }
 
-    /// Adds rules.
+    /// Adds rules, and returns a token for removing them.
     pub(crate) async fn disturb(&self, rules: Rules) -> anyhow::Result<Token> {
-        let mut held = self.held.lock().await;
-        held.next += 1;
-        let token = Token(held.next);
-        held.rules.insert(token, rules);
-        self.apply(held.effective()).await?;
+        let mut active = self.active.lock().await;
+        active.next += 1;
+        let token = Token(active.next);
+        active.rules.insert(token, rules);
+        self.apply(active.effective()).await?;
         Ok(token)
     }
 
-    /// Takes rules away.
+    /// Removes the rules that `token` identifies.
     pub(crate) async fn restore(&self, token: Token) -> anyhow::Result<()> {
-        let mut held = self.held.lock().await;
-        held.rules.remove(&token);
-        self.apply(held.effective()).await
+        let mut active = self.active.lock().await;
+        active.rules.remove(&token);
+        self.apply(active.effective()).await
     }
 
-    /// Takes all rules away.
+    /// Removes all rules.
     pub(crate) async fn heal(&self) -> anyhow::Result<()> {
-        let mut held = self.held.lock().await;
-        held.rules.clear();
+        let mut active = self.active.lock().await;
+        active.rules.clear();
         self.apply(Rules::new()).await
     }
 
-    /// What the present rules of these links did something to, since the rules were last changed.
-    pub(crate) async fn met(&self, links: impl Iterator<Item = Link>) -> anyhow::Result<Met> {
-        let mut sum = Met::default();
+    /// Returns the traffic on these links that was affected since the rules last changed.
+    pub(crate) async fn met(&self, links: impl Iterator<Item = Link>) -> anyhow::Result<Affected> {
+        let mut sum = Affected::default();
         for link in links {
             sum += match &self.means {
-                Means::Namespaces(namespaces) => namespaces.met(link).await?,
-                Means::Links(proxies) => proxies.met(link),
+                Mechanism::Namespaces(namespaces) => namespaces.met(link).await?,
+                Mechanism::Links(proxies) => proxies.met(link),
             };
         }
         Ok(sum)
@@ -198,8 +203,8 @@ impl Network {
 
     async fn apply(&self, rules: Rules) -> anyhow::Result<()> {
         match &self.means {
-            Means::Namespaces(namespaces) => namespaces.apply(&rules).await,
-            Means::Links(links) => {
+            Mechanism::Namespaces(namespaces) => namespaces.apply(&rules).await,
+            Mechanism::Links(links) => {
                 links.apply(&rules);
                 Ok(())
             }
@@ -207,7 +212,8 @@ impl Network {
     }
 }
 
-/// Cuts every link between nodes of different groups; a node that is in no group is cut from all.
+/// Returns rules that cut every link between different groups. A node in no group is cut off from
+/// all others.
 pub(crate) fn partition(nodes: &[u32], groups: &[&[u32]]) -> Rules {
     let group = |node: u32| groups.iter().position(|group| group.contains(&node));
     let apart = |a: u32, b: u32| a != b && (group(a).is_none() || group(a) != group(b));
@@ -235,8 +241,8 @@ mod tests {
     }
 
     #[test]
-    fn a_link_suffers_the_worst_of_all_rules() {
-        let mut held = Held::default();
+    fn link_gets_the_worst_of_all_rules() {
+        let mut active = ActiveRules::default();
         let slow = Rule {
             delay: Duration::from_millis(50),
             bytes_per_second: Some(9),
@@ -248,13 +254,17 @@ mod tests {
             half_open: true,
             ..Rule::SOUND
         };
-        held.rules
+        active
+            .rules
             .insert(Token(1), Rules::from([((1, 2), Rule::CUT)]));
-        held.rules
+        active
+            .rules
             .insert(Token(2), Rules::from([((1, 2), slow), ((2, 1), slow)]));
-        held.rules.insert(Token(3), Rules::from([((1, 3), slow)]));
-        held.rules.insert(Token(4), Rules::from([((1, 3), slower)]));
-        let effective = held.effective();
+        active.rules.insert(Token(3), Rules::from([((1, 3), slow)]));
+        active
+            .rules
+            .insert(Token(4), Rules::from([((1, 3), slower)]));
+        let effective = active.effective();
         assert_eq!(effective[&(1, 2)], Rule { cut: true, ..slow });
         assert_eq!(effective[&(2, 1)], slow);
         assert_eq!(
@@ -264,7 +274,7 @@ mod tests {
                 ..slower
             }
         );
-        held.rules.remove(&Token(1));
-        assert!(!held.effective()[&(1, 2)].cut);
+        active.rules.remove(&Token(1));
+        assert!(!active.effective()[&(1, 2)].cut);
     }
 }

@@ -1,4 +1,4 @@
-//! One node: its addresses, its files, and its process while it runs.
+//! A node's addresses, files and process.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -17,38 +17,38 @@ use tokio::time::timeout;
 
 use super::disk::Disk;
 
-/// A process that was killed is gone in less.
+/// The maximum time for a killed process to exit.
 const DEATH_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How much of a log is told of a node that has ended.
-const LAST_WORDS: usize = 2;
-const LAST_WORDS_BYTES: u64 = 4096;
+/// The number of log lines reported for a node that exited.
+const LOG_TAIL_LINES: usize = 2;
+const LOG_TAIL_BYTES: u64 = 4096;
 
 /// A node of the cluster under test.
 #[derive(Debug)]
 pub(crate) struct Node {
-    /// From 1.
+    /// The node ID, starting at 1.
     pub(crate) id: u32,
     pub(crate) admin: SocketAddr,
     pub(crate) proxy: SocketAddr,
     pub(crate) peer: SocketAddr,
     pub(crate) disk: Disk,
-    /// Configuration and the clock's file stand here.
+    /// The directory for the configuration and clock offset files.
     pub(crate) directory: PathBuf,
     pub(crate) log: PathBuf,
-    /// What runs before the program: `nsenter` and its arguments, or nothing.
+    /// The command prefix: `nsenter` and its arguments, or empty.
     pub(crate) wrapper: Vec<String>,
-    /// Variables of its environment: the library that lies about the time.
+    /// Additional environment variables, such as those for libfaketime.
     pub(crate) environment: Vec<(String, String)>,
     life: AtomicU32,
-    /// Whether the suite has sent SIGKILL to the present process.
+    /// Whether the suite has sent SIGKILL to the current process.
     killed: AtomicBool,
     process: Mutex<Option<Child>>,
-    /// Ends of processes that nothing of the suite ended, and after which somebody started the node again.
-    passed_over: std::sync::Mutex<Vec<String>>,
+    /// Descriptions of unexpected exits after which the node was started again.
+    earlier_exits: std::sync::Mutex<Vec<String>>,
 }
 
-/// Where a node is and how it is run.
+/// The parameters for creating a [`Node`].
 #[derive(Debug)]
 pub(crate) struct NodeLocation {
     pub(crate) id: u32,
@@ -60,13 +60,13 @@ pub(crate) struct NodeLocation {
     pub(crate) environment: Vec<(String, String)>,
 }
 
-/// Ports are the same on all nodes, for each has an address of its own.
+/// The peer port. All nodes use the same ports, because each has its own IP address.
 pub(crate) const PEER_PORT: u16 = 7081;
 pub(crate) const ADMIN_PORT: u16 = 9081;
 pub(crate) const PROXY_PORT: u16 = 8081;
 
 impl Node {
-    /// A node that does not run yet.
+    /// Creates a node without starting it.
     pub(crate) fn new(place: NodeLocation) -> anyhow::Result<Node> {
         let address = |port: u16| -> anyhow::Result<SocketAddr> {
             Ok(format!("{}:{port}", place.host).parse()?)
@@ -84,26 +84,27 @@ impl Node {
             life: AtomicU32::new(0),
             killed: AtomicBool::new(false),
             process: Mutex::new(None),
-            passed_over: std::sync::Mutex::default(),
+            earlier_exits: std::sync::Mutex::default(),
         })
     }
 
-    /// Which life of the node this is, or the last one was: counted up at each start.
+    /// Returns the node's current or last *life*: the number of times that it has been started.
     pub(crate) fn life(&self) -> u32 {
         self.life.load(Ordering::SeqCst)
     }
 
-    /// Everything that the node must not lose.
+    /// Returns the node's data directory.
     pub(crate) fn data(&self) -> PathBuf {
         self.disk.directory().join("data")
     }
 
-    /// The configuration's file.
+    /// Returns the path of the configuration file.
     pub(crate) fn config(&self) -> PathBuf {
         self.directory.join("node.toml")
     }
 
-    /// Starts it, with these arguments of `serve` beside the configuration, and these variables. An error where it runs already.
+    /// Starts the node with additional `serve` arguments and environment variables. Fails if it is
+    /// already running.
     pub(crate) async fn start(
         &self,
         binary: &Path,
@@ -113,14 +114,14 @@ impl Node {
         let mut process = self.process.lock().await;
         if let Some(before) = process.as_mut() {
             let Some(status) = before.try_wait()? else {
-                bail!("node {} runs already", self.id)
+                bail!("node {} is already running", self.id)
             };
-            // The new process takes its place: nobody could see any more how it ended.
+            // Record an unexpected exit now, because the new process replaces the old handle.
             if !self.is_ours(status) {
-                self.passed_over
+                self.earlier_exits
                     .lock()
                     .unwrap_or_else(PoisonError::into_inner)
-                    .push(self.tell_end(status));
+                    .push(self.describe_exit(status));
             }
         }
         let log = File::options().create(true).append(true).open(&self.log)?;
@@ -143,7 +144,8 @@ impl Node {
             .stdout(log.try_clone()?)
             .stderr(log)
             .kill_on_drop(true);
-        // A group of its own: ctrl-c at the terminal is for the suite, which ends its nodes itself.
+        // Use a separate process group, so that Ctrl-C reaches only the suite, which then stops its
+        // nodes.
         command.process_group(0);
         self.life.fetch_add(1, Ordering::SeqCst);
         self.killed.store(false, Ordering::SeqCst);
@@ -155,36 +157,36 @@ impl Node {
         Ok(())
     }
 
-    /// Sends a signal to its process.
+    /// Sends a signal to the node's process.
     pub(crate) async fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         let process = self.process.lock().await;
         let pid =
-            pid_of(process.as_ref()).with_context(|| format!("node {} does not run", self.id))?;
+            pid_of(process.as_ref()).with_context(|| format!("node {} is not running", self.id))?;
         self.killed
             .fetch_or(signal == Signal::KILL, Ordering::SeqCst);
         kill_process(pid, signal).with_context(|| format!("{signal:?} to node {}", self.id))
     }
 
-    /// Waits for its process to end; gives the exit code, none after a signal.
-    pub(crate) async fn wait(&self, patience: Duration) -> anyhow::Result<Option<i32>> {
+    /// Waits for the process to exit. Returns the exit code, or `None` if a signal ended it.
+    pub(crate) async fn wait(&self, time_limit: Duration) -> anyhow::Result<Option<i32>> {
         let mut process = self.process.lock().await;
         let Some(running) = process.as_mut() else {
-            bail!("node {} does not run", self.id)
+            bail!("node {} is not running", self.id)
         };
-        let ended = timeout(patience, running.wait()).await;
+        let ended = timeout(time_limit, running.wait()).await;
         let status = ended
-            .with_context(|| format!("node {} did not end within {patience:?}", self.id))??;
+            .with_context(|| format!("node {} did not end within {time_limit:?}", self.id))??;
         *process = None;
         Ok(status.code())
     }
 
-    /// kill -9, and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub(crate) async fn kill(&self) -> anyhow::Result<()> {
         self.signal(Signal::KILL).await?;
         self.wait(DEATH_TIMEOUT).await.map(drop)
     }
 
-    /// Whether its process is there.
+    /// Returns true if the process is running.
     pub(crate) async fn runs(&self) -> bool {
         let mut process = self.process.lock().await;
         match process.as_mut() {
@@ -193,76 +195,78 @@ impl Node {
         }
     }
 
-    /// Its process's number, while it runs.
+    /// Returns the process ID, if the node is running.
     pub(crate) async fn pid(&self) -> Option<u32> {
         self.process.lock().await.as_ref().and_then(Child::id)
     }
 
-    /// How its process ended, where nothing of the suite ended it.
+    /// Returns the exit status if the process exited without being killed by the suite.
     pub(crate) async fn ended_by_itself(&self) -> Option<ExitStatus> {
         let mut process = self.process.lock().await;
         let status = process.as_mut()?.try_wait().ok().flatten()?;
         (!self.is_ours(status)).then_some(status)
     }
 
-    /// A kill of the suite's may have been given up before it saw the process gone; anybody else's is none of its faults.
+    /// Returns true if the suite killed the process. A fault may be cancelled before it sees the
+    /// exit. A kill from elsewhere does not count.
     fn is_ours(&self, status: ExitStatus) -> bool {
         self.killed.load(Ordering::SeqCst) && status.signal() == Some(Signal::KILL.as_raw())
     }
 
-    /// Every process of the node so far that ended although nothing of the suite ended it, with its last words.
+    /// Describes every unexpected exit of this node so far, each with its last log lines.
     pub(crate) async fn ends_by_itself(&self) -> Vec<String> {
         let now = self
             .ended_by_itself()
             .await
-            .map(|status| self.tell_end(status));
-        let passed_over = self
-            .passed_over
+            .map(|status| self.describe_exit(status));
+        let earlier_exits = self
+            .earlier_exits
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        passed_over.iter().cloned().chain(now).collect()
+        earlier_exits.iter().cloned().chain(now).collect()
     }
 
-    /// How its process ended, in words, before another one runs.
-    pub(crate) fn tell_end(&self, status: ExitStatus) -> String {
+    /// Describes an unexpected exit. Must be called before the node restarts, because it quotes the
+    /// end of the log.
+    pub(crate) fn describe_exit(&self, status: ExitStatus) -> String {
         format!(
             "node {} has ended by itself ({status}): {}",
             self.id,
-            self.last_words()
+            self.log_tail()
         )
     }
 
-    /// How long its log is.
+    /// Returns the size of the log in bytes.
     pub(crate) fn log_bytes(&self) -> u64 {
         std::fs::metadata(&self.log).map_or(0, |metadata| metadata.len())
     }
 
-    /// What its log says from there on.
+    /// Returns the log from this byte offset onwards.
     pub(crate) fn log_after(&self, bytes: u64) -> String {
         let log = std::fs::read(&self.log).unwrap_or_default();
         let from = usize::try_from(bytes).unwrap_or(usize::MAX).min(log.len());
         String::from_utf8_lossy(&log[from..]).into_owned()
     }
 
-    /// The last lines of its log that are not empty.
-    pub(crate) fn last_words(&self) -> String {
-        let log = self.log_after(self.log_bytes().saturating_sub(LAST_WORDS_BYTES));
+    /// Returns the last non-empty lines of the log.
+    pub(crate) fn log_tail(&self) -> String {
+        let log = self.log_after(self.log_bytes().saturating_sub(LOG_TAIL_BYTES));
         let lines: Vec<&str> = log.lines().filter(|line| !line.trim().is_empty()).collect();
-        lines[lines.len().saturating_sub(LAST_WORDS)..].join(" | ")
+        lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join(" | ")
     }
 
-    /// The program that its process runs.
+    /// Returns the path of the running executable.
     pub(crate) async fn program(&self) -> Option<PathBuf> {
         std::fs::read_link(format!("/proc/{}/exe", self.pid().await?)).ok()
     }
 
-    /// Whether the kernel holds its process stopped.
+    /// Returns true if the process is stopped by a signal.
     pub(crate) async fn is_stopped(&self) -> bool {
         let Some(pid) = self.pid().await else {
             return false;
         };
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        // The state follows the name in brackets, which may hold anything.
+        // The state follows the parenthesized name, which may contain any character.
         stat.rsplit_once(')')
             .is_some_and(|(_, rest)| rest.trim_start().starts_with(['T', 't']))
     }
@@ -293,22 +297,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_process_that_nothing_ended_has_ended_by_itself() {
+    async fn only_unexpected_exits_are_reported() {
         let directory = tempfile::tempdir().unwrap();
         let node = node_in(directory.path(), &[]);
         assert!(node.ended_by_itself().await.is_none());
-        // It fails at arguments that it does not know, as a node that refuses its data does.
+        // `ls` exits because of unknown arguments, like a node that rejects its data.
         node.start(Path::new("/bin/ls"), &[], &[]).await.unwrap();
         let ended = crate::cluster::wait_for(DEATH_TIMEOUT, || node.ended_by_itself()).await;
         assert_eq!(ended.and_then(|status| status.code()), Some(2));
-        assert!(
-            node.last_words().contains("--config"),
-            "{}",
-            node.last_words()
-        );
+        assert!(node.log_tail().contains("--config"), "{}", node.log_tail());
         node.wait(DEATH_TIMEOUT).await.unwrap();
         assert!(node.ended_by_itself().await.is_none());
-        // What the kernel or somebody else kills counts, what the suite kills does not.
+        // A kill from outside the suite is unexpected, but the suite's own kill is not.
         let node = node_in(directory.path(), &["sh", "-c", "exec sleep 100"]);
         for by_suite in [false, true] {
             node.start(Path::new("/bin/ls"), &[], &[]).await.unwrap();
@@ -329,9 +329,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_start_does_not_hide_how_the_process_before_it_ended() {
+    async fn restart_does_not_hide_an_unexpected_exit() {
         let directory = tempfile::tempdir().unwrap();
-        // Whatever it is told to do, it says so and fails.
+        // This wrapper ignores its arguments, prints a message and fails.
         let node = node_in(
             directory.path(),
             &["sh", "-c", "echo its disk is dead; exit 7"],
@@ -341,16 +341,16 @@ mod tests {
             wait_ended(&node).await.and_then(|status| status.code()),
             Some(7)
         );
-        let told = node.ends_by_itself().await;
+        let exits = node.ends_by_itself().await;
         assert_eq!(
-            told,
+            exits,
             ["node 1 has ended by itself (exit status: 7): its disk is dead"]
         );
         node.start(Path::new("/bin/ls"), &[], &[]).await.unwrap();
-        assert_eq!(node.ends_by_itself().await[..1], told);
+        assert_eq!(node.ends_by_itself().await[..1], exits);
         wait_ended(&node).await;
         assert_eq!(node.ends_by_itself().await.len(), 2);
-        // An end that was waited for was expected, and a kill of the suite's too.
+        // An exit is expected if the suite waited for it or killed the process.
         let node = node_in(directory.path(), &["sh", "-c", "exec sleep 100"]);
         for waited_for in [true, false] {
             node.start(Path::new("/bin/ls"), &[], &[]).await.unwrap();

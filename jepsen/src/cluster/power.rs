@@ -1,7 +1,7 @@
-//! The power cut: the ioctl with which ext4 stops, as at a loss of power.
+//! Simulates a power cut with the ext4 shutdown ioctl.
 //!
-//! `EXT4_IOC_SHUTDOWN` with `EXT4_GOING_FLAGS_NOLOGFLUSH` aborts the journal without writing it out. What was not synced is gone when
-//! the image is mounted again; every access until then is an error.
+//! `EXT4_IOC_SHUTDOWN` with `EXT4_GOING_FLAGS_NOLOGFLUSH` aborts the journal without flushing it.
+//! Every access then fails until the image is mounted again, and unsynced data is lost.
 
 use std::fs::File;
 use std::os::fd::AsFd as _;
@@ -10,12 +10,12 @@ use std::path::Path;
 use anyhow::Context as _;
 use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
 
-/// `_IOR('X', 125, __u32)`, although the kernel reads the number.
+/// The opcode is defined as `_IOR('X', 125, __u32)`, although the kernel reads the argument.
 const SHUTDOWN: Opcode = opcode::read::<u32>(b'X', 125);
-/// Without flushing the journal.
+/// The flag that shuts down without flushing the journal.
 const NO_LOG_FLUSH: u32 = 2;
 
-/// A file system whose power can be cut without delay: the descriptor is open already.
+/// An open handle to a file system, so that its power can be cut without delay.
 #[derive(Debug)]
 pub(crate) struct Switch(File);
 
@@ -27,11 +27,11 @@ impl Switch {
         ))
     }
 
-    /// Cuts.
+    /// Cuts the power.
     #[expect(unsafe_code, reason = "no safe wrapper of this ioctl exists")]
     pub(crate) fn cut(&self) -> anyhow::Result<()> {
-        // SAFETY: the opcode is ext4's own and the kernel reads one u32 behind the pointer, which `Setter` gives it; other file systems
-        // answer ENOTTY.
+        // SAFETY: The opcode is specific to ext4, and the kernel reads one u32 through the pointer,
+        // which `Setter` provides. Other file systems return ENOTTY.
         unsafe { ioctl(self.0.as_fd(), Setter::<SHUTDOWN, u32>::new(NO_LOG_FLUSH)) }
             .context("EXT4_IOC_SHUTDOWN")
     }
@@ -42,12 +42,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_opcode_is_the_kernels() {
+    fn opcode_matches_the_kernel() {
         assert_eq!(SHUTDOWN, 0x8004_587D);
     }
 
     #[test]
-    fn a_file_system_that_is_no_ext4_refuses() {
+    fn other_file_systems_reject_the_ioctl() {
         let switch = Switch::open(Path::new("/proc")).unwrap();
         assert!(switch.cut().is_err());
     }

@@ -1,4 +1,4 @@
-//! Commands of the system that the suite leans on: `ip`, `nft`, `mount` and their like.
+//! Runs the system commands that the suite needs, such as `ip`, `nft` and `mount`.
 
 use std::ffi::OsStr;
 use std::process::Stdio;
@@ -9,15 +9,17 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// None of these commands takes long; one that hangs is a failure of the suite, not of the gateway.
+/// The timeout for a command. All commands are quick, so a hang is a failure of the suite, not of
+/// the gateway.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs a command; gives what it said. Its failure is an error that carries its words.
+/// Runs a command and returns its standard output. If it fails, the error includes its standard
+/// error.
 pub(crate) async fn run<S: AsRef<OsStr>>(program: &str, arguments: &[S]) -> anyhow::Result<String> {
     run_with(program, arguments, "").await
 }
 
-/// The same, with something on its standard input.
+/// Runs a command like [`run`], and writes `input` to its standard input.
 pub(crate) async fn run_with<S: AsRef<OsStr>>(
     program: &str,
     arguments: &[S],
@@ -39,7 +41,8 @@ pub(crate) async fn run_with<S: AsRef<OsStr>>(
     };
     let mut child = command.spawn().with_context(line)?;
     let mut stdin = child.stdin.take().context("a piped standard input")?;
-    // A command that does not read its input ends the pipe; its status tells whether that was right.
+    // The write fails if the command does not read its input. The exit status shows whether that is
+    // a problem.
     let _ = stdin.write_all(input.as_bytes()).await;
     drop(stdin);
     let output = timeout(COMMAND_TIMEOUT, child.wait_with_output())
@@ -57,7 +60,7 @@ pub(crate) async fn run_with<S: AsRef<OsStr>>(
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Whether a program of this name can be run.
+/// Returns true if `program` is in `PATH`.
 pub(crate) fn exists(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|directory| directory.join(program).is_file())

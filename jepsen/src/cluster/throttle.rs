@@ -1,6 +1,7 @@
-//! A slow disk: the block layer's limit on what a node's process may write a second (cgroup v1, controller `blkio`).
+//! Simulates a slow disk by limiting a node's writes per second with the cgroup v1 `blkio`
+//! controller.
 //!
-//! The limit counts what the process itself submits, and that is what its syncs write.
+//! The limit applies only to I/O that the process submits itself, which is the I/O of its syncs.
 
 use std::path::PathBuf;
 
@@ -10,7 +11,7 @@ use super::Node;
 
 const CONTROLLER: &str = "/sys/fs/cgroup/blkio";
 
-/// A limit in force. Dropping it lifts it.
+/// An active write limit. Dropping it removes the limit.
 #[derive(Debug)]
 pub(crate) struct Throttle {
     group: PathBuf,
@@ -18,28 +19,28 @@ pub(crate) struct Throttle {
 }
 
 impl Throttle {
-    /// Why this machine cannot do it, if it cannot.
+    /// Returns the reason why this machine cannot throttle disks, if any.
     pub(crate) fn refusal() -> Option<String> {
         let file = format!("{CONTROLLER}/blkio.throttle.write_iops_device");
         (!std::path::Path::new(&file).exists()).then(|| format!("there is no {file}"))
     }
 
     /// Limits the writes of a node's process.
-    pub(crate) async fn limit(node: &Node, writes_a_second: u32) -> anyhow::Result<Throttle> {
-        let pid = node.pid().await.context("the node does not run")?;
+    pub(crate) async fn limit(node: &Node, writes_per_second: u32) -> anyhow::Result<Throttle> {
+        let pid = node.pid().await.context("the node is not running")?;
         let device = node.disk.device().await?;
         let group = PathBuf::from(CONTROLLER).join(format!("raftgate-jepsen-{pid}-{}", node.id));
-        std::fs::create_dir_all(&group).with_context(|| format!("make {}", group.display()))?;
+        std::fs::create_dir_all(&group).with_context(|| format!("create {}", group.display()))?;
         let throttle = Throttle { group, device };
         throttle.write(
             "blkio.throttle.write_iops_device",
-            &format!("{} {writes_a_second}", throttle.device),
+            &format!("{} {writes_per_second}", throttle.device),
         )?;
         throttle.write("cgroup.procs", &pid.to_string())?;
         Ok(throttle)
     }
 
-    /// Writes that went through the limit.
+    /// Returns the number of writes that completed under the limit.
     pub(crate) fn served(&self) -> u64 {
         let text = std::fs::read_to_string(self.group.join("blkio.throttle.io_serviced"))
             .unwrap_or_default();
@@ -60,7 +61,7 @@ impl Throttle {
 
 impl Drop for Throttle {
     fn drop(&mut self) {
-        // The process, if it still lives, goes back to where it came from; an empty group can be removed.
+        // Move any live process back to the root group, because only an empty group can be removed.
         let processes =
             std::fs::read_to_string(self.group.join("cgroup.procs")).unwrap_or_default();
         for pid in processes.lines() {

@@ -1,32 +1,37 @@
-//! EDN, the form in which Jepsen's tools read and write data (github.com/edn-format/edn): the part of it that a history needs.
+//! The subset of EDN (github.com/edn-format/edn) that a history needs. EDN is the data format of
+//! Jepsen's tools.
 //!
-//! Left out on purpose: characters, ratios, exponents in symbols, tagged values, comments inside a line and the discard form. The reader
-//! refuses what it does not know, with the place, for a history that is half understood would be judged wrongly. A crate was looked
-//! for: `edn-rs` is deprecated, and `edn-format` brings fifty more crates for dates, UUIDs and big decimals.
+//! Characters, ratios, exponents in symbols, tagged values, inline comments and the discard form
+//! are deliberately unsupported. The reader rejects unknown syntax and reports its position,
+//! because a partly understood history would get a wrong verdict.
+//!
+//! No suitable crate exists: `edn-rs` is deprecated, and `edn-format` adds 50 dependencies for
+//! dates, UUIDs and big decimals.
 
 mod read;
 mod write;
 
 pub(crate) use read::parse;
 
-/// A value.
+/// An EDN value.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Edn {
     Nil,
     Bool(bool),
-    /// Wider than Clojure's `long`, so that each `u64` fits; written with the suffix `N` where a `long` would not hold it.
+    /// An integer wide enough for any `u64`. It is written with the suffix `N` if it does not fit
+    /// in a Clojure `long`.
     Int(i128),
     Float(f64),
     Text(String),
-    /// Without its colon.
+    /// A keyword, without its leading colon.
     Keyword(String),
     Vector(Vec<Edn>),
-    /// In the order written, for readable files.
+    /// A map that keeps insertion order, for readable files.
     Map(Vec<(Edn, Edn)>),
 }
 
 impl Edn {
-    /// A map with keywords as keys.
+    /// Builds a map with keywords as keys.
     pub(crate) fn map<const N: usize>(entries: [(&str, Edn); N]) -> Edn {
         Edn::Map(
             entries
@@ -36,17 +41,18 @@ impl Edn {
         )
     }
 
-    /// A keyword.
+    /// Builds a keyword.
     pub(crate) fn keyword(name: &str) -> Edn {
         Edn::Keyword(name.to_owned())
     }
 
-    /// A vector.
+    /// Builds a vector.
     pub(crate) fn vector(items: impl IntoIterator<Item = impl Into<Edn>>) -> Edn {
         Edn::Vector(items.into_iter().map(Into::into).collect())
     }
 
-    /// What a map holds under a keyword; none for `nil`, for a map without it, and for what is no map.
+    /// Looks up a keyword in a map. Returns `None` if the value is missing or `nil`, or if `self`
+    /// is not a map.
     pub(crate) fn get(&self, name: &str) -> Option<&Edn> {
         let Edn::Map(entries) = self else { return None };
         entries

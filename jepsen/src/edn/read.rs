@@ -1,26 +1,26 @@
-//! Reading EDN: one value from a text, strictly.
+//! A strict parser for a single EDN value.
 
 use super::Edn;
 
-/// How deep values may lie in one another: more than any history needs, and little enough for the stack.
+/// The maximum nesting depth. It is more than any history needs, and prevents a stack overflow.
 const DEPTH_MAX: usize = 64;
 
-/// Why a text is not the EDN that this reader knows.
+/// A syntax error, or EDN syntax that this parser does not support.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("column {column}: {problem}")]
 pub(crate) struct Error {
-    /// From 1, in bytes.
+    /// The byte position, starting at 1.
     pub(crate) column: usize,
     pub(crate) problem: &'static str,
 }
 
-/// Reads the one value that a text holds.
+/// Parses a text that contains exactly one value.
 pub(crate) fn parse(text: &str) -> Result<Edn, Error> {
     let mut reader = Reader { text, at: 0 };
     let value = reader.value(0)?;
     reader.skip_blanks();
     if reader.at < text.len() {
-        Err(reader.error("more after the value"))
+        Err(reader.error("unexpected text after the value"))
     } else {
         Ok(value)
     }
@@ -60,7 +60,7 @@ impl<'a> Reader<'a> {
 
     fn value(&mut self, depth: usize) -> Result<Edn, Error> {
         if depth > DEPTH_MAX {
-            return Err(self.error("values lie too deep in one another"));
+            return Err(self.error("values are nested too deeply"));
         }
         self.skip_blanks();
         match self.peek() {
@@ -79,7 +79,7 @@ impl<'a> Reader<'a> {
                     if entries.iter().any(|(known, _)| *known == key) {
                         return Err(Error {
                             column: begin + 1,
-                            problem: "a map has a key twice",
+                            problem: "a map has a duplicate key",
                         });
                     }
                     entries.push((key, value));
@@ -112,7 +112,7 @@ impl<'a> Reader<'a> {
         loop {
             match self
                 .next()
-                .ok_or_else(|| self.error("a text is not closed"))?
+                .ok_or_else(|| self.error("a string is not closed"))?
             {
                 '"' => return Ok(Edn::Text(text)),
                 '\\' => text.push(self.escape()?),
@@ -136,9 +136,10 @@ impl<'a> Reader<'a> {
                 let code = u32::from_str_radix(digits, 16)
                     .map_err(|_| self.error("\\u needs four digits"))?;
                 self.at += 4;
-                char::from_u32(code).ok_or_else(|| self.error("\\u names no character"))
+                char::from_u32(code)
+                    .ok_or_else(|| self.error("\\u does not encode a valid character"))
             }
-            _ => Err(self.error("an escape that is not known")),
+            _ => Err(self.error("unknown escape sequence")),
         }
     }
 
@@ -155,7 +156,7 @@ impl<'a> Reader<'a> {
             problem,
         };
         match word {
-            "" => Err(error("a form that is not known")),
+            "" => Err(error("unsupported syntax")),
             "nil" => Ok(Edn::Nil),
             "true" => Ok(Edn::Bool(true)),
             "false" => Ok(Edn::Bool(false)),
@@ -165,7 +166,9 @@ impl<'a> Reader<'a> {
             _ => match word.strip_prefix(':') {
                 Some("") => Err(error("a keyword has no name")),
                 Some(name) => Ok(Edn::Keyword(name.to_owned())),
-                None => number(word).ok_or(error("neither a number nor a word that is known")),
+                None => {
+                    number(word).ok_or(error("expected a number, a keyword, nil, true or false"))
+                }
             },
         }
     }
@@ -208,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_the_rest_with_its_place() {
+    fn rejects_invalid_input_with_its_column() {
         for (text, column) in [
             ("", 1),
             ("[1 2", 5),

@@ -1,4 +1,4 @@
-//! Writing EDN: on one line, as Clojure prints it.
+//! Formats EDN on one line, in the same way as Clojure.
 
 use std::fmt::{self, Display, Formatter, Write};
 
@@ -51,7 +51,7 @@ fn write_text(text: &str, out: &mut Formatter<'_>) -> fmt::Result {
             '\n' => out.write_str("\\n")?,
             '\r' => out.write_str("\\r")?,
             '\t' => out.write_str("\\t")?,
-            // A line of the history stays one line, in every reader.
+            // Escape anything that a reader could treat as a line break.
             control if control.is_control() || matches!(control, '\u{2028}' | '\u{2029}') => {
                 write!(out, "\\u{:04x}", u32::from(control))?;
             }

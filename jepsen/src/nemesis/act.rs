@@ -1,4 +1,4 @@
-//! One fault while it is played: whom it meets, and what the history says of it.
+//! One execution of a fault: the nodes that it affects, and the events that it records.
 
 use std::time::Duration;
 
@@ -6,34 +6,34 @@ use fastrand::Rng;
 use rustix::process::Signal;
 use thiserror::Error;
 
-use super::START_PATIENCE;
+use super::START_TIMEOUT;
+use super::context::FaultContext;
 use super::plan::Planned;
-use super::stage::FaultContext;
 use crate::cluster::{Claim, Cluster, wait_for};
 use crate::history::{Kind, Op, Process};
 
-/// How long a fault waits for what it needs: a leader, a node that no other fault has.
-const NEEDS_PATIENCE: Duration = Duration::from_secs(5);
+/// The time that a fault waits for a prerequisite, such as a leader.
+const NEEDS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A process that was killed is gone in less, unless its disk holds it.
-pub(super) const DEATH_PATIENCE: Duration = Duration::from_secs(20);
+/// The maximum time for a killed process to exit, unless it is blocked on its disk.
+pub(super) const DEATH_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long a node may take from its start to being ready.
-pub(super) const READY_PATIENCE: Duration = Duration::from_secs(40);
+/// The maximum time from a node's start until it is ready.
+pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Why a fault was not played to its end.
+/// The reason why a fault did not complete.
 #[derive(Debug, Error)]
 pub(crate) enum FaultError {
-    /// It did not take effect this time.
+    /// The fault did not take effect this time.
     #[error("{0}")]
     Missed(String),
-    /// It cannot be injected into this build or on this machine.
+    /// The fault cannot be injected into this build or on this machine.
     #[error("not injectable: {0}")]
     NotInjectable(String),
-    /// The gateway did what it must not do.
+    /// The gateway behaved incorrectly.
     #[error("{0}")]
     Product(String),
-    /// A node refused to start, or ended, where no fault explains it.
+    /// A node refused to start or exited, and no fault explains it.
     #[error("{0}")]
     Ended(String),
     /// The suite itself failed.
@@ -41,7 +41,7 @@ pub(crate) enum FaultError {
     Harness(#[from] anyhow::Error),
 }
 
-/// How far an act is, for what its end means.
+/// The progress of a fault, which determines the events to record if it is aborted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Waiting,
@@ -51,24 +51,24 @@ enum Phase {
     Healed,
 }
 
-/// A fault that is played.
+/// A fault in progress.
 #[derive(Debug)]
 pub(crate) struct Act<'a> {
-    pub(crate) stage: &'a FaultContext,
+    pub(crate) context: &'a FaultContext,
     pub(crate) planned: Planned,
     pub(crate) rng: Rng,
-    /// Whom it meets; no other fault meets them meanwhile.
+    /// The affected nodes. If they are claimed, no other fault can claim them.
     pub(crate) nodes: Vec<u32>,
     claim: Option<Claim>,
     phase: Phase,
 }
 
 impl<'a> Act<'a> {
-    /// It has not begun.
-    pub(crate) fn new(stage: &'a FaultContext, planned: Planned) -> Act<'a> {
+    /// Creates a fault that has not begun.
+    pub(crate) fn new(context: &'a FaultContext, planned: Planned) -> Act<'a> {
         let rng = Rng::with_seed(planned.seed);
         Act {
-            stage,
+            context,
             planned,
             rng,
             nodes: Vec::new(),
@@ -77,18 +77,20 @@ impl<'a> Act<'a> {
         }
     }
 
-    /// The cluster.
+    /// Returns the cluster under test.
     pub(crate) fn cluster(&self) -> &'a Cluster {
-        &self.stage.scene.cluster
+        &self.context.test.cluster
     }
 
-    /// The node that leads now.
+    /// Returns the current leader, waiting for one if necessary.
     pub(crate) async fn leader(&self) -> Result<u32, FaultError> {
-        let leader = wait_for(NEEDS_PATIENCE, || self.cluster().leader()).await;
-        leader.ok_or_else(|| FaultError::Missed("no node led when it should have begun".to_owned()))
+        let leader = wait_for(NEEDS_TIMEOUT, || self.cluster().leader()).await;
+        leader.ok_or_else(|| {
+            FaultError::Missed("there was no leader when the fault was due".to_owned())
+        })
     }
 
-    /// Members in an order of this act's own.
+    /// Returns the members except `but`, shuffled with this fault's seed.
     pub(crate) fn shuffled(&mut self, but: Option<u32>) -> Vec<u32> {
         let mut members: Vec<u32> = self
             .cluster()
@@ -100,33 +102,33 @@ impl<'a> Act<'a> {
         members
     }
 
-    /// More than half of the members, the leader not more likely than others.
+    /// Returns a random majority of the members, without favouring the leader.
     pub(crate) fn majority(&mut self) -> Vec<u32> {
         let mut members = self.shuffled(None);
         members.truncate(members.len() / 2 + 1);
         members
     }
 
-    /// Takes these nodes for itself: their processes and disks are this act's until it ends.
+    /// Claims exclusive control of these nodes' processes and disks until the fault ends.
     pub(crate) fn claim(&mut self, nodes: Vec<u32>) -> Result<(), FaultError> {
         let claim = self.cluster().claims.take(&nodes);
         self.claim = Some(claim.map_err(|taken| {
             FaultError::Missed(format!(
-                "node {taken} has another fault, or joins or leaves"
+                "node {taken} is in use by another fault or a membership change"
             ))
         })?);
         self.nodes = nodes;
         Ok(())
     }
 
-    /// No other fault meets these nodes any more: one of them has ended and stays so.
+    /// Keeps the nodes claimed permanently, because one of them has exited and stays down.
     pub(crate) fn lose(&mut self) {
         if let Some(claim) = self.claim.take() {
             claim.keep();
         }
     }
 
-    /// Sends a signal to a node's process. One that has ended although nothing ended it has done what it must not.
+    /// Sends a signal to a node's process. Fails if the process has exited unexpectedly.
     pub(crate) async fn signal(&self, id: u32, signal: Signal) -> Result<(), FaultError> {
         let node = self.cluster().node(id);
         if node.runs().await {
@@ -134,74 +136,76 @@ impl<'a> Act<'a> {
         }
         Err(FaultError::Ended(format!(
             "node {id} has ended by itself: {}",
-            node.last_words()
+            node.log_tail()
         )))
     }
 
-    /// The first of its nodes that has ended by itself: then whatever went wrong with it is no failure of the suite.
+    /// Returns an error for the first affected node that exited unexpectedly. In that case, a
+    /// failed fault is not the suite's error.
     pub(crate) async fn ended(&self) -> Option<FaultError> {
         for &id in &self.nodes {
             let node = self.cluster().node(id);
             if let Some(status) = node.ended_by_itself().await {
-                return Some(FaultError::Ended(node.tell_end(status)));
+                return Some(FaultError::Ended(node.describe_exit(status)));
             }
         }
         None
     }
 
-    /// kill -9, and waits until it is gone.
+    /// Sends SIGKILL to a node and waits for it to exit.
     pub(crate) async fn kill(&self, id: u32) -> Result<(), FaultError> {
         self.signal(id, Signal::KILL).await?;
-        self.cluster().node(id).wait(DEATH_PATIENCE).await?;
+        self.cluster().node(id).wait(DEATH_TIMEOUT).await?;
         Ok(())
     }
 
-    /// Waits until a node that this act has claimed takes part in the cluster: what begins earlier meets a process that is still starting.
+    /// Waits until a claimed node is ready, so that the fault does not hit a process that is still
+    /// starting.
     pub(crate) async fn wait_ready(&self, id: u32) -> Result<(), FaultError> {
-        ready(self.cluster(), id, READY_PATIENCE, || self.stage.is_over()).await
+        ready(self.cluster(), id, READY_TIMEOUT, || self.context.is_over()).await
     }
 
-    /// The fault begins.
+    /// Records the start of the fault.
     pub(crate) fn begin(&mut self, detail: impl Into<String>) {
         self.record(Kind::Invoke, false, detail.into(), None);
         self.phase = Phase::Beginning;
     }
 
-    /// It was seen to have taken effect.
+    /// Records that the fault was observed to take effect.
     pub(crate) fn took_effect(&mut self, detail: impl Into<String>) {
         self.record(Kind::Ok, false, detail.into(), None);
         self.phase = Phase::Broken;
     }
 
-    /// It lasts as planned, unless the test ends before.
+    /// Waits for the planned duration, or until the fault phase ends.
     pub(crate) async fn hold(&self) {
-        self.stage.sleep(self.planned.length).await;
+        self.context.sleep(self.planned.length).await;
     }
 
-    /// It lasts a part of what was planned.
+    /// Waits for `length`, or until the fault phase ends.
     pub(crate) async fn hold_for(&self, length: Duration) {
-        self.stage.sleep(length).await;
+        self.context.sleep(length).await;
     }
 
-    /// The healing begins.
+    /// Records the start of healing.
     pub(crate) fn heal(&mut self) {
         self.record(Kind::Invoke, true, String::new(), None);
         self.phase = Phase::Healing;
     }
 
-    /// It is healed: what was taken away is back.
+    /// Records that the fault is healed.
     pub(crate) fn healed(&mut self, detail: impl Into<String>) {
         self.record(Kind::Ok, true, detail.into(), None);
         self.phase = Phase::Healed;
     }
 
-    /// It did not happen this time, and may begin again.
+    /// Records that this attempt had no effect. The fault may begin again.
     pub(crate) fn missed(&mut self, reason: &str) {
         self.gave_up(reason);
         self.phase = Phase::Waiting;
     }
 
-    /// It ends in the middle, for this reason.
+    /// Records that the fault was aborted for this reason.
     pub(crate) fn gave_up(&mut self, reason: &str) {
         let error = Some(reason.to_owned());
         if self.phase == Phase::Waiting {
@@ -219,17 +223,17 @@ impl<'a> Act<'a> {
         self.phase = Phase::Healed;
     }
 
-    /// Starts a node, and waits for its first answer.
+    /// Starts a node and waits for its first response.
     pub(crate) async fn start(&self, id: u32) -> Result<(), FaultError> {
         let cluster = self.cluster();
         cluster.start(id).await?;
         self.wait_alive(id).await
     }
 
-    /// Waits until a node answers; one that ended instead has done what it must not.
+    /// Waits until a node responds. Fails if it exits instead.
     pub(crate) async fn wait_alive(&self, id: u32) -> Result<(), FaultError> {
         let cluster = self.cluster();
-        let alive = wait_for(START_PATIENCE, || async {
+        let alive = wait_for(START_TIMEOUT, || async {
             if !cluster.node(id).runs().await {
                 return Some(false);
             }
@@ -242,13 +246,13 @@ impl<'a> Act<'a> {
         match alive.await {
             Some(true) => Ok(()),
             Some(false) => {
-                let words = cluster.node(id).last_words();
+                let words = cluster.node(id).log_tail();
                 Err(FaultError::Ended(format!(
                     "node {id} ended by itself after its start: {words}"
                 )))
             }
             None => Err(FaultError::Product(format!(
-                "node {id} did not answer within {START_PATIENCE:?} of its start"
+                "node {id} did not respond within {START_TIMEOUT:?} of its start"
             ))),
         }
     }
@@ -260,7 +264,7 @@ impl<'a> Act<'a> {
             heals,
             detail,
         };
-        let recorder = &self.stage.scene.recorder;
+        let recorder = &self.context.test.recorder;
         match kind {
             Kind::Invoke => recorder.invoke(Process::Nemesis, None, op),
             Kind::Ok | Kind::Fail | Kind::Info => {
@@ -270,14 +274,15 @@ impl<'a> Act<'a> {
     }
 }
 
-/// Waits until a node says that its control plane is ready; one that is not, or not before the time for faults is over, meets no fault.
+/// Waits until a node's control plane is ready. Returns `Missed` if the time limit expires or the
+/// fault phase ends first.
 async fn ready(
     cluster: &Cluster,
     id: u32,
-    patience: Duration,
+    time_limit: Duration,
     is_over: impl Fn() -> bool,
 ) -> Result<(), FaultError> {
-    let ready = wait_for(patience, || async {
+    let ready = wait_for(time_limit, || async {
         if is_over() {
             return Some(false);
         }
@@ -286,10 +291,10 @@ async fn ready(
     match ready.await {
         Some(true) => Ok(()),
         Some(false) => Err(FaultError::Missed(format!(
-            "node {id} was not ready before the time for faults was over"
+            "node {id} was not ready before the fault phase ended"
         ))),
         None => Err(FaultError::Missed(format!(
-            "node {id} was not ready within {patience:?}"
+            "node {id} was not ready within {time_limit:?}"
         ))),
     }
 }
@@ -303,8 +308,8 @@ mod tests {
     use crate::nemesis::kind::Fault;
     use crate::nemesis::rehearsal;
 
-    /// Answers every request with these statuses in turn, and then with the last of them.
-    async fn answer(listener: TcpListener, statuses: &[u16]) {
+    /// Responds with each of `statuses` in turn, and then repeats the last.
+    async fn respond(listener: TcpListener, statuses: &[u16]) {
         let mut left = statuses.iter();
         let mut status = 0;
         loop {
@@ -325,14 +330,14 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let cluster =
                 rehearsal::cluster(directory.path(), listener.local_addr().unwrap()).await;
-            let patience = if is_ready {
+            let time_limit = if is_ready {
                 Duration::from_secs(60)
             } else {
                 Duration::from_millis(300)
             };
             let waited = tokio::select! {
-                waited = ready(&cluster, 1, patience, || false) => waited,
-                () = answer(listener, &statuses) => unreachable!("it answers for ever"),
+                waited = ready(&cluster, 1, time_limit, || false) => waited,
+                () = respond(listener, &statuses) => unreachable!("the server never returns"),
             };
             match waited {
                 Ok(()) => assert!(is_ready),
@@ -348,8 +353,8 @@ mod tests {
     async fn a_fault_that_did_not_happen_may_begin_again() {
         let directory = tempfile::tempdir().unwrap();
         let cluster = rehearsal::cluster(directory.path(), "127.0.0.1:1".parse().unwrap()).await;
-        let stage = rehearsal::stage(cluster, false);
-        let mut act = Act::new(&stage, rehearsal::planned(Fault::PowerCutAll, 1));
+        let context = rehearsal::context(cluster, false);
+        let mut act = Act::new(&context, rehearsal::planned(Fault::PowerCutAll, 1));
         act.claim(vec![1]).unwrap();
         act.begin("");
         act.missed("the cuts were 71 ms apart");
@@ -357,9 +362,9 @@ mod tests {
         act.took_effect("");
         act.heal();
         act.healed("");
-        // Nothing is added where it was healed.
+        // Aborting a healed fault records nothing.
         act.gave_up("late");
-        let events = stage.scene.recorder.events();
+        let events = context.test.recorder.events();
         let kinds: Vec<Kind> = events.iter().map(|event| event.kind).collect();
         assert_eq!(
             kinds,

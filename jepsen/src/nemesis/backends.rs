@@ -1,24 +1,26 @@
-//! Backends that flap.
+//! Makes backends alternate between failing and working.
 
 use std::time::Duration;
 
 use super::act::{Act, FaultError};
-use crate::backend::{Backend, Manner, probe};
+use crate::backend::{Backend, Behaviour, probe};
 use crate::cluster::wait_for;
 
-/// A manner is told to a task of the suite itself.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// The manners in turn; between two of them a backend is well.
-const TURN: [Manner; 4] = [
-    Manner::Gone,
-    Manner::Resets,
-    Manner::Slow,
-    Manner::HalfCloses,
+/// The time for a backend to change its behaviour. It is short, because backends are tasks of the
+/// suite.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The failure modes, in order. A backend works normally between them.
+const TURN: [Behaviour; 4] = [
+    Behaviour::Gone,
+    Behaviour::Resets,
+    Behaviour::Slow,
+    Behaviour::HalfCloses,
 ];
 
-/// Half of the backends misbehave, each in its own order; the requests of the other half must not suffer.
+/// Makes half of the backends misbehave, each in a different order. Requests to the other half must
+/// not be affected.
 pub(super) async fn flap(act: &mut Act<'_>) -> Result<(), FaultError> {
-    let all = &act.stage.scene.backends;
+    let all = &act.context.test.backends;
     let mut victims: Vec<&Backend> = all.iter().collect();
     act.rng.shuffle(&mut victims);
     victims.truncate(all.len() / 2);
@@ -32,7 +34,7 @@ pub(super) async fn flap(act: &mut Act<'_>) -> Result<(), FaultError> {
     let step = act.planned.length / (2 * TURN.len() as u32);
     'turns: for turn in 0..TURN.len() {
         for (place, backend) in victims.iter().enumerate() {
-            wrong = become_so(backend, TURN[(turn + place) % TURN.len()])
+            wrong = set_and_verify(backend, TURN[(turn + place) % TURN.len()])
                 .await
                 .err();
             if wrong.is_some() {
@@ -44,31 +46,31 @@ pub(super) async fn flap(act: &mut Act<'_>) -> Result<(), FaultError> {
         }
         act.hold_for(step).await;
         for backend in &victims {
-            backend.behave(Manner::Well);
+            backend.behave(Behaviour::Well);
         }
         act.hold_for(step).await;
     }
     victims
         .iter()
-        .for_each(|backend| backend.behave(Manner::Well));
+        .for_each(|backend| backend.behave(Behaviour::Well));
     if let Some(wrong) = wrong {
         return Err(wrong);
     }
     act.heal();
     for backend in &victims {
-        become_so(backend, Manner::Well).await?;
+        set_and_verify(backend, Behaviour::Well).await?;
     }
     act.healed("all backends answer");
     Ok(())
 }
 
-async fn become_so(backend: &Backend, manner: Manner) -> Result<(), FaultError> {
-    backend.behave(manner);
-    let seen = wait_for(PATIENCE, || async {
-        Some(probe(backend.address).await).filter(|&seen| seen == manner)
+async fn set_and_verify(backend: &Backend, behaviour: Behaviour) -> Result<(), FaultError> {
+    backend.behave(behaviour);
+    let seen = wait_for(TIMEOUT, || async {
+        Some(probe(backend.address).await).filter(|&seen| seen == behaviour)
     })
     .await;
     seen.map(drop).ok_or_else(|| {
-        FaultError::Missed(format!("{} was not seen to be {manner:?}", backend.name))
+        FaultError::Missed(format!("{} was not seen to be {behaviour:?}", backend.name))
     })
 }

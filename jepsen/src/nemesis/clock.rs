@@ -1,4 +1,4 @@
-//! A clock of the day that jumps, by libfaketime: the node reads its offset from a file.
+//! Makes a node's wall clock jump. The node reads its offset from a file through libfaketime.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use super::processes::victims;
 use crate::cluster::{Cluster, wait_for};
 
 const JUMP_SECONDS: (i64, i64) = (60, 3600);
-/// While there are writes, a table is not older than this.
+/// The maximum age of a node's table while writes are running.
 const TOLERANCE_SECONDS: i64 = 5;
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Forward or back by up to an hour; later true again.
+/// Moves a node's clock forward or back by up to an hour, and later resets it.
 pub(super) async fn jump(act: &mut Act<'_>) -> Result<(), FaultError> {
     let victims = victims(act).await?;
     act.claim(victims)?;
@@ -32,12 +32,12 @@ pub(super) async fn jump(act: &mut Act<'_>) -> Result<(), FaultError> {
     set(cluster, id, 0)?;
     if !seen {
         return Err(FaultError::Missed(
-            "the node's tables have the true date".to_owned(),
+            "the node's table timestamps did not change".to_owned(),
         ));
     }
     if !shows(cluster, id, 0).await {
         return Err(FaultError::Missed(
-            "the node's tables have a false date still".to_owned(),
+            "the node's table timestamps are still offset".to_owned(),
         ));
     }
     act.healed("");
@@ -46,16 +46,16 @@ pub(super) async fn jump(act: &mut Act<'_>) -> Result<(), FaultError> {
 
 fn set(cluster: &Cluster, id: u32, seconds: i64) -> anyhow::Result<()> {
     let directory = &cluster.node(id).directory;
-    // In one step: a half-written file would be another jump.
+    // Replace the file atomically, because a half-written offset would cause another jump.
     let new = directory.join("clock.new");
     std::fs::write(&new, format!("{seconds:+}\n"))?;
     std::fs::rename(new, directory.join("clock")).context("set the clock's file")
 }
 
-/// Whether the node comes to date its tables so much off.
+/// Waits until the node's table timestamps are offset by `seconds`. Returns false on timeout.
 async fn shows(cluster: &Cluster, id: u32, seconds: i64) -> bool {
     let near = |offset: i64| (offset - seconds).abs() <= TOLERANCE_SECONDS;
-    wait_for(PATIENCE, || async {
+    wait_for(TIMEOUT, || async {
         cluster
             .clock_offset(id)
             .await

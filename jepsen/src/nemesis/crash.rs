@@ -1,7 +1,8 @@
-//! Crash points: a node that ends itself in the middle of something, as a crash there would.
+//! Crashes a node at named points in the middle of an operation.
 //!
-//! The program must be built with the feature `crash-points`. A node is restarted with one point armed, is brought to where it passes it,
-//! ends there, and is started again without. The points come in turn, so that a test of some minutes has them all.
+//! The program must be built with the `crash-points` feature. The fault restarts a node with one
+//! point armed, drives it to that point, waits for it to exit, and starts it again unarmed. Points
+//! are used in rotation, so a test of a few minutes covers them all.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,74 +10,75 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::json;
 
-use super::act::{Act, DEATH_PATIENCE, FaultError};
+use super::act::{Act, DEATH_TIMEOUT, FaultError};
 use super::splits::{fill_log, isolate, without};
 use crate::cluster::{Cluster, wait_for};
 
-/// How long a point may take to be passed.
-const PATIENCE: Duration = Duration::from_secs(8);
-/// One that is passed often ends the node at one of so many passings.
-const PASSINGS: u32 = 20;
-/// A leader that is cut off takes writes that will be truncated for so long.
+/// The time limit for reaching a crash point.
+const TIMEOUT: Duration = Duration::from_secs(8);
+/// A frequently reached point triggers on a random pass below this count.
+const PASSES_MAX: u32 = 20;
+/// The time for which an isolated leader accepts writes that will later be truncated.
 const CUT_OFF: Duration = Duration::from_millis(1_200);
 const SETTLED: Duration = Duration::from_millis(500);
 const LOST_TRIES: u32 = 3;
 const LOST_WRITES: u32 = 10;
 const LOST_WRITE: Duration = Duration::from_millis(30);
-/// What a program without crash points does not say when it starts.
+/// The text that only a program with crash points logs at startup.
 const BUILT: &str = "built with crash points";
 
-/// What makes a node pass a point.
+/// The activity that makes a node reach a crash point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Way {
-    /// Whatever the clients do.
+enum Trigger {
+    /// Normal client traffic.
     Work,
-    /// A change of the leader.
+    /// A leader change.
     Vote,
-    /// A log that grows until a snapshot is due.
+    /// Log growth until a snapshot is due.
     Grow,
-    /// A snapshot of another node.
+    /// The installation of a snapshot from another node.
     Install,
-    /// Writes of a leader that is cut off.
+    /// Writes to an isolated leader.
     Truncate,
-    /// A change of the members.
+    /// A membership change.
     Members,
 }
 
-const POINTS: [(&str, Way); 23] = [
-    ("vote-begun", Way::Vote),
-    ("append-queued", Way::Work),
-    ("snapshot-written", Way::Grow),
-    ("append-applied", Way::Work),
-    ("install-begun", Way::Install),
-    ("append-synced", Way::Work),
-    ("truncate-marked", Way::Truncate),
-    ("append-marked", Way::Work),
-    ("vote-once", Way::Vote),
-    ("committed-queued", Way::Work),
-    ("purge-noted", Way::Grow),
-    ("apply-begun", Way::Work),
-    ("install-kept", Way::Install),
-    ("apply-published", Way::Work),
-    ("truncate-half", Way::Truncate),
-    ("table-built", Way::Work),
-    ("snapshot-renamed", Way::Grow),
-    ("table-published", Way::Work),
-    ("vote-synced", Way::Vote),
-    ("forward-begun", Way::Work),
-    ("purge-half", Way::Grow),
-    ("forward-answered", Way::Work),
-    ("members-joint", Way::Members),
+const POINTS: [(&str, Trigger); 23] = [
+    ("vote-begun", Trigger::Vote),
+    ("append-queued", Trigger::Work),
+    ("snapshot-written", Trigger::Grow),
+    ("append-applied", Trigger::Work),
+    ("install-begun", Trigger::Install),
+    ("append-synced", Trigger::Work),
+    ("truncate-marked", Trigger::Truncate),
+    ("append-marked", Trigger::Work),
+    ("vote-once", Trigger::Vote),
+    ("committed-queued", Trigger::Work),
+    ("purge-noted", Trigger::Grow),
+    ("apply-begun", Trigger::Work),
+    ("install-kept", Trigger::Install),
+    ("apply-published", Trigger::Work),
+    ("truncate-half", Trigger::Truncate),
+    ("table-built", Trigger::Work),
+    ("snapshot-renamed", Trigger::Grow),
+    ("table-published", Trigger::Work),
+    ("vote-synced", Trigger::Vote),
+    ("forward-begun", Trigger::Work),
+    ("purge-half", Trigger::Grow),
+    ("forward-answered", Trigger::Work),
+    ("members-joint", Trigger::Members),
 ];
 
-/// Why a program has no crash points: one that has them holds what it says when it starts.
+/// Returns an explanation if `program` has no crash points, which it detects by searching the file
+/// for the startup text.
 pub(super) fn refusal(program: &Path) -> Option<String> {
-    // One that cannot be read is another error, of its start.
+    // An unreadable program is reported later, when it fails to start.
     let bytes = std::fs::read(program).ok()?;
-    let holds = bytes
+    let has_points = bytes
         .windows(BUILT.len())
         .any(|window| window == BUILT.as_bytes());
-    (!holds).then(|| {
+    (!has_points).then(|| {
         let program = program.display();
         format!(
             "{program} was built without crash points: cargo build --release --features crash-points --target-dir \
@@ -85,19 +87,19 @@ pub(super) fn refusal(program: &Path) -> Option<String> {
     })
 }
 
-/// Restarts a node with the next point armed, waits until it ends there, and starts it again.
+/// Restarts a node with the next point armed, waits until it crashes there, and starts it again.
 pub(super) async fn crash(act: &mut Act<'_>) -> Result<(), FaultError> {
     let leader = act.leader().await?;
     let victim = act.shuffled(Some(leader))[0];
     act.claim(vec![victim])?;
-    let (point, way) = POINTS[act.stage.next_crash() % POINTS.len()];
+    let (point, trigger) = POINTS[act.context.next_crash() % POINTS.len()];
     act.begin(point);
-    if way == Way::Install {
+    if trigger == Trigger::Install {
         fall_behind(act, victim).await?;
     }
     act.kill(victim).await?;
-    let later = if way == Way::Work {
-        act.rng.u32(..PASSINGS)
+    let later = if trigger == Trigger::Work {
+        act.rng.u32(..PASSES_MAX)
     } else {
         0
     };
@@ -107,31 +109,31 @@ pub(super) async fn crash(act: &mut Act<'_>) -> Result<(), FaultError> {
         format!("{later}*off->return")
     };
     let cluster = act.cluster();
-    let heard = cluster.node(victim).log_bytes();
+    let log_start = cluster.node(victim).log_bytes();
     cluster
         .start_armed(victim, &format!("{point}={action}"))
         .await?;
-    let passed = pass(act, victim, way).await;
-    let ended = wait_for(PATIENCE, || async {
+    let passed = pass(act, victim, trigger).await;
+    let ended = wait_for(TIMEOUT, || async {
         (!cluster.node(victim).runs().await).then_some(())
     })
     .await
     .is_some();
-    let said = cluster.node(victim).log_after(heard);
+    let log = cluster.node(victim).log_after(log_start);
     if ended {
-        cluster.node(victim).wait(DEATH_PATIENCE).await?;
+        cluster.node(victim).wait(DEATH_TIMEOUT).await?;
     } else {
         act.kill(victim).await?;
     }
-    let at_point = said.contains(&format!("crash point {point}"));
+    let at_point = log.contains(&format!("crash point {point}"));
     if at_point {
         act.took_effect(format!("ended at {point}, passed {later} times before"));
         act.hold().await;
         act.heal();
     }
-    let words = cluster.node(victim).last_words();
+    let words = cluster.node(victim).log_tail();
     act.start(victim).await?;
-    if !said.contains(BUILT) {
+    if !log.contains(BUILT) {
         return Err(FaultError::NotInjectable(
             "this program was built without crash points".to_owned(),
         ));
@@ -144,49 +146,50 @@ pub(super) async fn crash(act: &mut Act<'_>) -> Result<(), FaultError> {
     passed?;
     if !at_point {
         return Err(FaultError::Missed(format!(
-            "{point} was not passed within {PATIENCE:?}"
+            "{point} was not reached within {TIMEOUT:?}"
         )));
     }
     act.healed("");
     Ok(())
 }
 
-/// Brings the node to its point. What does not work is a point that is not passed.
-async fn pass(act: &mut Act<'_>, victim: u32, way: Way) -> Result<(), FaultError> {
+/// Drives the node to its crash point. A failed step means that the point is not reached.
+async fn pass(act: &mut Act<'_>, victim: u32, trigger: Trigger) -> Result<(), FaultError> {
     let cluster = act.cluster();
-    let up = wait_for(PATIENCE, || async {
-        let answers = cluster.get(victim, "/readyz/control").await.is_some();
-        (answers || !cluster.node(victim).runs().await).then_some(())
+    let up = wait_for(TIMEOUT, || async {
+        let is_ready = cluster.get(victim, "/readyz/control").await.is_some();
+        (is_ready || !cluster.node(victim).runs().await).then_some(())
     });
     up.await.ok_or_else(|| {
-        FaultError::Missed(format!("node {victim} was not ready within {PATIENCE:?}"))
+        FaultError::Missed(format!("node {victim} was not ready within {TIMEOUT:?}"))
     })?;
-    match way {
-        Way::Work | Way::Install => Ok(()),
-        Way::Vote => {
+    match trigger {
+        Trigger::Work | Trigger::Install => Ok(()),
+        Trigger::Vote => {
             let others = act.shuffled(Some(victim));
             lead(act, others[0]).await?;
             lead(act, others[1]).await
         }
-        Way::Grow => {
+        Trigger::Grow => {
             let others = without(&act.cluster().members(), &[victim]);
             for round in 0.. {
-                if act.stage.is_over() || !act.cluster().node(victim).runs().await || round == 3 {
+                if act.context.is_over() || !act.cluster().node(victim).runs().await || round == 3 {
                     break;
                 }
-                // The log that the node has now is purged, by itself too.
+                // Fill the log until the node's current entries are purged, on the node too.
                 fill_log(act.cluster(), victim, &others).await?;
             }
             Ok(())
         }
-        Way::Truncate => {
+        Trigger::Truncate => {
             for _ in 0..LOST_TRIES {
                 lead(act, victim).await?;
-                // A leader that has just come to it has no quorum that it knows of, and takes nothing.
+                // A new leader rejects writes until it has heard from a quorum.
                 act.hold_for(SETTLED).await;
-                // Writes on both sides of the cut: some stand in the node's log and nowhere else.
+                // Write while the node is being isolated, so that some entries exist only in its
+                // log.
                 let (token, ()) =
-                    tokio::join!(isolate(cluster, victim), write_in_vain(cluster, victim));
+                    tokio::join!(isolate(cluster, victim), write_uncommitted(cluster, victim));
                 act.hold_for(CUT_OFF).await;
                 cluster.network.restore(token?).await?;
                 if wait_for(SETTLED, || async {
@@ -200,7 +203,7 @@ async fn pass(act: &mut Act<'_>, victim: u32, way: Way) -> Result<(), FaultError
             }
             Ok(())
         }
-        Way::Members => {
+        Trigger::Members => {
             let target = act.shuffled(Some(victim))[0];
             lead(act, target).await?;
             for change in ["demote", "promote"] {
@@ -210,7 +213,7 @@ async fn pass(act: &mut Act<'_>, victim: u32, way: Way) -> Result<(), FaultError
                     .find(|&id| id != victim)
                     .unwrap_or(victim);
                 let path = format!("/v1/cluster/members/{other}/{change}");
-                // The node that ends may be the one that would have answered.
+                // Ignore errors, because the response may depend on the node that crashes.
                 let _ = act
                     .cluster()
                     .call(target, Method::POST, &path, &json!({}))
@@ -221,7 +224,7 @@ async fn pass(act: &mut Act<'_>, victim: u32, way: Way) -> Result<(), FaultError
     }
 }
 
-async fn write_in_vain(cluster: &Cluster, id: u32) {
+async fn write_uncommitted(cluster: &Cluster, id: u32) {
     let nothing = json!({"endpoints": []});
     for number in 0..LOST_WRITES {
         let path = format!("/v1/services/of-a-lost-leader-{number}");
@@ -230,10 +233,10 @@ async fn write_in_vain(cluster: &Cluster, id: u32) {
     }
 }
 
-/// Makes a node lead, if it does not yet.
+/// Transfers leadership to a node, unless it is already the leader.
 async fn lead(act: &Act<'_>, id: u32) -> Result<(), FaultError> {
     let cluster = act.cluster();
-    let led = wait_for(PATIENCE, || async {
+    let led = wait_for(TIMEOUT, || async {
         let leader = cluster.leader().await?;
         if leader == id {
             return Some(());
@@ -246,14 +249,14 @@ async fn lead(act: &Act<'_>, id: u32) -> Result<(), FaultError> {
                 &json!({"id": id}),
             )
             .await;
-        // A node that has ended at its point leads nobody.
+        // A node that has crashed at its point cannot become the leader.
         (!cluster.node(id).runs().await).then_some(())
     });
     led.await
-        .ok_or_else(|| FaultError::Missed(format!("node {id} did not lead within {PATIENCE:?}")))
+        .ok_or_else(|| FaultError::Missed(format!("node {id} did not lead within {TIMEOUT:?}")))
 }
 
-/// Cuts the node off until the others have purged what it lacks.
+/// Isolates the node until the others have purged the log entries that it lacks.
 async fn fall_behind(act: &Act<'_>, victim: u32) -> Result<(), FaultError> {
     let cluster = act.cluster();
     let others = without(&cluster.members(), &[victim]);

@@ -1,4 +1,4 @@
-//! A disk on which every write and sync fails, below a process that goes on.
+//! Makes every write and sync on a disk fail while the process keeps running.
 
 use std::time::Duration;
 
@@ -9,28 +9,30 @@ use super::act::{Act, FaultError};
 use super::processes::{restart, victims};
 use crate::cluster::{Cluster, wait_for};
 
-/// The node writes many times a second, and the first error is enough.
-const NOTICE_PATIENCE: Duration = Duration::from_secs(10);
-/// Between two looks at a node whose storage failed.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+/// The time for a node to report the failure. It writes many times per second, and one error is
+/// enough.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval between checks of a node whose storage has failed.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Shuts the file system down without ending the process. Healing ends it, mounts the disk again, and starts it.
+/// Shuts down the file system under a running node. Healing kills the node, remounts the disk and
+/// restarts the node.
 pub(super) async fn fail(act: &mut Act<'_>) -> Result<(), FaultError> {
-    // Every other time the leader, whose part in the cluster has to end.
+    // Pick the leader half of the time, because it must give up its role.
     let victims = if act.rng.bool() {
         vec![act.leader().await?]
     } else {
         victims(act).await?
     };
     act.claim(victims)?;
-    // A disk that breaks while a process starts is another fault: that process may end.
+    // Wait for readiness, because a process is allowed to exit if its disk fails during startup.
     act.wait_ready(act.nodes[0]).await?;
     act.begin("EXT4_IOC_SHUTDOWN, and the process goes on");
     let cluster = act.cluster();
     let id = act.nodes[0];
     cluster.node(id).disk.switch()?.cut()?;
-    let seen = see_it_fail(act).await;
-    // However the look at it went: the process has to live on.
+    let seen = check_failure(act).await;
+    // Whatever the checks found, the process must still be running.
     let seen = act.ended().await.map_or(seen, Err);
     if seen.is_ok() {
         act.heal();
@@ -46,24 +48,25 @@ pub(super) async fn fail(act: &mut Act<'_>) -> Result<(), FaultError> {
     Ok(())
 }
 
-/// Waits until the node says that its storage failed, and holds it to that for as long as the fault lasts.
-async fn see_it_fail(act: &mut Act<'_>) -> Result<(), FaultError> {
+/// Waits until the node reports a storage failure, and checks that it stays in that state for the
+/// duration of the fault.
+async fn check_failure(act: &mut Act<'_>) -> Result<(), FaultError> {
     let cluster = act.cluster();
     let id = act.nodes[0];
     if !cluster.node(id).disk.is_dead() {
         return Err(FaultError::Missed(format!(
-            "the disk of node {id} still takes writes"
+            "the disk of node {id} still accepts writes"
         )));
     }
-    let noticed = wait_for(NOTICE_PATIENCE, || async {
-        match standing(cluster, id).await {
+    let noticed = wait_for(NOTICE_TIMEOUT, || async {
+        match failed_status(cluster, id).await {
             None if !cluster.node(id).runs().await => Some(None),
-            standing => standing.map(Some),
+            failed_status => failed_status.map(Some),
         }
     });
     let Some(first) = noticed.await.flatten() else {
         return Err(FaultError::Product(format!(
-            "node {id} did not say within {NOTICE_PATIENCE:?} that its storage failed"
+            "node {id} did not report a storage failure within {NOTICE_TIMEOUT:?}"
         )));
     };
     act.took_effect(format!(
@@ -71,8 +74,8 @@ async fn see_it_fail(act: &mut Act<'_>) -> Result<(), FaultError> {
         first.reason
     ));
     let deadline = tokio::time::Instant::now() + act.planned.length;
-    while tokio::time::Instant::now() < deadline && !act.stage.is_over() {
-        let now = standing(cluster, id).await;
+    while tokio::time::Instant::now() < deadline && !act.context.is_over() {
+        let now = failed_status(cluster, id).await;
         wrong(id, &first, now.as_ref()).map_or(Ok(()), |wrong| Err(FaultError::Product(wrong)))?;
         let (status, body) = cluster
             .call(
@@ -84,7 +87,8 @@ async fn see_it_fail(act: &mut Act<'_>) -> Result<(), FaultError> {
             .await?;
         if status != 503 || body["outcome"] != "notApplied" {
             return Err(FaultError::Product(format!(
-                "node {id} answered a write with {status} {body} after its storage had failed"
+                "node {id} responded to a write with {status} {body} after its storage had \
+                 failed"
             )));
         }
         let (status, body) = cluster
@@ -95,31 +99,31 @@ async fn see_it_fail(act: &mut Act<'_>) -> Result<(), FaultError> {
                 "/readyz/control of node {id}: {status} {body}, with a dead disk"
             )));
         }
-        act.hold_for(LOOK_INTERVAL).await;
+        act.hold_for(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-/// Where a node stands whose storage failed.
+/// The status of a node whose storage has failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Standing {
+struct FailedStatus {
     reason: String,
-    /// The end of its log, as far as it ever counted.
+    /// The last log index that the node reports.
     last_log_index: Option<u64>,
 }
 
-/// None before it says that its storage failed.
-async fn standing(cluster: &Cluster, id: u32) -> Option<Standing> {
+/// Returns the node's status, or `None` if it does not report a storage failure.
+async fn failed_status(cluster: &Cluster, id: u32) -> Option<FailedStatus> {
     let status = cluster.get(id, "/v1/cluster?consistency=local").await?;
     let reason = status["storageFailed"].as_str()?.to_owned();
-    Some(Standing {
+    Some(FailedStatus {
         reason,
         last_log_index: status["lastLogIndex"].as_u64(),
     })
 }
 
-/// What is wrong with where a node stands now, some time after its storage failed.
-fn wrong(id: u32, first: &Standing, now: Option<&Standing>) -> Option<String> {
+/// Returns a violation if the node no longer reports the failure, or if its log has grown since.
+fn wrong(id: u32, first: &FailedStatus, now: Option<&FailedStatus>) -> Option<String> {
     let Some(now) = now else {
         return Some(format!(
             "node {id} said that its storage failed, and does not say so any more"
@@ -141,39 +145,42 @@ mod tests {
     use crate::nemesis::kind::Fault;
     use crate::nemesis::rehearsal;
 
-    /// The disk of a node that is not ready stays whole.
+    /// The fault leaves the disk of an unready node intact.
     #[tokio::test]
-    async fn it_begins_only_at_a_node_that_is_ready() {
+    async fn fault_begins_only_at_a_ready_node() {
         let directory = tempfile::tempdir().unwrap();
-        let nobody = std::net::TcpListener::bind("127.0.0.1:0")
+        let unused_address = std::net::TcpListener::bind("127.0.0.1:0")
             .unwrap()
             .local_addr()
             .unwrap();
-        let stage = rehearsal::stage(rehearsal::cluster(directory.path(), nobody).await, true);
-        // A seed that does not ask for the leader, of which there is none.
+        let context = rehearsal::context(
+            rehearsal::cluster(directory.path(), unused_address).await,
+            true,
+        );
+        // Find a seed that does not target the leader, because there is none.
         let seed = (0..)
             .find(|&seed| !fastrand::Rng::with_seed(seed).bool())
             .unwrap();
-        let mut act = Act::new(&stage, rehearsal::planned(Fault::DiskError, seed));
+        let mut act = Act::new(&context, rehearsal::planned(Fault::DiskError, seed));
         let Err(FaultError::Missed(why)) = fail(&mut act).await else {
-            panic!("it was not left out")
+            panic!("the fault was not skipped")
         };
         assert!(why.starts_with("node 1 was not ready"), "{why}");
         assert_eq!(
-            (act.nodes, stage.scene.recorder.events()),
+            (act.nodes, context.test.recorder.events()),
             (vec![1], Vec::new())
         );
     }
 
     #[test]
-    fn a_node_whose_storage_failed_stays_where_it_is() {
-        let first = Standing {
+    fn node_with_failed_storage_must_not_advance() {
+        let first = FailedStatus {
             reason: "EIO".to_owned(),
             last_log_index: Some(7),
         };
         assert_eq!(wrong(2, &first, Some(&first)), None);
         assert!(wrong(2, &first, None).is_some_and(|wrong| wrong.contains("any more")));
-        let on = Standing {
+        let on = FailedStatus {
             last_log_index: Some(8),
             ..first.clone()
         };

@@ -1,31 +1,31 @@
-//! Disks that lose their power, are full, stuck, or slow.
+//! Disk faults: power cuts and full, frozen or slow disks.
 
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use super::act::{Act, DEATH_PATIENCE, FaultError};
+use super::act::{Act, DEATH_TIMEOUT, FaultError};
 use super::processes::{restart, victims};
 use crate::cluster::{Switch, Throttle, wait_for};
 
-/// All disks lose their power within this, or it was not one cut.
+/// The maximum time between the cuts of different disks that still counts as one power cut.
 const SPREAD_MAX: Duration = Duration::from_millis(50);
-/// How long a cut waits for a write to be in flight.
-const WRITE_PATIENCE: Duration = Duration::from_secs(5);
-const SLOW_WRITES_A_SECOND: (u32, u32) = (5, 40);
+/// The time that a fault waits for a write to be in flight.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+const SLOW_WRITES_PER_SECOND: (u32, u32) = (5, 40);
 
-/// How often a cut is tried whose disks lost their power too far apart.
+/// The maximum number of attempts at cutting all disks within `SPREAD_MAX`.
 const TRIES: u32 = 3;
 
-/// Cuts the power of one, a majority or all at once, while writes are in flight. Where the machine let the cuts come one after the other, the
-/// history tells that as a fault that did not happen, and it is tried again.
+/// Cuts the power of one node, a majority or all nodes simultaneously, while writes are in flight.
+/// If the cuts were too far apart, records a failed fault and tries again.
 pub(super) async fn power_cut(act: &mut Act<'_>) -> Result<(), FaultError> {
     let victims = victims(act).await?;
     act.claim(victims)?;
     for _ in 1..TRIES {
         match cut_and_restart(act).await? {
             None => return Ok(()),
-            Some(apart) if act.stage.is_over() => return Err(FaultError::Missed(apart)),
+            Some(apart) if act.context.is_over() => return Err(FaultError::Missed(apart)),
             Some(apart) => act.missed(&apart),
         }
     }
@@ -34,16 +34,17 @@ pub(super) async fn power_cut(act: &mut Act<'_>) -> Result<(), FaultError> {
         .map_or(Ok(()), |apart| Err(FaultError::Missed(apart)))
 }
 
-/// One try, after which all nodes run again. Gives why it was not one cut, where it was not.
+/// Makes one attempt and restarts the nodes. Returns an explanation if the cuts were not
+/// simultaneous.
 async fn cut_and_restart(act: &mut Act<'_>) -> Result<Option<String>, FaultError> {
     act.begin("EXT4_IOC_SHUTDOWN without a flush of the journal");
     let cluster = act.cluster();
-    let recorder = &act.stage.scene.recorder;
+    let recorder = &act.context.test.recorder;
     let mut switches = Vec::new();
     for &id in &act.nodes {
         switches.push(cluster.node(id).disk.switch()?);
     }
-    let in_flight = wait_for(WRITE_PATIENCE, || async {
+    let in_flight = wait_for(WRITE_TIMEOUT, || async {
         Some(recorder.writes_in_flight()).filter(|&writes| writes > 0)
     })
     .await;
@@ -55,7 +56,7 @@ async fn cut_and_restart(act: &mut Act<'_>) -> Result<Option<String>, FaultError
     }
     let mut alive = Vec::new();
     for &id in &act.nodes {
-        cluster.node(id).wait(DEATH_PATIENCE).await?;
+        cluster.node(id).wait(DEATH_TIMEOUT).await?;
         if !cluster.node(id).disk.is_dead() {
             alive.push(id);
         }
@@ -76,7 +77,7 @@ async fn cut_and_restart(act: &mut Act<'_>) -> Result<Option<String>, FaultError
     restart(act).await?;
     if !alive.is_empty() {
         return Err(FaultError::Missed(format!(
-            "the disks of nodes {alive:?} still take writes"
+            "the disks of nodes {alive:?} still accept writes"
         )));
     }
     if apart.is_none() {
@@ -85,10 +86,10 @@ async fn cut_and_restart(act: &mut Act<'_>) -> Result<Option<String>, FaultError
     Ok(apart)
 }
 
-/// When a disk lost its power: not before the one, and not after the other.
+/// The earliest and latest time at which a disk may have lost power.
 type Cut = (Instant, Instant);
 
-/// Cuts all at once, each from a thread of its own, for a cut waits for what its disk is doing.
+/// Cuts all disks simultaneously. Each needs its own thread, because a cut waits for pending I/O.
 fn cut_all(switches: Vec<Switch>) -> anyhow::Result<Vec<Cut>> {
     let gate = std::sync::Barrier::new(switches.len());
     std::thread::scope(|scope| {
@@ -110,7 +111,8 @@ fn cut_all(switches: Vec<Switch>) -> anyhow::Result<Vec<Cut>> {
     })
 }
 
-/// The longest time that may have passed between two of the cuts, by the threads that made them: whoever waits for them may itself be late.
+/// Returns the longest possible time between two cuts. The times come from the cutting threads,
+/// because the joining thread may be scheduled late.
 fn spread(cuts: &[Cut]) -> Duration {
     let first = cuts.iter().map(|(begin, _)| *begin).min();
     let last = cuts.iter().map(|(_, end)| *end).max();
@@ -119,7 +121,7 @@ fn spread(cuts: &[Cut]) -> Duration {
         .map_or(Duration::ZERO, |(first, last)| last - first)
 }
 
-/// Why these cuts were not one of several nodes, where they were not.
+/// Returns an explanation if the cuts of several nodes were too far apart to count as one.
 fn apart(nodes: usize, spread: Duration) -> Option<String> {
     (nodes > 1 && spread > SPREAD_MAX).then(|| {
         format!(
@@ -130,7 +132,7 @@ fn apart(nodes: usize, spread: Duration) -> Option<String> {
     })
 }
 
-/// Fills a disk; later frees it and restarts the node.
+/// Fills a disk, and later frees it and restarts the node.
 pub(super) async fn fill(act: &mut Act<'_>) -> Result<(), FaultError> {
     let victims = victims(act).await?;
     act.claim(victims)?;
@@ -150,7 +152,7 @@ pub(super) async fn fill(act: &mut Act<'_>) -> Result<(), FaultError> {
         .map(|status| !status["storageFailed"].is_null());
     disk.empty()?;
     filled?;
-    // Its storage has failed for as long as the process lives.
+    // A storage failure lasts until the process restarts.
     act.kill(id).await?;
     act.start(id).await?;
     act.healed(format!(
@@ -159,7 +161,7 @@ pub(super) async fn fill(act: &mut Act<'_>) -> Result<(), FaultError> {
     Ok(())
 }
 
-/// Freezes a disk: writes wait, without an error.
+/// Freezes a disk, so that writes block without an error.
 pub(super) async fn freeze(act: &mut Act<'_>) -> Result<(), FaultError> {
     let victims = victims(act).await?;
     act.claim(victims)?;
@@ -183,19 +185,21 @@ pub(super) async fn freeze(act: &mut Act<'_>) -> Result<(), FaultError> {
     Ok(())
 }
 
-/// Lets a node write a few times a second only.
+/// Limits a node to a few disk writes per second.
 pub(super) async fn slow(act: &mut Act<'_>) -> Result<(), FaultError> {
     let victims = victims(act).await?;
     act.claim(victims)?;
-    let rate = act.rng.u32(SLOW_WRITES_A_SECOND.0..=SLOW_WRITES_A_SECOND.1);
+    let rate = act
+        .rng
+        .u32(SLOW_WRITES_PER_SECOND.0..=SLOW_WRITES_PER_SECOND.1);
     act.begin(format!("{rate} writes a second"));
     let throttle = Throttle::limit(act.cluster().node(act.nodes[0]), rate).await?;
-    let served = wait_for(WRITE_PATIENCE, || async {
+    let served = wait_for(WRITE_TIMEOUT, || async {
         Some(throttle.served()).filter(|&served| served > 0)
     })
     .await;
     if served.is_none() {
-        return Err(FaultError::Missed("no write came to the limit".to_owned()));
+        return Err(FaultError::Missed("no write was throttled".to_owned()));
     }
     act.took_effect(format!("{rate} writes a second"));
     act.hold().await;
@@ -222,14 +226,14 @@ mod tests {
         for (cuts, apart_ms) in [
             (vec![cut(0, 3), cut(1, 50), cut(2, 9)], None),
             (vec![cut(0, 3), cut(48, 51)], Some(51)),
-            // Its thread was late, whenever the others were done.
+            // One thread started late, after the others had finished.
             (vec![cut(70, 75), cut(0, 1), cut(0, 1)], Some(75)),
-            // One alone is a cut however long it takes.
+            // A single cut is valid however long it takes.
             (vec![cut(0, 400)], None),
         ] {
-            let told =
+            let expected =
                 apart_ms.map(|ms: u64| format!("the cuts were {ms} ms apart, more than 50 ms"));
-            assert_eq!(apart(cuts.len(), spread(&cuts)), told);
+            assert_eq!(apart(cuts.len(), spread(&cuts)), expected);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Files that are torn between kill and start, and a disk that comes back empty.
+//! Damages or wipes a node's files between a kill and a restart.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -8,17 +8,18 @@ use std::time::Duration;
 use anyhow::Context as _;
 use fastrand::Rng;
 
-use super::START_PATIENCE;
+use super::START_TIMEOUT;
 use super::act::{Act, FaultError};
 use super::processes::victims;
 use crate::cluster::shell::run;
 use crate::cluster::wait_for;
 
-/// A node that refuses its data does so before this; one that goes on has answered.
-const REFUSAL_PATIENCE: Duration = Duration::from_secs(20);
+/// The time within which a node must either reject its data or become ready.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(20);
 const TORN_BYTES_MAX: u64 = 4096;
 
-/// Kills a node, damages one of its files, and starts it. It may refuse, and then gets back what it had; or go on, and then must be right.
+/// Kills a node, damages one of its files, and starts it. If the node refuses to start, its files
+/// are restored. Otherwise it must behave correctly.
 pub(super) async fn tear(act: &mut Act<'_>) -> Result<(), FaultError> {
     let victims = victims(act).await?;
     act.claim(victims)?;
@@ -45,7 +46,8 @@ pub(super) async fn tear(act: &mut Act<'_>) -> Result<(), FaultError> {
     Ok(())
 }
 
-/// Kills a node, empties its data directory, and starts it under its old id: it must refuse. Then it gets its data back.
+/// Kills a node, deletes its data, and checks that it refuses to start with its old ID. Then
+/// restores the data.
 pub(super) async fn wipe(act: &mut Act<'_>) -> Result<(), FaultError> {
     let victims = victims(act).await?;
     act.claim(victims)?;
@@ -60,7 +62,7 @@ pub(super) async fn wipe(act: &mut Act<'_>) -> Result<(), FaultError> {
     act.heal();
     cluster.start(id).await?;
     let refused = refuses(act, id).await?;
-    // A node that cannot know yet whether it was a member may wait; what it must not do is take part.
+    // A node may wait until it learns whether it was a member, but it must not participate.
     let took_part = !refused && cluster.get(id, "/readyz/control").await.is_some();
     if !refused {
         act.kill(id).await?;
@@ -75,24 +77,25 @@ pub(super) async fn wipe(act: &mut Act<'_>) -> Result<(), FaultError> {
     }
     if !refused {
         return Err(FaultError::Product(format!(
-            "node {id} neither refused its empty directory within {REFUSAL_PATIENCE:?} nor took part"
+            "node {id} neither refused its empty directory within {REFUSAL_TIMEOUT:?} nor took part"
         )));
     }
     act.healed("the node refused to start, and got its files back");
     Ok(())
 }
 
-/// Whether a node that was just started ends with an error. False once it is ready.
+/// Returns true if a node that was just started exits with an error, or false if it becomes ready
+/// or keeps running.
 async fn refuses(act: &Act<'_>, id: u32) -> Result<bool, FaultError> {
     let cluster = act.cluster();
-    let seen = wait_for(REFUSAL_PATIENCE, || async {
+    let seen = wait_for(REFUSAL_TIMEOUT, || async {
         if !cluster.node(id).runs().await {
             return Some(true);
         }
         cluster.get(id, "/readyz/control").await.map(|_| false)
     });
     match seen.await {
-        Some(true) => match cluster.node(id).wait(START_PATIENCE).await? {
+        Some(true) => match cluster.node(id).wait(START_TIMEOUT).await? {
             Some(0) => Err(FaultError::Product(format!(
                 "node {id} ended with status 0 instead of an error"
             ))),
@@ -124,10 +127,10 @@ fn discard(kept: &Path) -> anyhow::Result<()> {
     fs::remove_dir_all(kept).context("remove the copy of the data directory")
 }
 
-/// Damages one file that is not empty; says which and how.
+/// Damages one non-empty file, and returns a description of the damage.
 fn damage(data: &Path, rng: &mut Rng) -> anyhow::Result<String> {
     let mut files = files(data)?;
-    // It is written for people, and never read again.
+    // This file is only for operators. The node never reads it.
     files.retain(|path| path.file_name().is_none_or(|name| name != "addresses.json"));
     files.sort();
     let path = rng
@@ -140,7 +143,7 @@ fn damage(data: &Path, rng: &mut Rng) -> anyhow::Result<String> {
         .unwrap_or(&path)
         .display()
         .to_string();
-    let told = match rng.u32(..3) {
+    let description = match rng.u32(..3) {
         0 => {
             let lost = rng.u64(1..=length.min(TORN_BYTES_MAX));
             file.set_len(length - lost)?;
@@ -161,7 +164,7 @@ fn damage(data: &Path, rng: &mut Rng) -> anyhow::Result<String> {
         }
     };
     file.sync_all()?;
-    Ok(told)
+    Ok(description)
 }
 
 fn files(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
@@ -183,9 +186,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exactly_one_file_is_damaged_and_a_seed_says_which() {
+    fn seed_selects_exactly_one_file_to_damage() {
         let before = b"0123456789".repeat(100);
-        let mut told = Vec::new();
+        let mut descriptions = Vec::new();
         for seed in 0..12 {
             let directory = tempfile::tempdir().unwrap();
             fs::create_dir(directory.path().join("log")).unwrap();
@@ -193,14 +196,18 @@ mod tests {
                 fs::write(directory.path().join(name), &before).unwrap();
             }
             fs::write(directory.path().join("empty"), b"").unwrap();
-            told.push(damage(directory.path(), &mut Rng::with_seed(seed % 6)).unwrap());
+            descriptions.push(damage(directory.path(), &mut Rng::with_seed(seed % 6)).unwrap());
             let changed = ["a", "log/b"]
                 .iter()
                 .filter(|name| fs::read(directory.path().join(name)).unwrap() != before)
                 .count();
-            assert_eq!(changed, 1, "{}", told[told.len() - 1]);
+            assert_eq!(changed, 1, "{}", descriptions[descriptions.len() - 1]);
         }
-        assert_eq!(told[..6], told[6..]);
-        assert!(told[..6].iter().any(|text| text != &told[0]));
+        assert_eq!(descriptions[..6], descriptions[6..]);
+        assert!(
+            descriptions[..6]
+                .iter()
+                .any(|text| text != &descriptions[0])
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! One change of 10,000 routes.
+//! Applies a single change of 10,000 routes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,19 +9,20 @@ use serde_json::{Value as Json, json};
 use super::act::{Act, FaultError};
 use crate::cluster::{Cluster, wait_for};
 
-/// As many operations as one transaction may have (`/v1/transactions`); the bytes stay below its other limit, 4 MiB.
+/// The maximum number of operations in a transaction (`/v1/transactions`). The body stays below the
+/// 4 MiB size limit.
 const ROUTES: u32 = 10_000;
-/// The gateway's greatest deadline.
-const CALL_PATIENCE: Duration = Duration::from_secs(30);
-/// How long after the acknowledgement all members serve the change.
-const LIVE_PATIENCE: Duration = Duration::from_secs(30);
-/// Between two looks at the memory.
+/// The longest deadline that the gateway accepts.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time after the acknowledgement within which all members must serve the change.
+const LIVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The interval between memory samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
-/// What a node's resident memory may grow by while it proposes, appends, applies and publishes the change. A debug build was seen to
-/// grow by 52 MiB.
+/// The maximum growth of a node's resident memory while it proposes, appends, applies and publishes
+/// the change. A debug build was measured to grow by 52 MiB.
 const GROWTH_MAX_KIB: u64 = 128 * 1024;
 
-/// Makes the routes and removes them, while each node's memory is watched.
+/// Creates and then deletes the routes, while monitoring each node's memory.
 pub(super) async fn change(act: &mut Act<'_>) -> Result<(), FaultError> {
     let cluster = act.cluster();
     act.nodes = cluster.members();
@@ -50,7 +51,7 @@ pub(super) async fn change(act: &mut Act<'_>) -> Result<(), FaultError> {
         act.hold().await;
         act.heal();
     }
-    // An unknown outcome may have made them.
+    // Always delete the routes, because a write with an unknown outcome may have created them.
     let removed = watched(
         cluster,
         &mut peak,
@@ -76,7 +77,7 @@ pub(super) async fn change(act: &mut Act<'_>) -> Result<(), FaultError> {
     Ok(())
 }
 
-/// Puts or deletes all routes.
+/// Builds a transaction that puts or deletes all routes.
 fn transaction(op: &str) -> Json {
     let operation = |n: u32| {
         let name = format!("huge-{n:05}");
@@ -93,7 +94,8 @@ fn transaction(op: &str) -> Json {
     json!({"operations": (0..ROUTES).map(operation).collect::<Vec<_>>()})
 }
 
-/// Sends a transaction, and waits until every member's table has as many routes as it says. Gives how long that took.
+/// Sends a transaction and waits until every member serves the expected number of routes. Returns
+/// the elapsed time.
 async fn apply(
     cluster: &Cluster,
     through: u32,
@@ -107,7 +109,7 @@ async fn apply(
             Method::POST,
             "/v1/transactions",
             transaction,
-            CALL_PATIENCE,
+            CALL_TIMEOUT,
         )
         .await;
     let (status, body) = called.map_err(|error| FaultError::Missed(format!("{error:#}")))?;
@@ -115,25 +117,25 @@ async fn apply(
         return Err(FaultError::Missed(format!("{status}: {}", body["detail"])));
     }
     for id in cluster.members() {
-        let live = wait_for(LIVE_PATIENCE, || async {
+        let live = wait_for(LIVE_TIMEOUT, || async {
             routes(cluster, id).await.filter(|&count| is_there(count))
         })
         .await;
         if live.is_none() {
             return Err(FaultError::Product(format!(
-                "node {id} does not serve the change {LIVE_PATIENCE:?} after it was made"
+                "node {id} does not serve the change {LIVE_TIMEOUT:?} after it was made"
             )));
         }
     }
     Ok(began.elapsed())
 }
 
-/// How many routes a node serves.
+/// Returns the number of routes that a node serves.
 async fn routes(cluster: &Cluster, id: u32) -> Option<u64> {
     cluster.get(id, "/v1/table").await?["routes"].as_u64()
 }
 
-/// Keeps each node's most resident memory while something is done.
+/// Runs `work`, and records each node's peak resident memory in `peak`.
 async fn watched<T>(
     cluster: &Cluster,
     peak: &mut BTreeMap<u32, u64>,
@@ -153,7 +155,7 @@ async fn watched<T>(
     }
 }
 
-/// The resident memory of each member that runs, in KiB.
+/// Returns the resident memory of each running member, in KiB.
 async fn resident(cluster: &Cluster) -> anyhow::Result<BTreeMap<u32, u64>> {
     let mut found = BTreeMap::new();
     for id in cluster.members() {
@@ -164,9 +166,7 @@ async fn resident(cluster: &Cluster) -> anyhow::Result<BTreeMap<u32, u64>> {
         let resident = resident_kib(&status);
         found.insert(
             id,
-            resident.ok_or_else(|| {
-                anyhow::anyhow!("/proc/{pid}/status does not tell the resident memory")
-            })?,
+            resident.ok_or_else(|| anyhow::anyhow!("/proc/{pid}/status has no VmRSS line"))?,
         );
     }
     Ok(found)
@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_change_is_as_large_as_one_may_be() {
+    fn change_has_the_maximum_size() {
         let put = transaction("put");
         assert_eq!(put["operations"].as_array().map(Vec::len), Some(10_000));
         assert!(put.to_string().len() < 4 * 1024 * 1024);
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_read_and_its_growth_is_of_the_peak() {
+    fn memory_growth_is_measured_at_the_peak() {
         assert_eq!(
             resident_kib("Name:\tx\nVmHWM:\t  99 kB\nVmRSS:\t   1234 kB\n"),
             Some(1234)

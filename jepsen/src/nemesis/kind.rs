@@ -1,25 +1,25 @@
-//! The faults by name.
+//! The kinds of faults, with their names and durations.
 
 use std::time::Duration;
 
 macro_rules! faults {
     ($($(#[doc = $doc:literal])+ $variant:ident = $name:literal, $least:literal ..= $most:literal;)+) => {
-        /// A fault that can be asked for.
+        /// A fault that a test can request.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
         pub(crate) enum Fault {
             $($(#[doc = $doc])+ $variant,)+
         }
 
         impl Fault {
-            /// All of them.
+            /// All faults.
             pub(crate) const ALL: &[Fault] = &[$(Fault::$variant),+];
 
-            /// Its name on the command line and in the history.
+            /// Returns the name used on the command line and in the history.
             pub(crate) fn name(self) -> &'static str {
                 match self { $(Fault::$variant => $name,)+ }
             }
 
-            /// How long it lasts at least and at most, in milliseconds.
+            /// Returns the minimum and maximum duration, in milliseconds.
             pub(crate) fn length_ms(self) -> (u64, u64) {
                 match self { $(Fault::$variant => ($least, $most),)+ }
             }
@@ -28,91 +28,92 @@ macro_rules! faults {
 }
 
 faults! {
-    /// kill -9 of one that does not lead.
+    /// Kills a follower with SIGKILL.
     KillFollower = "kill-follower", 500..=3000;
-    /// kill -9 of the leader.
+    /// Kills the leader with SIGKILL.
     KillLeader = "kill-leader", 500..=3000;
-    /// A node ends by itself at a place in its program that a test has armed: between a write and its sync, between two files.
+    /// Crashes a node at an armed point, such as between a write and its sync or between two files.
     CrashPoint = "crash-point", 100..=800;
-    /// kill -9 of more than half at once.
+    /// Kills a majority simultaneously.
     KillMajority = "kill-majority", 500..=3000;
-    /// kill -9 of all at once.
+    /// Kills all nodes simultaneously.
     KillAll = "kill-all", 200..=1500;
-    /// kill -9 of the leader, which is started again at once: before its lease has passed.
+    /// Kills the leader and restarts it immediately, before its lease expires.
     RestartLeader = "restart-leader", 300..=1200;
-    /// SIGSTOP of one that does not lead.
+    /// Pauses a follower with SIGSTOP.
     PauseFollower = "pause-follower", 1000..=6000;
-    /// SIGSTOP of the leader.
+    /// Pauses the leader with SIGSTOP.
     PauseLeader = "pause-leader", 1000..=6000;
-    /// SIGSTOP of more than half.
+    /// Pauses a majority with SIGSTOP.
     PauseMajority = "pause-majority", 1000..=4000;
-    /// The leader and less than half of the nodes on one side.
+    /// Partitions the network with the leader in the minority.
     PartitionLeaderMinority = "partition-leader-minority", 2000..=5000;
-    /// One that does not lead is alone.
+    /// Isolates one follower.
     PartitionLeaderMajority = "partition-leader-majority", 2000..=5000;
-    /// What the leader sends, or what is sent to it, does not arrive at one or more nodes.
+    /// Blocks traffic in one direction between the leader and one or more nodes.
     PartitionOneWay = "partition-one-way", 2000..=5000;
-    /// Two halves with one node between them that reaches all.
+    /// Splits the cluster into two halves, with one node that reaches both.
     PartitionBridge = "partition-bridge", 2000..=5000;
-    /// Each node reaches its two neighbours only; of three nodes, two do not reach each other.
+    /// Lets each node reach only its two neighbours. With three nodes, cuts one pair apart.
     PartitionRing = "partition-ring", 2000..=5000;
-    /// A split that comes and goes several times a second, each time another.
+    /// Creates and heals different partitions several times per second.
     PartitionFlapping = "partition-flapping", 3000..=6000;
-    /// Part of all packets is lost; on loopback, connections break.
+    /// Drops a fraction of all packets. On loopback, breaks connections instead.
     Loss = "loss", 2000..=6000;
-    /// Everything arrives later.
+    /// Delays all traffic.
     Delay = "delay", 2000..=6000;
-    /// Connections take fewer bytes a second than the nodes want to send.
+    /// Limits bandwidth to less than the nodes need.
     SlowLink = "slow-link", 2000..=5000;
-    /// Connections end in the middle of what was sent: part of it arrives.
+    /// Ends connections in the middle of a message, so that only part of it arrives.
     CutMidFrame = "cut-mid-frame", 2000..=6000;
-    /// One side of each connection hears nothing more, not even its end, until it is reset; new connections are sound.
+    /// Silences one direction of existing connections, including the close, until they are reset.
+    /// New connections work.
     HalfOpen = "half-open", 2000..=5000;
-    /// One node loses its power.
+    /// Cuts the power of one node.
     PowerCutOne = "power-cut-one", 300..=2000;
-    /// More than half lose their power at once.
+    /// Cuts the power of a majority simultaneously.
     PowerCutMajority = "power-cut-majority", 300..=2000;
-    /// All lose their power at once.
+    /// Cuts the power of all nodes simultaneously.
     PowerCutAll = "power-cut-all", 200..=1000;
-    /// A disk has no room.
+    /// Fills a disk.
     DiskFull = "disk-full", 2000..=4000;
-    /// A disk takes no write and gives no error.
+    /// Blocks all writes to a disk without an error.
     StuckDisk = "stuck-disk", 1500..=5000;
-    /// A disk takes few writes a second.
+    /// Limits a disk to a few writes per second.
     SlowDisk = "slow-disk", 3000..=6000;
-    /// The clock of the day jumps by up to an hour, and back.
+    /// Moves a node's wall clock by up to an hour, and back.
     ClockJump = "clock-jump", 2000..=5000;
-    /// A file is cut or changed between kill and start.
+    /// Truncates or corrupts a file between a kill and a restart.
     TornFile = "torn-file", 200..=1000;
-    /// A node comes back under its id without its data.
+    /// Restarts a node with its old ID but without its data.
     WipedDisk = "wiped-disk", 500..=1000;
-    /// Leadership is handed over.
+    /// Transfers leadership to another node.
     LeaderTransfer = "leader-transfer", 500..=1500;
-    /// SIGTERM and start, one node after the other.
+    /// Restarts each node in turn with SIGTERM.
     RollingRestart = "rolling-restart", 500..=1000;
-    /// The same with another program, and back.
+    /// Restarts each node in turn with another build, and then with the original.
     RollingUpgrade = "rolling-upgrade", 500..=1000;
-    /// A node is cut off until the log that it lacks is purged.
+    /// Isolates a node until the log entries that it lacks are purged.
     SnapshotBehind = "snapshot-behind", 1000..=2000;
-    /// Hundreds of changes a second.
+    /// Makes hundreds of changes per second.
     SwapStorm = "swap-storm", 3000..=6000;
-    /// Backends that are gone, reset connections, answer slowly, half-close, in turn.
+    /// Makes backends stop listening, reset connections, respond slowly and half-close, in turn.
     FlappingBackends = "flapping-backends", 4000..=7000;
-    /// 10,000 routes in one transaction, and their removal in another.
+    /// Creates 10,000 routes in one transaction and deletes them in another.
     HugeChange = "huge-change", 1000..=2000;
-    /// Every write and sync fails, and the process goes on.
+    /// Makes every write and sync fail while the process keeps running.
     DiskError = "disk-error", 2000..=4000;
-    /// The peer addresses of two nodes are swapped, as the leader sees it.
+    /// Swaps the peer addresses of two nodes, as seen from the leader.
     WrongPeer = "wrong-peer", 2000..=4000;
 }
 
-/// Two to four lanes of faults at once.
+/// The nemesis that runs two to four concurrent lanes of faults.
 pub(crate) const MIX: &str = "mix";
-/// Nothing breaks.
+/// The nemesis that injects no faults.
 pub(crate) const NONE: &str = "none";
 
 impl Fault {
-    /// By its name.
+    /// Looks up a fault by name.
     pub(crate) fn by_name(name: &str) -> Option<Fault> {
         Fault::ALL
             .iter()
@@ -120,7 +121,8 @@ impl Fault {
             .find(|fault| fault.name() == name)
     }
 
-    /// Those that `mix` chooses from: quick to begin and to heal, and together a test of everything.
+    /// The faults that `mix` chooses from. They are quick to inject and heal, and together cover
+    /// all areas.
     pub(crate) const MIXABLE: &[Fault] = &[
         Fault::KillFollower,
         Fault::KillLeader,
@@ -139,15 +141,16 @@ impl Fault {
         Fault::SwapStorm,
     ];
 
-    /// Whether it is done to connections, by proxies, and not to packets: then nodes have loopback addresses.
-    pub(crate) fn is_of_connections(self) -> bool {
+    /// Returns true if the fault acts on proxied TCP connections rather than packets, and so needs
+    /// loopback isolation.
+    pub(crate) fn acts_on_connections(self) -> bool {
         matches!(
             self,
             Fault::Delay | Fault::SlowLink | Fault::CutMidFrame | Fault::HalfOpen
         )
     }
 
-    /// How long it lasts, by a draw between 0 and 1.
+    /// Returns the fault's duration for a random `draw` between 0 and 1.
     pub(crate) fn length(self, draw: f64) -> Duration {
         let (least, most) = self.length_ms();
         let least = Duration::from_millis(least);
@@ -160,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_unique_and_lead_back() {
+    fn names_are_unique_and_round_trip() {
         for &fault in Fault::ALL {
             assert_eq!(Fault::by_name(fault.name()), Some(fault));
             let (least, most) = fault.length_ms();

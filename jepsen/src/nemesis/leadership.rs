@@ -1,4 +1,4 @@
-//! Leadership that is handed over on request.
+//! Transfers leadership through the admin API.
 
 use std::time::{Duration, Instant};
 
@@ -8,9 +8,9 @@ use serde_json::json;
 use super::act::{Act, FaultError};
 use crate::cluster::wait_for;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Asks for another leader.
+/// Requests a transfer to a random follower, and waits until that node is the leader.
 pub(super) async fn transfer(act: &mut Act<'_>) -> Result<(), FaultError> {
     let leader = act.leader().await?;
     let target = act.shuffled(Some(leader))[0];
@@ -36,13 +36,13 @@ pub(super) async fn transfer(act: &mut Act<'_>) -> Result<(), FaultError> {
         }
         _ => return Err(FaultError::Missed(format!("{status}: {}", body["detail"]))),
     }
-    let leads = wait_for(PATIENCE, || async {
+    let leads = wait_for(TIMEOUT, || async {
         cluster.leader().await.filter(|&now| now == target)
     })
     .await;
     if leads.is_none() {
         return Err(FaultError::Missed(format!(
-            "node {target} did not lead within {PATIENCE:?}"
+            "node {target} did not lead within {TIMEOUT:?}"
         )));
     }
     act.took_effect(format!(

@@ -1,12 +1,13 @@
-//! The nemesis: what breaks, when, and how it is mended.
+//! The nemesis, which schedules, injects and heals faults.
 //!
-//! A [`plan::Plan`] is made of the seed alone. Each planned fault is played by one function of the modules here, from its beginning to its
-//! healing: its states are the call stack. [`act::Act`] records what happens, and a fault is `ok` in the history only after it was
-//! seen to have taken effect.
+//! A [`plan::Plan`] is derived from the seed alone. One async function runs each planned fault from
+//! injection to healing, so no explicit state machine is needed. [`act::Act`] records the events,
+//! and a fault is `ok` in the history only after its effect has been observed.
 
 mod act;
 mod backends;
 mod clock;
+mod context;
 mod crash;
 mod disk_error;
 mod disks;
@@ -20,7 +21,6 @@ mod processes;
 #[cfg(test)]
 mod rehearsal;
 mod splits;
-mod stage;
 mod storm;
 
 use std::time::Duration;
@@ -32,18 +32,22 @@ use crate::cluster::isolation::Isolation;
 use crate::test::Workload;
 
 pub(crate) use act::FaultError;
+pub(crate) use context::FaultContext;
 pub(crate) use kind::{Fault, MIX, NONE};
 pub(crate) use plan::Plan;
-pub(crate) use stage::FaultContext;
 
 use act::Act;
 use plan::Planned;
 
-/// Why a fault cannot be injected into this program on this machine, and what it takes: known before anything is started.
+/// Returns the missing requirement if a fault cannot be injected into this program on this machine.
+/// No node needs to be running.
 pub(crate) fn refusal(fault: Fault, settings: &Settings, workload: Workload) -> Option<String> {
     let namespaces = settings.isolation == Isolation::Namespaces;
     let images = || {
-        (!namespaces).then(|| "nodes have no disk images of their own here: run as root, with --isolation namespaces".to_owned())
+        (!namespaces).then(|| {
+            "this fault needs a disk image per node: run as root, with --isolation namespaces"
+                .to_owned()
+        })
     };
     match fault {
         Fault::PowerCutOne
@@ -57,30 +61,31 @@ pub(crate) fn refusal(fault: Fault, settings: &Settings, workload: Workload) -> 
             settings.faketime.is_none().then(|| "libfaketime is not installed (Debian: apt-get install faketime)".to_owned())
         }
         Fault::CrashPoint => crash::refusal(&settings.binary),
-        fault if fault.is_of_connections() => namespaces
-            .then(|| "this is done to TCP connections, not to packets: run it alone, or with --isolation loopback".to_owned()),
+        fault if fault.acts_on_connections() => namespaces
+            .then(|| "this fault acts on TCP connections, not packets: run it alone, or with \
+                 --isolation loopback".to_owned()),
         Fault::WrongPeer => (!namespaces)
             .then(|| "addresses can be swapped only in namespaces: run as root, with --isolation namespaces".to_owned()),
         Fault::RollingUpgrade => settings.other_binary.is_none().then(|| "needs another build: --other-binary PATH".to_owned()),
         Fault::SwapStorm => {
-            (workload == Workload::Set).then(|| "the workload set makes each route once: give another --workload".to_owned())
+            (workload == Workload::Set).then(|| "the set workload writes each route only once: choose another --workload".to_owned())
         }
         _ => None,
     }
 }
 
-/// Plays the plan until the test ends. Everything it broke is mended when it returns.
-pub(crate) async fn play(stage: &FaultContext, plan: Plan) -> anyhow::Result<()> {
+/// Runs the plan until the fault phase ends. Each fault is healed before this returns.
+pub(crate) async fn play(context: &FaultContext, plan: Plan) -> anyhow::Result<()> {
     let mut lanes = JoinSet::new();
     for lane in plan.lanes {
-        let stage = stage.clone();
+        let context = context.clone();
         lanes.spawn(async move {
             for planned in lane {
-                stage.wait_until(planned.at).await;
-                if stage.is_over() {
+                context.wait_until(planned.at).await;
+                if context.is_over() {
                     break;
                 }
-                play_one(&stage, planned).await?;
+                play_one(&context, planned).await?;
             }
             anyhow::Ok(())
         });
@@ -91,8 +96,8 @@ pub(crate) async fn play(stage: &FaultContext, plan: Plan) -> anyhow::Result<()>
     Ok(())
 }
 
-async fn play_one(stage: &FaultContext, planned: Planned) -> anyhow::Result<()> {
-    let mut act = Act::new(stage, planned);
+async fn play_one(context: &FaultContext, planned: Planned) -> anyhow::Result<()> {
+    let mut act = Act::new(context, planned);
     let act = &mut act;
     let played = match planned.fault {
         Fault::KillFollower | Fault::KillLeader | Fault::KillMajority | Fault::KillAll => {
@@ -136,28 +141,28 @@ async fn play_one(stage: &FaultContext, planned: Planned) -> anyhow::Result<()> 
     match played {
         Ok(()) => Ok(()),
         Err(FaultError::Harness(error)) => {
-            if let Some(trouble) = act.ended().await {
-                give_up(act, &trouble);
+            if let Some(failure) = act.ended().await {
+                give_up(act, &failure);
                 return Ok(());
             }
             act.gave_up(&format!("{error:#}"));
             Err(error.context(format!("nemesis {}", planned.fault.name())))
         }
-        Err(trouble) => {
-            give_up(act, &trouble);
+        Err(failure) => {
+            give_up(act, &failure);
             Ok(())
         }
     }
 }
 
-/// Ends a fault in the middle. Nodes that the gateway has lost meet no further fault.
-fn give_up(act: &mut Act<'_>, trouble: &FaultError) {
-    if matches!(trouble, FaultError::Product(_) | FaultError::Ended(_)) {
+/// Aborts a fault. If the gateway misbehaved, the fault's nodes are excluded from further faults.
+fn give_up(act: &mut Act<'_>, failure: &FaultError) {
+    if matches!(failure, FaultError::Product(_) | FaultError::Ended(_)) {
         act.lose();
     }
-    act.gave_up(&trouble.to_string());
-    act.stage.note(act.planned.fault, trouble);
+    act.gave_up(&failure.to_string());
+    act.context.note(act.planned.fault, failure);
 }
 
-/// How long a node may take from its start to its first answer.
-const START_PATIENCE: Duration = Duration::from_secs(40);
+/// The maximum time from a node's start to its first response.
+const START_TIMEOUT: Duration = Duration::from_secs(40);

@@ -1,24 +1,26 @@
-//! Two nodes whose peer addresses are swapped, as a third one sees it.
+//! Swaps the peer addresses of two nodes, as seen from a third.
 
 use std::time::Duration;
 
 use super::act::{Act, FaultError};
 use crate::cluster::{Cluster, Direction, wait_for};
 
-/// Connections that meet a reset on every packet are gone by then: heartbeats come many times as often.
+/// The time for which packets are reset. It spans many heartbeats, so all existing connections end.
 const RESET_TIME: Duration = Duration::from_millis(1500);
-/// A node asks its peers many times a second, also those that refuse.
-const REFUSAL_PATIENCE: Duration = Duration::from_secs(10);
-/// Messages for another node than the one that they came to.
+/// The time limit for a refusal to be counted. A node contacts its peers many times per second,
+/// even if they refuse.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The counter of messages that arrived at the wrong node.
 const REFUSED: &str = "raftgate_raft_peer_refusals_total{reason=\"receiver\"}";
 
-/// What one node sends to one of two others comes to the other: each has to refuse and count it, and nothing else happens.
+/// Sends each of two nodes the messages meant for the other. Both must refuse and count them, and
+/// nothing else may change.
 pub(super) async fn swap(act: &mut Act<'_>) -> Result<(), FaultError> {
     let cluster = act.cluster();
-    // What the leader sends goes the wrong way: no other node has so much to say.
+    // Redirect the leader's messages, because it sends the most.
     let sender = act.leader().await?;
-    let met: Vec<u32> = act.shuffled(Some(sender)).into_iter().take(2).collect();
-    let &[one, other] = met.as_slice() else {
+    let targets: Vec<u32> = act.shuffled(Some(sender)).into_iter().take(2).collect();
+    let &[one, other] = targets.as_slice() else {
         return Err(FaultError::Missed("fewer than three members".to_owned()));
     };
     act.nodes = vec![sender, one, other];
@@ -26,7 +28,7 @@ pub(super) async fn swap(act: &mut Act<'_>) -> Result<(), FaultError> {
         "the peer addresses of nodes {one} and {other} are swapped for node {sender}"
     ));
     let clusters = ids(cluster, &act.nodes).await;
-    let before = refusals(cluster, &met).await;
+    let before = refusals(cluster, &targets).await;
     cluster
         .network
         .direct(sender, (one, other), Direction::Reset)
@@ -36,13 +38,13 @@ pub(super) async fn swap(act: &mut Act<'_>) -> Result<(), FaultError> {
         .network
         .direct(sender, (one, other), Direction::Swapped)
         .await?;
-    let refused = wait_for(REFUSAL_PATIENCE, || async {
-        Some(refusals(cluster, &met).await).filter(|now| all_grew(&before, now))
+    let refused = wait_for(REFUSAL_TIMEOUT, || async {
+        Some(refusals(cluster, &targets).await).filter(|now| all_grew(&before, now))
     });
     let refused = refused.await;
     if let Some(now) = &refused {
         act.took_effect(format!(
-            "nodes {met:?} refused messages for each other: {before:?} before, {now:?} now"
+            "nodes {targets:?} refused messages for each other: {before:?} before, {now:?} now"
         ));
         act.hold().await;
         act.heal();
@@ -58,7 +60,7 @@ pub(super) async fn swap(act: &mut Act<'_>) -> Result<(), FaultError> {
         .await?;
     if refused.is_none() {
         return Err(FaultError::Missed(format!(
-            "nodes {met:?} counted no refusal: {before:?}"
+            "nodes {targets:?} counted no refusal: {before:?}"
         )));
     }
     let after = ids(cluster, &act.nodes).await;
@@ -74,22 +76,23 @@ pub(super) async fn swap(act: &mut Act<'_>) -> Result<(), FaultError> {
 async fn refusals(cluster: &Cluster, nodes: &[u32]) -> Vec<f64> {
     let mut counts = Vec::new();
     for &id in nodes {
-        // A counter of labels is not there before it counts.
+        // A labelled counter does not exist until its first increment.
         counts.push(cluster.metric(id, REFUSED).await.unwrap_or(0.0));
     }
     counts
 }
 
-/// Whether each count is greater than it was.
+/// Returns true if every count has increased.
 fn all_grew(before: &[f64], now: &[f64]) -> bool {
     before.len() == now.len() && before.iter().zip(now).all(|(before, now)| now > before)
 }
 
-/// Each node's cluster, and whom it knows as a member with which address. A node that does not answer knows nothing.
+/// Describes each node's cluster ID, members and peer addresses. These are empty if the node does
+/// not respond.
 async fn ids(cluster: &Cluster, nodes: &[u32]) -> Vec<String> {
     let mut known = Vec::new();
     for &id in nodes {
-        let status = wait_for(REFUSAL_PATIENCE, || cluster.get(id, "/v1/cluster"))
+        let status = wait_for(REFUSAL_TIMEOUT, || cluster.get(id, "/v1/cluster"))
             .await
             .unwrap_or_default();
         let members = status["members"].as_array().into_iter().flatten();
@@ -115,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_has_to_be_counted_at_both() {
+    fn both_nodes_must_count_a_refusal() {
         assert!(all_grew(&[0.0, 3.0], &[1.0, 4.0]));
         assert!(!all_grew(&[0.0, 3.0], &[1.0, 3.0]));
         assert!(!all_grew(&[0.0, 3.0], &[1.0]));

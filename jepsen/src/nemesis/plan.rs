@@ -1,4 +1,4 @@
-//! The plan: which fault begins when and lasts how long, made of the seed alone.
+//! The schedule of faults, derived from the seed alone.
 
 use std::time::Duration;
 
@@ -6,30 +6,31 @@ use fastrand::Rng;
 
 use super::kind::{Fault, MIX, NONE};
 
-/// The least and the most time between the end of a fault and the next in its lane.
+/// The minimum and maximum pause between consecutive faults in a lane.
 const QUIET: (Duration, Duration) = (Duration::from_millis(1500), Duration::from_millis(3500));
-/// No fault begins so near to the end that it could hardly be seen.
+/// The final period of a test, in which no fault begins because it could hardly be observed.
 const TAIL: Duration = Duration::from_secs(3);
 
 /// One fault of a plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Planned {
     pub(crate) fault: Fault,
-    /// Since the beginning of the test; later where the fault before it in its lane took longer.
+    /// The start time, relative to the beginning of the test. The fault starts later if its
+    /// predecessor overruns.
     pub(crate) at: Duration,
     pub(crate) length: Duration,
-    /// Of the choices that are made when it begins: which node, which file.
+    /// The seed for choices made during the fault, such as the node or file.
     pub(crate) seed: u64,
 }
 
-/// Lanes of faults: those of one lane come one after the other, the lanes overlap.
+/// Lanes of faults. The faults in a lane run in sequence, and lanes run concurrently.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) lanes: Vec<Vec<Planned>>,
 }
 
 impl Plan {
-    /// The plan for these names. An error names the one that does not exist.
+    /// Builds the plan for these nemesis names. Fails if a name is unknown.
     pub(crate) fn new(
         nemeses: &[String],
         seed: u64,
@@ -53,7 +54,7 @@ impl Plan {
                 }
                 name => match Fault::by_name(name) {
                     Some(fault) => named.push(fault),
-                    None => anyhow::bail!("there is no nemesis {name:?}"),
+                    None => anyhow::bail!("unknown nemesis {name:?}"),
                 },
             }
         }
@@ -65,7 +66,8 @@ impl Plan {
     }
 }
 
-/// One fault after the other: with `each_first` each of them once, then by chance.
+/// Builds a sequence of random faults. With `each_first`, every fault runs once before the random
+/// choices begin.
 fn lane(rng: &mut Rng, faults: &[Fault], length: Duration, each_first: bool) -> Vec<Planned> {
     let quiet = |rng: &mut Rng| QUIET.0 + (QUIET.1 - QUIET.0).mul_f64(rng.f64());
     let mut lane = Vec::new();
@@ -99,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_makes_a_plan_and_another_seed_another() {
+    fn plan_is_determined_by_the_seed() {
         for names in [
             &["mix"][..],
             &["kill-leader", "pause-leader"],
@@ -140,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_name_is_an_error_and_what_cannot_be_used_is_left_out() {
+    fn unknown_name_is_an_error_and_unusable_faults_are_skipped() {
         assert!(
             Plan::new(
                 &["kill-nobody".to_owned()],

@@ -1,4 +1,4 @@
-//! Processes that are killed, stopped, and restarted in order.
+//! Process faults: kills, pauses and graceful restarts.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -7,19 +7,19 @@ use rustix::process::Signal;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::act::{Act, FaultError, READY_PATIENCE};
+use super::act::{Act, FaultError, READY_TIMEOUT};
 use super::kind::Fault;
 use crate::cluster::wait_for;
 use crate::node_downtime::Down;
 
-/// How long a graceful stop may take: the gateway drains for 30 s at most.
-const STOP_PATIENCE: Duration = Duration::from_secs(40);
-/// How long a kill waits for a write to be in flight.
-const WRITE_PATIENCE: Duration = Duration::from_secs(5);
-/// The kernel stops a process at once, but its state is read from outside.
-const SIGNAL_PATIENCE: Duration = Duration::from_secs(2);
+/// The time limit for a graceful stop. The gateway drains for at most 30 s.
+const STOP_TIMEOUT: Duration = Duration::from_secs(40);
+/// The time that a kill waits for a write to be in flight.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time limit for observing the effect of a signal from outside the process.
+const SIGNAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whom a fault of processes meets.
+/// Chooses the nodes that a fault affects.
 pub(super) async fn victims(act: &mut Act<'_>) -> Result<Vec<u32>, FaultError> {
     Ok(match act.planned.fault {
         Fault::KillLeader | Fault::RestartLeader | Fault::PauseLeader => vec![act.leader().await?],
@@ -33,7 +33,7 @@ pub(super) async fn victims(act: &mut Act<'_>) -> Result<Vec<u32>, FaultError> {
     })
 }
 
-/// kill -9, and a start after a while.
+/// Kills nodes with SIGKILL, and restarts them after the planned duration.
 pub(super) async fn kill(act: &mut Act<'_>) -> Result<(), FaultError> {
     let victims = victims(act).await?;
     act.claim(victims)?;
@@ -43,7 +43,7 @@ pub(super) async fn kill(act: &mut Act<'_>) -> Result<(), FaultError> {
         act.signal(id, Signal::KILL).await?;
     }
     for &id in &act.nodes {
-        cluster.node(id).wait(STOP_PATIENCE).await?;
+        cluster.node(id).wait(STOP_TIMEOUT).await?;
         refuses_connections(act, id).await?;
     }
     act.took_effect("processes gone, connections refused");
@@ -54,7 +54,7 @@ pub(super) async fn kill(act: &mut Act<'_>) -> Result<(), FaultError> {
     Ok(())
 }
 
-/// Starts all nodes of the act at once.
+/// Starts all affected nodes, and then waits until they respond.
 pub(super) async fn restart(act: &Act<'_>) -> Result<(), FaultError> {
     for &id in &act.nodes {
         act.cluster().start(id).await?;
@@ -65,15 +65,15 @@ pub(super) async fn restart(act: &Act<'_>) -> Result<(), FaultError> {
     Ok(())
 }
 
-/// kill -9 and a start at once, while writes are in flight: the node is back before the others have noticed.
+/// Kills the leader while writes are in flight, and restarts it before the other nodes notice.
 pub(super) async fn restart_leader(act: &mut Act<'_>) -> Result<(), FaultError> {
     let victims = victims(act).await?;
     act.claim(victims)?;
     act.begin("SIGKILL while writes are in flight, and a start at once");
     let cluster = act.cluster();
     let id = act.nodes[0];
-    let recorder = &act.stage.scene.recorder;
-    let in_flight = wait_for(WRITE_PATIENCE, || async {
+    let recorder = &act.context.test.recorder;
+    let in_flight = wait_for(WRITE_TIMEOUT, || async {
         Some(recorder.writes_in_flight()).filter(|&writes| writes > 0)
     })
     .await;
@@ -95,15 +95,15 @@ pub(super) async fn restart_leader(act: &mut Act<'_>) -> Result<(), FaultError> 
 
 async fn refuses_connections(act: &Act<'_>, id: u32) -> Result<(), FaultError> {
     let address = act.cluster().node(id).admin;
-    match timeout(SIGNAL_PATIENCE, TcpStream::connect(address)).await {
+    match timeout(SIGNAL_TIMEOUT, TcpStream::connect(address)).await {
         Ok(Err(_)) => Ok(()),
         _ => Err(FaultError::Missed(format!(
-            "somebody still listens for node {id} at {address}"
+            "the address {address} of node {id} still accepts connections"
         ))),
     }
 }
 
-/// SIGSTOP, and SIGCONT after a while.
+/// Pauses nodes with SIGSTOP, and resumes them after the planned duration.
 pub(super) async fn pause(act: &mut Act<'_>) -> Result<(), FaultError> {
     let victims = victims(act).await?;
     act.claim(victims)?;
@@ -112,7 +112,7 @@ pub(super) async fn pause(act: &mut Act<'_>) -> Result<(), FaultError> {
     for &id in &act.nodes {
         act.signal(id, Signal::STOP).await?;
     }
-    let stopped = wait_for(SIGNAL_PATIENCE, || async {
+    let stopped = wait_for(SIGNAL_TIMEOUT, || async {
         for &id in &act.nodes {
             if !cluster.node(id).is_stopped().await {
                 return None;
@@ -136,19 +136,19 @@ pub(super) async fn pause(act: &mut Act<'_>) -> Result<(), FaultError> {
     Ok(())
 }
 
-/// SIGTERM, wait, start, wait until ready: one node after the other.
+/// Restarts each node in turn with SIGTERM, and waits until it is ready before the next.
 pub(super) async fn rolling_restart(act: &mut Act<'_>) -> Result<(), FaultError> {
     let order = act.shuffled(None);
     act.claim(order)?;
     act.begin("SIGTERM, one by one");
-    let told = restart_one_by_one(act, &act.cluster().settings.binary).await?;
-    act.took_effect(told);
+    let downtimes = restart_one_by_one(act, &act.cluster().settings.binary).await?;
+    act.took_effect(downtimes);
     act.heal();
     act.healed("");
     Ok(())
 }
 
-/// The same with another program, and later back.
+/// Does a rolling restart with another build, and later one with the original build.
 pub(super) async fn rolling_upgrade(act: &mut Act<'_>) -> Result<(), FaultError> {
     let settings = &act.cluster().settings;
     let other = settings
@@ -158,37 +158,37 @@ pub(super) async fn rolling_upgrade(act: &mut Act<'_>) -> Result<(), FaultError>
     let order = act.shuffled(None);
     act.claim(order)?;
     act.begin("SIGTERM, one by one, and another build");
-    let told = restart_one_by_one(act, other).await?;
+    let downtimes = restart_one_by_one(act, other).await?;
     one_table(act).await?;
-    act.took_effect(told);
+    act.took_effect(downtimes);
     act.hold().await;
     act.heal();
-    let told = restart_one_by_one(act, &settings.binary).await?;
+    let downtimes = restart_one_by_one(act, &settings.binary).await?;
     one_table(act).await?;
-    act.healed(told);
+    act.healed(downtimes);
     Ok(())
 }
 
-/// All members serve one table of one digest.
+/// Waits until all members serve the same revision and digest.
 async fn one_table(act: &Act<'_>) -> Result<(), FaultError> {
-    // Under writes their revisions differ at most looks, and agree at some.
+    // Revisions usually differ while writes are running, but they agree at some polls.
     act.cluster()
-        .wait_recovered(READY_PATIENCE)
+        .wait_recovered(READY_TIMEOUT)
         .await
         .map_err(FaultError::Product)
 }
 
-/// Restarts each node of the act as this program. Gives when each was down.
+/// Restarts each affected node with `program`. Returns a description of each node's downtime.
 async fn restart_one_by_one(act: &Act<'_>, program: &Path) -> Result<String, FaultError> {
     let cluster = act.cluster();
-    let recorder = &act.stage.scene.recorder;
+    let recorder = &act.context.test.recorder;
     let now = || u64::try_from(recorder.elapsed().as_millis()).unwrap_or(u64::MAX);
-    let mut told = Vec::new();
+    let mut downtimes = Vec::new();
     for id in act.nodes.clone() {
         let began = Instant::now();
         let begin = now();
         act.signal(id, Signal::TERM).await?;
-        let code = cluster.node(id).wait(STOP_PATIENCE).await;
+        let code = cluster.node(id).wait(STOP_TIMEOUT).await;
         let stopped = began.elapsed();
         match code {
             Ok(Some(0)) => {}
@@ -213,13 +213,13 @@ async fn restart_one_by_one(act: &Act<'_>, program: &Path) -> Result<String, Fau
                 running.display()
             )));
         }
-        let ready = wait_for(READY_PATIENCE, || cluster.get(id, "/readyz/control")).await;
+        let ready = wait_for(READY_TIMEOUT, || cluster.get(id, "/readyz/control")).await;
         if ready.is_none() {
             return Err(FaultError::Product(format!(
-                "node {id} was not ready within {READY_PATIENCE:?} of its restart"
+                "node {id} was not ready within {READY_TIMEOUT:?} of its restart"
             )));
         }
-        told.push(format!(
+        downtimes.push(format!(
             "{}, stopped after {} ms",
             Down {
                 node: id,
@@ -230,5 +230,5 @@ async fn restart_one_by_one(act: &Act<'_>, program: &Path) -> Result<String, Fau
         ));
         act.hold_for(act.planned.length / 3).await;
     }
-    Ok(told.join("; "))
+    Ok(downtimes.join("; "))
 }

@@ -1,4 +1,5 @@
-//! A stage for the tests of faults: one member that never runs, at an address where a test may answer in its place.
+//! Fixtures for testing faults. The only member never runs, and a test can serve its admin address
+//! instead.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -7,16 +8,17 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use super::context::FaultContext;
 use super::kind::Fault;
 use super::plan::Planned;
-use super::stage::FaultContext;
 use crate::cluster::isolation::Isolation;
 use crate::cluster::{Cluster, Disk, Node, NodeLocation, Settings};
 use crate::record::Recorder;
 use crate::test::Workload;
 use crate::workload::TestContext;
 
-/// The cluster of one member, with its files in `directory`. The member's disk is `/proc`, which refuses to be cut off.
+/// Builds a one-member cluster with its files in `directory`. The member's disk is `/proc`, which
+/// rejects power cuts.
 pub(super) async fn cluster(directory: &Path, admin: SocketAddr) -> Cluster {
     let settings = Settings {
         binary: "/bin/true".into(),
@@ -46,9 +48,9 @@ pub(super) async fn cluster(directory: &Path, admin: SocketAddr) -> Cluster {
     cluster
 }
 
-/// A stage with this cluster; its time is over from the beginning where that is asked for.
-pub(super) fn stage(cluster: Cluster, is_over: bool) -> FaultContext {
-    // A receiver keeps the last value when its sender is gone.
+/// Builds a fault context for this cluster. If `is_over` is set, the fault phase has already ended.
+pub(super) fn context(cluster: Cluster, is_over: bool) -> FaultContext {
+    // A receiver keeps the last value after its sender is dropped.
     let (_, stop) = watch::channel(is_over);
     FaultContext::new(TestContext {
         cluster: Arc::new(cluster),
@@ -65,7 +67,7 @@ pub(super) fn stage(cluster: Cluster, is_over: bool) -> FaultContext {
     })
 }
 
-/// A fault that is due.
+/// Returns a planned fault that is due immediately.
 pub(super) fn planned(fault: Fault, seed: u64) -> Planned {
     Planned {
         fault,

@@ -1,4 +1,5 @@
-//! Networks that are split, lossy, slow, or flap; and a node that is cut off until a snapshot is its only way back.
+//! Network faults: partitions, loss, delay and flapping, and isolating a node until it needs a
+//! snapshot.
 
 use std::time::{Duration, Instant};
 
@@ -8,20 +9,20 @@ use serde_json::json;
 
 use super::act::{Act, FaultError};
 use super::kind::Fault;
-use crate::cluster::network::{Link, Met, Rule, Rules, Token, partition};
+use crate::cluster::network::{Affected, Link, Rule, Rules, Token, partition};
 use crate::cluster::{Cluster, wait_for};
 
-/// Heartbeats meet a rule within a fraction of this.
-const EFFECT_PATIENCE: Duration = Duration::from_secs(4);
-/// The time between two changes of a flapping split.
+/// The time limit for a rule to affect traffic. Heartbeats reach it much sooner.
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(4);
+/// The range of durations of one flapping partition.
 const FLAP_MS: (u64, u64) = (100, 700);
 const LOSS_PERCENT: (u32, u32) = (10, 50);
 const DELAY_MS: (u64, u64) = (20, 200);
 const TORN_PERCENT: (u32, u32) = (2, 10);
-/// Heartbeats alone need less; the writes of a test need more, and have to wait.
+/// The range of bandwidth limits. It is enough for heartbeats, but not for the test's writes.
 const BYTES_PER_SECOND: (u32, u32) = (8_000, 64_000);
 
-/// Splits as the fault says, and heals.
+/// Applies the fault's network rules, and later removes them.
 pub(super) async fn split(act: &mut Act<'_>) -> Result<(), FaultError> {
     let leader = act.leader().await?;
     let order = act.shuffled(Some(leader));
@@ -31,21 +32,21 @@ pub(super) async fn split(act: &mut Act<'_>) -> Result<(), FaultError> {
     let network = &act.cluster().network;
     let token = network.disturb(rules.clone()).await?;
     let met = effect(act, &rules).await;
-    let mut met_at_last = Met::default();
+    let mut total = Affected::default();
     if let Ok(met) = &met {
-        act.took_effect(format!("{}; met {met} so far", describe(&rules)));
+        act.took_effect(format!("{}; affected {met} so far", describe(&rules)));
         act.hold().await;
-        met_at_last = network.met(rules.keys().copied()).await?;
+        total = network.met(rules.keys().copied()).await?;
         act.heal();
     }
     network.restore(token).await?;
     met?;
-    // Where another fault came or went meanwhile, since then.
-    act.healed(format!("met {met_at_last} in all"));
+    // The count restarts whenever another fault changes the rules.
+    act.healed(format!("affected {total} in total"));
     Ok(())
 }
 
-/// Another split every few hundred milliseconds.
+/// Creates a different partition every few hundred milliseconds.
 pub(super) async fn flap(act: &mut Act<'_>) -> Result<(), FaultError> {
     let leader = act.leader().await?;
     act.nodes = act.cluster().members();
@@ -53,8 +54,8 @@ pub(super) async fn flap(act: &mut Act<'_>) -> Result<(), FaultError> {
     let network = &act.cluster().network;
     let began = Instant::now();
     let mut splits = 0;
-    let mut met = Met::default();
-    while began.elapsed() < act.planned.length && !act.stage.is_over() {
+    let mut met = Affected::default();
+    while began.elapsed() < act.planned.length && !act.context.is_over() {
         let side = act.shuffled(None);
         let (one, other) = side.split_at(act.rng.usize(1..=side.len() / 2));
         let rules = partition(&side, &[one, other]);
@@ -66,21 +67,23 @@ pub(super) async fn flap(act: &mut Act<'_>) -> Result<(), FaultError> {
         network.restore(token).await?;
         act.hold_for(Duration::from_millis(span / 2)).await;
     }
-    if met == Met::default() {
-        return Err(FaultError::Missed(format!("{splits} splits met nothing")));
+    if met == Affected::default() {
+        return Err(FaultError::Missed(format!(
+            "{splits} splits affected no traffic"
+        )));
     }
     act.took_effect(format!(
-        "{splits} splits met {met}; node {leader} led before"
+        "{splits} splits affected {met}; node {leader} was the leader before"
     ));
     act.heal();
     act.healed("");
     Ok(())
 }
 
-/// Waits until the rules have met something.
-async fn effect(act: &Act<'_>, rules: &Rules) -> Result<Met, FaultError> {
+/// Waits until the rules have affected some traffic.
+async fn effect(act: &Act<'_>, rules: &Rules) -> Result<Affected, FaultError> {
     let network = &act.cluster().network;
-    let met = wait_for(EFFECT_PATIENCE, || async {
+    let met = wait_for(EFFECT_TIMEOUT, || async {
         network
             .met(rules.keys().copied())
             .await
@@ -88,7 +91,7 @@ async fn effect(act: &Act<'_>, rules: &Rules) -> Result<Met, FaultError> {
             .filter(|met| met.pieces > 0)
     });
     met.await
-        .ok_or_else(|| FaultError::Missed("the rules met nothing".to_owned()))
+        .ok_or_else(|| FaultError::Missed("the rules affected no traffic".to_owned()))
 }
 
 fn nodes_of(rules: &Rules) -> Vec<u32> {
@@ -113,7 +116,7 @@ fn describe(rules: &Rules) -> String {
     rules.iter().map(rule).collect::<Vec<_>>().join(" ")
 }
 
-/// What is wrong with which link. `others` are the members but the leader, in any order.
+/// Builds the link rules for a fault. `others` lists the followers, in any order.
 fn rules(fault: Fault, leader: u32, others: &[u32], rng: &mut Rng) -> Rules {
     let all: Vec<u32> = others.iter().copied().chain([leader]).collect();
     let minority = all.len().saturating_sub(1) / 2;
@@ -126,7 +129,7 @@ fn rules(fault: Fault, leader: u32, others: &[u32], rng: &mut Rng) -> Rules {
     };
     match fault {
         Fault::PartitionLeaderMinority => {
-            // The leader, and companions as many as still make no majority.
+            // Group the leader with as many nodes as possible without forming a majority.
             let (companions, rest) = others.split_at(minority.saturating_sub(1));
             let side: Vec<u32> = companions.iter().copied().chain([leader]).collect();
             partition(&all, &[&side, rest])
@@ -145,7 +148,7 @@ fn rules(fault: Fault, leader: u32, others: &[u32], rng: &mut Rng) -> Rules {
             rng,
         ),
         Fault::PartitionBridge => {
-            // One node of any kind sees all; the rest are two halves.
+            // A random node reaches all others, which form two halves.
             let bridge = all[rng.usize(..all.len())];
             let rest = without(&all, &[bridge]);
             let (one, other) = rest.split_at(rest.len() / 2);
@@ -156,7 +159,7 @@ fn rules(fault: Fault, leader: u32, others: &[u32], rng: &mut Rng) -> Rules {
             let count = ring.len();
             let distance = |a: usize, b: usize| (a + count - b) % count;
             let near = |a: usize, b: usize| match count {
-                // Of three all are neighbours: one link is missing.
+                // In a ring of three, all nodes are neighbours, so cut one link instead.
                 3 => a + b != 1,
                 _ => distance(a, b) == 1 || distance(b, a) == 1,
             };
@@ -185,11 +188,12 @@ fn rules(fault: Fault, leader: u32, others: &[u32], rng: &mut Rng) -> Rules {
     }
 }
 
-/// What the leader sends, or what is sent to it, to or from one or more others.
+/// Applies `rule` in one direction between the leader and one or more followers.
 fn one_way(leader: u32, others: &[u32], rule: Rule, rng: &mut Rng) -> Rules {
-    let met = &others[..rng.usize(1..=others.len())];
+    let targets = &others[..rng.usize(1..=others.len())];
     let outward = rng.bool();
-    met.iter()
+    targets
+        .iter()
         .map(|&other| {
             (
                 if outward {
@@ -210,7 +214,7 @@ pub(super) fn without(all: &[u32], some: &[u32]) -> Vec<u32> {
         .collect()
 }
 
-/// Cuts a node off from all others, until the token is restored.
+/// Isolates a node from all others, until the token is restored.
 pub(super) async fn isolate(cluster: &Cluster, id: u32) -> anyhow::Result<Token> {
     let members = cluster.members();
     let others = without(&members, &[id]);
@@ -220,7 +224,7 @@ pub(super) async fn isolate(cluster: &Cluster, id: u32) -> anyhow::Result<Token>
         .await
 }
 
-/// Cuts a follower off, and fills the log until what it lacks is purged.
+/// Isolates a follower, and fills the log until the entries that it lacks are purged.
 pub(super) async fn fall_behind(act: &mut Act<'_>) -> Result<(), FaultError> {
     let leader = act.leader().await?;
     let victims: Vec<u32> = act.shuffled(Some(leader)).into_iter().take(1).collect();
@@ -238,14 +242,14 @@ pub(super) async fn fall_behind(act: &mut Act<'_>) -> Result<(), FaultError> {
         .disturb(partition(&cluster.members(), &[&act.nodes, &others]))
         .await?;
     let purged = fill_log(cluster, behind, &others).await;
-    if let Ok(told) = &purged {
-        act.took_effect(told.clone());
+    if let Ok(description) = &purged {
+        act.took_effect(description.clone());
         act.hold().await;
         act.heal();
     }
     cluster.network.restore(token).await?;
     purged?;
-    let installed = wait_for(SNAPSHOT_PATIENCE, || async {
+    let installed = wait_for(SNAPSHOT_TIMEOUT, || async {
         cluster
             .metric(behind, SNAPSHOTS_INSTALLED)
             .await
@@ -253,7 +257,7 @@ pub(super) async fn fall_behind(act: &mut Act<'_>) -> Result<(), FaultError> {
     });
     if installed.await.is_none() {
         return Err(FaultError::Product(format!(
-            "node {behind} got no snapshot within {SNAPSHOT_PATIENCE:?} of the healing"
+            "node {behind} got no snapshot within {SNAPSHOT_TIMEOUT:?} of the healing"
         )));
     }
     act.healed(format!("node {behind} installed a snapshot"));
@@ -261,14 +265,14 @@ pub(super) async fn fall_behind(act: &mut Act<'_>) -> Result<(), FaultError> {
 }
 
 const SNAPSHOTS_INSTALLED: &str = "raftgate_raft_snapshots_installed_total";
-const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(30);
-/// How long the filling of the log may take.
-const FILL_PATIENCE: Duration = Duration::from_secs(90);
-/// Endpoints of a service that is written only for its size: about 100 KB.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time limit for filling the log.
+const FILL_TIMEOUT: Duration = Duration::from_secs(90);
+/// The number of endpoints in a filler service, which makes it about 100 KB.
 const FILLER_ENDPOINTS: u32 = 2_000;
 const FILLERS: u32 = 4;
 
-/// Writes large services through `others` until all of them have purged what `behind` has not.
+/// Writes large services through `others` until they have all purged entries that `behind` lacks.
 pub(super) async fn fill_log(
     cluster: &Cluster,
     behind: u32,
@@ -277,15 +281,15 @@ pub(super) async fn fill_log(
     let index = |id, field: &'static str| async move {
         cluster.get(id, "/v1/cluster").await?[field].as_u64()
     };
-    let has = index(behind, "lastLogIndex")
-        .await
-        .ok_or_else(|| FaultError::Missed(format!("node {behind} does not tell its log")))?;
-    let deadline = Instant::now() + FILL_PATIENCE;
+    let has = index(behind, "lastLogIndex").await.ok_or_else(|| {
+        FaultError::Missed(format!("node {behind} does not report its last log index"))
+    })?;
+    let deadline = Instant::now() + FILL_TIMEOUT;
     for round in 0u32.. {
         let endpoint = |n: u32| json!({"address": format!("10.{}.{}.{}:{}", n % 250, n / 250, round % 250, 1000 + round / 250)});
         let body = json!({"endpoints": (0..FILLER_ENDPOINTS).map(endpoint).collect::<Vec<_>>()});
         let node = others[round as usize % others.len()];
-        // A refusal is as good as a pause: the loop ends by the logs' indexes alone.
+        // Ignore errors, because only the log indexes decide when the loop ends.
         let _ = cluster
             .call(
                 node,
@@ -305,7 +309,7 @@ pub(super) async fn fill_log(
         }
         if Instant::now() > deadline {
             return Err(FaultError::Missed(format!(
-                "nothing beyond {has} was purged within {FILL_PATIENCE:?}: {purged:?}"
+                "nothing beyond {has} was purged within {FILL_TIMEOUT:?}: {purged:?}"
             )));
         }
     }
@@ -324,12 +328,12 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_is_where_the_fault_says() {
+    fn leader_is_on_the_requested_side() {
         assert_eq!(
             cut(Fault::PartitionLeaderMinority, 3),
             [(1, 2), (1, 3), (2, 1), (3, 1)]
         );
-        // 1 and 2 against 3, 4 and 5.
+        // Nodes 1 and 2 are separated from 3, 4 and 5.
         let five = cut(Fault::PartitionLeaderMinority, 5);
         assert!(
             !five.contains(&(1, 2))
@@ -350,15 +354,15 @@ mod tests {
     }
 
     #[test]
-    fn what_happens_to_connections_is_told() {
-        let told = |fault| describe(&rules(fault, 1, &[2], &mut Rng::with_seed(1)));
+    fn connection_faults_are_described() {
+        let description = |fault| describe(&rules(fault, 1, &[2], &mut Rng::with_seed(1)));
         for (fault, words) in [
             (Fault::CutMidFrame, "1>2 cuts "),
             (Fault::SlowLink, " bytes/s 2>1 "),
             (Fault::HalfOpen, " half-open"),
             (Fault::Delay, " ms later 2>1"),
         ] {
-            assert!(told(fault).contains(words), "{}", told(fault));
+            assert!(description(fault).contains(words), "{}", description(fault));
         }
         let wave = rules(Fault::HalfOpen, 1, &[2, 3], &mut Rng::with_seed(1));
         assert!(

@@ -1,4 +1,4 @@
-//! Charts over the time of a test, in SVG: panels one below the other, with the fault windows shaded through all of them.
+//! Draws SVG time charts as stacked panels, each with shaded fault windows.
 
 use std::fmt::Write;
 
@@ -11,17 +11,17 @@ const TOP: f64 = 50.0;
 const PANEL_HEIGHT: f64 = 180.0;
 const PANEL_GAP: f64 = 40.0;
 
-/// How a panel's values go up.
+/// The vertical scale of a panel.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Scale {
-    /// From 0 to this.
+    /// A linear scale from 0 to this maximum.
     Linear(f64),
-    /// From the first to the second, both greater than 0, by powers of ten.
+    /// A logarithmic scale between two positive bounds.
     Log(f64, f64),
 }
 
 impl Scale {
-    /// Where a value stands, from 0 at the bottom to 1 at the top; values beyond the ends stand at them.
+    /// Maps a value to a position from 0 (bottom) to 1 (top), clamping it to that range.
     fn place(self, value: f64) -> f64 {
         let place = match self {
             Scale::Linear(most) => value / most,
@@ -44,7 +44,7 @@ impl Scale {
     }
 }
 
-/// A picture that grows panel by panel.
+/// A chart that is built panel by panel.
 #[derive(Debug)]
 pub(crate) struct Chart {
     seconds: f64,
@@ -53,7 +53,7 @@ pub(crate) struct Chart {
 }
 
 impl Chart {
-    /// An empty one of a test that took so long.
+    /// Creates an empty chart for a test of this duration.
     pub(crate) fn new(seconds: f64) -> Chart {
         Chart {
             seconds: seconds.max(0.001),
@@ -119,14 +119,14 @@ impl Chart {
         }
     }
 
-    /// Dots in the last panel.
+    /// Draws dots in the current panel.
     pub(crate) fn dots(
         &mut self,
         scale: Scale,
         colour: &str,
         points: impl IntoIterator<Item = (f64, f64)>,
     ) {
-        // One path of round caps: a tenth of the size of a circle each.
+        // One path with round caps is a tenth of the size of separate circles.
         let mut path = String::new();
         for (second, value) in points {
             push(
@@ -148,7 +148,7 @@ impl Chart {
         }
     }
 
-    /// A line in the last panel, broken where there is no point.
+    /// Draws a line in the current panel, with a gap for each `None`.
     pub(crate) fn line(
         &mut self,
         scale: Scale,
@@ -182,7 +182,7 @@ impl Chart {
         }
     }
 
-    /// What colours mean, beside the last panel.
+    /// Draws a legend next to the current panel.
     pub(crate) fn legend(&mut self, names: &[(&str, &str)]) {
         let mut y = self.bottom() - PANEL_HEIGHT + 12.0;
         for (name, colour) in names {
@@ -206,7 +206,7 @@ impl Chart {
         }
     }
 
-    /// The whole picture.
+    /// Returns the complete SVG document.
     pub(crate) fn finish(self, title: &str) -> String {
         let width = LEFT + WIDTH + RIGHT;
         let height = self.bottom() + 30.0;
@@ -214,12 +214,15 @@ impl Chart {
             r#"<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" viewBox="0 0 {width} {height}" "#
         );
         let style = r#"font-family="sans-serif" font-size="11">"#;
-        let ground = r#"<rect width="100%" height="100%" fill="white"/>"#;
+        let background = r#"<rect width="100%" height="100%" fill="white"/>"#;
         let title = format!(
             r#"<text x="{LEFT}" y="20" font-size="14">{}</text>"#,
             escape(title)
         );
-        format!("{head}{style}\n{ground}\n{title}\n{}</svg>\n", self.body)
+        format!(
+            "{head}{style}\n{background}\n{title}\n{}</svg>\n",
+            self.body
+        )
     }
 
     fn shade(&mut self, window: &Window<'_>, top: f64) {
@@ -246,7 +249,7 @@ impl Chart {
     }
 }
 
-/// Words for a fault window: what, where, when.
+/// Describes a fault window by its name, nodes and times.
 pub(crate) fn name_of(window: &Window<'_>) -> String {
     let nodes = window
         .nodes
@@ -276,7 +279,7 @@ pub(crate) fn name_of(window: &Window<'_>) -> String {
     )
 }
 
-/// A fault window's colour; grey where it had no effect.
+/// Returns a fault window's colour, which is grey if the fault had no effect.
 pub(crate) fn colour_of(window: &Window<'_>) -> &'static str {
     match window.class {
         _ if window.effect.is_none() => "#bbb",
@@ -289,7 +292,7 @@ pub(crate) fn colour_of(window: &Window<'_>) -> &'static str {
     }
 }
 
-/// Text inside of XML and HTML.
+/// Escapes text for XML and HTML.
 pub(crate) fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
@@ -298,7 +301,7 @@ pub(crate) fn escape(text: &str) -> String {
             '<' => escaped.push_str("&lt;"),
             '>' => escaped.push_str("&gt;"),
             '"' => escaped.push_str("&quot;"),
-            // XML has no other control characters, not even escaped.
+            // XML does not allow other control characters, even if escaped.
             control if control.is_control() && control != '\n' => escaped.push('\u{fffd}'),
             plain => escaped.push(plain),
         }
@@ -306,18 +309,18 @@ pub(crate) fn escape(text: &str) -> String {
     escaped
 }
 
-/// Adds a line; a `String` takes all of them.
+/// Appends formatted text to a string, which cannot fail.
 pub(crate) fn push(text: &mut String, line: std::fmt::Arguments<'_>) {
     text.write_fmt(line).expect("a String grows");
 }
 
-/// Seconds of nanoseconds.
+/// Converts nanoseconds to seconds.
 #[expect(clippy::cast_precision_loss, reason = "a picture needs no nanoseconds")]
 pub(crate) fn seconds(nanos: u64) -> f64 {
     nanos as f64 / 1e9
 }
 
-/// The next of 1, 2, 5, 10, 20 ... that is not less.
+/// Rounds up to the next value in the series 1, 2, 5, 10, 20 and so on.
 pub(crate) fn round_up(value: f64) -> f64 {
     let magnitude = 10f64.powf(value.max(1e-9).log10().floor());
     [1.0, 2.0, 5.0, 10.0]
@@ -337,7 +340,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scales_hold_their_ends() {
+    fn scales_clamp_values() {
         let log = Scale::Log(0.1, 1_000.0);
         assert_eq!(
             [0.0, 0.1, 10.0, 1e9].map(|value| log.place(value)),

@@ -1,7 +1,9 @@
-//! What a test leaves behind, in Jepsen's shape: `history.edn`, `results.edn`, `timeline.html`, plots.
+//! Writes a test's output files in Jepsen's layout: `history.edn`, `results.edn`, `timeline.html`
+//! and plots.
 //!
-//! `test.edn` says what was asked for, and stands there before the first event. With it and the history, which
-//! [`Journal`](crate::journal::Journal) writes as it grows, all else can be made again.
+//! `test.edn` contains the test's parameters and is written before the first event. All other files
+//! can be regenerated from it and the history, which [`Journal`](crate::journal::Journal) writes
+//! incrementally.
 
 mod chart;
 mod edn;
@@ -20,27 +22,27 @@ use crate::edn::Edn;
 use crate::history::{Event, Seal};
 use crate::test::{Results, Test};
 
-/// The longest line of a history that is read: a read of 100,000 routes fits.
+/// The maximum length of a history line. It is enough for a read of 100,000 routes.
 const LINE_BYTES_MAX: u64 = 64 << 20;
 
-/// Verdicts of the run itself.
+/// The name of the verdict on the final checks. The runner records this and the following verdicts.
 pub(crate) const FINAL: &str = "final";
 pub(crate) const NODES: &str = "nodes";
 pub(crate) const PHASES: &str = "phases";
 pub(crate) const MEMBERSHIP: &str = "membership";
-/// The verdict on rate limits.
+/// The name of the verdict on rate limits.
 pub(crate) const LIMITS: &str = "I11";
 pub(crate) const INJECTABLE: &str = "injectable";
 
-/// The history's file.
+/// The name of the history file.
 pub(crate) const HISTORY: &str = "history.edn";
 
-/// Says what is asked for, before anything happens.
+/// Writes the test's parameters to `test.edn`.
 pub(crate) fn write_test(directory: &Path, test: &Test) -> anyhow::Result<()> {
     write_line(&directory.join("test.edn"), &edn::of_test(test))
 }
 
-/// Writes what came of a test into its directory.
+/// Writes `results.edn` to the test's directory.
 pub(crate) fn write_results(
     directory: &Path,
     test: &Test,
@@ -52,7 +54,7 @@ pub(crate) fn write_results(
     )
 }
 
-/// The same with the pictures of its history.
+/// Writes the results, the timeline and the plots.
 pub(crate) fn write(
     directory: &Path,
     test: &Test,
@@ -74,13 +76,13 @@ pub(crate) fn write(
     picture("rate.svg", plot::rate(test, &operations, &faults))
 }
 
-/// One line of the history.
+/// Converts an event to a line of the history.
 pub(crate) fn line(event: &Event) -> Edn {
     edn::of_event(event)
 }
 
-/// What the end says of the events before it: their number, and a checksum over their lines as the journal writes them. It is made anew of
-/// what is judged, and a line that reads the same may look otherwise.
+/// Computes the count and checksum of the events before the end event. The checksum covers the
+/// lines as the journal would write them, so reformatting the file does not change it.
 pub(crate) fn seal(before: &[Event]) -> Seal {
     let crc32c = before.iter().fold(0, |crc, event| {
         crc32c::crc32c_append(crc, format!("{}\n", line(event)).as_bytes())
@@ -95,13 +97,13 @@ fn write_line(path: &Path, line: &Edn) -> anyhow::Result<()> {
     std::fs::write(path, format!("{line}\n")).with_context(|| format!("{}: write", path.display()))
 }
 
-/// Reads a test and its history back from a `history.edn`, with the `test.edn` that stands beside it.
+/// Reads a `history.edn` and the `test.edn` in the same directory.
 pub(crate) fn read(history: &Path) -> anyhow::Result<(Test, Vec<Event>)> {
-    let beside = history.with_file_name("test.edn");
-    let text = std::fs::read_to_string(&beside)
-        .with_context(|| format!("{}: what the test was stands there", beside.display()))?;
-    let test = crate::edn::parse(&text).with_context(|| beside.display().to_string())?;
-    let test = edn::test(&test).with_context(|| beside.display().to_string())?;
+    let test_path = history.with_file_name("test.edn");
+    let text = std::fs::read_to_string(&test_path)
+        .with_context(|| format!("{}: read the test's parameters", test_path.display()))?;
+    let test = crate::edn::parse(&text).with_context(|| test_path.display().to_string())?;
+    let test = edn::test(&test).with_context(|| test_path.display().to_string())?;
     let file = File::open(history).with_context(|| history.display().to_string())?;
     Ok((
         test,
@@ -124,7 +126,8 @@ fn read_events(mut file: impl BufRead) -> anyhow::Result<Vec<Event>> {
             continue;
         }
         let event = crate::edn::parse(line.trim_end());
-        // The suite was killed while it wrote: what was written whole is a history that was cut short.
+        // A partial last line means that the suite was killed while writing. The complete lines
+        // form a truncated history.
         if event.is_err() && !line.ends_with('\n') && (line.len() as u64) < LINE_BYTES_MAX {
             break;
         }
@@ -142,10 +145,11 @@ mod tests {
     use crate::history::{Kind, Op};
     use crate::test::{Outcome, Verdict};
 
-    fn story() -> HistoryBuilder {
-        let mut told = HistoryBuilder::new();
+    fn sample() -> HistoryBuilder {
+        let mut history = HistoryBuilder::new();
         for revision in 1..200 {
-            told.ok(0, history_builder::write(&[(1, revision)], revision))
+            history
+                .ok(0, history_builder::write(&[(1, revision)], revision))
                 .run(
                     1,
                     2,
@@ -153,24 +157,26 @@ mod tests {
                     history_builder::read(1, revision, Some((revision, revision))),
                 );
             if revision == 80 {
-                told.fault("kill-leader", &[1, 2])
+                history
+                    .fault("kill-leader", &[1, 2])
                     .run(2, 2, Kind::Info, history_builder::write(&[(2, 7)], 0))
                     .wait(300);
             }
             if revision == 120 {
-                told.heal("kill-leader", &[1, 2])
+                history
+                    .heal("kill-leader", &[1, 2])
                     .run(3, 1, Kind::Fail, request(1, 1, 1))
                     .run(3, 1, Kind::Ok, poll(3, "<&\">", 2));
             }
         }
-        told.over();
-        told
+        history.over();
+        history
     }
 
-    /// A test's directory as the run leaves it.
-    fn write_all(directory: &Path, story: &HistoryBuilder) {
+    /// Writes a test's directory in the same way as a real run.
+    fn write_all(directory: &Path, sample: &HistoryBuilder) {
         write_test(directory, &register()).unwrap();
-        let text: String = story
+        let text: String = sample
             .events
             .iter()
             .map(|event| format!("{}\n", line(event)))
@@ -179,15 +185,15 @@ mod tests {
     }
 
     #[test]
-    fn a_test_comes_back_from_its_directory() {
+    fn test_round_trips_through_its_directory() {
         let test = register();
-        let story = story();
+        let sample = sample();
         let directory = tempfile::tempdir().unwrap();
-        let results = crate::check::judge(&test, &story.events);
-        write_all(directory.path(), &story);
-        write(directory.path(), &test, &story.events, &results).unwrap();
+        let results = crate::check::judge(&test, &sample.events);
+        write_all(directory.path(), &sample);
+        write(directory.path(), &test, &sample.events, &results).unwrap();
         let (test_read, history) = read_back(directory.path());
-        assert_eq!((test_read, history), (test.clone(), story.events));
+        assert_eq!((test_read, history), (test.clone(), sample.events));
         let results = std::fs::read_to_string(directory.path().join("results.edn")).unwrap();
         let results = crate::edn::parse(&results).unwrap();
         assert_eq!(results.get("seed"), Some(&Edn::from(test.seed)));
@@ -204,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_run_itself_judged_is_in_the_history() {
+    fn verdicts_of_the_runner_are_in_the_history() {
         let directory = tempfile::tempdir().unwrap();
         let own = [
             (FINAL, Outcome::Pass),
@@ -217,10 +223,10 @@ mod tests {
             outcome,
             detail: format!("of {name}"),
         });
-        let mut story = story();
-        story.events.pop();
-        story.over_with(own.to_vec(), Vec::new());
-        write_all(directory.path(), &story);
+        let mut sample = sample();
+        sample.events.pop();
+        sample.over_with(own.to_vec(), Vec::new());
+        write_all(directory.path(), &sample);
         let (test, history) = read_back(directory.path());
         let verdicts = crate::check::judge(&test, &history).verdicts;
         assert!(own.iter().all(|own| verdicts.contains(own)), "{verdicts:?}");
@@ -229,7 +235,7 @@ mod tests {
     #[test]
     fn a_history_that_was_cut_short_is_read_and_never_passes() {
         let directory = tempfile::tempdir().unwrap();
-        write_all(directory.path(), &story());
+        write_all(directory.path(), &sample());
         let path = directory.path().join(HISTORY);
         let whole = std::fs::read_to_string(&path).unwrap();
         let judged = |text: &str| {
@@ -246,7 +252,7 @@ mod tests {
                 "{kept}: {detail}"
             );
         }
-        // In the middle of a line, and some lines before the end.
+        // Cut in the middle of a line, and then remove some lines before the end.
         assert_eq!(judged(&whole[..whole.len() / 2]).0, Outcome::Unknown);
         let (outcome, detail) = judged(&([&lines[..9], &lines[12..]].concat().join("\n") + "\n"));
         assert!(
@@ -257,11 +263,11 @@ mod tests {
 
     type Change<'a> = &'a dyn Fn(&mut Vec<Event>);
 
-    /// Whoever takes events out may number the rest anew: the end knows better.
+    /// The seal reveals removed events even if the rest are renumbered.
     #[test]
-    fn a_history_that_was_numbered_anew_never_passes() {
+    fn renumbered_history_never_passes() {
         let directory = tempfile::tempdir().unwrap();
-        let whole = story();
+        let whole = sample();
         let judged = |change: Change<'_>| {
             let mut changed = HistoryBuilder::new();
             changed.events.clone_from(&whole.events);
@@ -286,21 +292,13 @@ mod tests {
             Op::End { seal, .. } => *seal = None,
             other => panic!("{other:?}"),
         };
-        let fewer = |by: usize| {
-            format!(
-                "it names {count} events before it, and there are {}",
-                count - by
-            )
-        };
+        let fewer = |by: usize| format!("it records {count} events, but there are {}", count - by);
         let changes: [(Change<'_>, String); 5] = [
             (&last_lines, fewer(5)),
             (&one_write, fewer(2)),
-            (&swapped, "it names the checksum".to_owned()),
-            (&other_value, "it names the checksum".to_owned()),
-            (
-                &older,
-                "neither how many events are before it nor their checksum".to_owned(),
-            ),
+            (&swapped, "it records the checksum".to_owned()),
+            (&other_value, "it records the checksum".to_owned()),
+            (&older, "no event count or checksum".to_owned()),
         ];
         for (change, words) in changes {
             let (outcome, detail) = judged(change);
@@ -316,20 +314,20 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_says_where() {
+    fn read_errors_name_their_location() {
         let directory = tempfile::tempdir().unwrap();
         let history = directory.path().join("history.edn");
         let error = |history: &Path| format!("{:#}", read(history).unwrap_err());
         assert!(
-            error(&history).contains("test.edn: what the test was stands there"),
+            error(&history).contains("test.edn: read the test's parameters"),
             "{}",
             error(&history)
         );
-        write_all(directory.path(), &story());
+        write_all(directory.path(), &sample());
         let mut text = std::fs::read_to_string(&history).unwrap();
         text.push_str("{:index 1\n");
         std::fs::write(&history, text).unwrap();
-        let line = story().events.len() + 1;
+        let line = sample().events.len() + 1;
         let place = format!("history.edn: line {line}: column 10: a collection is not closed");
         assert!(error(&history).contains(&place), "{}", error(&history));
     }
@@ -337,10 +335,10 @@ mod tests {
     #[test]
     fn pictures_show_faults_and_are_well_formed() {
         let test = register();
-        let story = story();
-        let (operations, _) = operation::pair(&story.events);
+        let sample = sample();
+        let (operations, _) = operation::pair(&sample.events);
         let faults = Faults::gather(&operations);
-        let results = crate::check::judge(&test, &story.events);
+        let results = crate::check::judge(&test, &sample.events);
         let timeline = timeline::draw(&test, &results, &operations, &faults);
         for picture in [
             &timeline,
@@ -386,7 +384,7 @@ mod tests {
         }
     }
 
-    /// Every element that is opened is closed, in order: enough to find a forgotten escape.
+    /// Asserts that every element is closed in order, which is enough to detect a missing escape.
     fn assert_balanced(picture: &str) {
         let mut open: Vec<&str> = Vec::new();
         for tag in picture.split('<').skip(1) {

@@ -1,4 +1,4 @@
-//! Plots of a test: how long operations took, and how many there were, by kind and outcome, with the fault windows shaded.
+//! Plots the latency and rate of operations by kind and outcome, with shaded fault windows.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use crate::test::Test;
 
 use super::edn::workload_name;
 
-/// Into how many steps the time is cut for rates and percentiles.
+/// The number of time buckets for rates and percentiles.
 const STEPS: usize = 120;
 
-/// How many dots a panel has at most; others are left out evenly.
+/// The maximum number of dots per outcome in a panel. Larger sets are sampled evenly.
 const DOTS_MAX: usize = 4_000;
 
 const OUTCOMES: [(&str, Kind, &str); 3] = [
@@ -27,7 +27,8 @@ const PERCENTILES: [(&str, usize, &str); 3] = [
     ("p99", 99, "#741b47"),
 ];
 
-/// `latency.svg`: each operation as a dot, and percentiles of those that succeeded, in milliseconds.
+/// Draws `latency.svg`, with a dot per operation and percentiles of the successful ones, in
+/// milliseconds.
 pub(crate) fn latency(test: &Test, operations: &[Operation<'_>], faults: &Faults<'_>) -> String {
     let length = length(operations);
     let mut chart = Chart::new(length);
@@ -80,7 +81,7 @@ pub(crate) fn latency(test: &Test, operations: &[Operation<'_>], faults: &Faults
     chart.finish(&title("Latency", test))
 }
 
-/// `rate.svg`: operations a second by outcome, counted where they ended.
+/// Draws `rate.svg`, with the operations per second by outcome, counted at their completion time.
 #[expect(
     clippy::cast_precision_loss,
     reason = "a picture needs no more than a million steps"
@@ -99,7 +100,7 @@ pub(crate) fn rate(test: &Test, operations: &[Operation<'_>], faults: &Faults<'_
         }
         let most = counts.iter().flatten().copied().max().unwrap_or(0);
         let scale = Scale::Linear(round_up((f64::from(most) / width).max(1.0)));
-        chart.panel(&format!("{kind}: operations a second"), scale, faults);
+        chart.panel(&format!("{kind}: operations per second"), scale, faults);
         for ((_, _, colour), counts) in OUTCOMES.iter().zip(&counts) {
             let points = counts
                 .iter()
@@ -114,9 +115,9 @@ pub(crate) fn rate(test: &Test, operations: &[Operation<'_>], faults: &Faults<'_
     chart.finish(&title("Rate", test))
 }
 
-fn title(what: &str, test: &Test) -> String {
+fn title(metric: &str, test: &Test) -> String {
     format!(
-        "{what}: {}, {} nodes, {}, seed {}",
+        "{metric}: {}, {} nodes, {}, seed {}",
         workload_name(test.workload),
         test.nodes,
         test.nemeses.join(" "),
@@ -147,7 +148,7 @@ fn by_kind<'a, 'b>(
     kinds
 }
 
-/// How long the test took, in seconds.
+/// Returns the test's duration in seconds.
 fn length(operations: &[Operation<'_>]) -> f64 {
     seconds(
         operations

@@ -1,7 +1,9 @@
-//! `timeline.html`: each operation as a bar in its process's row, with what was asked and answered as hover text, and the faults shaded.
+//! Draws `timeline.html`. Each operation is a bar in its process's row, with its request and
+//! response as hover text, and faults are shaded.
 //!
-//! A process whose outcome was unknown is never used again, so that rows would be many: processes share a row where their times do not
-//! overlap. Of long histories only a part is drawn: what did not succeed first, and of the rest an even choice.
+//! A process is retired after an unknown outcome, so there can be many. Processes therefore share a
+//! row if their lifetimes do not overlap. Long histories are sampled, with priority for operations
+//! that did not succeed.
 
 use std::collections::HashMap;
 
@@ -11,9 +13,9 @@ use crate::check::operation::Operation;
 use crate::history::{Kind, Op, Process};
 use crate::test::{Outcome, Results, Test};
 
-/// How many operations are drawn at most.
+/// The maximum number of operations drawn.
 const BARS_MAX: usize = 10_000;
-/// How long a hover text is at most, in characters.
+/// The maximum length of a hover text, in characters.
 const TEXT_MAX: usize = 400;
 const SECOND_PX: f64 = 120.0;
 const WIDTH_PX_MAX: f64 = 100_000.0;
@@ -64,7 +66,8 @@ pub(crate) fn draw(
     push(
         &mut page,
         format_args!(
-            "<p>{part} Rows are processes that are not in use at one time; columns are faults.</p>\n"
+            "<p>{part} Each row shows processes that do not overlap in time. Shaded columns are \
+             faults.</p>\n"
         ),
     );
     push(
@@ -112,7 +115,7 @@ pub(crate) fn draw(
     page
 }
 
-/// What the test was, and the verdicts.
+/// Formats the overall outcome, the replay command and the verdicts.
 fn head(test: &Test, results: &Results) -> String {
     let mut head = String::new();
     let overall = outcome_name(crate::check::overall(results));
@@ -146,7 +149,8 @@ fn outcome_name(outcome: Outcome) -> &'static str {
     }
 }
 
-/// A row for each process; those whose times do not overlap share one. Gives the number of rows, too.
+/// Assigns a row to each process, and also returns the number of rows. Processes that do not
+/// overlap in time share a row.
 fn rows(operations: &[&Operation<'_>], length: u64) -> (HashMap<Process, u32>, u32) {
     let mut spans: HashMap<Process, (u64, u64)> = HashMap::new();
     for operation in operations {
@@ -178,7 +182,8 @@ fn rows(operations: &[&Operation<'_>], length: u64) -> (HashMap<Process, u32>, u
     (rows, u32::try_from(free_at.len()).unwrap_or(u32::MAX))
 }
 
-/// What is drawn: at most half of the room for what did not succeed, and the rest for an even choice of what did.
+/// Selects the operations to draw. Unsuccessful operations get up to half of the limit, and an even
+/// sample of successful ones gets the rest.
 fn choose<'a, 'b>(operations: &[&'b Operation<'a>]) -> Vec<&'b Operation<'a>> {
     let (ok, other): (Vec<_>, Vec<_>) = operations
         .iter()
@@ -212,7 +217,7 @@ fn class_of(operation: &Operation<'_>) -> &'static str {
 }
 
 fn text_of(operation: &Operation<'_>) -> String {
-    let what = match operation.op() {
+    let summary = match operation.op() {
         Op::Read { keys, seen } => {
             let keys = keys
                 .iter()
@@ -291,20 +296,20 @@ fn text_of(operation: &Operation<'_>) -> String {
             });
             format!("poll{}", seen.unwrap_or_default())
         }
-        Op::Request { key, answer } => {
-            let answer = answer.as_ref().map(|answer| {
+        Op::Request { key, response } => {
+            let response = response.as_ref().map(|response| {
                 let number = |number: Option<u64>| {
                     number.map_or_else(|| "none".to_owned(), |number| number.to_string())
                 };
-                let backend = answer.backend.as_deref().unwrap_or("no backend");
+                let backend = response.backend.as_deref().unwrap_or("no backend");
                 format!(
                     ": {} value {} revision {} by {backend}",
-                    answer.status,
-                    number(answer.value),
-                    number(answer.revision)
+                    response.status,
+                    number(response.value),
+                    number(response.revision)
                 )
             });
-            format!("request {key}{}", answer.unwrap_or_default())
+            format!("request {key}{}", response.unwrap_or_default())
         }
         Op::Membership { change, .. } => format!("membership: {change}"),
         Op::Fault { name, .. } => name.clone(),
@@ -325,7 +330,7 @@ fn text_of(operation: &Operation<'_>) -> String {
         })
         .unwrap_or_default();
     let text = format!(
-        "{what}\n{}, {:?}{took} at {:.3} s{error}",
+        "{summary}\n{}, {:?}{took} at {:.3} s{error}",
         operation.place(),
         operation.outcome(),
         seconds(operation.invoke.time)

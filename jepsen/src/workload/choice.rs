@@ -1,16 +1,16 @@
-//! The choices of one client, all from the test's seed.
+//! A client's random choices, derived from the test's seed.
 
 use std::time::Duration;
 
 use fastrand::Rng;
 
-use super::VALUES_A_CLIENT;
+use super::VALUES_PER_CLIENT;
 use crate::history::{Key, Value};
 
-/// The mean time between two operations of a client.
+/// The maximum pause between a client's operations, in milliseconds.
 const THINK_MS_MAX: u64 = 40;
 
-/// A client's generator, and its values: no two writes of a test write the same.
+/// A client's random generator and value counter. Every write in a test gets a unique value.
 #[derive(Debug)]
 pub(crate) struct Choice {
     rng: Rng,
@@ -19,7 +19,7 @@ pub(crate) struct Choice {
 }
 
 impl Choice {
-    /// Of the client with this number. Value 0 is nobody's.
+    /// Creates the generator for a client number. No client uses the value 0.
     pub(crate) fn new(seed: u64, client: u32) -> Choice {
         let rng = Rng::with_seed(
             seed.wrapping_mul(0x9E37_79B9_7F4A_7C15)
@@ -27,43 +27,43 @@ impl Choice {
         );
         Choice {
             rng,
-            next: Value::from(client) * VALUES_A_CLIENT + 1,
+            next: Value::from(client) * VALUES_PER_CLIENT + 1,
             client,
         }
     }
 
-    /// A value that was never written.
+    /// Returns a value that has never been written.
     pub(crate) fn value(&mut self) -> Value {
         self.next += 1;
         self.next - 1
     }
 
-    /// The number of the client.
+    /// Returns the client's number.
     pub(crate) fn client(&self) -> u32 {
         self.client
     }
 
-    /// A name for a retried write that no other has.
+    /// Returns a unique idempotency key for the next write.
     pub(crate) fn idempotency_key(&self) -> String {
         format!("client-{}-{}", self.client, self.next)
     }
 
-    /// One of these; none of none.
+    /// Picks a random element, or returns `None` if the slice is empty.
     pub(crate) fn one_of<T: Copy>(&mut self, of: &[T]) -> Option<T> {
         self.rng.choice(of.iter().copied())
     }
 
-    /// One of the first `keys` keys.
+    /// Picks one of the first `keys` keys.
     pub(crate) fn key(&mut self, keys: u32) -> Key {
         self.rng.u32(..keys)
     }
 
-    /// True in so many of a hundred cases.
+    /// Returns true with a probability of `percent` percent.
     pub(crate) fn percent(&mut self, percent: u32) -> bool {
         self.rng.u32(..100) < percent
     }
 
-    /// How long the client waits before its next operation.
+    /// Returns a random pause before the client's next operation.
     pub(crate) fn think(&mut self) -> Duration {
         Duration::from_millis(self.rng.u64(..=THINK_MS_MAX))
     }
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_and_a_place_make_the_choices() {
+    fn seed_and_client_number_determine_the_choices() {
         assert_eq!(draw(&mut Choice::new(7, 3)), draw(&mut Choice::new(7, 3)));
         assert_ne!(draw(&mut Choice::new(7, 3)), draw(&mut Choice::new(8, 3)));
         assert_ne!(draw(&mut Choice::new(7, 3)), draw(&mut Choice::new(7, 4)));

@@ -1,84 +1,89 @@
-//! What all workloads do: write every key first, ask nodes what they serve, and prove at the end that every key can be used.
+//! Steps shared by all workloads: the initial writes, polling of nodes, and the final check of
+//! every key.
 
 use std::time::Duration;
 
 use tokio::time::MissedTickBehavior;
 
 use super::{Choice, TestContext};
-use crate::client::{Client, Wish};
+use crate::client::{Client, WriteSpec};
 use crate::history::{Kind, Value};
 use crate::test::Workload;
 
-/// Clients whose numbers no workload reaches: the first and the last writes are theirs.
+/// The client number for the initial writes. No workload uses it, nor the one for the final writes.
 const FIRST_WRITER: u32 = 1_000;
 const LAST_WRITER: u32 = 2_000;
-/// Attempts at a write with an idempotency key.
+/// The maximum number of attempts for a write with an idempotency key.
 const ATTEMPTS_MAX: u32 = 5;
-/// Between two attempts.
+/// The delay between attempts.
 const RETRY_AFTER: Duration = Duration::from_millis(300);
 
-/// Writes every key once, pairs together. Gives the first that did not succeed.
-pub(crate) async fn initial_writes(scene: &TestContext) -> anyhow::Result<Option<String>> {
-    let mut client = scene.client()?;
-    let mut choice = Choice::new(scene.seed, FIRST_WRITER);
-    for pair in scene.keys().chunks(2) {
+/// Writes every key once, in pairs. Returns a description of the first write that fails.
+pub(crate) async fn initial_writes(context: &TestContext) -> anyhow::Result<Option<String>> {
+    let mut client = context.client()?;
+    let mut choice = Choice::new(context.seed, FIRST_WRITER);
+    for pair in context.keys().chunks(2) {
         let value = choice.value();
-        let wish = Wish::blind(pair.iter().map(|&key| (key, value)).collect());
-        let (kind, _) = client.write(1, &wish).await;
+        let write_spec = WriteSpec::blind(pair.iter().map(|&key| (key, value)).collect());
+        let (kind, _) = client.write(1, &write_spec).await;
         if kind != Kind::Ok {
             return Ok(Some(format!(
-                "the first write of keys {pair:?} ended as {kind:?} although nothing was broken yet"
+                "the first write of keys {pair:?} ended as {kind:?} before any fault was \
+                 injected"
             )));
         }
     }
     Ok(None)
 }
 
-/// Asks a node what it serves, again and again.
-pub(super) async fn poll(scene: TestContext, mut client: Client, node: u32, interval: Duration) {
+/// Polls a node's table until the test ends.
+pub(super) async fn poll(context: TestContext, mut client: Client, node: u32, interval: Duration) {
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while !scene.stopped() {
+    while !context.stopped() {
         ticks.tick().await;
         client.poll(node).await;
     }
 }
 
-/// Writes; where the outcome is unknown and the wish carries an idempotency key, again, at any node.
+/// Sends a write and returns its revision. If the outcome is unknown and the write has an
+/// idempotency key, retries at random nodes.
 pub(super) async fn write_until_known(
-    scene: &TestContext,
+    context: &TestContext,
     client: &mut Client,
     choice: &mut Choice,
     node: u32,
-    wish: &Wish,
+    write_spec: &WriteSpec,
 ) -> Option<u64> {
-    let (mut kind, mut made) = client.write(node, wish).await;
+    let (mut kind, mut made) = client.write(node, write_spec).await;
     for _ in 1..ATTEMPTS_MAX {
-        if kind != Kind::Info || wish.idempotency_key.is_none() || scene.stopped() {
+        if kind != Kind::Info || write_spec.idempotency_key.is_none() || context.stopped() {
             break;
         }
-        scene.pause(RETRY_AFTER).await;
-        let node = choice.one_of(&scene.cluster.members()).unwrap_or(node);
-        (kind, made) = client.write(node, wish).await;
+        context.pause(RETRY_AFTER).await;
+        let node = choice.one_of(&context.cluster.members()).unwrap_or(node);
+        (kind, made) = client.write(node, write_spec).await;
     }
     made.map(|made| made.revision)
 }
 
-/// After everything was healed: one write and one linearizable read of every key at each node, and what its proxy says. Gives what did
-/// not succeed.
-pub(crate) async fn proves_each_key(scene: &TestContext) -> anyhow::Result<Vec<String>> {
-    let mut client = scene.client()?;
-    let mut choice = Choice::new(scene.seed, LAST_WRITER);
+/// Writes and linearizably reads every key at each node of the healed cluster. Returns the
+/// failures.
+pub(crate) async fn check_each_key(context: &TestContext) -> anyhow::Result<Vec<String>> {
+    let mut client = context.client()?;
+    let mut choice = Choice::new(context.seed, LAST_WRITER);
     let mut failures = Vec::new();
-    for node in scene.cluster.members() {
-        for pair in scene.keys().chunks(2) {
+    for node in context.cluster.members() {
+        for pair in context.keys().chunks(2) {
             let value: Value = choice.value();
-            let wishes: Vec<Wish> = match scene.workload {
-                Workload::Txn => vec![Wish::blind(pair.iter().map(|&key| (key, value)).collect())],
+            let write_specs: Vec<WriteSpec> = match context.workload {
+                Workload::Txn => vec![WriteSpec::blind(
+                    pair.iter().map(|&key| (key, value)).collect(),
+                )],
                 _ => pair
                     .iter()
                     .map(|&key| {
-                        Wish::blind(vec![(
+                        WriteSpec::blind(vec![(
                             key,
                             if key == pair[0] {
                                 value
@@ -89,16 +94,16 @@ pub(crate) async fn proves_each_key(scene: &TestContext) -> anyhow::Result<Vec<S
                     })
                     .collect(),
             };
-            for wish in wishes {
-                let (kind, _) = client.write(node, &wish).await;
+            for write_spec in write_specs {
+                let (kind, _) = client.write(node, &write_spec).await;
                 if kind != Kind::Ok {
                     failures.push(format!(
                         "a write of {:?} through node {node} ended as {kind:?}",
-                        wish.writes
+                        write_spec.writes
                     ));
                 }
             }
-            let reads: Vec<&[u32]> = if scene.workload == Workload::Txn {
+            let reads: Vec<&[u32]> = if context.workload == Workload::Txn {
                 vec![pair]
             } else {
                 pair.chunks(1).collect()
@@ -109,29 +114,29 @@ pub(crate) async fn proves_each_key(scene: &TestContext) -> anyhow::Result<Vec<S
                 }
             }
         }
-        if scene.workload == Workload::Set && client.read_all(node).await.is_none() {
+        if context.workload == Workload::Set && client.read_all(node).await.is_none() {
             failures.push(format!("a read of all routes through node {node} failed"));
         }
     }
     Ok(failures)
 }
 
-/// Asks every proxy for every key, and every node what it serves.
-pub(crate) async fn looks_at_each_node(scene: &TestContext) -> anyhow::Result<Vec<String>> {
-    let mut client = scene.client()?;
+/// Polls every node, and requests every key through its proxy. Returns the failures.
+pub(crate) async fn check_each_node(context: &TestContext) -> anyhow::Result<Vec<String>> {
+    let mut client = context.client()?;
     let mut failures = Vec::new();
-    for node in scene.cluster.members() {
+    for node in context.cluster.members() {
         if client.poll(node).await.is_none() {
-            failures.push(format!("node {node} does not say what it serves"));
+            failures.push(format!("node {node} did not report its table"));
         }
-        for key in scene.keys() {
-            let answered = client.proxied(node, key).await;
-            if answered
+        for key in context.keys() {
+            let response = client.proxied(node, key).await;
+            if response
                 .as_ref()
-                .is_none_or(|answered| answered.status != 200)
+                .is_none_or(|response| response.status != 200)
             {
                 failures.push(format!(
-                    "the proxy of node {node} answered {answered:?} to a request for key {key}"
+                    "the proxy of node {node} returned {response:?} for key {key}"
                 ));
             }
         }

@@ -1,7 +1,10 @@
-//! `endpoints`: instances register with a service, renew, drain, leave and die, while the clients of `register` go on.
+//! The `endpoints` workload. Instances register with a service, renew, drain, leave and die, while
+//! the `register` clients run.
 //!
-//! A node that answers at some version of the endpoints knows everything that was acknowledged up to it. So its list must hold each instance that
-//! registered by then and has renewed since, as it was acknowledged, and none that left. Equal versions have equal digests.
+//! A node that responds at some endpoints version must know every change acknowledged up to that
+//! version. Its list must contain each instance that had registered by then and has kept renewing,
+//! with the acknowledged status, and no instance that had left. Equal versions must have equal
+//! digests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,26 +16,27 @@ use serde_json::{Value as Json, json};
 use super::{Choice, TestContext};
 use crate::cluster::{Cluster, wait_for};
 
-/// Those that are there in the end.
+/// The instances that remain registered at the end.
 const LAST: [u32; 3] = [10_000, 10_001, 10_002];
 const SERVICE: &str = "/v1/services/registered";
 const INSTANCES: u32 = 9;
 const TTL: &str = "10s";
-/// Each member gets a renewal several times within that time, so that one which cannot pass it on does no harm.
+/// The interval between renewals. Each member gets several per TTL, so it is harmless if one member
+/// cannot forward them.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
-/// For one call: an instance that waits for one node renews at no other.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// The timeout of one call. It is short, because an instance cannot renew elsewhere while it waits.
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Of a hundred renewals, those in place of which something else happens.
+/// The percentage of renewals that are preceded by another event.
 const EVENTS: u32 = 25;
-/// From the last renewal until the endpoint is gone, with an election between them.
-const SETTLE_PATIENCE: Duration = Duration::from_secs(40);
-/// The generators of the instances come after all others.
+/// The maximum time from the last renewal until an endpoint is removed, allowing for an election.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(40);
+/// The client number of the first instance, above those of all other clients.
 const FIRST_INSTANCE: u32 = 4_000;
-/// Violations that are kept.
+/// The maximum number of violations reported.
 const SHOWN_MAX: usize = 10;
 
-/// What the instances did, and what is wrong with what nodes said.
+/// The known state of the instances, and the violations found in the nodes' responses.
 #[derive(Debug, Default)]
 pub(crate) struct EndpointLog(Mutex<Inner>);
 
@@ -41,22 +45,23 @@ struct Inner {
     instances: BTreeMap<u32, Known>,
     /// The newest version that was acknowledged to each instance.
     acknowledged: BTreeMap<u32, u64>,
-    /// Instances with a renewal that got no response. A paused node handles it when it wakes, and so undoes a change in between.
+    /// Instances with a renewal that got no response. A paused node handles it on resuming, which
+    /// would undo any later change.
     unanswered: BTreeSet<u32>,
-    /// The digest of each version that a node had.
+    /// The digest seen for each version.
     digests: BTreeMap<u64, String>,
     wrong: Vec<String>,
-    looked_at: u64,
+    checked: u64,
 }
 
-/// What an instance knows of itself.
+/// An instance's knowledge of its own registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Known {
-    /// Acknowledged at this version: there, and whether it drains.
+    /// The registration was acknowledged at this version, with this drain status.
     There { version: u64, drains: bool },
-    /// Acknowledged at this version.
+    /// The removal was acknowledged at this version.
     Gone { version: u64 },
-    /// A change is under way, or its outcome is unknown, or it stopped renewing.
+    /// A change is in flight or has an unknown outcome, or the instance has stopped renewing.
     Unsure,
 }
 
@@ -69,7 +74,8 @@ impl EndpointLog {
         self.inner().instances.insert(identity, known);
     }
 
-    /// Notes a response at `version`. One from a node that lacks the instance's last change says nothing about the present.
+    /// Records a response at `version`, unless it is older than the instance's last acknowledged
+    /// change.
     fn acknowledge(&self, identity: u32, version: u64, known: Known) {
         let mut log = self.inner();
         if log
@@ -91,9 +97,9 @@ fn address(identity: u32) -> String {
     format!("127.0.0.1:{}", 20_000 + identity)
 }
 
-/// Makes the service.
+/// Creates the service that instances register with.
 pub(crate) async fn set_up(cluster: &Cluster) -> anyhow::Result<()> {
-    let made = wait_for(SETTLE_PATIENCE, || async {
+    let made = wait_for(SETTLE_TIMEOUT, || async {
         let (status, _) = cluster
             .call(1, Method::PUT, SERVICE, &json!({"endpoints": []}))
             .await
@@ -111,20 +117,21 @@ pub(crate) async fn set_up(cluster: &Cluster) -> anyhow::Result<()> {
         (status < 300 && level == 200).then_some(())
     });
     made.await
-        .ok_or_else(|| anyhow::anyhow!("the service that instances register with was not made"))
+        .ok_or_else(|| anyhow::anyhow!("could not create the service that instances register with"))
 }
 
-/// One instance, until the test ends. After a change whose outcome is unknown it goes on as another one: the change may come later. After a
-/// renewal without a response it does so before its next change.
-pub(super) async fn run(scene: TestContext, instance: u32) {
-    let mut choice = Choice::new(scene.seed, FIRST_INSTANCE + instance);
+/// Runs one instance until the test ends. It switches to a new identity after a change with an
+/// unknown outcome, because that change may still take effect. After a renewal without a response,
+/// it switches before its next change.
+pub(super) async fn run(context: TestContext, instance: u32) {
+    let mut choice = Choice::new(context.seed, FIRST_INSTANCE + instance);
     let mut turn = instance as usize;
     let mut drains = false;
     let mut identity = instance;
-    // Renewals since it was away: the first may come while the leader removes it.
+    // The number of renewals since the last outage. The first may race with removal by the leader.
     let mut renewals = 0;
-    while !scene.stopped() {
-        let members = scene.cluster.members();
+    while !context.stopped() {
+        let members = context.cluster.members();
         let Some(&node) = members.get(turn % members.len().max(1)) else {
             return;
         };
@@ -132,56 +139,60 @@ pub(super) async fn run(scene: TestContext, instance: u32) {
         renewals += 1;
         let mut is_known = true;
         if choice.percent(EVENTS) {
-            if scene.endpoints.inner().unanswered.remove(&identity) {
-                scene.endpoints.set(identity, Known::Unsure);
+            if context.endpoints.inner().unanswered.remove(&identity) {
+                context.endpoints.set(identity, Known::Unsure);
                 identity += INSTANCES;
             }
             match choice.key(3) {
                 0 => drains = !drains,
                 1 => {
-                    is_known = leave(&scene, node, identity).await;
-                    scene.pause(choice.think() * 5).await;
+                    is_known = leave(&context, node, identity).await;
+                    context.pause(choice.think() * 5).await;
                 }
-                // It dies, and comes back before or after its time is over.
+                // The instance dies, and returns before or after its TTL expires.
                 _ => {
-                    scene.endpoints.set(identity, Known::Unsure);
-                    scene.pause(RENEW_INTERVAL * choice.key(15)).await;
+                    context.endpoints.set(identity, Known::Unsure);
+                    context.pause(RENEW_INTERVAL * choice.key(15)).await;
                     renewals = 0;
                 }
             }
         }
-        if !is_known || !register(&scene, node, identity, drains, renewals > 2).await {
-            scene.endpoints.set(identity, Known::Unsure);
+        if !is_known || !register(&context, node, identity, drains, renewals > 2).await {
+            context.endpoints.set(identity, Known::Unsure);
             identity += INSTANCES;
         }
-        scene.pause(RENEW_INTERVAL).await;
+        context.pause(RENEW_INTERVAL).await;
     }
 }
 
-/// Status and body of the response, if there is one in time.
+/// Sends a request for an instance's endpoint. Returns the status and body, or `None` on error or
+/// timeout.
 async fn call(
-    scene: &TestContext,
+    context: &TestContext,
     node: u32,
     method: Method,
     identity: u32,
     body: &Json,
 ) -> Option<(u16, Json)> {
     let path = format!("{SERVICE}/endpoints/{}", id(identity));
-    let answer = scene
+    let response = context
         .cluster
-        .call_within(node, method, &path, body, PATIENCE);
-    tokio::time::timeout(PATIENCE * 2, answer).await.ok()?.ok()
+        .call_within(node, method, &path, body, CALL_TIMEOUT);
+    tokio::time::timeout(CALL_TIMEOUT * 2, response)
+        .await
+        .ok()?
+        .ok()
 }
 
-/// Registers or renews. False: the outcome of a change, or its version, is unknown.
+/// Registers or renews an instance. Returns false if the outcome or version of a change is unknown.
 async fn register(
-    scene: &TestContext,
+    context: &TestContext,
     node: u32,
     identity: u32,
     drains: bool,
     is_certain: bool,
 ) -> bool {
-    let before = scene
+    let before = context
         .endpoints
         .inner()
         .instances
@@ -191,70 +202,70 @@ async fn register(
     let is_renewal =
         matches!(before, Known::There { drains: as_before, .. } if as_before == drains);
     if !is_renewal {
-        scene.endpoints.set(identity, Known::Unsure);
+        context.endpoints.set(identity, Known::Unsure);
     }
     let status = if drains { "Draining" } else { "Ready" };
     let body = json!({"address": address(identity), "ttl": TTL, "status": status});
-    let answer = call(scene, node, Method::PUT, identity, &body).await;
-    if answer.is_none() {
-        scene.endpoints.inner().unanswered.insert(identity);
+    let response = call(context, node, Method::PUT, identity, &body).await;
+    if response.is_none() {
+        context.endpoints.inner().unanswered.insert(identity);
     }
-    let Some((200 | 201, answer)) = answer else {
+    let Some((200 | 201, response)) = response else {
         return is_renewal;
     };
-    let is_changed = answer["changed"] == true;
+    let is_changed = response["changed"] == true;
     if is_renewal && is_changed {
-        scene.endpoints.inner().wrong.push(format!(
-            "{} renewed in time through node {node}, and was not there",
+        context.endpoints.inner().wrong.push(format!(
+            "{} renewed in time through node {node}, but was no longer registered",
             id(identity)
         ));
     }
-    let Some(version) = answer["endpointsVersion"].as_u64() else {
+    let Some(version) = response["endpointsVersion"].as_u64() else {
         return false;
     };
     if !is_renewal && (is_changed || is_certain) {
-        scene
+        context
             .endpoints
             .acknowledge(identity, version, Known::There { version, drains });
     }
     true
 }
 
-/// False: the outcome, or its version, is unknown.
-async fn leave(scene: &TestContext, node: u32, identity: u32) -> bool {
-    scene.endpoints.set(identity, Known::Unsure);
-    let answer = call(scene, node, Method::DELETE, identity, &Json::Null).await;
-    let Some((200, answer)) = answer else {
+/// Deregisters an instance. Returns false if the outcome or its version is unknown.
+async fn leave(context: &TestContext, node: u32, identity: u32) -> bool {
+    context.endpoints.set(identity, Known::Unsure);
+    let response = call(context, node, Method::DELETE, identity, &Json::Null).await;
+    let Some((200, response)) = response else {
         return false;
     };
-    let Some(version) = answer["endpointsVersion"].as_u64() else {
+    let Some(version) = response["endpointsVersion"].as_u64() else {
         return false;
     };
-    scene
+    context
         .endpoints
         .acknowledge(identity, version, Known::Gone { version });
     true
 }
 
-/// Asks a node for its endpoints until the test ends.
-pub(super) async fn watch(scene: TestContext, node: u32) {
-    while !scene.stopped() {
-        let before = scene.endpoints.inner().instances.clone();
-        if let Some(list) = scene
+/// Polls and checks a node's endpoints until the test ends.
+pub(super) async fn watch(context: TestContext, node: u32) {
+    while !context.stopped() {
+        let before = context.endpoints.inner().instances.clone();
+        if let Some(list) = context
             .cluster
             .get(node, &format!("{SERVICE}/endpoints"))
             .await
         {
-            judge(&scene.endpoints, node, &before, &list);
+            judge(&context.endpoints, node, &before, &list);
         }
-        if let Some(status) = scene.cluster.get(node, "/v1/cluster").await {
-            compare(&scene.endpoints, node, &status);
+        if let Some(status) = context.cluster.get(node, "/v1/cluster").await {
+            compare(&context.endpoints, node, &status);
         }
-        scene.pause(POLL_INTERVAL).await;
+        context.pause(POLL_INTERVAL).await;
     }
 }
 
-/// What a node listed, by address: whether it drains.
+/// Maps each listed address to whether it is draining.
 fn listed(list: &Json) -> BTreeMap<&str, bool> {
     let endpoints = list["endpoints"].as_array().into_iter().flatten();
     endpoints
@@ -262,7 +273,7 @@ fn listed(list: &Json) -> BTreeMap<&str, bool> {
         .collect()
 }
 
-/// Judges the instances that knew the same of themselves before and after the node was asked.
+/// Checks a node's list against the instances whose known state did not change during the request.
 fn judge(log: &EndpointLog, node: u32, before: &BTreeMap<u32, Known>, list: &Json) {
     let (Some(version), listed) = (list["endpointsVersion"].as_u64(), listed(list)) else {
         return;
@@ -282,7 +293,7 @@ fn judge(log: &EndpointLog, node: u32, before: &BTreeMap<u32, Known>, list: &Jso
             Known::Gone { version: since } if since <= version => None,
             _ => continue,
         };
-        log.looked_at += 1;
+        log.checked += 1;
         if found != expected {
             log.wrong.push(format!(
                 "node {node} at version {version}: {} is {known:?}, and the node has {found:?}",
@@ -310,19 +321,19 @@ fn compare(log: &EndpointLog, node: u32, status: &Json) {
     }
 }
 
-/// After everything was healed: every node lists the last instances and none of those that nobody renews any more. Gives what was wrong, also
-/// before.
-pub(crate) async fn conclude(scene: &TestContext) -> Vec<String> {
+/// Checks that every node of the healed cluster lists the final instances and no expired ones.
+/// Returns all violations, including earlier ones.
+pub(crate) async fn conclude(context: &TestContext) -> Vec<String> {
     let expected: BTreeMap<String, bool> = LAST.map(|identity| (address(identity), false)).into();
     let begun = Instant::now();
-    let mut last = "the last endpoints were not looked at".to_owned();
-    while begun.elapsed() < SETTLE_PATIENCE && !last.is_empty() {
+    let mut last = "the final endpoints were not checked".to_owned();
+    while begun.elapsed() < SETTLE_TIMEOUT && !last.is_empty() {
         last.clear();
-        for node in scene.cluster.members() {
+        for node in context.cluster.members() {
             for identity in LAST {
-                register(scene, node, identity, false, true).await;
+                register(context, node, identity, false, true).await;
             }
-            let list = scene
+            let list = context
                 .cluster
                 .get(node, &format!("{SERVICE}/endpoints"))
                 .await
@@ -333,31 +344,32 @@ pub(crate) async fn conclude(scene: &TestContext) -> Vec<String> {
                 .collect();
             if found != expected {
                 last = format!(
-                    "in the end node {node} has the endpoints {found:?}, and there are {expected:?}"
+                    "at the end, node {node} has the endpoints {found:?} instead of \
+                     {expected:?}"
                 );
             }
         }
         tokio::time::sleep(RENEW_INTERVAL).await;
     }
-    let mut log = scene.endpoints.inner();
+    let mut log = context.endpoints.inner();
     let mut wrong = std::mem::take(&mut log.wrong);
     let count = wrong.len();
     wrong.truncate(SHOWN_MAX);
     wrong
         .extend((count > SHOWN_MAX).then(|| format!("{} more about endpoints", count - SHOWN_MAX)));
     wrong.extend(Some(last).filter(|last| !last.is_empty()));
-    if log.looked_at == 0 {
-        wrong.push("no list of endpoints could be judged".to_owned());
+    if log.checked == 0 {
+        wrong.push("no endpoint list could be checked".to_owned());
     }
     crate::terminal::say!(
-        "  {} looks at endpoints, {} versions compared",
-        log.looked_at,
+        "  {} endpoint checks, {} versions compared",
+        log.checked,
         log.digests.len()
     );
     wrong
 }
 
-/// All instances and those that watch them.
+/// Returns the numbers of all instances.
 pub(super) fn instances() -> impl Iterator<Item = u32> {
     0..INSTANCES
 }
@@ -374,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_judged_by_what_it_could_know() {
+    fn node_is_checked_only_against_changes_up_to_its_version() {
         let log = EndpointLog::default();
         log.set(
             0,
@@ -390,13 +402,13 @@ mod tests {
         judge(&log, 1, &before, &list(5, &[(0, 1), (1, 1)]));
         judge(&log, 1, &before, &list(7, &[(0, 1), (2, 0)]));
         assert!(log.inner().wrong.is_empty());
-        assert_eq!(log.inner().looked_at, 3);
+        assert_eq!(log.inner().checked, 3);
         for (version, endpoints) in [(5, &[(1, 1)][..]), (7, &[(0, 0)]), (7, &[(0, 1), (1, 1)])] {
             log.inner().wrong.clear();
             judge(&log, 1, &before, &list(version, endpoints));
             assert_eq!(log.inner().wrong.len(), 1, "{version} {endpoints:?}");
         }
-        // What changed meanwhile proves nothing.
+        // An instance that changed during the request is not checked.
         log.inner().wrong.clear();
         log.set(0, Known::Unsure);
         judge(&log, 1, &before, &list(6, &[]));

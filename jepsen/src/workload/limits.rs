@@ -1,6 +1,8 @@
-//! `limits`: clients under and over a rate limit at all nodes, while the writers of `traffic` go on. [`crate::check::limits`] judges the responses.
+//! The `limits` workload. Clients under and over a rate limit send requests to all nodes, while the
+//! `traffic` writers run. [`crate::check::limits`] checks the responses.
 //!
-//! Each client has one request in flight, so that a node that stood still gets no burst which the client never meant to send.
+//! Each client has one request in flight, so that a paused node does not receive an unintended
+//! burst when it resumes.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -19,11 +21,12 @@ use crate::history::backend_of;
 use crate::routes::BACKEND_HEADER;
 use crate::test::Verdict;
 
-const SETUP_PATIENCE: Duration = Duration::from_secs(30);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
-/// Requests of the polite client at one node before it moves to the next.
+/// The number of requests that the polite client sends to one node before it moves to the next.
 const STAY: u32 = 40;
-/// The daily quota: more than its client asks of a node while a restart is excused.
+/// The daily quota. It exceeds the requests that its client sends to a node while a restart is
+/// excused.
 const QUOTA: u32 = 50;
 
 fn name(role: Role) -> &'static str {
@@ -34,7 +37,7 @@ fn name(role: Role) -> &'static str {
     }
 }
 
-/// Makes a policy and a route for each role, and uses up the daily quota.
+/// Creates a policy and a route for each role, and exhausts the daily quota.
 pub(crate) async fn set_up(cluster: &Cluster) -> anyhow::Result<()> {
     for (role, limit) in [
         (Role::Polite, json!({"requests": RATE, "per": "1s"})),
@@ -58,7 +61,7 @@ pub(crate) async fn set_up(cluster: &Cluster) -> anyhow::Result<()> {
                     .ok()
                     .filter(|(status, _)| *status < 300)
             };
-            wait_for(SETUP_PATIENCE, put)
+            wait_for(SETUP_TIMEOUT, put)
                 .await
                 .with_context(|| format!("PUT {path}"))?;
         }
@@ -73,7 +76,7 @@ pub(crate) async fn set_up(cluster: &Cluster) -> anyhow::Result<()> {
             }
             None
         };
-        wait_for(SETUP_PATIENCE, drain)
+        wait_for(SETUP_TIMEOUT, drain)
             .await
             .with_context(|| format!("use up the daily quota at node {node}"))?;
     }
@@ -84,7 +87,8 @@ fn client() -> reqwest::Result<Client> {
     crate::http::builder(REQUEST_TIMEOUT, REQUEST_TIMEOUT).build()
 }
 
-/// Whether a request reaches the backend or gets 429. `None`: neither.
+/// Sends a request. Returns true if it reaches the backend, false if it gets 429, and `None`
+/// otherwise.
 async fn passes(client: &Client, cluster: &Cluster, node: u32, role: Role) -> Option<bool> {
     let response = client
         .get(format!("http://{}/", cluster.node(node).proxy))
@@ -94,66 +98,70 @@ async fn passes(client: &Client, cluster: &Cluster, node: u32, role: Role) -> Op
         .ok()?;
     let status = response.status();
     let passed = response.headers().contains_key(BACKEND_HEADER);
-    // Read so that the connection is used again; the headers have decided.
+    // Read the body only so that the connection can be reused.
     let _ = response.bytes().await;
     (passed || status == StatusCode::TOO_MANY_REQUESTS).then_some(passed)
 }
 
 /// Starts the clients of all roles.
-pub(super) fn start(scene: &TestContext, clients: &mut JoinSet<()>) -> anyhow::Result<()> {
+pub(super) fn start(context: &TestContext, clients: &mut JoinSet<()>) -> anyhow::Result<()> {
     clients.spawn(run(
-        scene.clone(),
+        context.clone(),
         client()?,
         Role::Polite,
         None,
         RATE * 8 / 10,
     ));
-    for node in 1..=scene.nodes {
+    for node in 1..=context.nodes {
         for _ in 0..FLOOD_CLIENTS {
             clients.spawn(run(
-                scene.clone(),
+                context.clone(),
                 client()?,
                 Role::Flood,
                 Some(node),
                 RATE * 13 / 10 / FLOOD_CLIENTS,
             ));
         }
-        clients.spawn(run(scene.clone(), client()?, Role::Spent, Some(node), 2));
+        clients.spawn(run(context.clone(), client()?, Role::Spent, Some(node), 2));
     }
     Ok(())
 }
 
 /// Sends at most `rate` requests per second to one node, or to each in turn.
-async fn run(scene: TestContext, client: Client, role: Role, node: Option<u32>, rate: u32) {
+async fn run(context: TestContext, client: Client, role: Role, node: Option<u32>, rate: u32) {
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut count = 0;
-    while !scene.stopped() {
+    while !context.stopped() {
         ticks.tick().await;
-        let node = node.unwrap_or(1 + count / STAY % scene.nodes);
-        let Some(passed) = passes(&client, &scene.cluster, node, role).await else {
+        let node = node.unwrap_or(1 + count / STAY % context.nodes);
+        let Some(passed) = passes(&client, &context.cluster, node, role).await else {
             count += STAY;
             continue;
         };
         count += 1;
-        let mut samples = scene.limits.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut samples = context
+            .limits
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         samples.push(Sample {
             role,
             node,
-            time: scene.recorder.elapsed().as_secs_f64(),
+            time: context.recorder.elapsed().as_secs_f64(),
             passed,
         });
     }
 }
 
-/// After everything was healed the clients run once more, so that every test has a time that no fault excuses. Judges all responses.
-pub(crate) async fn conclude(scene: &TestContext) -> anyhow::Result<Verdict> {
+/// Runs the clients again after healing, so that every test has a fault-free period, and then
+/// checks all responses.
+pub(crate) async fn conclude(context: &TestContext) -> anyhow::Result<Verdict> {
     let (stopping, stop) = watch::channel(false);
     let mut clients = JoinSet::new();
     start(
         &TestContext {
             stop,
-            ..scene.clone()
+            ..context.clone()
         },
         &mut clients,
     )?;
@@ -161,8 +169,11 @@ pub(crate) async fn conclude(scene: &TestContext) -> anyhow::Result<Verdict> {
     stopping.send_replace(true);
     clients.join_all().await;
     Ok(limits::check(
-        &scene.limits.lock().unwrap_or_else(PoisonError::into_inner),
-        &scene.recorder.events(),
-        scene.nodes,
+        &context
+            .limits
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner),
+        &context.recorder.events(),
+        context.nodes,
     ))
 }

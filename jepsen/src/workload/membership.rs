@@ -1,6 +1,8 @@
-//! `membership`: the cluster grows, shrinks, and has members replaced, while the clients of `register` go on.
+//! The `membership` workload. The cluster grows, shrinks and replaces members, while the `register`
+//! clients run.
 //!
-//! Ids are never used again, so each spare node joins once. One change is under way at a time, and each is read back.
+//! Node IDs are never reused, so each spare joins once. Changes are made one at a time, and each is
+//! verified by reading it back.
 
 use std::time::Duration;
 
@@ -12,22 +14,22 @@ use super::{Choice, TestContext};
 use crate::cluster::{Cluster, wait_for};
 use crate::history::{Kind, Op, Process};
 
-/// Nodes that may join in a test.
+/// The number of nodes that may join during a test.
 pub(crate) const SPARES: u32 = 4;
-/// No change goes below this.
+/// The minimum cluster size.
 const MEMBERS_MIN: usize = 3;
-/// How long a change may take, with whatever is broken meanwhile.
-const CHANGE_PATIENCE: Duration = Duration::from_secs(30);
-/// How long a removed node may take to find out.
-const REMOVAL_PATIENCE: Duration = Duration::from_secs(10);
-/// How long a removed node goes on before it is killed: proxied requests under way end in less.
-const LAST_ANSWERS: Duration = Duration::from_millis(500);
-/// Between two changes.
+/// The time limit for a change, allowing for concurrent faults.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time limit for a node to notice that it was removed.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The delay before a removed node is killed, which lets proxied requests in flight finish.
+const DRAIN_TIME: Duration = Duration::from_millis(500);
+/// The pause between changes.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The operator's generator comes after those of all clients.
+/// The operator's client number, above those of all clients.
 const OPERATOR: u32 = 3_000;
 
-/// Whether the program under test can change its membership; else what to say.
+/// Returns an explanation if the program under test cannot change its membership.
 pub(crate) async fn refusal(cluster: &Cluster) -> Option<String> {
     let help = Command::new(&cluster.settings.binary)
         .args(["serve", "--help"])
@@ -39,7 +41,7 @@ pub(crate) async fn refusal(cluster: &Cluster) -> Option<String> {
     })
 }
 
-/// What the operator does next.
+/// A membership change that the operator makes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Change {
     Grow { spare: u32 },
@@ -68,7 +70,7 @@ impl Change {
         }
     }
 
-    /// Who is no member after it.
+    /// Returns the node that the change removes, if any.
     fn leaves(self) -> Option<u32> {
         match self {
             Change::Shrink { member } | Change::Replace { member, .. } => Some(member),
@@ -78,25 +80,25 @@ impl Change {
 }
 
 /// Changes the membership until the test ends.
-pub(super) async fn run(scene: TestContext) {
-    let mut choice = Choice::new(scene.seed, OPERATOR);
-    let mut spares: Vec<u32> = (scene.nodes + 1..=scene.nodes + SPARES).rev().collect();
-    let mut process = scene.recorder.new_process();
-    while !scene.stopped() {
-        scene.pause(PAUSE + choice.think()).await;
+pub(super) async fn run(context: TestContext) {
+    let mut choice = Choice::new(context.seed, OPERATOR);
+    let mut spares: Vec<u32> = (context.nodes + 1..=context.nodes + SPARES).rev().collect();
+    let mut process = context.recorder.new_process();
+    while !context.stopped() {
+        context.pause(PAUSE + choice.think()).await;
         let change = choose(
             &mut choice,
-            &scene.cluster.members(),
+            &context.cluster.members(),
             spares.last().copied(),
         );
-        // What a fault has now is left alone; the next choice may be another.
-        let Ok(_claim) = scene.cluster.claims.take(&change.nodes()) else {
+        // Skip the change if a fault has claimed one of its nodes.
+        let Ok(_claim) = context.cluster.claims.take(&change.nodes()) else {
             continue;
         };
         if matches!(change, Change::Grow { .. } | Change::Replace { .. }) {
             spares.pop();
         }
-        process = play(&scene, process, change).await;
+        process = play(&context, process, change).await;
     }
 }
 
@@ -112,23 +114,23 @@ fn choose(choice: &mut Choice, members: &[u32], spare: Option<u32>) -> Change {
     }
 }
 
-/// Records the change; gives the process that goes on.
-async fn play(scene: &TestContext, process: Process, change: Change) -> Process {
+/// Makes and records a change. Returns the process to use next.
+async fn play(context: &TestContext, process: Process, change: Change) -> Process {
     let op = Op::Membership {
         change: change.words(),
         leaves: change.leaves(),
     };
-    scene.recorder.invoke(process, None, op.clone());
-    match make(&scene.cluster, change).await {
+    context.recorder.invoke(process, None, op.clone());
+    match make(&context.cluster, change).await {
         Ok(()) => {
-            scene.recorder.end(process, Kind::Ok, None, op, None);
+            context.recorder.end(process, Kind::Ok, None, op, None);
             process
         }
         Err(error) => {
-            scene
+            context
                 .recorder
                 .end(process, Kind::Info, None, op, Some(error));
-            scene.recorder.new_process()
+            context.recorder.new_process()
         }
     }
 }
@@ -148,7 +150,7 @@ async fn make(cluster: &Cluster, change: Change) -> Result<(), String> {
     }
 }
 
-/// Starts a spare, which becomes a learner by itself, and promotes it.
+/// Starts a spare node, waits until it has joined as a learner, and promotes it.
 async fn join(cluster: &Cluster, spare: u32) -> Result<(), String> {
     let through = cluster
         .members()
@@ -160,14 +162,14 @@ async fn join(cluster: &Cluster, spare: u32) -> Result<(), String> {
         .start_with(spare, &["--join".to_owned(), address])
         .await;
     started.map_err(|error| format!("{error:#}"))?;
-    // From here on it is healed and restarted as a member is.
+    // From now on, the node is healed and restarted like any other member.
     cluster.set_member(spare, true);
-    let learns = wait_for(CHANGE_PATIENCE, || async {
+    let learns = wait_for(CHANGE_TIMEOUT, || async {
         role(cluster, spare).await.flatten()
     })
     .await;
     learns.ok_or_else(|| {
-        format!("node {spare} did not become a learner within {CHANGE_PATIENCE:?}")
+        format!("node {spare} did not become a learner within {CHANGE_TIMEOUT:?}")
     })?;
     set_role(cluster, spare, "voter").await
 }
@@ -183,7 +185,7 @@ async fn set_role(cluster: &Cluster, id: u32, wanted: &str) -> Result<(), String
     .await
 }
 
-/// Removes a member, sees that it knows, and stops it.
+/// Removes a member, verifies that it notices, and kills it.
 async fn remove(cluster: &Cluster, id: u32) -> Result<(), String> {
     let removed = change_until(cluster, Method::DELETE, id, &Json::Null, |role| {
         role.is_none()
@@ -193,7 +195,7 @@ async fn remove(cluster: &Cluster, id: u32) -> Result<(), String> {
         cluster.set_member(id, false);
     }
     removed?;
-    let knows = wait_for(REMOVAL_PATIENCE, || async {
+    let knows = wait_for(REMOVAL_TIMEOUT, || async {
         cluster
             .get(id, "/readyz/control")
             .await
@@ -201,17 +203,20 @@ async fn remove(cluster: &Cluster, id: u32) -> Result<(), String> {
             .then_some(())
     })
     .await;
-    // What its proxy has begun is answered; nothing new comes to one that is no member.
-    tokio::time::sleep(LAST_ANSWERS).await;
+    // Let requests in flight finish. Clients send no new requests to a removed node.
+    tokio::time::sleep(DRAIN_TIME).await;
     cluster
         .node(id)
         .kill()
         .await
         .map_err(|error| format!("{error:#}"))?;
-    knows.ok_or_else(|| format!("node {id} was removed and says that its control plane is ready"))
+    knows.ok_or_else(|| {
+        format!("node {id} was removed but still reports that its control plane is ready")
+    })
 }
 
-/// Asks for a change until it is read back: while no leader is known, a refusal is no answer.
+/// Repeats a request until the change can be read back, because requests may be refused while there
+/// is no leader.
 async fn change_until(
     cluster: &Cluster,
     method: Method,
@@ -219,10 +224,10 @@ async fn change_until(
     body: &Json,
     done: impl Fn(Option<&str>) -> bool,
 ) -> Result<(), String> {
-    let last = std::sync::Mutex::new("nobody answered".to_owned());
-    let changed = wait_for(CHANGE_PATIENCE, || async {
+    let last = std::sync::Mutex::new("no response".to_owned());
+    let changed = wait_for(CHANGE_TIMEOUT, || async {
         let through = cluster.members().into_iter().find(|&member| member != id)?;
-        let asked = cluster
+        let result = cluster
             .call(
                 through,
                 method.clone(),
@@ -230,22 +235,28 @@ async fn change_until(
                 body,
             )
             .await;
-        let answer = match asked {
-            Ok((status, answer)) => format!("{status} {}", answer["detail"]),
+        let response = match result {
+            Ok((status, response)) => format!("{status} {}", response["detail"]),
             Err(error) => format!("{error:#}"),
         };
         if let Ok(mut last) = last.lock() {
-            *last = answer;
+            *last = response;
         }
         let role = role(cluster, id).await?;
         done(role.as_deref()).then_some(())
     });
     let changed = changed.await;
     let last = last.into_inner().unwrap_or_default();
-    changed.ok_or_else(|| format!("{method} of member {id}: not read back within {CHANGE_PATIENCE:?}; the last answer: {last}"))
+    changed.ok_or_else(|| {
+        format!(
+            "{method} of member {id}: not read back within {CHANGE_TIMEOUT:?}; last response: \
+         {last}"
+        )
+    })
 }
 
-/// The role of a node as the leader knows it: inner none where it is no member, outer none where nobody leads.
+/// Returns a node's role according to the leader: `None` if there is no leader, or `Some(None)` if
+/// the node is not a member.
 async fn role(cluster: &Cluster, id: u32) -> Option<Option<String>> {
     let leader = cluster.leader().await?;
     let status = cluster.get(leader, "/v1/cluster").await?;

@@ -1,7 +1,8 @@
-//! Workloads: what the clients do while things break.
+//! Workloads, which define the client operations that run during faults.
 //!
-//! Each client has a generator of its own, made of the test's seed and its place: the same seed chooses the same operations. What a
-//! conditional write expects is what the client saw last, and so depends on the run.
+//! Each client has its own random generator, derived from the test's seed and the client's number,
+//! so the same seed chooses the same operations. The precondition of a write is the last revision
+//! that the client saw, and so varies between runs.
 
 mod choice;
 mod drive;
@@ -29,44 +30,45 @@ use crate::record::Recorder;
 use crate::test::Workload;
 
 pub(crate) use choice::Choice;
-pub(crate) use drive::{initial_writes, looks_at_each_node, proves_each_key};
+pub(crate) use drive::{check_each_key, check_each_node, initial_writes};
 
-/// How often each node is asked what it serves.
+/// The interval between polls of each node's table.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The interval in the workload `watch`, which compares delivered digests with polled ones.
+/// The poll interval in the `watch` workload, which compares delivered digests with polled ones.
 const WATCH_INTERVAL: Duration = Duration::from_millis(20);
-/// Routes of every workload but `set`.
+/// The number of routes in every workload except `set`.
 const KEYS: u32 = 12;
-/// Clients that write, per node.
-const CLIENTS_A_NODE: u32 = 2;
-/// The values of one client: far more than it can write in a test.
-const VALUES_A_CLIENT: Value = 1_000_000;
+/// The number of writing clients per node.
+const CLIENTS_PER_NODE: u32 = 2;
+/// The size of each client's value range, far more than it can write in a test.
+const VALUES_PER_CLIENT: Value = 1_000_000;
 
-/// All that clients need. Cloning shares it.
+/// The state that clients need. Clones share the same state.
 #[derive(Debug, Clone)]
 pub(crate) struct TestContext {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) recorder: Arc<Recorder>,
     pub(crate) workload: Workload,
     pub(crate) seed: u64,
-    /// Members from the start; spares are asked only once they have joined.
+    /// The number of initial members. Spares receive requests only after they join.
     pub(crate) nodes: u32,
-    /// Nodes that can join; none where the program cannot change its membership.
+    /// The number of nodes that can join, or 0 if the program cannot change its membership.
     pub(crate) spares: u32,
-    /// What stands behind the proxies.
+    /// The backends behind the proxies.
     pub(crate) backends: Arc<Vec<Backend>>,
-    /// Keys of `set` whose route exists.
+    /// The keys of the `set` workload whose routes exist.
     pub(crate) added: Arc<Mutex<Vec<Key>>>,
-    /// What instances did that registered themselves.
+    /// The log of self-registering instances.
     pub(crate) endpoints: Arc<endpoints::EndpointLog>,
-    /// Responses to requests that have a rate limit.
+    /// The responses to rate-limited requests.
     pub(crate) limits: Arc<Mutex<Vec<Sample>>>,
-    /// True once the clients shall stop.
+    /// The signal that tells the clients to stop.
     pub(crate) stop: watch::Receiver<bool>,
 }
 
 impl TestContext {
-    /// The keys that the workload writes; those of `set` come one by one.
+    /// Returns the keys that the workload writes. Empty for `set`, which creates its keys as it
+    /// runs.
     pub(crate) fn keys(&self) -> Vec<Key> {
         match self.workload {
             Workload::Set => Vec::new(),
@@ -74,7 +76,7 @@ impl TestContext {
         }
     }
 
-    /// A route of `set` exists from now on.
+    /// Records that a route of the `set` workload exists.
     fn add(&self, key: Key) {
         self.added
             .lock()
@@ -82,7 +84,7 @@ impl TestContext {
             .push(key);
     }
 
-    /// Any key whose route exists, if there is one yet.
+    /// Picks a random key whose route exists, if there is one.
     fn existing_key(&self, choice: &mut Choice) -> Option<Key> {
         match self.workload {
             Workload::Set => {
@@ -92,7 +94,7 @@ impl TestContext {
         }
     }
 
-    /// A client of its own.
+    /// Creates a new client.
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
         Client::new(&self.cluster, &self.recorder)
     }
@@ -108,53 +110,54 @@ impl TestContext {
     }
 }
 
-/// Starts all clients of the workload. They end when they are told to stop.
-pub(crate) fn start(scene: &TestContext) -> anyhow::Result<JoinSet<()>> {
+/// Starts all clients of the workload. They run until the stop signal.
+pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
     let mut clients = JoinSet::new();
-    let polls = if scene.workload == Workload::Watch {
+    let polls = if context.workload == Workload::Watch {
         WATCH_INTERVAL
     } else {
         POLL_INTERVAL
     };
-    for node in 1..=scene.nodes {
-        clients.spawn(drive::poll(scene.clone(), scene.client()?, node, polls));
+    for node in 1..=context.nodes {
+        clients.spawn(drive::poll(context.clone(), context.client()?, node, polls));
     }
-    for index in 0..scene.nodes * CLIENTS_A_NODE {
-        let (scene, client, choice) = (
-            scene.clone(),
-            scene.client()?,
-            Choice::new(scene.seed, index),
+    for index in 0..context.nodes * CLIENTS_PER_NODE {
+        let (context, client, choice) = (
+            context.clone(),
+            context.client()?,
+            Choice::new(context.seed, index),
         );
-        match scene.workload {
+        match context.workload {
             Workload::Register | Workload::Watch | Workload::Membership | Workload::Endpoints => {
-                clients.spawn(register::run(scene, client, choice))
+                clients.spawn(register::run(context, client, choice))
             }
-            Workload::Txn => clients.spawn(txn::run(scene, client, choice)),
-            Workload::Set => clients.spawn(set::run(scene, client, choice)),
+            Workload::Txn => clients.spawn(txn::run(context, client, choice)),
+            Workload::Set => clients.spawn(set::run(context, client, choice)),
             Workload::Traffic | Workload::Limits => {
-                clients.spawn(traffic::write(scene, client, choice))
+                clients.spawn(traffic::write(context, client, choice))
             }
         };
     }
-    if scene.workload == Workload::Watch {
-        for index in 0..scene.nodes * CLIENTS_A_NODE {
-            let choice = Choice::new(scene.seed, watches::FIRST_WATCHER + index);
-            clients.spawn(watches::run(scene.clone(), scene.client()?, choice));
+    if context.workload == Workload::Watch {
+        for index in 0..context.nodes * CLIENTS_PER_NODE {
+            let choice = Choice::new(context.seed, watches::FIRST_WATCHER + index);
+            clients.spawn(watches::run(context.clone(), context.client()?, choice));
         }
     }
-    if scene.workload == Workload::Membership && scene.spares > 0 {
-        clients.spawn(membership::run(scene.clone()));
+    if context.workload == Workload::Membership && context.spares > 0 {
+        clients.spawn(membership::run(context.clone()));
     }
-    if scene.workload == Workload::Endpoints {
+    if context.workload == Workload::Endpoints {
         endpoints::instances()
-            .for_each(|instance| _ = clients.spawn(endpoints::run(scene.clone(), instance)));
-        (1..=scene.nodes).for_each(|node| _ = clients.spawn(endpoints::watch(scene.clone(), node)));
+            .for_each(|instance| _ = clients.spawn(endpoints::run(context.clone(), instance)));
+        (1..=context.nodes)
+            .for_each(|node| _ = clients.spawn(endpoints::watch(context.clone(), node)));
     }
-    if scene.workload == Workload::Limits {
-        limits::start(scene, &mut clients)?;
+    if context.workload == Workload::Limits {
+        limits::start(context, &mut clients)?;
     }
-    for node in 1..=scene.nodes + scene.spares {
-        clients.spawn(traffic::run(scene.clone(), node));
+    for node in 1..=context.nodes + context.spares {
+        clients.spawn(traffic::run(context.clone(), node));
     }
     Ok(clients)
 }

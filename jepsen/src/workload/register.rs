@@ -1,25 +1,26 @@
-//! `register`: conditional and blind writes, and linearizable reads, of single routes at any node.
+//! The `register` workload: conditional writes, blind writes and linearizable reads of single
+//! routes, at random nodes.
 
 use std::collections::BTreeMap;
 
 use super::drive::write_until_known;
 use super::{Choice, KEYS, TestContext};
-use crate::client::{Client, Wish};
+use crate::client::{Client, WriteSpec};
 use crate::history::Key;
 
-/// Of a hundred operations.
+/// The percentage of operations that are reads.
 const READS: u32 = 45;
-/// Of a hundred writes.
+/// The percentage of writes that are conditional.
 const CONDITIONAL: u32 = 60;
 const IDEMPOTENT: u32 = 25;
 
 /// Reads and writes until the test ends.
-pub(super) async fn run(scene: TestContext, mut client: Client, mut choice: Choice) {
-    // What this client saw last of each key.
+pub(super) async fn run(context: TestContext, mut client: Client, mut choice: Choice) {
+    // The last revision that this client saw of each key.
     let mut revisions: BTreeMap<Key, u64> = BTreeMap::new();
-    while !scene.stopped() {
+    while !context.stopped() {
         let key = choice.key(KEYS);
-        let members = scene.cluster.members();
+        let members = context.cluster.members();
         let Some(node) = choice.one_of(&members) else {
             return;
         };
@@ -28,18 +29,18 @@ pub(super) async fn run(scene: TestContext, mut client: Client, mut choice: Choi
                 revisions.insert(key, read.items[0].map_or(0, |(revision, _)| revision));
             }
         } else {
-            let wish = wish(&mut choice, key, revisions.get(&key).copied());
+            let write_spec = write_spec(&mut choice, key, revisions.get(&key).copied());
             if let Some(revision) =
-                write_until_known(&scene, &mut client, &mut choice, node, &wish).await
+                write_until_known(&context, &mut client, &mut choice, node, &write_spec).await
             {
                 revisions.insert(key, revision);
             }
         }
-        scene.pause(choice.think()).await;
+        context.pause(choice.think()).await;
     }
 }
 
-fn wish(choice: &mut Choice, key: Key, known: Option<u64>) -> Wish {
+fn write_spec(choice: &mut Choice, key: Key, known: Option<u64>) -> WriteSpec {
     let conditional = choice.percent(CONDITIONAL);
     let idempotency_key = choice.percent(IDEMPOTENT).then(|| choice.idempotency_key());
     let preconditions = known
@@ -47,7 +48,7 @@ fn wish(choice: &mut Choice, key: Key, known: Option<u64>) -> Wish {
         .map(|revision| (key, revision))
         .into_iter()
         .collect();
-    Wish {
+    WriteSpec {
         writes: vec![(key, choice.value())],
         preconditions,
         idempotency_key,

@@ -1,28 +1,30 @@
-//! `set`: unique routes are added; all that were acknowledged are there at the end, on every node and in traffic.
+//! The `set` workload, which adds unique routes. At the end, every node must have and serve all
+//! acknowledged routes.
 
 use std::time::Duration;
 
 use super::drive::write_until_known;
 use super::{Choice, TestContext};
-use crate::client::{Client, Wish};
+use crate::client::{Client, WriteSpec};
 
-/// Keys of one client: its own, so that every route is made once. All clients' keys fit into one page of the admin API.
+/// The total number of routes, which fit in one page of the admin API. Each client gets its own
+/// share, so every route is created once.
 const ROUTES_MAX: u32 = 960;
-/// Of a hundred operations.
+/// The percentage of operations that read all routes.
 const READS: u32 = 8;
 const REQUESTS: u32 = 20;
 const IDEMPOTENT: u32 = 25;
-/// Besides the time that a client of any workload thinks.
+/// The pause between operations, in addition to the usual think time.
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// Adds routes until the test ends, or its share of them is used up.
-pub(super) async fn run(scene: TestContext, mut client: Client, mut choice: Choice) {
-    let clients = scene.nodes * super::CLIENTS_A_NODE;
+pub(super) async fn run(context: TestContext, mut client: Client, mut choice: Choice) {
+    let clients = context.nodes * super::CLIENTS_PER_NODE;
     let share = ROUTES_MAX / clients;
     let first = choice.client() * share;
     let mut added = 0;
-    while !scene.stopped() {
-        let Some(node) = choice.one_of(&scene.cluster.members()) else {
+    while !context.stopped() {
+        let Some(node) = choice.one_of(&context.cluster.members()) else {
             return;
         };
         if choice.percent(READS) || added == share {
@@ -34,18 +36,18 @@ pub(super) async fn run(scene: TestContext, mut client: Client, mut choice: Choi
             let key = first + added;
             added += 1;
             let idempotency_key = choice.percent(IDEMPOTENT).then(|| choice.idempotency_key());
-            let wish = Wish {
+            let write_spec = WriteSpec {
                 writes: vec![(key, choice.value())],
                 preconditions: vec![(key, 0)],
                 idempotency_key,
             };
-            if write_until_known(&scene, &mut client, &mut choice, node, &wish)
+            if write_until_known(&context, &mut client, &mut choice, node, &write_spec)
                 .await
                 .is_some()
             {
-                scene.add(key);
+                context.add(key);
             }
         }
-        scene.pause(PAUSE + choice.think()).await;
+        context.pause(PAUSE + choice.think()).await;
     }
 }

@@ -1,7 +1,9 @@
-//! Requests at a fixed rate through the proxy of every member, beside every workload: I5, I6 and I7 are judged in each test. The workload
-//! `traffic` has more of them, and writers that do nothing but move their routes between backends.
+//! Sends requests at a fixed rate through every member's proxy during every workload, so that each
+//! test checks I5, I6 and I7. The `traffic` workload sends more, and its writers only move routes
+//! between backends.
 //!
-//! The rate does not depend on the answers: a proxy that stands still has as many requests to answer as one that does not.
+//! The rate does not depend on the responses, so a stalled proxy receives as many requests as a
+//! healthy one.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -11,51 +13,51 @@ use tokio::time::MissedTickBehavior;
 
 use super::drive::write_until_known;
 use super::{Choice, KEYS, TestContext};
-use crate::client::{Client, Wish};
+use crate::client::{Client, WriteSpec};
 use crate::test::Workload;
 
-/// Between two requests at one node.
+/// The interval between requests to one node in the `traffic` workload.
 const INTERVAL: Duration = Duration::from_millis(20);
-/// The same beside another workload, which shall get most of the machine.
-const INTERVAL_BESIDE: Duration = Duration::from_millis(50);
-/// Between two looks at a node that may join.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
-/// Requests under way at one node; a node that answers none has this many open, and the rest is not sent.
+/// The request interval in other workloads, which need most of the CPU time themselves.
+const BACKGROUND_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval between readiness checks of a node that may join.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The maximum number of requests in flight per node. Further requests are skipped.
 const OPEN_MAX: usize = 300;
-/// The generators of the senders come after those of the writers.
+/// The first client number of the senders, above those of the writers.
 const SENDERS: u32 = 500;
-/// Of a hundred writes.
+/// The percentage of writes that have an idempotency key.
 const IDEMPOTENT: u32 = 25;
 
 /// Sends requests to one node's proxy until the test ends, while the node is a member.
-pub(super) async fn run(scene: TestContext, node: u32) {
-    let mut choice = Choice::new(scene.seed, SENDERS + node);
-    // One that joins later has to serve from the moment at which it says that it is ready.
-    while node > scene.nodes
-        && !scene.stopped()
-        && scene.cluster.get(node, "/readyz").await.is_none()
+pub(super) async fn run(context: TestContext, node: u32) {
+    let mut choice = Choice::new(context.seed, SENDERS + node);
+    // A node that joins later must serve requests as soon as it reports ready.
+    while node > context.nodes
+        && !context.stopped()
+        && context.cluster.get(node, "/readyz").await.is_none()
     {
-        scene.pause(LOOK_AGAIN).await;
+        context.pause(POLL_INTERVAL).await;
     }
     let idle: Arc<Mutex<Vec<Client>>> = Arc::default();
     let mut open = JoinSet::new();
-    let mut ticks = tokio::time::interval(if scene.workload == Workload::Traffic {
+    let mut ticks = tokio::time::interval(if context.workload == Workload::Traffic {
         INTERVAL
     } else {
-        INTERVAL_BESIDE
+        BACKGROUND_INTERVAL
     });
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
-    while !scene.stopped() {
+    while !context.stopped() {
         ticks.tick().await;
         while open.try_join_next().is_some() {}
-        let Some(key) = scene.existing_key(&mut choice) else {
+        let Some(key) = context.existing_key(&mut choice) else {
             continue;
         };
-        if open.len() >= OPEN_MAX || !scene.cluster.members().contains(&node) {
+        if open.len() >= OPEN_MAX || !context.cluster.members().contains(&node) {
             continue;
         }
         let rested = idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
-        let Some(mut client) = rested.or_else(|| scene.client().ok()) else {
+        let Some(mut client) = rested.or_else(|| context.client().ok()) else {
             continue;
         };
         let idle = Arc::clone(&idle);
@@ -69,16 +71,16 @@ pub(super) async fn run(scene: TestContext, node: u32) {
     while open.join_next().await.is_some() {}
 }
 
-/// Moves routes between backends, and reads some.
-pub(super) async fn write(scene: TestContext, mut client: Client, mut choice: Choice) {
-    while !scene.stopped() {
+/// Moves routes between backends until the test ends.
+pub(super) async fn write(context: TestContext, mut client: Client, mut choice: Choice) {
+    while !context.stopped() {
         let key = choice.key(KEYS);
-        let Some(node) = choice.one_of(&scene.cluster.members()) else {
+        let Some(node) = choice.one_of(&context.cluster.members()) else {
             return;
         };
-        let mut wish = Wish::blind(vec![(key, choice.value())]);
-        wish.idempotency_key = choice.percent(IDEMPOTENT).then(|| choice.idempotency_key());
-        write_until_known(&scene, &mut client, &mut choice, node, &wish).await;
-        scene.pause(choice.think() * 3).await;
+        let mut write_spec = WriteSpec::blind(vec![(key, choice.value())]);
+        write_spec.idempotency_key = choice.percent(IDEMPOTENT).then(|| choice.idempotency_key());
+        write_until_known(&context, &mut client, &mut choice, node, &write_spec).await;
+        context.pause(choice.think() * 3).await;
     }
 }

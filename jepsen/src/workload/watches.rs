@@ -1,12 +1,12 @@
-//! `watch`: clients that follow all revisions while the `register` clients write.
+//! The `watch` workload, whose clients follow all revisions while the `register` clients write.
 //!
-//! When a stream breaks or its time is over, the client resumes at a random member after the last
-//! revision that it received. [`crate::check`] judges the streams (I10).
+//! When a stream breaks or its duration elapses, the client resumes at a random member after the
+//! last revision that it received. [`crate::check`] checks the streams (I10).
 
 use std::time::Duration;
 
 use super::{Choice, TestContext};
-use crate::client::{Client, Format, WatchRequest, Wish};
+use crate::client::{Client, Format, WatchRequest, WriteSpec};
 use crate::history::{Kind, WatchEnd};
 
 /// The client number of the first watcher. No writer has a number in this range.
@@ -25,10 +25,10 @@ const FINAL_BACKLOG: u64 = 100;
 const FINAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Follows the revisions until the test ends.
-pub(super) async fn run(scene: TestContext, mut client: Client, mut choice: Choice) {
+pub(super) async fn run(context: TestContext, mut client: Client, mut choice: Choice) {
     let mut after = 0;
-    while !scene.stopped() {
-        let Some(node) = choice.one_of(&scene.cluster.members()) else {
+    while !context.stopped() {
+        let Some(node) = choice.one_of(&context.cluster.members()) else {
             return;
         };
         let format = if choice.percent(50) {
@@ -56,7 +56,7 @@ pub(super) async fn run(scene: TestContext, mut client: Client, mut choice: Choi
                     .map_or(after, |polled| polled.revision);
             }
         }
-        scene.pause(choice.think()).await;
+        context.pause(choice.think()).await;
     }
 }
 
@@ -64,12 +64,12 @@ pub(super) async fn run(scene: TestContext, mut client: Client, mut choice: Choi
 ///
 /// The watchers of [`run`] would not notice a stream that stalls, because they resume elsewhere.
 /// Returns the steps that failed.
-pub(crate) async fn conclude(scene: &TestContext) -> anyhow::Result<Vec<String>> {
-    let mut watcher = scene.client()?;
-    let mut writer = scene.client()?;
-    let mut choice = Choice::new(scene.seed, FINAL_WRITER);
+pub(crate) async fn conclude(context: &TestContext) -> anyhow::Result<Vec<String>> {
+    let mut watcher = context.client()?;
+    let mut writer = context.client()?;
+    let mut choice = Choice::new(context.seed, FINAL_WRITER);
     let mut failures = Vec::new();
-    for node in scene.cluster.members() {
+    for node in context.cluster.members() {
         let Some(latest) = writer.read(node, &[0]).await.map(|read| read.revision) else {
             failures.push(format!(
                 "the read before the final watch at node {node} failed"
@@ -84,9 +84,9 @@ pub(crate) async fn conclude(scene: &TestContext) -> anyhow::Result<Vec<String>>
             until: Some(latest + 1),
             duration: FINAL_TIMEOUT,
         };
-        let wish = Wish::blind(vec![(0, choice.value())]);
+        let write_spec = WriteSpec::blind(vec![(0, choice.value())]);
         let write = async {
-            if writer.write(node, &wish).await.0 != Kind::Ok {
+            if writer.write(node, &write_spec).await.0 != Kind::Ok {
                 failures.push(format!(
                     "the write during the final watch at node {node} failed"
                 ));

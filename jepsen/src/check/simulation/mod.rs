@@ -1,8 +1,8 @@
-//! Random executions of a small model of the cluster: the best test of checkers.
+//! Tests the checkers with random executions of a small model of the cluster.
 //!
-//! A correct execution has to pass, however its operations overlap and whichever outcomes stay unknown; the same history with one lie
-//! in it has to fail, and by the right invariant. The model takes its decisions from a tape of numbers, so that a failing execution
-//! is made shorter by cutting the tape.
+//! A correct execution must pass, however its operations overlap and whichever outcomes are
+//! unknown. The same history with one mutation must fail the right invariant. The model reads its
+//! decisions from a tape of numbers, so a failing execution can be shrunk by shortening the tape.
 
 mod model;
 mod mutation;
@@ -26,7 +26,7 @@ fn test() -> Test {
     }
 }
 
-/// A tape from a seed (splitmix64).
+/// Generates a tape from a seed, using splitmix64.
 fn tape(seed: u64, length: usize) -> Vec<u32> {
     let mut state = seed;
     let next = || {
@@ -43,7 +43,7 @@ proptest! {
     #[test]
     fn correct_executions_pass(tape in proptest::collection::vec(any::<u32>(), 0..1_500)) {
         let results = judge(&test(), &history(&tape));
-        // A short tape has too few operations to say much, and that is all that may be wrong with it.
+        // A short tape may have too few operations. No other failure is acceptable.
         let wrong = results.verdicts.iter().filter(|verdict| matches!(verdict.outcome, Outcome::Fail | Outcome::Unknown));
         for verdict in wrong {
             let too_few = verdict.outcome == Outcome::Unknown && verdict.detail.ends_with(UNJUDGED);
@@ -70,20 +70,20 @@ fn long_executions_test_nearly_everything() {
 }
 
 #[test]
-fn each_lie_is_found() {
-    for (name, invariants, lie) in mutation::ALL {
-        let mut told = 0;
+fn each_mutation_is_detected() {
+    for (name, invariants, mutate) in mutation::ALL {
+        let mut applied = 0;
         for seed in 0..60 {
             let mut events = history(&tape(seed, 1_500));
             let choice = usize::try_from(seed).expect("small") * 7;
-            if !lie(&mut events, choice) {
+            if !mutate(&mut events, choice) {
                 continue;
             }
-            told += 1;
+            applied += 1;
             assert_eq!(
                 pair(&events).1,
                 Vec::<String>::new(),
-                "{name}, seed {seed}: the lie is about the gateway, not about the suite"
+                "{name}, seed {seed}: the mutation must keep the history well-formed"
             );
             let results = judge(&test(), &events);
             for invariant in *invariants {
@@ -95,11 +95,11 @@ fn each_lie_is_found() {
                 );
             }
         }
-        assert!(told >= 20, "{name} could be told in {told} histories only");
+        assert!(applied >= 20, "{name} applied to only {applied} histories");
     }
 }
 
-/// The bound is for this unoptimised build on a busy machine; it is there to find what grows with the square of the history.
+/// Detects quadratic behaviour. The time limit allows for a debug build on a busy machine.
 #[test]
 fn a_hundred_thousand_operations_are_judged_in_time() {
     let events = history(&tape(1, 1_100_000));

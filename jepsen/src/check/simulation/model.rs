@@ -1,16 +1,17 @@
-//! The model: one table with revisions, three nodes that serve it late, and clients whose operations take effect somewhere between their
-//! beginning and their end, or after an unknown end, or never.
+//! A model of the cluster: one table with revisions, three nodes that serve it with a lag, and
+//! several clients. An operation takes effect between its invocation and completion. If its outcome
+//! is unknown, it may also take effect later, or never.
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::check::history_builder::{asked, end_of};
+use crate::check::history_builder::{end_of, invocation};
 use crate::history::{
-    Answered, Event, Key, Kind, Op, Polled, Process, Read, ReadAll, Value, Written, backend_of,
+    Event, Key, Kind, Op, Polled, Process, ProxyResponse, Read, ReadAll, Value, Written, backend_of,
 };
 
 const NODES: u32 = 3;
 const CLIENTS: usize = 6;
-/// Routes 0 and 1 are written alone, 2 and 3 always together.
+/// The number of routes. Routes 0 and 1 are written individually, 2 and 3 always together.
 const KEYS: u32 = 4;
 
 type Table = BTreeMap<Key, (u64, Value)>;
@@ -19,9 +20,9 @@ struct Client {
     process: u32,
     node: u32,
     now: Option<(Op, State)>,
-    /// A write that ended without an outcome, to be asked again.
+    /// A write with an unknown outcome, which the client will retry.
     retry: Option<Op>,
-    /// The last revision seen of each route: what a conditional write asks for.
+    /// The last revision seen of each route, used as the precondition of conditional writes.
     known: BTreeMap<Key, u64>,
 }
 
@@ -43,14 +44,14 @@ struct Model<'a> {
     tables: Vec<Table>,
     remembered: HashMap<String, u64>,
     /// Writes that may still take effect.
-    ghosts: Vec<Op>,
+    delayed_writes: Vec<Op>,
     clients: Vec<Client>,
     nodes: Vec<Node>,
     processes: u32,
     values: u64,
 }
 
-/// Runs the model until the tape ends, and then reads everything once at each node.
+/// Runs the model until the tape ends, and then reads all routes at each node.
 pub(super) fn run(tape: &[u32]) -> Vec<Event> {
     let clients = (0..CLIENTS)
         .map(|_| Client {
@@ -73,7 +74,7 @@ pub(super) fn run(tape: &[u32]) -> Vec<Event> {
         events: Vec::new(),
         tables: vec![Table::new()],
         remembered: HashMap::new(),
-        ghosts: Vec::new(),
+        delayed_writes: Vec::new(),
         clients,
         nodes,
         processes: 0,
@@ -101,8 +102,8 @@ impl Model<'_> {
 
     fn step(&mut self) {
         match self.choose(40) {
-            0 if !self.ghosts.is_empty() => {
-                let late = self.ghosts.remove(0);
+            0 if !self.delayed_writes.is_empty() => {
+                let late = self.delayed_writes.remove(0);
                 self.write(&late);
             }
             1..=3 => {
@@ -117,7 +118,7 @@ impl Model<'_> {
         }
     }
 
-    /// Kills a node that is up, and starts one that is down.
+    /// Picks a node, and kills it if it is up or starts it if it is down.
     fn fault(&mut self) {
         let node = self.choose(NODES);
         let heals = !self.nodes[node as usize].up;
@@ -140,7 +141,7 @@ impl Model<'_> {
         match self.clients[at].now.take() {
             None => {
                 self.clients[at].node = self.choose(NODES) + 1;
-                let op = self.ask(at);
+                let op = self.next_op(at);
                 self.add(
                     process,
                     Kind::Invoke,
@@ -149,13 +150,13 @@ impl Model<'_> {
                 );
                 self.clients[at].now = Some((op, State::Begun));
             }
-            // Nobody hears of it: it has happened, it will, or it never does.
+            // The response is lost. The write takes effect now, later or never.
             Some((op, State::Begun)) if matches!(op, Op::Write { .. }) && self.choose(12) == 0 => {
                 match self.choose(3) {
                     0 => {
                         self.write(&op);
                     }
-                    1 => self.ghosts.push(op.clone()),
+                    1 => self.delayed_writes.push(op.clone()),
                     _ => {}
                 }
                 self.add(process, Kind::Info, node, op.clone());
@@ -181,7 +182,7 @@ impl Model<'_> {
         }
     }
 
-    fn ask(&mut self, at: usize) -> Op {
+    fn next_op(&mut self, at: usize) -> Op {
         if let Some(op) = self.clients[at].retry.take() {
             return op;
         }
@@ -199,14 +200,14 @@ impl Model<'_> {
             4 => Op::Poll { seen: None },
             5 => Op::Request {
                 key: self.choose(KEYS),
-                answer: None,
+                response: None,
             },
-            6 => self.ask_write(at, &[key]),
-            _ => self.ask_write(at, &[2, 3]),
+            6 => self.next_write(at, &[key]),
+            _ => self.next_write(at, &[2, 3]),
         }
     }
 
-    fn ask_write(&mut self, at: usize, keys: &[Key]) -> Op {
+    fn next_write(&mut self, at: usize, keys: &[Key]) -> Op {
         let writes = keys.iter().map(|key| {
             self.values += 1;
             (*key, self.values)
@@ -231,7 +232,7 @@ impl Model<'_> {
         }
     }
 
-    /// An operation takes effect, now.
+    /// Applies an operation to the current state.
     fn apply(&mut self, at: usize, op: &Op) -> (Kind, Op) {
         let revision = self.tables.len() as u64 - 1;
         let table = &self.tables[self.tables.len() - 1];
@@ -279,7 +280,7 @@ impl Model<'_> {
                 let status = if value.is_some() { 200 } else { 404 };
                 let backend = value.map(backend_of);
                 let revision = Some(node.served as u64);
-                let answer = Answered {
+                let response = ProxyResponse {
                     status,
                     revision,
                     value,
@@ -291,12 +292,12 @@ impl Model<'_> {
                     Kind::Ok,
                     Op::Request {
                         key: *key,
-                        answer: Some(answer),
+                        response: Some(response),
                     },
                 )
             }
             Op::Watch { .. } | Op::Membership { .. } | Op::Fault { .. } | Op::End { .. } => {
-                unreachable!("no client of the model asks for it")
+                unreachable!("the model's clients never send this operation")
             }
         }
     }
@@ -330,7 +331,7 @@ impl Model<'_> {
         let mut table = self.tables[self.tables.len() - 1].clone();
         if preconditions
             .iter()
-            .any(|(key, asked)| table.get(key).map_or(0, |(own, _)| *own) != *asked)
+            .any(|(key, expected)| table.get(key).map_or(0, |(own, _)| *own) != *expected)
         {
             return (Kind::Fail, op.clone());
         }
@@ -367,7 +368,8 @@ impl Model<'_> {
         }
     }
 
-    /// Ends what is under way, heals all, and has a write and a read of everything at each node.
+    /// Completes all operations in flight, heals all faults, and ends with a write and a full read
+    /// at each node.
     fn finish(&mut self) {
         for at in 0..CLIENTS {
             while self.clients[at].now.is_some() {
@@ -388,7 +390,7 @@ impl Model<'_> {
                 self.add(Process::Nemesis, Kind::Ok, None, op);
             }
         }
-        let write = self.ask_write(0, &[0]);
+        let write = self.next_write(0, &[0]);
         let write = match write {
             Op::Write { writes, .. } => Op::Write {
                 writes,
@@ -405,7 +407,7 @@ impl Model<'_> {
                     node,
                     Op::Request {
                         key: 0,
-                        answer: None,
+                        response: None,
                     },
                 );
             }
@@ -433,10 +435,14 @@ impl Model<'_> {
         self.add(process, kind, Some(node), done);
     }
 
-    /// Each event is ten milliseconds after the one before it.
+    /// Appends an event, ten milliseconds after the previous one.
     fn add(&mut self, process: Process, kind: Kind, node: Option<u32>, op: Op) {
         let index = self.events.len() as u64;
-        let op = if kind == Kind::Ok { op } else { asked(&op) };
+        let op = if kind == Kind::Ok {
+            op
+        } else {
+            invocation(&op)
+        };
         self.events.push(Event {
             index,
             time: index * 10_000_000,

@@ -1,16 +1,16 @@
-//! Lies: changes of a correct history that make it one which no correct gateway gives.
+//! Mutations that turn a correct history into one that no correct gateway could produce.
 
 use std::collections::BTreeMap;
 
 use crate::check::effect::Effects;
 use crate::check::operation::{Operation, pair};
-use crate::history::{Answered, Event, Kind, Op, Polled, Read, ReadAll, Written};
+use crate::history::{Event, Kind, Op, Polled, ProxyResponse, Read, ReadAll, Written};
 
-/// A lie, told about one of the events that allow it. False where none does.
-type Lie = fn(&mut [Event], usize) -> bool;
+/// A function that mutates one suitable event. It returns false if no event is suitable.
+type Mutation = fn(&mut [Event], usize) -> bool;
 
-/// Each with the invariants that it breaks for certain.
-pub(super) const ALL: &[(&str, &[&str], Lie)] = &[
+/// All mutations, each with the invariants that it is certain to violate.
+pub(super) const ALL: &[(&str, &[&str], Mutation)] = &[
     (
         "a read is answered from before an acknowledged write",
         &["I2"],
@@ -45,7 +45,7 @@ pub(super) const ALL: &[(&str, &[&str], Lie)] = &[
         other_backend,
     ),
     ("a retry takes effect again", &["I9"], twice),
-    ("a request fails at a node that is up", &["I6"], no_answer),
+    ("a request fails at a node that is up", &["I6"], no_response),
     (
         "no node answers a read after the last fault",
         &["I8"],
@@ -53,8 +53,12 @@ pub(super) const ALL: &[(&str, &[&str], Lie)] = &[
     ),
 ];
 
-/// Changes one of the events that `change` accepts, beginning with the one chosen.
-fn tell(events: &mut [Event], choice: usize, mut change: impl FnMut(&mut Event) -> bool) -> bool {
+/// Applies `change` to the first event that it accepts, starting the search at `choice`.
+fn mutate_one(
+    events: &mut [Event],
+    choice: usize,
+    mut change: impl FnMut(&mut Event) -> bool,
+) -> bool {
     let count = events.len().max(1);
     (0..count).any(|at| {
         events
@@ -63,10 +67,10 @@ fn tell(events: &mut [Event], choice: usize, mut change: impl FnMut(&mut Event) 
     })
 }
 
-/// For each event the greatest revision that was answered before its operation began.
+/// Maps each completion event to the highest revision returned before its operation began.
 fn floors(events: &[Event]) -> BTreeMap<u64, u64> {
     let (operations, _) = pair(events);
-    let answered = |operation: &&Operation<'_>| {
+    let completion = |operation: &&Operation<'_>| {
         let revision = match operation.op() {
             Op::Read {
                 seen: Some(seen), ..
@@ -80,7 +84,7 @@ fn floors(events: &[Event]) -> BTreeMap<u64, u64> {
     };
     let mut ends: Vec<(u64, u64)> = operations
         .iter()
-        .filter_map(|operation| answered(&operation))
+        .filter_map(|operation| completion(&operation))
         .collect();
     ends.sort_unstable();
     let floor = |begin: u64| {
@@ -98,7 +102,7 @@ fn floors(events: &[Event]) -> BTreeMap<u64, u64> {
 
 fn stale_read(events: &mut [Event], choice: usize) -> bool {
     let floors = floors(events);
-    tell(events, choice, |event| match &mut event.op {
+    mutate_one(events, choice, |event| match &mut event.op {
         Op::Read {
             seen: Some(seen), ..
         } if floors.get(&event.index).is_some_and(|floor| *floor > 0) => {
@@ -109,7 +113,7 @@ fn stale_read(events: &mut [Event], choice: usize) -> bool {
     })
 }
 
-/// The last acknowledged write of routes 2 and 3, and whatever came after it there, are gone from the end of the history on.
+/// Removes the last acknowledged write of routes 2 and 3, and any later ones, from the final reads.
 fn lost_write(events: &mut [Event], _: usize) -> bool {
     let acknowledged = events.iter().rev().find_map(|event| match &event.op {
         Op::Write {
@@ -141,7 +145,7 @@ fn lost_write(events: &mut [Event], _: usize) -> bool {
 
 fn failed_write(events: &mut [Event], choice: usize) -> bool {
     let seen: Vec<u64> = values_seen(events);
-    tell(events, choice, |event| match &mut event.op {
+    mutate_one(events, choice, |event| match &mut event.op {
         Op::Write {
             writes,
             made,
@@ -173,7 +177,7 @@ fn values_seen(events: &[Event]) -> Vec<u64> {
 
 fn repeated_revision(events: &mut [Event], choice: usize) -> bool {
     let mut first = None;
-    tell(events, choice, |event| match (&mut event.op, first) {
+    mutate_one(events, choice, |event| match (&mut event.op, first) {
         (
             Op::Write {
                 made: Some(Written { revision, .. }),
@@ -202,13 +206,13 @@ fn repeated_revision(events: &mut [Event], choice: usize) -> bool {
 
 fn half(events: &mut [Event], choice: usize) -> bool {
     let mut before: Option<Vec<Option<(u64, u64)>>> = None;
-    tell(events, choice, |event| match &mut event.op {
+    mutate_one(events, choice, |event| match &mut event.op {
         Op::Read {
             keys,
             seen: Some(Read { items, .. }),
         } if keys.len() == 2 => {
             let now = items.clone();
-            let told = before
+            let mutated = before
                 .as_ref()
                 .filter(|before| before[0] < now[0])
                 .is_some_and(|before| {
@@ -216,14 +220,14 @@ fn half(events: &mut [Event], choice: usize) -> bool {
                     true
                 });
             before = Some(now);
-            told
+            mutated
         }
         _ => false,
     })
 }
 
 fn invented(events: &mut [Event], choice: usize) -> bool {
-    tell(events, choice, |event| match &mut event.op {
+    mutate_one(events, choice, |event| match &mut event.op {
         Op::Read {
             seen: Some(Read { items, .. }),
             ..
@@ -245,7 +249,7 @@ fn wrong_revision(events: &mut [Event], choice: usize) -> bool {
             .flat_map(|effect| effect.writes.iter().map(|(_, value)| *value))
             .collect()
     };
-    tell(events, choice, |event| match &mut event.op {
+    mutate_one(events, choice, |event| match &mut event.op {
         Op::Read {
             seen: Some(Read { items, .. }),
             ..
@@ -262,7 +266,7 @@ fn wrong_revision(events: &mut [Event], choice: usize) -> bool {
 
 fn overlooked(events: &mut [Event], choice: usize) -> bool {
     let at = (0..events.len()).map(|at| (choice + at) % events.len().max(1)).find(|at| {
-        matches!(&events[*at].op, Op::Write { preconditions, made: Some(_), .. } if preconditions.iter().any(|(_, asked)| *asked > 0))
+        matches!(&events[*at].op, Op::Write { preconditions, made: Some(_), .. } if preconditions.iter().any(|(_, expected)| *expected > 0))
     });
     let Some(at) = at else { return false };
     let Op::Write { writes, .. } = events[at].op.clone() else {
@@ -278,7 +282,7 @@ fn overlooked(events: &mut [Event], choice: usize) -> bool {
         {
             preconditions
                 .iter_mut()
-                .for_each(|(_, asked)| *asked = asked.saturating_sub(1));
+                .for_each(|(_, expected)| *expected = expected.saturating_sub(1));
         }
     }
     true
@@ -303,7 +307,7 @@ fn missing(events: &mut [Event], choice: usize) -> bool {
             _ => None,
         })
         .collect();
-    tell(events, choice, |event| match &mut event.op {
+    mutate_one(events, choice, |event| match &mut event.op {
         Op::ReadAll { seen: Some(seen) } if last.get(&event.node) == Some(&event.index) => {
             let place = seen
                 .items
@@ -320,7 +324,7 @@ fn other_digest(events: &mut [Event], choice: usize) -> bool {
         events.iter().filter(|event| matches!(&event.op, Op::Poll { seen: Some(seen) } if seen.revision == revision)).count()
     };
     let all = events.to_vec();
-    tell(events, choice, |event| match &mut event.op {
+    mutate_one(events, choice, |event| match &mut event.op {
         Op::Poll {
             seen: Some(Polled {
                 revision, digest, ..
@@ -352,7 +356,7 @@ fn back(events: &mut [Event], choice: usize) -> bool {
         polled.max().unwrap_or(0)
     };
     let all = events.to_vec();
-    tell(events, choice, |event| {
+    mutate_one(events, choice, |event| {
         let floor = floor(&all, event);
         match &mut event.op {
             Op::Poll { seen: Some(seen) } if floor > 0 => {
@@ -366,11 +370,11 @@ fn back(events: &mut [Event], choice: usize) -> bool {
 
 fn old_value(events: &mut [Event], choice: usize) -> bool {
     let mut before: BTreeMap<u32, u64> = BTreeMap::new();
-    tell(events, choice, |event| match &mut event.op {
+    mutate_one(events, choice, |event| match &mut event.op {
         Op::Request {
             key,
-            answer:
-                Some(Answered {
+            response:
+                Some(ProxyResponse {
                     value: Some(value),
                     backend,
                     ..
@@ -388,10 +392,10 @@ fn old_value(events: &mut [Event], choice: usize) -> bool {
 }
 
 fn other_backend(events: &mut [Event], choice: usize) -> bool {
-    tell(events, choice, |event| match &mut event.op {
+    mutate_one(events, choice, |event| match &mut event.op {
         Op::Request {
-            answer:
-                Some(Answered {
+            response:
+                Some(ProxyResponse {
                     value: Some(value),
                     backend,
                     ..
@@ -435,8 +439,8 @@ fn twice(events: &mut [Event], choice: usize) -> bool {
     true
 }
 
-/// The last operation of all is a request that fails, when all nodes are long up again and nothing changes.
-fn no_answer(events: &mut [Event], _: usize) -> bool {
+/// Replaces the last operation with a failed request, long after the last fault and table change.
+fn no_response(events: &mut [Event], _: usize) -> bool {
     let Some([begin, end, over]) = events.last_chunk_mut() else {
         return false;
     };
@@ -446,7 +450,7 @@ fn no_answer(events: &mut [Event], _: usize) -> bool {
         event.time += 6_000_000_000;
         event.op = Op::Request {
             key: 0,
-            answer: None,
+            response: None,
         };
     }
     true

@@ -1,25 +1,28 @@
-//! The history in Jepsen's form: one map a line, without loss.
+//! Converts histories losslessly to and from Jepsen's format, with one map per line.
 //!
-//! What the tools of others look at has the shape that they expect; all else stands under keys of its own, which they pass over.
+//! The keys that third-party tools read have the shape that those tools expect. All other data is
+//! stored under additional keys, which they ignore.
 //!
 //! | operation | `:f` | `:value` | reader |
 //! |---|---|---|---|
-//! | read of one route | `:read` | `[key value]`, an independent tuple; `[key nil]` where it does not exist, and when asked | Knossos `register` |
+//! | read of one route | `:read` | `[key value]`, an independent tuple; `[key nil]` for a missing route or an invocation | Knossos `register` |
 //! | write of one route | `:write` | `[key value]` | Knossos `register` |
 //! | read of several | `:txn` | `[[:r key value] ...]` | Elle `rw-register` |
 //! | write of several | `:txn` | `[[:w key value] ...]` | Elle `rw-register` |
 //! | read of all | `:read-all` | `[[key revision value] ...]` | |
 //! | poll | `:poll` | `{:revision :digest :life}` | |
 //! | proxied request | `:request` | `[key value]` | |
-//! | membership | `:membership` | what, in words | |
+//! | membership | `:membership` | a description of the change | |
 //! | fault begins, heals | `:fault`, `:heal` | `{:name :nodes :detail}` | |
-//! | the end, the last line | `:end` | `{:verdicts :stalls}` of the run itself, `{:events :crc32c}` of the lines before it | |
+//! | end (last line) | `:end` | the runner's `{:verdicts :stalls}`, and `{:events :crc32c}` of the preceding lines | |
 //!
-//! `:events` is the number of lines before the end, and `:crc32c` the CRC-32C of them all, each with its line feed, as they were written:
-//! a history that lacks some, or has others, is told from the whole one however its lines are numbered.
+//! `:events` is the number of lines before the end event, and `:crc32c` is their CRC-32C as
+//! written, including line feeds. This detects missing or changed lines even if they were
+//! renumbered.
 //!
-//! A precondition is a revision, which no register of Knossos knows: to it a conditional write is a write. The nemesis is `:info` to
-//! Jepsen's tools whatever it does; where in its life the operation is stands in `:phase`.
+//! Knossos registers have no revisions, so Knossos treats a conditional write as a plain write.
+//! Nemesis events always have the type `:info` for Jepsen's tools, and their actual type is stored
+//! in `:phase`.
 
 mod read;
 mod write;
@@ -34,8 +37,8 @@ mod tests {
     use super::*;
     use crate::edn;
     use crate::history::{
-        Answered, Delivery, Event, Kind, Op, Polled, Process, Read, ReadAll, Seal, Stall, WatchEnd,
-        Watched, Written,
+        Delivery, Event, Kind, Op, Polled, Process, ProxyResponse, Read, ReadAll, Seal, Stall,
+        WatchEnd, Watched, Written,
     };
     use crate::test::{Outcome, Verdict};
 
@@ -44,11 +47,11 @@ mod tests {
     }
 
     fn read() -> impl Strategy<Value = Op> {
-        let asked = (
+        let reads = (
             proptest::collection::vec((any::<u32>(), item()), 1..4),
             proptest::option::of(any::<u64>()),
         );
-        asked.prop_map(|(pairs, revision)| {
+        reads.prop_map(|(pairs, revision)| {
             let (keys, items): (Vec<_>, Vec<_>) = pairs.into_iter().unzip();
             Op::Read {
                 keys,
@@ -105,7 +108,7 @@ mod tests {
                 }),
             });
         let texts = (proptest::option::of(".*"), proptest::option::of(".*"));
-        let answer = (
+        let response = (
             any::<u16>(),
             any::<Option<u64>>(),
             any::<Option<u64>>(),
@@ -113,7 +116,7 @@ mod tests {
             any::<u32>(),
         )
             .prop_map(
-                |(status, revision, value, (backend, proxy_status), life)| Answered {
+                |(status, revision, value, (backend, proxy_status), life)| ProxyResponse {
                     status,
                     revision,
                     value,
@@ -122,8 +125,8 @@ mod tests {
                     life,
                 },
             );
-        let request = (any::<u32>(), proptest::option::of(answer))
-            .prop_map(|(key, answer)| Op::Request { key, answer });
+        let request = (any::<u32>(), proptest::option::of(response))
+            .prop_map(|(key, response)| Op::Request { key, response });
         let membership = (".*", any::<Option<u32>>())
             .prop_map(|(change, leaves)| Op::Membership { change, leaves });
         let fault = (".*", any::<Vec<u32>>(), any::<bool>(), ".*").prop_map(
@@ -188,7 +191,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_event_comes_back_as_it_went(written in any_event()) {
+        fn events_round_trip(written in any_event()) {
             let line = of_event(&written).to_string();
             prop_assert!(!line.contains(['\n', '\r']));
             prop_assert_eq!(event(&edn::parse(&line)?)?, written);
@@ -196,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_register_is_what_knossos_reads() {
+    fn register_events_match_the_knossos_format() {
         let mut line = Event {
             index: 3,
             time: 70,
@@ -243,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_an_event_is_refused_with_its_reason() {
+    fn invalid_event_is_rejected_with_a_reason() {
         for (line, problem) in [
             ("{:index 1}", ":time is missing"),
             ("[1 2]", ":index is missing"),

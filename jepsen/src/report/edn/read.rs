@@ -1,15 +1,16 @@
-//! From EDN back to events and tests. All of it comes from a file that anybody may have edited: what is wrong is an error.
+//! Converts EDN to events and tests. The files may have been edited, so invalid input returns an
+//! error.
 
 use crate::edn::Edn;
 use crate::history::{
-    Answered, Delivery, Event, Key, Kind, Op, Polled, Process, Read, ReadAll, Seal, Stall, Value,
-    WatchEnd, Watched, Written,
+    Delivery, Event, Key, Kind, Op, Polled, Process, ProxyResponse, Read, ReadAll, Seal, Stall,
+    Value, WatchEnd, Watched, Written,
 };
 use crate::test::{Outcome, Test, Verdict, Workload};
 
 use super::write::workload_name;
 
-/// Why a map is not an event or not a test.
+/// The reason why a map is not a valid event or test.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Error {
     #[error(":{0} is missing")]
@@ -57,7 +58,7 @@ fn op(line: &Edn) -> Result<Op, Error> {
                 line,
                 vec![(
                     key,
-                    value.ok_or(Error::Wrong("value", "a write of nothing"))?,
+                    value.ok_or(Error::Wrong("value", "a write has no value"))?,
                 )],
             )
         }
@@ -74,10 +75,7 @@ fn op(line: &Edn) -> Result<Op, Error> {
                         to_int("value", revision)?,
                         to_int("value", value)?,
                     )),
-                    _ => Err(Error::Wrong(
-                        "value",
-                        "an item is not of key, revision and value",
-                    )),
+                    _ => Err(Error::Wrong("value", "an item is not [key revision value]")),
                 });
             Ok(Op::ReadAll {
                 seen: Some(ReadAll {
@@ -113,7 +111,10 @@ fn op(line: &Edn) -> Result<Op, Error> {
         "request" => {
             let (key, value) = key_and_value(line)?;
             let Some(status) = optional(line, "status")? else {
-                return Ok(Op::Request { key, answer: None });
+                return Ok(Op::Request {
+                    key,
+                    response: None,
+                });
             };
             let revision = optional(line, "revision")?;
             let backend = text(line, "backend")?;
@@ -121,7 +122,7 @@ fn op(line: &Edn) -> Result<Op, Error> {
             let life = number(line, "life")?;
             Ok(Op::Request {
                 key,
-                answer: Some(Answered {
+                response: Some(ProxyResponse {
                     status,
                     revision,
                     value,
@@ -201,7 +202,7 @@ fn transaction(line: &Edn) -> Result<Op, Error> {
     let mut writes = Vec::new();
     for step in vector("value", required(line, "value")?)? {
         match vector("value", step)? {
-            [Edn::Keyword(what), key, value] if what == "r" => {
+            [Edn::Keyword(action), key, value] if action == "r" => {
                 let value = if *value == Edn::Nil {
                     None
                 } else {
@@ -209,7 +210,7 @@ fn transaction(line: &Edn) -> Result<Op, Error> {
                 };
                 reads.push((to_int("value", key)?, value));
             }
-            [Edn::Keyword(what), key, value] if what == "w" => {
+            [Edn::Keyword(action), key, value] if action == "w" => {
                 writes.push((to_int("value", key)?, to_int("value", value)?))
             }
             _ => {
@@ -223,7 +224,7 @@ fn transaction(line: &Edn) -> Result<Op, Error> {
     match (reads.is_empty(), writes.is_empty()) {
         (false, true) => read(line, reads),
         (true, false) => write(line, writes),
-        (true, true) => Err(Error::Wrong("value", "a transaction of nothing")),
+        (true, true) => Err(Error::Wrong("value", "the transaction is empty")),
         (false, false) => Err(Error::Wrong("value", "reads and writes in one transaction")),
     }
 }
@@ -235,7 +236,7 @@ fn read(line: &Edn, items: Vec<(Key, Option<Value>)>) -> Result<Op, Error> {
     };
     let revisions = vector("revisions", required(line, "revisions")?)?;
     if revisions.len() != items.len() {
-        return Err(Error::Wrong("revisions", "not one a key"));
+        return Err(Error::Wrong("revisions", "expected one revision per key"));
     }
     let items = items
         .iter()
@@ -295,7 +296,7 @@ pub(crate) fn test(map: &Edn) -> Result<Test, Error> {
         .iter()
         .map(|name| match name {
             Edn::Text(name) => Ok(name.clone()),
-            _ => Err(Error::Wrong("nemeses", "not texts")),
+            _ => Err(Error::Wrong("nemeses", "expected strings")),
         });
     let workloads = [
         Workload::Register,
@@ -307,11 +308,11 @@ pub(crate) fn test(map: &Edn) -> Result<Test, Error> {
         Workload::Endpoints,
         Workload::Limits,
     ];
-    let asked = keyword(map, "workload")?;
+    let requested = keyword(map, "workload")?;
     Ok(Test {
         workload: workloads
             .into_iter()
-            .find(|workload| workload_name(*workload) == asked)
+            .find(|workload| workload_name(*workload) == requested)
             .ok_or(Error::Wrong("workload", "not known"))?,
         nemeses: nemeses.collect::<Result<_, _>>()?,
         nodes: number(map, "nodes")?,
@@ -386,7 +387,7 @@ fn text(map: &Edn, name: &'static str) -> Result<Option<String>, Error> {
     match map.get(name) {
         None => Ok(None),
         Some(Edn::Text(text)) => Ok(Some(text.clone())),
-        Some(_) => Err(Error::Wrong(name, "not a text")),
+        Some(_) => Err(Error::Wrong(name, "not a string")),
     }
 }
 

@@ -1,10 +1,10 @@
-//! From events, tests and results to EDN.
+//! Converts events, tests and results to EDN.
 
 use crate::edn::Edn;
 use crate::history::{Delivery, Event, Kind, Op, Process, Stall, WatchEnd};
 use crate::test::{Outcome, Results, Test, Verdict, Workload};
 
-/// One line of `history.edn`.
+/// Builds one line of `history.edn`.
 pub(crate) fn of_event(event: &Event) -> Edn {
     let kind = Edn::keyword(match event.kind {
         Kind::Invoke => "invoke",
@@ -48,7 +48,7 @@ impl Line {
     }
 }
 
-/// `:f` and `:value` of an operation; what has no place there goes into the line after them.
+/// Returns an operation's `:f` and `:value`, and adds its other data to `line`.
 fn of_op(op: &Op, line: &mut Line) -> (&'static str, Edn) {
     match op {
         Op::Read { keys, seen } => {
@@ -152,15 +152,15 @@ fn of_op(op: &Op, line: &mut Line) -> (&'static str, Edn) {
                 Edn::vector(watched.deliveries.iter().map(of_delivery)),
             )
         }
-        Op::Request { key, answer } => {
-            if let Some(answer) = answer {
-                line.put("status", answer.status);
-                line.put("revision", answer.revision);
-                line.put("backend", answer.backend.as_deref());
-                line.put("proxy-status", answer.proxy_status.as_deref());
-                line.put("life", answer.life);
+        Op::Request { key, response } => {
+            if let Some(response) = response {
+                line.put("status", response.status);
+                line.put("revision", response.revision);
+                line.put("backend", response.backend.as_deref());
+                line.put("proxy-status", response.proxy_status.as_deref());
+                line.put("life", response.life);
             }
-            let value = answer.as_ref().and_then(|answer| answer.value);
+            let value = response.as_ref().and_then(|response| response.value);
             ("request", Edn::Vector(vec![(*key).into(), value.into()]))
         }
         Op::Membership { change, leaves } => {
@@ -219,11 +219,11 @@ fn pair(key: u32, number: u64) -> Edn {
     Edn::Vector(vec![key.into(), number.into()])
 }
 
-fn step(what: &str, key: u32, value: Option<u64>) -> Edn {
-    Edn::Vector(vec![Edn::keyword(what), key.into(), value.into()])
+fn step(action: &str, key: u32, value: Option<u64>) -> Edn {
+    Edn::Vector(vec![Edn::keyword(action), key.into(), value.into()])
 }
 
-/// `test.edn`: what was asked for.
+/// Builds `test.edn`, which contains the test's parameters.
 pub(crate) fn of_test(test: &Test) -> Edn {
     Edn::map([
         ("workload", Edn::keyword(workload_name(test.workload))),
@@ -239,7 +239,8 @@ pub(crate) fn of_test(test: &Test) -> Edn {
     ])
 }
 
-/// `results.edn`: Jepsen's `:valid?`, a verdict an invariant, the numbers, and how to see it again.
+/// Builds `results.edn`, with Jepsen's `:valid?`, the verdicts, the statistics and the replay
+/// command.
 pub(crate) fn of_results(test: &Test, results: &Results) -> Edn {
     let valid = match crate::check::overall(results) {
         Outcome::Pass => true.into(),
@@ -260,7 +261,7 @@ pub(crate) fn of_results(test: &Test, results: &Results) -> Edn {
     ])
 }
 
-/// Verdicts by their names.
+/// Builds a map of verdicts by name.
 fn of_verdicts(verdicts: &[Verdict]) -> Edn {
     let verdicts = verdicts.iter().map(|verdict| {
         let valid = match verdict.outcome {
@@ -280,7 +281,7 @@ fn of_verdicts(verdicts: &[Verdict]) -> Edn {
     Edn::Map(verdicts.collect())
 }
 
-/// A workload's name, as on the command line.
+/// Returns a workload's command-line name.
 pub(crate) fn workload_name(workload: Workload) -> &'static str {
     match workload {
         Workload::Register => "register",

@@ -1,4 +1,4 @@
-//! Answers, and what they say about an operation.
+//! Parses HTTP responses and classifies the outcome of operations.
 
 use reqwest::StatusCode;
 use reqwest::header::HeaderMap;
@@ -7,25 +7,25 @@ use serde_json::Value as Json;
 use crate::history::{Key, Kind, Read, ReadAll, Written};
 use crate::routes;
 
-/// A complete answer.
+/// A complete HTTP response.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct ClientResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
-    /// Null where it is not JSON.
+    /// The JSON body, or null if the body is not JSON.
     pub(crate) body: Json,
 }
 
-/// No answer, or none of use.
+/// A request that got no usable response.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    /// Nothing was sent: no connection came to be.
+    /// True if the connection failed, so the request was never sent.
     pub(crate) unsent: bool,
     pub(crate) text: String,
 }
 
 impl Failure {
-    /// It may have been sent.
+    /// Creates a failure for a request that may have been sent.
     pub(crate) fn unknown(text: impl Into<String>) -> Failure {
         Failure {
             unsent: false,
@@ -33,7 +33,7 @@ impl Failure {
         }
     }
 
-    /// What became of a request that ended with this error.
+    /// Converts an HTTP client error, including its causes.
     pub(crate) fn of(error: &reqwest::Error) -> Failure {
         let mut text = error.to_string();
         let mut source = std::error::Error::source(error);
@@ -48,18 +48,18 @@ impl Failure {
     }
 }
 
-impl Answer {
-    /// A header's text.
+impl ClientResponse {
+    /// Returns a header's value as text.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// The revision that it was answered at.
+    /// Returns the revision in the `raftgate-revision` header.
     pub(crate) fn revision(&self) -> Option<u64> {
         self.header("raftgate-revision")?.parse().ok()
     }
 
-    /// The body of a success.
+    /// Returns the body, or an error if the status is not a success.
     pub(crate) fn success(&self) -> Result<&Json, Failure> {
         if self.status.is_success() {
             Ok(&self.body)
@@ -68,7 +68,8 @@ impl Answer {
         }
     }
 
-    /// The routes of one key or one pair; a 404 says that the one key does not exist.
+    /// Parses the response to a read of one route or a pair. For a single route, 404 means that it
+    /// does not exist.
     pub(crate) fn read(&self, keys: &[Key]) -> Result<Read, Failure> {
         let revision = self.revision();
         let found: Vec<Json> = match (self.status, keys) {
@@ -80,7 +81,7 @@ impl Answer {
                 .unwrap_or_default(),
         };
         let revision = revision.ok_or_else(|| {
-            Failure::unknown(format!("an answer without a revision: {}", self.problem()))
+            Failure::unknown(format!("the response has no revision: {}", self.problem()))
         })?;
         let found = items(&found)?;
         let of_key = |key: &Key| {
@@ -95,12 +96,13 @@ impl Answer {
         })
     }
 
-    /// All routes, which must all be in this one answer.
+    /// Parses the response to a read of all routes, which must fit in one page.
     pub(crate) fn read_all(&self) -> Result<ReadAll, Failure> {
         let page = self.success()?;
         if page["continue"].is_string() {
             return Err(Failure::unknown(
-                "the routes do not fit into one page, and two are not one revision",
+                "the routes do not fit in one page, and separate pages may have different \
+                 revisions",
             ));
         }
         let listed = page["items"].as_array().zip(self.revision());
@@ -115,7 +117,7 @@ impl Answer {
         })
     }
 
-    /// Status and words, for the history.
+    /// Formats the status and problem detail for the history.
     fn problem(&self) -> String {
         format!(
             "{}: {}",
@@ -133,36 +135,39 @@ fn items(resources: &[Json]) -> Result<Vec<routes::Item>, Failure> {
     resources.iter().map(read).collect()
 }
 
-/// What became of a write.
+/// Classifies the outcome of a write, and returns it with the result or the error text.
 pub(crate) fn judge_write(
-    answer: Result<Answer, Failure>,
+    response: Result<ClientResponse, Failure>,
 ) -> (Kind, Option<Written>, Option<String>) {
-    let answer = match answer {
-        Ok(answer) => answer,
+    let response = match response {
+        Ok(response) => response,
         Err(Failure { unsent: true, text }) => return (Kind::Fail, None, Some(text)),
         Err(Failure {
             unsent: false,
             text,
         }) => return (Kind::Info, None, Some(text)),
     };
-    if answer.status.is_success() {
-        let made = answer.body["revision"]
+    if response.status.is_success() {
+        let made = response.body["revision"]
             .as_u64()
-            .zip(answer.body["changed"].as_bool());
+            .zip(response.body["changed"].as_bool());
         return match made {
             Some((revision, changed)) => (Kind::Ok, Some(Written { revision, changed }), None),
             None => (
                 Kind::Info,
                 None,
-                Some(format!("a success without a revision: {}", answer.body)),
+                Some(format!(
+                    "a successful response has no revision: {}",
+                    response.body
+                )),
             ),
         };
     }
-    let kind = match answer.body["outcome"].as_str() {
+    let kind = match response.body["outcome"].as_str() {
         Some("notApplied") => Kind::Fail,
         _ => Kind::Info,
     };
-    (kind, None, Some(answer.problem()))
+    (kind, None, Some(response.problem()))
 }
 
 #[cfg(test)]
@@ -171,12 +176,12 @@ mod tests {
 
     use super::*;
 
-    fn answer(status: u16, body: Json) -> Answer {
+    fn response(status: u16, body: Json) -> ClientResponse {
         let headers = HeaderMap::from_iter([(
             reqwest::header::HeaderName::from_static("raftgate-revision"),
             reqwest::header::HeaderValue::from_static("7"),
         )]);
-        Answer {
+        ClientResponse {
             status: StatusCode::from_u16(status).unwrap(),
             headers,
             body,
@@ -184,29 +189,29 @@ mod tests {
     }
 
     #[test]
-    fn only_a_certain_no_is_a_failure() {
+    fn write_fails_only_if_definitely_not_applied() {
         let cases = [
             (
-                Ok(answer(200, json!({"revision": 4, "changed": true}))),
+                Ok(response(200, json!({"revision": 4, "changed": true}))),
                 Kind::Ok,
             ),
             (
-                Ok(answer(201, json!({"revision": 4, "changed": true}))),
+                Ok(response(201, json!({"revision": 4, "changed": true}))),
                 Kind::Ok,
             ),
-            (Ok(answer(200, json!({}))), Kind::Info),
+            (Ok(response(200, json!({}))), Kind::Info),
             (
-                Ok(answer(412, json!({"outcome": "notApplied"}))),
+                Ok(response(412, json!({"outcome": "notApplied"}))),
                 Kind::Fail,
             ),
             (
-                Ok(answer(503, json!({"outcome": "notApplied"}))),
+                Ok(response(503, json!({"outcome": "notApplied"}))),
                 Kind::Fail,
             ),
-            (Ok(answer(503, json!({"outcome": "unknown"}))), Kind::Info),
-            (Ok(answer(504, json!({"outcome": "unknown"}))), Kind::Info),
-            (Ok(answer(500, Json::Null)), Kind::Info),
-            (Ok(answer(503, Json::Null)), Kind::Info),
+            (Ok(response(503, json!({"outcome": "unknown"}))), Kind::Info),
+            (Ok(response(504, json!({"outcome": "unknown"}))), Kind::Info),
+            (Ok(response(500, Json::Null)), Kind::Info),
+            (Ok(response(503, Json::Null)), Kind::Info),
             (
                 Err(Failure {
                     unsent: true,
@@ -220,7 +225,7 @@ mod tests {
             let words = format!("{given:?}");
             assert_eq!(judge_write(given).0, kind, "{words}");
         }
-        let made = judge_write(Ok(answer(200, json!({"revision": 4, "changed": false})))).1;
+        let made = judge_write(Ok(response(200, json!({"revision": 4, "changed": false})))).1;
         assert_eq!(
             made,
             Some(Written {
@@ -231,8 +236,8 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_route_is_an_answer_and_a_second_page_is_none() {
-        let missing = answer(404, json!({"detail": "no such route"}))
+    fn missing_route_is_a_result_but_a_second_page_is_an_error() {
+        let missing = response(404, json!({"detail": "no such route"}))
             .read(&[3])
             .unwrap();
         assert_eq!(
@@ -242,16 +247,16 @@ mod tests {
                 items: vec![None]
             }
         );
-        assert!(answer(503, json!({})).read(&[3]).is_err());
+        assert!(response(503, json!({})).read(&[3]).is_err());
         let route = json!({"name": routes::name(3), "revision": 5, "spec": routes::spec(3, 11)});
-        let pair = answer(200, json!({"items": [route]}))
+        let pair = response(200, json!({"items": [route]}))
             .read(&[2, 3])
             .unwrap();
         assert_eq!(pair.items, [None, Some((5, 11))]);
         let page = json!({"items": [route], "continue": "x"});
-        assert!(answer(200, page).read_all().is_err());
+        assert!(response(200, page).read_all().is_err());
         assert_eq!(
-            answer(200, json!({"items": [route]}))
+            response(200, json!({"items": [route]}))
                 .read_all()
                 .unwrap()
                 .items,

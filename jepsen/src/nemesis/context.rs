@@ -1,4 +1,5 @@
-//! What all faults of a test share: the cluster and its clients, the time for faults, and what is to be said of them at the end.
+//! The state that all faults of a test share: the cluster, the stop signal, and notes for the
+//! report.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,65 +9,65 @@ use super::act::FaultError;
 use super::kind::Fault;
 use crate::workload::TestContext;
 
-/// What all faults of a test share. Cloning shares it.
+/// The context in which faults run. Clones share the same state.
 #[derive(Debug, Clone)]
 pub(crate) struct FaultContext {
-    pub(crate) scene: TestContext,
+    pub(crate) test: TestContext,
     notes: Arc<Mutex<Notes>>,
     crashes: Arc<AtomicUsize>,
 }
 
-/// What is to be said about the faults at the end.
+/// Notes about the faults, for the final report.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Notes {
-    /// Fault and reason.
+    /// The faults that could not be injected, with the reasons.
     pub(crate) not_injectable: Vec<(Fault, String)>,
-    /// What the gateway did and must not do.
+    /// Descriptions of incorrect gateway behaviour.
     pub(crate) wrong: Vec<String>,
-    /// Nodes that ended by themselves, with their last words.
+    /// Unexpected node exits, with their last log lines.
     pub(crate) ended: Vec<String>,
-    /// Other things worth a line.
+    /// Other observations, such as faults that had no effect.
     pub(crate) seen: Vec<String>,
 }
 
 impl FaultContext {
-    /// Nothing is broken yet. `scene.stop` ends the faults, not the clients.
-    pub(crate) fn new(scene: TestContext) -> FaultContext {
-        let crashes = Arc::new(AtomicUsize::new(scene.seed as usize));
+    /// Creates a context. The stop signal of the test context ends the faults, but not the clients.
+    pub(crate) fn new(test: TestContext) -> FaultContext {
+        let crashes = Arc::new(AtomicUsize::new(test.seed as usize));
         FaultContext {
-            scene,
+            test,
             notes: Arc::default(),
             crashes,
         }
     }
 
-    /// Whether the time for faults is over.
+    /// Returns true if the fault phase has ended.
     pub(crate) fn is_over(&self) -> bool {
-        *self.scene.stop.borrow()
+        *self.test.stop.borrow()
     }
 
-    /// Waits until so long after the test's beginning, or until the time for faults is over.
+    /// Waits until `at` after the start of the test, or until the fault phase ends.
     pub(crate) async fn wait_until(&self, at: Duration) {
-        self.sleep(at.saturating_sub(self.scene.recorder.elapsed()))
+        self.sleep(at.saturating_sub(self.test.recorder.elapsed()))
             .await;
     }
 
-    /// Waits so long, or until the time for faults is over.
+    /// Waits for `length`, or until the fault phase ends.
     pub(super) async fn sleep(&self, length: Duration) {
-        let mut stop = self.scene.stop.clone();
+        let mut stop = self.test.stop.clone();
         let _ = tokio::time::timeout(length, stop.wait_for(|stop| *stop)).await;
     }
 
-    /// Counts the crash points that were tried, from the seed on.
+    /// Returns the next crash point number. The count starts at the seed.
     pub(crate) fn next_crash(&self) -> usize {
         self.crashes.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Keeps what went wrong for the end.
-    pub(crate) fn note(&self, fault: Fault, trouble: &FaultError) {
+    /// Records a fault's error for the final report.
+    pub(crate) fn note(&self, fault: Fault, error: &FaultError) {
         let mut notes = self.notes.lock().unwrap_or_else(PoisonError::into_inner);
-        let text = format!("{}: {trouble}", fault.name());
-        match trouble {
+        let text = format!("{}: {error}", fault.name());
+        match error {
             FaultError::NotInjectable(reason) => {
                 let refusal = (fault, reason.clone());
                 if !notes.not_injectable.contains(&refusal) {
@@ -79,7 +80,7 @@ impl FaultContext {
         }
     }
 
-    /// What was kept.
+    /// Returns the notes recorded so far.
     pub(crate) fn notes(&self) -> Notes {
         self.notes
             .lock()
