@@ -1,4 +1,4 @@
-//! Compiles `proto/` with protox, a protobuf compiler in Rust, so that no `protoc` has to be installed.
+//! Compiles `proto/` with protox, a protobuf compiler written in Rust, so `protoc` is not needed.
 
 use std::error::Error;
 

@@ -1,8 +1,10 @@
-//! How many files the process may have open.
+//! Manages the process's limit on open file descriptors.
 //!
-//! Every connection is one. A process that has as many as the system allows can open no other, be it the log's next file, and then its Raft side
-//! ends: so clients must not take the last ones. What is opened gets the least number that is free (POSIX 2.6), so that the number of a new
-//! socket says how many are taken at least.
+//! Every connection uses a descriptor. A process at its limit cannot open any file, not even the
+//! next Raft log file, which would stop Raft. Proxied connections must therefore leave a reserve.
+//!
+//! A new descriptor always gets the lowest free number (POSIX 2.6), so a new socket's number is a
+//! lower bound on the descriptors in use.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
@@ -10,20 +12,21 @@ use std::sync::atomic::{AtomicI32, Ordering};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// More are not asked for: some systems allow a billion.
+/// The highest limit that the process requests. Some systems allow a billion.
 const FILES_MAX: u64 = 1024 * 1024;
-/// What is kept for everything but proxied connections, unless a quarter of all is less.
-const KEPT_MAX: usize = 4096;
+/// The maximum number of descriptors reserved for uses other than proxied connections. The reserve
+/// is at most a quarter of the limit.
+const RESERVED_MAX: usize = 4096;
 
-/// The first number that no proxied connection may have.
+/// The lowest descriptor number that proxied connections must not use.
 static END: AtomicI32 = AtomicI32::new(RawFd::MAX);
 
-/// Raises the limit of the process as far as it may, as servers do whose connections are many, and keeps a part of it. Gives the number of connections
-/// that clients may have.
+/// Raises the process's descriptor limit as far as allowed, and reserves part of it. Returns the
+/// maximum number of client connections.
 ///
 /// # Errors
 ///
-/// The system does not let the process have what it says that it may have.
+/// Returns an error if the system refuses to raise the soft limit.
 pub fn raise_limit() -> io::Result<usize> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let wanted = maximum
@@ -42,29 +45,31 @@ pub fn raise_limit() -> io::Result<usize> {
     let end = usize::try_from(wanted).unwrap_or(usize::MAX) - kept();
     let end = RawFd::try_from(end).unwrap_or(RawFd::MAX);
     END.store(end, Ordering::Relaxed);
-    Ok(usize::try_from(of_clients(end)).unwrap_or(0))
+    Ok(usize::try_from(client_share(end)).unwrap_or(0))
 }
 
-/// How many files no proxied connection takes.
+/// Returns the number of descriptors that proxied connections must leave free.
 pub fn kept() -> usize {
     getrlimit(Resource::Nofile)
         .current
-        .map_or(KEPT_MAX, |limit| {
-            usize::try_from(limit / 4).map_or(KEPT_MAX, |kept| kept.min(KEPT_MAX))
+        .map_or(RESERVED_MAX, |limit| {
+            usize::try_from(limit / 4).map_or(RESERVED_MAX, |kept| kept.min(RESERVED_MAX))
         })
 }
 
-/// Whether a connection to a backend must do without this socket, for what is left is kept for others.
+/// Returns true if a backend connection must not use this socket, because its descriptor is in the
+/// reserve.
 pub fn is_kept(socket: &impl AsFd) -> bool {
     socket.as_fd().as_raw_fd() >= END.load(Ordering::Relaxed)
 }
 
-/// The same for a connection of a client, which is of no use if there is none left to a backend.
+/// Returns true if a client connection must not use this socket. Clients have a lower limit, which
+/// leaves descriptors for their backend connections.
 pub fn is_kept_from_clients(socket: &impl AsFd) -> bool {
-    socket.as_fd().as_raw_fd() >= of_clients(END.load(Ordering::Relaxed))
+    socket.as_fd().as_raw_fd() >= client_share(END.load(Ordering::Relaxed))
 }
 
-/// Three quarters of what proxied connections may take.
-fn of_clients(end: RawFd) -> RawFd {
+/// Returns the clients' share of the descriptors for proxied connections, which is three quarters.
+fn client_share(end: RawFd) -> RawFd {
     end - end / 4
 }

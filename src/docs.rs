@@ -1,5 +1,5 @@
-//! Tests that the manual under `docs/` names what the code has: keys, calls, fields, metrics and commands. Its examples must parse, and its
-//! links must lead somewhere.
+//! Tests that the manual in `docs/` covers the configuration keys, API calls, fields, metrics and
+//! commands in the code. Its examples must parse, and its links must resolve.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -23,7 +23,7 @@ fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// All pages of the repository.
+/// Returns the paths of the repository's Markdown pages.
 fn pages() -> Vec<PathBuf> {
     let folders = ["", "docs", "benches", "jepsen"].map(|folder| root().join(folder));
     let files = folders
@@ -37,7 +37,7 @@ fn pages() -> Vec<PathBuf> {
     pages
 }
 
-/// The string literals of the lists that begin with `begin` in a source text.
+/// Returns the string literals in each list that starts with `begin` in a source text.
 fn names_after<'t>(text: &'t str, begin: &str) -> impl Iterator<Item = &'t str> {
     let lists = text
         .split(begin)
@@ -46,7 +46,7 @@ fn names_after<'t>(text: &'t str, begin: &str) -> impl Iterator<Item = &'t str> 
     lists.flat_map(|(list, _)| list.split('"').skip(1).step_by(2))
 }
 
-/// Blocks of one language: the line where each begins, and its text.
+/// Returns the first line number and the text of each code block in `language`.
 fn blocks(page: &str, language: &str) -> Vec<(usize, String)> {
     let mut blocks = Vec::new();
     let mut open = None;
@@ -57,7 +57,7 @@ fn blocks(page: &str, language: &str) -> Vec<(usize, String)> {
             (Some(_), Some(_)) => {
                 blocks.extend(
                     open.take()
-                        .filter(|(_, is_meant, _)| *is_meant)
+                        .filter(|(_, matches_language, _)| *matches_language)
                         .map(|(number, _, text)| (number, text)),
                 );
             }
@@ -68,7 +68,7 @@ fn blocks(page: &str, language: &str) -> Vec<(usize, String)> {
     blocks
 }
 
-/// The anchor that a heading gets.
+/// Returns the link anchor for a heading.
 fn anchor(heading: &str) -> String {
     let kept = heading
         .trim()
@@ -85,7 +85,7 @@ fn anchor(heading: &str) -> String {
 }
 
 #[test]
-fn links_lead_somewhere() {
+fn links_resolve() {
     for page in pages() {
         let text = fs::read_to_string(&page).unwrap();
         for link in text
@@ -158,7 +158,7 @@ fn every_configuration_key_has_its_line() {
         let last = name.split(['.', '[']).next_back().unwrap_or(name);
         assert!(
             keys.contains(last),
-            "docs/configuration.md has the key {name}, and the code has not"
+            "docs/configuration.md documents the key {name}, which is not in the code"
         );
     }
 }
@@ -280,7 +280,7 @@ fn every_field_of_a_resource_is_explained() {
         let text = fs::read_to_string(&path).unwrap();
         let text = text.split("#[cfg(test)]").next().unwrap();
         for begin in ["object(&[", "let served = [", "let fields = ["] {
-            // Those of the stored form of a secret are for nodes alone.
+            // The fields of a secret's stored form are internal to the nodes.
             for name in names_after(text, begin).filter(|name| !matches!(*name, "sealed" | "keyId"))
             {
                 count += 1;
@@ -315,20 +315,20 @@ fn examples_parse() {
                     continue;
                 };
                 resources += 1;
-                let faults = match kind.parse::<Kind>().unwrap() {
+                let errors = match kind.parse::<Kind>().unwrap() {
                     Kind::Route => parse_route(&value["spec"]).err(),
                     Kind::GrpcRoute => parse_grpc_route(&value["spec"]).err(),
                     Kind::Service => parse_service(&value["spec"]).err(),
                     Kind::Discovery => parse_discovery(&value["spec"]).err(),
                     Kind::Policy => parse_policy(&value["spec"]).err(),
                     Kind::Consumer => parse_consumer(&value["spec"]).err(),
-                    // The page leaves the certificate's text out.
+                    // The page omits the certificate's text.
                     Kind::Certificate => parse_certificate(&value["spec"])
                         .err()
                         .filter(|_| !document.contains("...")),
                     other => panic!("{}:{line}: {other:?}", page.display()),
                 };
-                assert!(faults.is_none(), "{}:{line}: {faults:?}", page.display());
+                assert!(errors.is_none(), "{}:{line}: {errors:?}", page.display());
             }
         }
     }

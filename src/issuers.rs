@@ -1,8 +1,9 @@
-//! Fetches the keys that tokens of callers are verified with, beside the traffic.
+//! Fetches the keys that verify callers' tokens, in the background.
 //!
-//! Each node does so for itself: keys are public, and a node that is cut off from the others still has to know them. They are fetched when a policy names
-//! the issuer, every five minutes, and at once if a token names a key that is not known. If fetching fails, the last ones stay good for a day. They are kept in the
-//! data directory, so that a start needs no issuer.
+//! Each node fetches its own keys, because they are public and a partitioned node still needs them.
+//! Keys are fetched when a policy first names the issuer, every five minutes, and immediately if a
+//! token names an unknown key. If fetching fails, the last keys remain valid for a day. They are
+//! cached in the data directory, so that a node can start while an issuer is unreachable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -26,33 +27,33 @@ use crate::policy::{IssuerKeys, KeySet};
 use crate::table::{Live, ServiceId};
 use crate::upstream::{Connector, HttpClient};
 
-/// Between two fetches, with up to a tenth more.
+/// The interval between fetches, before up to 10% of jitter is added.
 const INTERVAL: Duration = Duration::from_secs(300);
-/// After one that failed.
+/// The delay before retrying a failed fetch.
 const RETRY: Duration = Duration::from_secs(10);
-/// Between two looks at the table.
-const LOOK: Duration = Duration::from_secs(1);
-/// Of one response.
+/// The interval between checks of the table for new issuers.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The timeout for one HTTP request.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 const REDIRECTS_MAX: usize = 3;
 
-/// What fetching keys stands on.
+/// The background task that fetches the keys of token issuers.
 #[derive(Debug)]
 pub struct Issuers {
-    /// Has the policies that name issuers.
+    /// The live table, whose policies name the issuers.
     pub live: Arc<Live>,
-    /// Takes the keys.
+    /// The store that receives the fetched keys.
     pub keys: Arc<IssuerKeys>,
     /// This node's metrics.
     pub metrics: Metrics,
 }
 
-/// Keys as they are kept in a file.
+/// An issuer's keys in the cache file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Stored {
-    /// Seconds since 1970.
+    /// The time of the fetch, in seconds since the Unix epoch.
     fetched_at: u64,
     jwks: Value,
 }
@@ -60,7 +61,7 @@ struct Stored {
 type File = BTreeMap<String, Stored>;
 
 impl Issuers {
-    /// Fetches until it is dropped. `file` keeps the keys.
+    /// Fetches keys until the future is dropped, and caches them in `file`.
     pub async fn follow(self, file: PathBuf) {
         let mut stored = read(&file);
         let mut due: BTreeMap<KeySource, Instant> = BTreeMap::new();
@@ -80,7 +81,7 @@ impl Issuers {
                     .retain(|source| wanted.contains(source) || source.url().is_none());
                 for source in wanted {
                     due.entry(source.clone()).or_insert_with(|| {
-                        self.recall(&source, &stored);
+                        self.load_cached(&source, &stored);
                         Instant::now()
                     });
                 }
@@ -91,12 +92,12 @@ impl Issuers {
                 }
             }
             for (source, next) in due.iter_mut().filter(|(_, next)| **next <= Instant::now()) {
-                // Until it is done. Whatever comes of it, there is another time.
+                // Schedule the next fetch now, so that this one is not started again while it runs.
                 *next = Instant::now() + INTERVAL.mul_f64(1.0 + fastrand::f64() / 10.0);
                 running.spawn(fetch(source.clone(), Arc::clone(&self.live)));
             }
             tokio::select! {
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
                 _ = asking.changed() => {}
                 Some(Ok((source, fetched))) = running.join_next() => {
                     let is_new = self.take(&source, fetched, &mut stored);
@@ -110,8 +111,8 @@ impl Issuers {
         }
     }
 
-    /// Takes the keys that were fetched before this node started.
-    fn recall(&self, source: &KeySource, stored: &File) {
+    /// Loads a source's keys from the cache file's contents.
+    fn load_cached(&self, source: &KeySource, stored: &File) {
         let Some(known) = stored.get(&stored_name(source)) else {
             return;
         };
@@ -121,7 +122,7 @@ impl Issuers {
         }
     }
 
-    /// Takes what was fetched. False: nothing was.
+    /// Stores the result of a fetch. Returns false if the fetch failed or the keys are invalid.
     fn take(&self, source: &KeySource, fetched: Result<Value, String>, stored: &mut File) -> bool {
         let url = source.url().unwrap_or_default();
         let now = SystemTime::now();
@@ -142,14 +143,15 @@ impl Issuers {
                 true
             }
             Err(reason) => {
-                tracing::warn!(%url, reason, "the keys of a token issuer were not fetched");
+                tracing::warn!(%url, reason, "failed to fetch the keys of a token issuer");
                 false
             }
         }
     }
 }
 
-/// Returns the name of a source in the file. Keys are not reused with other TLS settings.
+/// Returns a source's name in the cache file. It includes the TLS settings, so that keys are not
+/// reused if those change.
 fn stored_name(source: &KeySource) -> String {
     let url = source.url().unwrap_or_default();
     source
@@ -157,7 +159,8 @@ fn stored_name(source: &KeySource) -> String {
         .map_or_else(|| url.clone(), |tls| format!("{url} {}", tls.digest))
 }
 
-/// What was kept. Without a file, or with one that cannot be read, the issuers are asked.
+/// Reads the cache file. A missing or invalid file counts as empty, because the keys can be fetched
+/// again.
 fn read(file: &Path) -> File {
     let text = std::fs::read(file).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
@@ -168,7 +171,7 @@ fn write(file: &Path, stored: &File) {
     let text = serde_json::to_vec(stored).unwrap_or_default();
     let written = std::fs::write(&part, text).and_then(|()| std::fs::rename(&part, file));
     if let Err(error) = written {
-        tracing::warn!(file = %file.display(), %error, "keys of token issuers not kept");
+        tracing::warn!(file = %file.display(), %error, "failed to cache the keys of token issuers");
     }
 }
 
@@ -192,7 +195,7 @@ async fn fetch_keys(source: &KeySource, live: &Arc<Live>) -> Result<Value, Strin
     let KeySource::Issuer(issuer) = location else {
         return Ok(document);
     };
-    // Else one issuer could answer for another (OpenID Connect Discovery 4.3).
+    // Without this check, one issuer could impersonate another (OpenID Connect Discovery 4.3).
     if document.get("issuer").and_then(Value::as_str) != Some(issuer) {
         return Err(format!(
             "{url} is about the issuer {}, not {issuer}",
@@ -206,7 +209,7 @@ async fn fetch_keys(source: &KeySource, live: &Arc<Live>) -> Result<Value, Strin
     client.get(keys).await
 }
 
-/// Fetches the documents of one issuer.
+/// An HTTP client for the documents of one issuer.
 struct Client<'a> {
     live: &'a Arc<Live>,
     tls: Arc<ServiceTls>,
@@ -222,7 +225,7 @@ impl Client<'_> {
             let response = self.send(&uri).await?;
             if !response.status().is_redirection() {
                 return serde_json::from_slice(response.body())
-                    .map_err(|error| format!("{url} has no JSON: {error}"));
+                    .map_err(|error| format!("{url} did not return valid JSON: {error}"));
             }
             // The location is not logged, because its query may contain a signature.
             let location = response
@@ -267,7 +270,7 @@ impl Client<'_> {
             ));
         }
         let mut request = Request::get(uri.path_and_query().map_or("/", |target| target.as_str()));
-        // An issuer may build its name from `Host`, so a port is sent exactly if the URL has one.
+        // An issuer may derive its name from `Host`, so send the port only if the URL has one.
         if uri.port().is_some() {
             request = request.header(HOST, address.authority());
         }

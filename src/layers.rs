@@ -1,6 +1,6 @@
 //! Tests that imports between modules follow the layers in the crate's documentation.
 //!
-//! It parses the sources, because the compiler sees one crate and lets every module import every other.
+//! The tests parse the sources, because the compiler lets any module of a crate import any other.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use syn::visit::{self, Visit};
 use syn::{Attribute, ItemMod, ItemUse, Macro, UseTree};
 
-/// Imports point down, and never between modules of one layer. All but `model` itself may import `model`.
+/// The layer of each module. A module may import only from lower layers, and from `model`.
 const LAYERS: [(&str, u8); 22] = [
     ("server", 4),
     ("ctl", 4),
@@ -34,7 +34,7 @@ const LAYERS: [(&str, u8); 22] = [
     ("wire", 0),
 ];
 
-/// Arrows that point down and are forbidden all the same.
+/// Imports that are forbidden even though they point to a lower layer.
 const NEVER: [(&str, &str); 4] = [
     ("proxy", "raft"),
     ("proxy", "store"),
@@ -42,7 +42,7 @@ const NEVER: [(&str, &str); 4] = [
     ("ctl", "admin"),
 ];
 
-/// Outside crates that only their owners know.
+/// External crates, each with the only modules that may use it.
 const OWNED: [(&str, &[&str]); 24] = [
     ("openraft", &["store", "raft"]),
     ("sled", &["store"]),
@@ -85,9 +85,10 @@ fn is_allowed(from: &str, to: &str) -> bool {
         || ((above > below || to == "model") && from != "model" && !NEVER.contains(&(from, to)))
 }
 
-/// Collects first segments: of `crate::x` and of `super::...` that leaves the top module as `x`, of all other paths as they stand.
+/// A visitor that collects the top-level name of each path. `crate::x`, and `super::` paths that
+/// leave the top module, go into `inside`. All other paths go into `outside`.
 struct Imports {
-    /// How many modules enclose this place; the top module is 1.
+    /// The nesting depth of the current module. A top-level module has depth 1.
     depth: usize,
     inside: Vec<String>,
     outside: Vec<String>,
@@ -172,7 +173,7 @@ impl<'ast> Visit<'ast> for Imports {
         visit::visit_path(self, path);
     }
 
-    // A macro's arguments are no syntax tree; its paths are found in its tokens.
+    // Macro arguments are not parsed, so search their tokens for paths.
     fn visit_macro(&mut self, call: &'ast Macro) {
         let text = call.tokens.to_string().replace(' ', "");
         for (start, _) in text.match_indices("crate::") {
@@ -187,7 +188,7 @@ impl<'ast> Visit<'ast> for Imports {
     }
 }
 
-/// Every source file but tests, with the top module that it belongs to and its depth.
+/// Collects every source file except tests, with its top-level module and depth.
 fn sources(dir: &Path, found: &mut Vec<(PathBuf, String, usize)>) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     for path in fs::read_dir(dir)
@@ -206,7 +207,7 @@ fn sources(dir: &Path, found: &mut Vec<(PathBuf, String, usize)>) {
                 .iter()
                 .map(|name| name.to_string_lossy().into_owned())
                 .collect();
-            // Files of the root are the crate itself and the program.
+            // Skip the files directly in `src/`, such as the crate root and the program.
             if names.len() > 1 {
                 let depth = names.len() - usize::from(stem == "mod");
                 found.push((inner.to_owned(), names[0].clone(), depth));
@@ -220,27 +221,34 @@ fn imports_point_down() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut found = Vec::new();
     sources(&root, &mut found);
-    let mut faults = Vec::new();
-    let mut arrows = 0;
+    let mut violations = Vec::new();
+    let mut import_count = 0;
     for (file, module, depth) in found {
         let imports = Imports::of(&fs::read_to_string(root.join(&file)).unwrap(), depth);
-        arrows += imports.inside.len();
+        import_count += imports.inside.len();
         let up = imports.inside.iter().filter(|to| !is_allowed(&module, to));
-        faults.extend(up.map(|to| format!("{}: {module} must not import {to}", file.display())));
+        violations
+            .extend(up.map(|to| format!("{}: {module} must not import {to}", file.display())));
         let owned = |name: &&String| {
             OWNED
                 .iter()
                 .any(|(owned, owners)| owned == name && !owners.contains(&module.as_str()))
         };
         let foreign = imports.outside.iter().filter(owned);
-        faults.extend(
-            foreign.map(|name| format!("{}: only its owners may know {name}", file.display())),
-        );
+        violations.extend(foreign.map(|name| {
+            format!(
+                "{}: this module must not use the crate {name}",
+                file.display()
+            )
+        }));
     }
-    faults.sort();
-    faults.dedup();
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
-    assert!(arrows > 50, "the sources were not read: {arrows} imports");
+    violations.sort();
+    violations.dedup();
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
+    assert!(
+        import_count > 50,
+        "the sources were not read: {import_count} imports"
+    );
 }
 
 #[test]

@@ -1,62 +1,53 @@
 //! raftgate: an HTTP gateway that replicates its own configuration with Raft.
 //!
-//! Each node is a reverse proxy and a Raft member; there is no external store. A change can be sent to any node and takes effect
-//! on all nodes as a unit. Traffic continues through crashes and partitions.
+//! Each node is a reverse proxy and a Raft member, so no external store is needed. A change can be
+//! sent to any node, and takes effect atomically on all nodes. Traffic continues during crashes and
+//! partitions.
 //!
-//! # Two flows that meet at one value
+//! # Control flow and data flow
 //!
 //! ```text
-//! CONTROL  admin call -> validate -> propose -> log + sync -> quorum -> apply -> State --+
-//!          admin                     raft       store         raft      model           | watch<State>
-//!                                                                                       v
-//!                                              publisher: what changed? -> table -> one atomic store (Live)
-//!                                                                                       |
+//! CONTROL  admin call -> validate -> propose -> log + sync -> quorum -> apply -> State
+//!          admin                     raft       store         raft      model      | watch<State>
+//!                                                                                  v
+//!                                       publisher: diff -> table -> one atomic store (Live)
+//!                                                                                  |
 //! DATA     socket -> listener -> load the table once <-- Snapshot {revision, table, services}
-//!                                   |
-//!                                   +-> match -> filters -> balance -> forward -> respond -> access log, traces
+//!                                 |
+//!                                 +-> match -> filters -> balance -> forward -> respond
+//!                                                                               -> log, traces
 //! ```
 //!
-//! [`model::State`] is the replicated state: a fold over [`model::Command`]s, pure and ordered, with persistent maps, so that a
-//! copy costs O(1). Every transaction that changes something creates one [`model::Revision`], without gaps. The publisher
-//! compiles a State into a [`table::Snapshot`] from the changes; a request loads one snapshot and uses nothing newer. The proxy
-//! does not depend on Raft: without a quorum it continues with the last table.
+//! [`model::State`] is the replicated state, computed by applying [`model::Command`]s in order with
+//! a pure function. It uses persistent maps, so a copy costs O(1). Every transaction that changes
+//! something creates one [`model::Revision`], without gaps. The publisher compiles the changes in a
+//! State into a [`table::Snapshot`]. Each request loads one snapshot and uses it throughout. The
+//! proxy does not depend on Raft, and keeps serving the last table if there is no quorum.
 //!
-//! A configuration of any size takes the same path: `PUT /v1/config` is streamed, and what does not fit into one transaction is
-//! staged in State ([`model::Chunk`]) until one command activates all of it ([`model::Activation`]), in one revision.
+//! A configuration of any size follows the same path. `PUT /v1/config` is streamed, and a
+//! configuration too large for one transaction is staged in State ([`model::Chunk`]) until one
+//! command activates all of it in a single revision ([`model::Activation`]).
 //!
-//! # Layers: who may import whom
+//! # Layers
 //!
-//! Imports point down, and never between modules of one layer; all may use `model`. A test enforces this.
+//! A module may import only from lower layers, and from `model`. A test enforces this.
 //!
 //! | layer | modules |
 //! |---|---|
-//! | 5 | `main`: arguments to `serve`, `demo`, `recover`, `restore`, `secrets`, `certs` or a client command |
-//! | 4 | [`server`] wires a node; [`ctl`] is the command line, a client of the admin API |
-//! | 3 | [`admin`]: the admin API; [`proxy`]: listeners, the life of a request, the publisher; [`discovery`]: endpoints from service registries; [`issuers`]: keys of tokens |
-//! | 2 | [`raft`]: proposals, linearizable reads, peers; [`upstream`]: endpoints, load balancing, connections; [`policy`]: who may ask |
-//! | 1 | [`store`]: the data directory; [`table`]: the state compiled for matching; [`limits`]: buckets of rate limits |
-//! | 0 | [`model`]: resources, commands, State; `documents`: resources in JSON and YAML; [`wire`]: HTTP framing; `dns`: host names; [`secrets`]: encryption of private keys; [`tls`]: certificates of nodes; [`config`], [`observe`], [`pb`], [`descriptors`] |
+//! | 5 | `main`: dispatches to `serve`, `demo`, `recover`, `restore`, `secrets`, `certs` or a client command |
+//! | 4 | [`server`]: assembles a node; [`ctl`]: the command line, a client of the admin API |
+//! | 3 | [`admin`]: the admin API; [`proxy`]: listeners, request handling, the publisher; [`discovery`]: endpoints from service registries; [`issuers`]: keys of token issuers |
+//! | 2 | [`raft`]: proposals, linearizable reads, peers; [`upstream`]: endpoints, load balancing, connections; [`policy`]: access control |
+//! | 1 | [`store`]: the data directory; [`table`]: the state compiled for matching; [`limits`]: rate limit buckets |
+//! | 0 | [`model`]: resources, commands, State; `documents`: resources in JSON and YAML; [`wire`]: HTTP framing; `dns`: host names; [`secrets`]: encryption of private keys; [`tls`]: node certificates; [`config`], [`observe`], [`pb`], [`descriptors`] |
 //!
-//! # To change something, start here
+//! `CONTRIBUTING.md` lists where to start for each kind of change.
 //!
-//! | to add or change | start in |
-//! |---|---|
-//! | a filter of a route | [`model::spec`] (field, `parse/filters.rs`), `proxy::message::filter` |
-//! | a section of a policy | [`model::spec`] (`policy.rs`, `parse/policy.rs`), [`policy`] if it may refuse, `proxy::exchange::policies` |
-//! | a condition of a match | [`model::spec`] (`parse/matches.rs`), `table::index::conditions` |
-//! | a resource kind | [`model::Kind`], [`model::spec`], `model::limits` (its feature level), `admin::write::content` |
-//! | a step in the life of a request | `proxy::exchange::run` |
-//! | load balancing, connection reuse, health | [`upstream::balance`], `upstream::endpoint`, `upstream::monitor` |
-//! | a source of endpoints (a registry) | [`model::spec`] (`Registry`), `discovery::registries` |
-//! | a call of the admin API | [`admin::router`], `admin::handlers` |
-//! | a configuration key | [`config::NodeConfig`], `config/file.rs`, `config/validate.rs` |
-//! | a command | `ctl::arguments` |
-//! | a metric | [`observe::Metrics`] |
-//! | what is stored | [`store`], and read `model::limits` about feature levels first |
+//! # Tests
 //!
-//! Tests are next to each module. `tests/processes` starts real nodes; `tests/simulation` runs them with a simulated network,
-//! clock and disk, for which [`raft::Transport`], [`store::LogFile`] and [`store::Blocking`] are the seams; `jepsen/` injects
-//! faults.
+//! Unit tests are next to each module. `tests/processes` starts real nodes. `tests/simulation` runs
+//! nodes with a simulated network, clock and disk, through [`raft::Transport`], [`store::LogFile`]
+//! and [`store::Blocking`]. `jepsen/` injects faults into real clusters.
 
 pub mod admin;
 pub mod config;

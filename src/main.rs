@@ -1,4 +1,4 @@
-//! The `raftgate` program: arguments to a node, a local command or a client command.
+//! The `raftgate` program, which runs a node, a local command or a client command.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -16,8 +16,8 @@ use raftgate::{admin, observe, server};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// How long the end of a node waits for blocking work that nobody needs any more.
-const STOP_PATIENCE: Duration = Duration::from_secs(5);
+/// The time that a stopping node waits for leftover blocking tasks.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn main() -> ExitCode {
     ctl::complete();
@@ -81,8 +81,8 @@ fn serve(arguments: &ServeArguments) -> anyhow::Result<ExitCode> {
         };
         server::run_announced(config, reread, shutdown, announce).await
     });
-    // What still waits for a disk would never end.
-    runtime.shutdown_timeout(STOP_PATIENCE);
+    // Limit the wait, because a task that is blocked on a stuck disk may never finish.
+    runtime.shutdown_timeout(STOP_TIMEOUT);
     observe::logging::flush();
     outcome?;
     Ok(ExitCode::SUCCESS)
@@ -139,7 +139,7 @@ fn restore(arguments: &RestoreArguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// One thread is enough for a client.
+/// Runs a command on a single-threaded runtime, which is enough for a client.
 fn on_runtime<T>(command: impl Future<Output = T>) -> anyhow::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

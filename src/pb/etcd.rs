@@ -1,43 +1,43 @@
-//! The part of etcd's API, version 3, that reads and watches keys (`rpc.proto`, `kv.proto`).
+//! The subset of the etcd v3 API that reads and watches keys (`rpc.proto`, `kv.proto`).
 
 use bytes::Bytes;
 use prost::Message;
 
-/// `/etcdserverpb.KV/Range`
+/// The request of `/etcdserverpb.KV/Range`.
 #[derive(Clone, PartialEq, Message)]
 pub struct RangeRequest {
-    /// The first key.
+    /// The first key of the range.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// The key behind the last one.
+    /// The exclusive end of the range.
     #[prost(bytes = "bytes", tag = "2")]
     pub range_end: Bytes,
-    /// Keys of one response at most.
+    /// The maximum number of keys in the response.
     #[prost(int64, tag = "3")]
     pub limit: i64,
-    /// Zero: the newest.
+    /// The revision to read at, or 0 for the latest.
     #[prost(int64, tag = "4")]
     pub revision: i64,
 }
 
-/// Its response.
+/// The response to a [`RangeRequest`].
 #[derive(Clone, PartialEq, Message)]
 pub struct RangeResponse {
-    /// The state that it is from.
+    /// The header, which contains the store's revision.
     #[prost(message, optional, tag = "1")]
     pub header: Option<ResponseHeader>,
-    /// Keys and values.
+    /// The keys in the range, with their values.
     #[prost(message, repeated, tag = "2")]
     pub pairs: Vec<KeyValue>,
-    /// Whether there are more than the limit.
+    /// Whether the limit left out any keys.
     #[prost(bool, tag = "3")]
     pub more: bool,
 }
 
-/// Of every response.
+/// The header of every response.
 #[derive(Clone, PartialEq, Message)]
 pub struct ResponseHeader {
-    /// Counts the changes of the store.
+    /// The store's revision, which increases with every change.
     #[prost(int64, tag = "3")]
     pub revision: i64,
 }
@@ -48,65 +48,65 @@ pub struct KeyValue {
     /// The key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// The value; empty in the event of a deletion.
+    /// The value, which is empty in a deletion event.
     #[prost(bytes = "bytes", tag = "5")]
     pub value: Bytes,
 }
 
-/// `/etcdserverpb.Watch/Watch`, a stream of these for a stream of [`WatchResponse`].
+/// A request on `/etcdserverpb.Watch/Watch`, which returns a stream of [`WatchResponse`].
 #[derive(Clone, PartialEq, Message)]
 pub struct WatchRequest {
-    /// Begins a watch.
+    /// The watch to create.
     #[prost(message, optional, tag = "1")]
     pub create: Option<WatchCreateRequest>,
 }
 
-/// What to watch.
+/// The parameters of a new watch.
 #[derive(Clone, PartialEq, Message)]
 pub struct WatchCreateRequest {
-    /// The first key.
+    /// The first key of the range.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// The key behind the last one.
+    /// The exclusive end of the range.
     #[prost(bytes = "bytes", tag = "2")]
     pub range_end: Bytes,
-    /// The first change that is told.
+    /// The first revision to report.
     #[prost(int64, tag = "3")]
     pub start_revision: i64,
-    /// Whether large sets of events may come in several messages.
+    /// Whether the server may split a large set of events across several messages.
     #[prost(bool, tag = "8")]
     pub fragment: bool,
 }
 
-/// What happened.
+/// A message in a watch stream.
 #[derive(Clone, PartialEq, Message)]
 pub struct WatchResponse {
-    /// Whether the watch is over, or was refused.
+    /// Whether the watch was cancelled or refused.
     #[prost(bool, tag = "4")]
     pub canceled: bool,
-    /// Why.
+    /// The reason for the cancellation.
     #[prost(string, tag = "6")]
     pub cancel_reason: String,
-    /// Changes, in their order.
+    /// The changes, in order.
     #[prost(message, repeated, tag = "11")]
     pub events: Vec<Event>,
 }
 
-/// A change of one key.
+/// A change to one key.
 #[derive(Clone, PartialEq, Message)]
 pub struct Event {
-    /// 0: it was written; 1: it is gone.
+    /// The event type: 0 for a put, 1 for a deletion.
     #[prost(int32, tag = "1")]
     pub kind: i32,
-    /// The key, and what it holds now.
+    /// The key and its new value.
     #[prost(message, optional, tag = "2")]
     pub pair: Option<KeyValue>,
 }
 
-/// `/etcdserverpb.Auth/Authenticate`
+/// The request of `/etcdserverpb.Auth/Authenticate`.
 #[derive(Clone, PartialEq, Message)]
 pub struct AuthenticateRequest {
-    /// The user.
+    /// The user name.
     #[prost(string, tag = "1")]
     pub name: String,
     /// The password.
@@ -114,10 +114,10 @@ pub struct AuthenticateRequest {
     pub password: String,
 }
 
-/// Its response.
+/// The response to an [`AuthenticateRequest`].
 #[derive(Clone, PartialEq, Message)]
 pub struct AuthenticateResponse {
-    /// Shown with each call.
+    /// The token to send with each call.
     #[prost(string, tag = "2")]
     pub token: String,
 }

@@ -1,20 +1,17 @@
-//! Messages of gRPC: those of `proto/`, which are generated, and the parts of others' protocols that are used. What they mean stands with those who
-//! speak them.
+//! gRPC messages: those generated from `proto/`, and the parts of third-party protocols that
+//! raftgate uses. The modules that use these messages document their semantics.
 
 pub mod etcd;
 pub mod nacos;
 
-/// What nodes of one cluster say to each other (`proto/peer.proto`).
-#[expect(
-    missing_docs,
-    reason = "generated; the documentation stands in the proto file"
-)]
+/// The protocol between the nodes of a cluster (`proto/peer.proto`).
+#[expect(missing_docs, reason = "generated; documented in the proto file")]
 #[allow(clippy::all, reason = "generated")]
 pub mod peer {
     tonic::include_proto!("raftgate.peer.v1");
 }
 
-/// The health service that gRPC servers have in common (`grpc.health.v1`, gRPC's "GRPC Health Checking Protocol").
+/// The standard gRPC health service (`grpc.health.v1`, "GRPC Health Checking Protocol").
 pub mod health {
     use prost::{DecodeError, Message};
 
@@ -30,18 +27,18 @@ pub mod health {
         status: i32,
     }
 
-    /// What a server says of a service.
+    /// The status that a server reports for a service.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub enum ServingStatus {
-        /// It takes calls.
+        /// The service accepts calls.
         Serving,
-        /// It does not.
+        /// The service does not accept calls.
         NotServing,
-        /// The server does not know the service, or itself.
+        /// The server does not know the service or its status.
         Unknown,
     }
 
-    /// The message that asks for `service`.
+    /// Encodes a health check request for `service`.
     pub fn request(service: &str) -> Vec<u8> {
         HealthCheckRequest {
             service: service.to_owned(),
@@ -49,11 +46,11 @@ pub mod health {
         .encode_to_vec()
     }
 
-    /// Reads the message that answers it.
+    /// Decodes a health check response.
     ///
     /// # Errors
     ///
-    /// It is another message.
+    /// Returns an error if `message` is not a valid `HealthCheckResponse`.
     pub fn response(message: &[u8]) -> Result<ServingStatus, DecodeError> {
         Ok(match HealthCheckResponse::decode(message)?.status {
             1 => ServingStatus::Serving,

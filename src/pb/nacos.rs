@@ -1,11 +1,12 @@
-//! The envelope of what Nacos and its clients say to each other (`nacos_grpc_service.proto`); the messages in it are JSON.
+//! The gRPC envelope that Nacos and its clients exchange (`nacos_grpc_service.proto`). The messages
+//! inside it are JSON.
 
 use std::collections::HashMap;
 
 use prost::Message;
 use serde_json::Value;
 
-/// A message.
+/// An envelope with a message's type name, headers and JSON body.
 #[derive(Clone, PartialEq, Message)]
 pub struct Payload {
     #[prost(message, optional, tag = "2")]
@@ -24,7 +25,7 @@ struct Metadata {
     client_ip: String,
 }
 
-/// `google.protobuf.Any`.
+/// The equivalent of `google.protobuf.Any`.
 #[derive(Clone, PartialEq, Message)]
 struct Body {
     #[prost(string, tag = "1")]
@@ -34,7 +35,7 @@ struct Body {
 }
 
 impl Payload {
-    /// The message `name` with this content, sent by the owner of `token`.
+    /// Builds a message of type `name` with a JSON body and an optional access token.
     pub fn new(name: &str, content: &Value, token: Option<&str>) -> Payload {
         let headers = token
             .map(|token| ("accessToken".to_owned(), token.to_owned()))
@@ -55,12 +56,12 @@ impl Payload {
         }
     }
 
-    /// What it is called.
+    /// Returns the message's type name.
     pub fn name(&self) -> &str {
         self.metadata.as_ref().map_or("", |metadata| &metadata.name)
     }
 
-    /// What it holds, if that is JSON.
+    /// Returns the body, or `None` if it is missing or not valid JSON.
     pub fn json(&self) -> Option<Value> {
         serde_json::from_slice(&self.body.as_ref()?.value).ok()
     }
