@@ -1,6 +1,7 @@
-//! The addresses behind the endpoints of a service's spec, and how they share its weights.
+//! Resolves the endpoints in a service's spec to addresses, and divides their weights.
 //!
-//! An endpoint that is given by a host name becomes one endpoint for each address of the name. Each of them has the same share of its weight.
+//! An endpoint with a host name becomes one endpoint for each address of the name. These addresses
+//! share its weight equally.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -9,15 +10,16 @@ use std::sync::Arc;
 use super::monitor::host_name::{HostName, HostNames};
 use crate::model::spec;
 
-/// Up to here weights that must be rounded keep their proportions.
+/// The value to which the largest weight is scaled if the weights must be rounded.
 const ROUNDED_MAX: f64 = 1_000_000_000.0;
 
-/// Which endpoint of a service: its address in the spec and, if that is a host name with addresses, one of them.
+/// Identifies an endpoint of a service by its address in the spec and, for a resolved host name, by
+/// one of its IP addresses.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EndpointId {
-    /// `host:port`.
+    /// The address in the spec, as `host:port`.
     pub address: Box<str>,
-    /// The address behind the name.
+    /// The IP address to which the host name resolved.
     pub ip: Option<IpAddr>,
 }
 
@@ -30,15 +32,16 @@ impl fmt::Display for EndpointId {
     }
 }
 
-/// Where connections go.
+/// The destination of an endpoint's connections.
 #[derive(Debug, Clone)]
 pub(super) enum Target {
     Address(SocketAddr),
-    /// Wherever the name leads to: its first look-up has not ended or found nothing, or it is this machine's own.
+    /// A host name and port, resolved for each connection. Used if the first lookup is pending or
+    /// found nothing, or if the name resolves to both loopback addresses.
     Name(Arc<HostName>, u16),
 }
 
-/// An endpoint at run time, before there are connections to it.
+/// An endpoint after name resolution, without any connections yet.
 #[derive(Debug)]
 pub(super) struct ResolvedEndpoint {
     pub(super) id: EndpointId,
@@ -47,7 +50,7 @@ pub(super) struct ResolvedEndpoint {
     pub(super) priority: u32,
 }
 
-/// Host and port of an address that is not an IP address.
+/// Splits `address` into host name and port. Returns `None` for an IP address.
 pub(super) fn host_of(address: &str) -> Option<(&str, u16)> {
     if address.parse::<SocketAddr>().is_ok() {
         return None;
@@ -56,7 +59,7 @@ pub(super) fn host_of(address: &str) -> Option<(&str, u16)> {
     Some((host, port.parse().ok()?))
 }
 
-/// The endpoints that `endpoints` are at present, with the names among them.
+/// Resolves `endpoints` to their current addresses. Also returns the host names that they use.
 pub(super) fn resolve(
     endpoints: &[spec::Endpoint],
     names: &HostNames,
@@ -72,7 +75,9 @@ pub(super) fn resolve(
             (Ok(address), _) => vec![(id(None), Target::Address(address))],
             (Err(_), Some((host, port))) => {
                 let name = names.name(host);
-                let addresses = name.addresses().filter(|addresses| !is_own(addresses));
+                let addresses = name
+                    .addresses()
+                    .filter(|addresses| !is_localhost(addresses));
                 used.push(Arc::clone(&name));
                 match addresses {
                     Some(addresses) => addresses
@@ -82,7 +87,7 @@ pub(super) fn resolve(
                     None => vec![(id(None), Target::Name(name, port))],
                 }
             }
-            // The spec's parser lets no such address pass.
+            // The spec parser rejects such addresses.
             (Err(_), None) => Vec::new(),
         };
         groups.push((endpoint, targets));
@@ -106,15 +111,15 @@ pub(super) fn resolve(
     (resolved.collect(), used)
 }
 
-/// Whether these are the two addresses of `localhost`: a server on this machine often listens on one of them alone, so they are one
-/// endpoint, at which both are tried.
-fn is_own(addresses: &[IpAddr]) -> bool {
+/// Returns true if `addresses` are the IPv4 and IPv6 loopback addresses. A local server often
+/// listens on only one of them, so they count as one endpoint and both are tried.
+fn is_localhost(addresses: &[IpAddr]) -> bool {
     let own: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
     addresses.len() == own.len() && own.iter().all(|address| addresses.contains(address))
 }
 
-/// The weight of each of `count` endpoints that share a weight, for a list of (weight, count). What they come to has the proportions of the
-/// weights.
+/// Returns the weight per address for each `(weight, count)` group. The totals of the groups keep
+/// the proportions of the original weights.
 fn shared_weights(groups: &[(u32, usize)]) -> Vec<u32> {
     let mut used = groups
         .iter()
@@ -123,7 +128,7 @@ fn shared_weights(groups: &[(u32, usize)]) -> Vec<u32> {
     if used.peek().is_none() || groups.iter().all(|(_, count)| *count <= 1) {
         return groups.iter().map(|(weight, _)| *weight).collect();
     }
-    // In whole numbers, if they are not too large for that.
+    // Use exact integers unless they overflow.
     let common = used.clone().try_fold(1_u64, |common, (_, count)| {
         let count = *count as u64;
         (common / gcd(common, count))
@@ -171,7 +176,7 @@ mod tests {
     fn addresses_of_a_name_share_its_weight() {
         for (groups, expected) in [
             (vec![(1, 1), (5, 1), (0, 1)], vec![1, 5, 0]),
-            // Three addresses beside one: each has a third of its share.
+            // Each of three addresses gets a third of the weight of a single address.
             (vec![(1, 3), (1, 1)], vec![1, 3]),
             (vec![(1, 60)], vec![1]),
             (vec![(2, 2), (0, 7), (1, 3)], vec![3, 0, 1]),
@@ -183,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn weights_that_have_no_small_common_measure_are_rounded() {
+    fn weights_without_a_small_common_multiple_are_rounded() {
         let groups = [(1_000_000, 1), (999_983, 251), (1, 241), (7, 239), (3, 233)];
         let weights = shared_weights(&groups);
         let share = |index: usize| {
@@ -197,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_of_addresses_that_are_names() {
+    fn host_of_splits_only_host_names() {
         assert_eq!(
             host_of("orders.internal:8080"),
             Some(("orders.internal", 8080))

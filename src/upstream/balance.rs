@@ -1,30 +1,32 @@
-//! Who is next. Pure: counters and seeds are arguments.
+//! Weighted load balancing. This module is pure: counters and seeds are passed as arguments.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// Up to so many unequal weights a pick looks at all of them.
+/// The maximum number of unequal weights for which a pick uses a linear scan.
 const SCANNED_MAX: usize = 64;
 
-/// A sequence of 64-bit points that fills the range evenly from wherever it starts (multiples of the golden ratio). Shares come
-/// closer to the weights than random points do, also when users of one sequence take turns.
+/// A sequence of 64-bit points that covers the range evenly from any start (multiples of the golden
+/// ratio). It follows the weights more closely than random points do, even if several callers share
+/// one sequence.
 #[derive(Debug, Clone)]
 pub struct Points(u64);
 
 impl Points {
-    /// Starts at `seed`.
+    /// Creates a sequence that starts at `seed`.
     pub fn new(seed: u64) -> Points {
         Points(seed)
     }
 
-    /// The next point.
+    /// Returns the next point.
     pub fn next_point(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         self.0
     }
 }
 
-/// The index whose share of the sum of `weights` holds `point` (taken as a fraction of 2^64). `None` where the sum is 0.
+/// Returns the index whose share of the total weight contains `point`, read as a fraction of 2^64.
+/// Returns `None` if the total is 0.
 pub fn choose(weights: impl Iterator<Item = u32> + Clone, point: u64) -> Option<usize> {
     let sum: u64 = weights.clone().map(u64::from).sum();
     let mut position = ((u128::from(point) * u128::from(sum)) >> 64) as u64;
@@ -37,7 +39,7 @@ pub fn choose(weights: impl Iterator<Item = u32> + Clone, point: u64) -> Option<
     None
 }
 
-/// Weighted round robin: over one cycle each index is picked as often as its weight says, at even intervals.
+/// Weighted round robin. In each cycle an index is picked `weight` times, at even intervals.
 #[derive(Debug)]
 pub struct RoundRobin {
     weights: Vec<u32>,
@@ -50,17 +52,19 @@ enum Order {
     Rotation { next: usize },
     /// nginx's smooth round robin: O(n) per pick.
     Smooth { current: Vec<i64>, sum: i64 },
-    /// The time of the next turn of each index that has a weight: O(log n) per pick. A cycle lasts 2^64.
+    /// A heap with the next turn of each index whose weight is not 0: O(log n) per pick. A cycle
+    /// lasts 2^64 ticks.
     EarliestTurn(BinaryHeap<Reverse<(u128, usize)>>),
 }
 
-/// The time between two turns. `weight` is not 0.
+/// Returns the time between two turns. `weight` must not be 0.
 fn period(weight: u32) -> u128 {
     u128::from(u64::MAX / u64::from(weight))
 }
 
 impl RoundRobin {
-    /// Over `weights`, beginning where `seed` says, so that workers do not all start at the first.
+    /// Creates a balancer over `weights`. `seed` sets the starting position, so that workers do not
+    /// all start at the first index.
     pub fn new(weights: Vec<u32>, seed: u64) -> RoundRobin {
         let sum: i64 = weights.iter().map(|&weight| i64::from(weight)).sum();
         let next = (seed % weights.len().max(1) as u64) as usize;
@@ -71,7 +75,8 @@ impl RoundRobin {
             };
         }
         if weights.len() > SCANNED_MAX {
-            // First turns are spread over their periods, so shares hold even if the set changes before a cycle ends.
+            // Spread the first turns over their periods, so that the shares are right even if the
+            // endpoints change before a cycle ends.
             let mut random = fastrand::Rng::with_seed(seed);
             let weighted = weights
                 .iter()
@@ -98,7 +103,7 @@ impl RoundRobin {
         robin
     }
 
-    /// The next index; `None` where all weights are 0.
+    /// Returns the next index, or `None` if all weights are 0.
     pub fn pick(&mut self) -> Option<usize> {
         match &mut self.order {
             Order::Rotation { next } => {

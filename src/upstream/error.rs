@@ -1,4 +1,4 @@
-//! What came of a try that failed: who failed, and whether a second try is safe.
+//! The errors of a failed attempt: which side failed, and whether a retry is safe.
 
 use std::io;
 
@@ -9,19 +9,19 @@ use super::body::RequestBody;
 use super::http1::Http1Error;
 use super::tls::TlsProblem;
 
-/// What went wrong between the gateway and an endpoint.
+/// A failure between the gateway and an endpoint.
 #[derive(Debug, Error)]
 pub enum SendFailure {
-    /// The name of the endpoint has no address.
+    /// The endpoint's host name does not resolve to any address.
     #[error("{address}: the name does not resolve")]
     Resolve {
         /// The endpoint.
         address: Box<str>,
-        /// What the resolver said.
+        /// The resolver's error.
         #[source]
         source: io::Error,
     },
-    /// Nobody said within the service's connect timeout what the name's addresses are.
+    /// The host name was not resolved within the service's connect timeout.
     #[error("{address}: the name was not resolved in time")]
     ResolveTimeout {
         /// The endpoint.
@@ -33,66 +33,67 @@ pub enum SendFailure {
         /// The endpoint.
         address: Box<str>,
     },
-    /// The process has as many connections as it may have open files, but for those that are kept for others.
+    /// The process has reached its limit of open files, apart from those reserved for other uses.
     #[error("{address}: too many connections for the process's limit of open files")]
     TooMany {
         /// The endpoint.
         address: Box<str>,
     },
-    /// The service has as many connections as its `maxConnections`, and none came free within its connect timeout.
+    /// The service has reached `maxConnections`, and no connection became free within its connect
+    /// timeout.
     #[error("{address}: the service's maxConnections are in use")]
     ConnectionLimit {
         /// The endpoint.
         address: Box<str>,
     },
-    /// No connection for another reason.
+    /// Connecting failed for another reason.
     #[error("{address}: no connection")]
     Connect {
         /// The endpoint.
         address: Box<str>,
-        /// What the system said.
+        /// The operating system's error.
         #[source]
         source: io::Error,
     },
-    /// No connection within the service's connect timeout.
+    /// The connection was not established within the service's connect timeout.
     #[error("{address}: no connection in time")]
     ConnectTimeout {
         /// The endpoint.
         address: Box<str>,
     },
-    /// The connection stands, and TLS does not.
+    /// The TCP connection was established, but TLS failed.
     #[error("{address}: {problem}")]
     Tls {
         /// The endpoint.
         address: Box<str>,
-        /// What it is.
+        /// The kind of TLS failure.
         problem: TlsProblem,
-        /// What was behind it.
+        /// The underlying error.
         #[source]
         source: Option<io::Error>,
     },
-    /// The connection ended before the head of the answer.
+    /// The connection ended before the response headers arrived.
     #[error("{address}: connection closed before a response")]
     Terminated {
         /// The endpoint.
         address: Box<str>,
-        /// What the connection said.
+        /// The error of the connection.
         #[source]
         source: ExchangeError,
     },
-    /// What came is not an answer, or not the whole head of one.
+    /// The response is not valid HTTP, or its headers are incomplete.
     #[error("{address}: the response is not valid HTTP")]
     Protocol {
         /// The endpoint.
         address: Box<str>,
-        /// What the parser said.
+        /// The parser's error.
         #[source]
         source: ExchangeError,
     },
 }
 
 impl SendFailure {
-    /// Whether the connection did not open, or was closed before a response.
+    /// Returns true if the connection could not be opened, or was closed before a response.
     pub fn is_of_connection(&self) -> bool {
         match self {
             SendFailure::Resolve { .. }
@@ -132,21 +133,22 @@ impl SendFailure {
         }
     }
 
-    /// What is known of the request: whether the endpoint can have done anything with it.
+    /// Returns whether the endpoint may have processed the request.
     pub fn delivery(&self) -> Delivery {
         match self {
             SendFailure::Terminated {
                 source: ExchangeError::Http2(error),
                 ..
             } if error.is_remote() => match error.reason() {
-                // h2 tells only those of a GOAWAY that the endpoint leaves out.
+                // h2 reports a GOAWAY only to the streams that the endpoint did not process.
                 Some(h2::Reason::NO_ERROR) if error.is_go_away() => Delivery::NotProcessed,
                 Some(h2::Reason::REFUSED_STREAM) => Delivery::Rejected,
                 _ if error.is_go_away() => Delivery::Rejected,
                 _ => Delivery::Closed,
             },
             SendFailure::Terminated { .. } => Delivery::Closed,
-            // h2 ends a connection for what came over one of its streams, and does not say which (RFC 9113 5.4.1).
+            // h2 closes a connection because of an error on one stream, without identifying the
+            // stream (RFC 9113 5.4.1).
             SendFailure::Protocol {
                 source: ExchangeError::Http2(error),
                 ..
@@ -156,38 +158,40 @@ impl SendFailure {
     }
 }
 
-/// What became of a request that failed after it may have gone out.
+/// The fate of a failed request that may have been sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Delivery {
-    /// The endpoint ends the connection, and did nothing with it (RFC 9113 6.8).
+    /// The endpoint is shutting the connection down and did not process the request (RFC 9113 6.8).
     NotProcessed,
-    /// The endpoint refused it, or ends the connection for an error, and did nothing with it (RFC 9113 8.7).
+    /// The endpoint refused the stream or closed the connection with an error, and did not process
+    /// the request (RFC 9113 8.7).
     Rejected,
-    /// The connection ended before an answer.
+    /// The connection ended before a response.
     Closed,
-    /// Nothing of that.
+    /// Any other failure. The endpoint may have processed the request.
     Unknown,
 }
 
-/// Why an exchange broke off.
+/// The reason why an exchange with a backend failed.
 #[derive(Debug, Error)]
 pub enum ExchangeError {
-    /// Over HTTP/1.1.
+    /// An HTTP/1.1 error.
     #[error(transparent)]
     Http1(Http1Error),
-    /// Over HTTP/2, before the head of an answer.
+    /// An HTTP/2 error before the response headers.
     #[error("the stream or its connection failed")]
     Http2(#[source] h2::Error),
-    /// The same, behind that head.
+    /// An HTTP/2 error after the response headers.
     #[error("the stream or its connection failed")]
     Http2Rest(#[source] h2::Error),
-    /// The endpoint sent a message of HTTP/2 that h2 takes and that is malformed all the same (RFC 9113 8.1.1).
+    /// The endpoint sent a malformed HTTP/2 message that h2 accepts (RFC 9113 8.1.1).
     #[error("{0}")]
     Malformed(&'static str),
 }
 
 impl ExchangeError {
-    /// What is wrong, without addresses or anything that the backend sent: clients may see it.
+    /// Returns a description that clients may see. It contains no addresses and no data from the
+    /// backend.
     pub fn detail(&self) -> String {
         match self {
             ExchangeError::Http1(Http1Error::Head(httparse::Error::Version)) => {
@@ -206,17 +210,17 @@ impl ExchangeError {
         }
     }
 
-    /// Whether the head of an answer is over its bound.
+    /// Returns true if the response headers exceed their limit.
     pub fn is_head_size(&self) -> bool {
         matches!(self, ExchangeError::Http1(error) if error.is_head_size())
     }
 
-    /// Whether only a part of the head of an answer came.
+    /// Returns true if only part of the response headers arrived.
     pub fn is_head_truncated(&self) -> bool {
         matches!(self, ExchangeError::Http1(error) if error.is_head_truncated())
     }
 
-    /// Whether the endpoint said something that is not HTTP, or not all of it.
+    /// Returns true if the endpoint sent invalid HTTP or incomplete response headers.
     pub fn is_malformed(&self) -> bool {
         match self {
             ExchangeError::Http1(error) => error.is_malformed(),
@@ -228,7 +232,7 @@ impl ExchangeError {
     }
 }
 
-/// Whether h2 itself found fault with what the endpoint said.
+/// Returns true if h2 itself detected a protocol error in the endpoint's frames.
 fn is_refused_by_h2(error: &h2::Error) -> bool {
     error.is_library()
         && error
@@ -236,21 +240,22 @@ fn is_refused_by_h2(error: &h2::Error) -> bool {
             .is_some_and(|reason| reason != h2::Reason::NO_ERROR)
 }
 
-/// A failed try.
+/// A failed attempt to send a request.
 #[derive(Debug)]
 pub struct SendError {
-    /// What went wrong. Boxed: errors are rare, and results are moved often.
+    /// The cause. It is boxed because errors are rare and results are moved often.
     pub failure: Box<SendFailure>,
-    /// The request, as far as it is still there ([`gives_back`](super::Connection::gives_back)).
+    /// The request, if it can be sent again (see [`gives_back`](super::Connection::gives_back)).
     pub request: Option<Box<Request<RequestBody>>>,
-    /// Whether no byte of it went out.
+    /// True if no byte of the request was sent.
     pub is_unsent: bool,
-    /// Whether the connection had been kept: it may have been closed for being idle.
+    /// True if the connection came from the pool, so the endpoint may have closed it as idle.
     pub is_reused: bool,
 }
 
 impl SendError {
-    /// Whether it says something against the endpoint: the connection ended in the middle of the exchange.
+    /// Returns true if the failure counts against the endpoint, because a new connection ended in
+    /// the middle of the exchange.
     pub fn is_of_endpoint(&self) -> bool {
         let is_closed = matches!(*self.failure, SendFailure::Terminated { .. })
             && self.failure.delivery() == Delivery::Closed;

@@ -1,26 +1,31 @@
-//! Services at run time: endpoints, load balancing, connections to them.
+//! Services at run time: their endpoints, load balancing and connections.
 //!
-//! A request comes with a service of *its* snapshot. [`Upstreams::endpoint`] returns the next endpoint by weighted round robin;
-//! [`Endpoint::connection`] returns an idle connection, or the first that becomes idle or is opened within the service's connect
-//! timeout; [`Connection::send`] sends the headers and returns the response. The response's body ([`UpstreamBody`]) holds the
-//! connection: it returns it to the pool when both bodies are complete, and closes it if it is dropped earlier. An aborted
-//! exchange, or a response before the end of the request, therefore never leaves a dirty connection in a pool (CVE-2025-4366).
+//! Each request brings the service from its own snapshot. [`Upstreams::endpoint`] returns the next
+//! endpoint by weighted round robin. [`Endpoint::connection`] returns an idle connection, or the
+//! first that becomes idle or is opened within the service's connect timeout. [`Connection::send`]
+//! sends the headers and returns the response.
 //!
-//! | folder | purpose |
+//! The response body ([`UpstreamBody`]) owns the connection. It returns the connection to the pool
+//! when both bodies are complete, and closes it if dropped earlier. An aborted exchange, or a
+//! response before the end of the request, therefore never leaves a dirty connection in a pool
+//! (CVE-2025-4366).
+//!
+//! | module | purpose |
 //! |---|---|
 //! | `service`, `balance` | the endpoints of a service, and the choice among them |
-//! | `addresses` | the addresses behind the host names of endpoints |
+//! | `addresses` | resolves the host names of endpoints to addresses |
 //! | `endpoint` | one endpoint and its connections |
-//! | `monitor` | what a node finds out beside the traffic: addresses of host names, health |
+//! | `monitor` | background work: name lookups and health checks |
 //! | `overload` | limits and circuit breakers of services |
-//! | `http1`, `http2`, `tls` | protocols; an endpoint whose protocol or TLS settings change is a new endpoint |
+//! | `http1`, `http2`, `tls` | protocols; changing the protocol or TLS settings creates a new endpoint |
 //! | `body` | request bodies: streamed ([`RequestBody`]), kept for a retry ([`Replay`]), copied for a mirror ([`BodyCopy`]) |
 //!
-//! Everything but TLS settings, `monitor` and `overload` belongs to one worker thread: `Rc`, `Cell` and `RefCell`, no locks. Runtime
-//! state belongs to a service by identity (name and the revision that created it) and to an endpoint by its address, and persists
-//! when the table changes.
+//! Everything except the TLS settings, `monitor` and `overload` belongs to one worker thread, and
+//! uses `Rc`, `Cell` and `RefCell` instead of locks. Runtime state is keyed by the service's
+//! identity (its name and creation revision) and the endpoint's address, so it survives changes of
+//! the table.
 //!
-//! Absent: a retry policy (the proxy decides, from the [`SendFailure`]).
+//! This module has no retry policy. The proxy decides on retries from the [`SendFailure`].
 
 mod addresses;
 pub mod balance;

@@ -1,4 +1,4 @@
-//! The services that one worker has sent requests to.
+//! A worker's runtime state for the services to which it has sent requests.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
@@ -21,7 +21,8 @@ use crate::model::{Name, spec};
 use crate::observe::CounterVec;
 use crate::table::{Certificate, Service, Snapshot};
 
-/// Turns that pass to find an endpoint that gets requests, before all endpoints are looked at.
+/// The maximum number of round-robin turns that are skipped to find a usable endpoint, before all
+/// endpoints are scanned.
 const TURNS_SKIPPED_MAX: usize = 4;
 
 /// All services of one worker.
@@ -33,12 +34,14 @@ pub struct Upstreams {
     registry: Arc<EndpointRegistry>,
     /// Services with limits or a breaker.
     limited: RefCell<HashMap<Name, Arc<ServiceLoad>>>,
-    /// [`HostNames::changes`](super::monitor::host_name::HostNames::changes) when they were followed last.
+    /// The value of [`HostNames::changes`](super::monitor::host_name::HostNames::changes) when the
+    /// names were last applied.
     names_seen: Cell<u64>,
     connects: CounterVec,
 }
 
-/// One service: what it was compiled from, and its endpoints in the order of its spec, each with its weight.
+/// The runtime state of one service: its source, and its endpoints and weights in the order of the
+/// spec.
 #[derive(Debug)]
 struct Runtime {
     service: Arc<Service>,
@@ -46,16 +49,16 @@ struct Runtime {
     endpoints: Vec<Rc<Endpoint>>,
     weights: Vec<u32>,
     priorities: Vec<u32>,
-    /// Where some endpoints come from.
+    /// The host names from which some of the endpoints were resolved.
     names: Vec<Arc<HostName>>,
-    /// The order among the endpoints of the lowest priority.
+    /// The round robin over the endpoints with the lowest priority value.
     robin: RoundRobin,
     points: Points,
 }
 
 impl Upstreams {
-    /// No services yet; they come with the first request to each. All workers share `clients`, by which they go over TLS, and `registry`.
-    /// `connects` counts the connections that are opened, by service and result.
+    /// Creates an empty set. A service is added on its first request. All workers share the TLS
+    /// `clients` and the `registry`. `connects` counts connection attempts by service and result.
     pub fn new(
         clients: Arc<TlsClients>,
         registry: Arc<EndpointRegistry>,
@@ -72,13 +75,16 @@ impl Upstreams {
         }
     }
 
-    /// The endpoint for the next try of a request that was at the endpoints `tried`, in this order. Those that are excluded are left out as long
-    /// as there is another one, and what was tried comes last. Its connections show `certificate`, which is that of the snapshot that `service`
-    /// is of.
+    /// Returns the endpoint for the next attempt of a request, which has already tried the
+    /// endpoints in `tried`, in that order.
+    ///
+    /// Excluded endpoints are skipped if there is an alternative, and endpoints that were already
+    /// tried come last. Connections present `certificate`, which must come from the same snapshot
+    /// as `service`.
     ///
     /// # Errors
     ///
-    /// No endpoint has a weight, or all that have one fail their checks.
+    /// Fails if no endpoint has a weight, or if all that have one fail their health checks.
     pub fn endpoint(
         &self,
         service: &Arc<Service>,
@@ -96,7 +102,8 @@ impl Upstreams {
                 .or_insert(Runtime::new(service, certificate, &[], self)),
         };
         if !tried.is_empty() {
-            // No turn is used up, or the next request would begin with the endpoint that this one comes from.
+            // A retry does not use a round-robin turn. Otherwise the next request would start at
+            // the endpoint that just failed.
             let first = runtime
                 .weighted()
                 .next()
@@ -111,8 +118,8 @@ impl Upstreams {
         }
     }
 
-    /// A request to `endpoint` failed for `reason`, which says something against the endpoint. It is ejected if too many did, as long as the
-    /// service has others.
+    /// Records a failure that counts against `endpoint`. After too many, the endpoint is ejected if
+    /// the service has other usable endpoints.
     #[cold]
     pub fn note_error(&self, service: &Service, endpoint: &Rc<Endpoint>, reason: &dyn ToString) {
         let policy = &service.spec.health_check().passive;
@@ -148,11 +155,12 @@ impl Upstreams {
             .eject(policy, reason, now, fastrand::f64())
         {
             let reason = reason.to_string();
-            tracing::warn!(service = %service.id.name, endpoint = %endpoint.label, reason, ?time, "requests failed one after another: the endpoint is ejected");
+            tracing::warn!(service = %service.id.name, endpoint = %endpoint.label, reason, ?time, "the endpoint is ejected after consecutive failed requests");
         }
     }
 
-    /// Whether [`endpoint`](Upstreams::endpoint) would give one that was not tried.
+    /// Returns true if [`endpoint`](Upstreams::endpoint) would return an endpoint that is not in
+    /// `tried`.
     pub fn has_untried(&self, service: &Service, tried: &[Rc<Endpoint>]) -> bool {
         let services = self.services.borrow();
         let is_new = |runtime: &Runtime| {
@@ -164,7 +172,7 @@ impl Upstreams {
         services.get(&service.id.name).is_some_and(is_new)
     }
 
-    /// The load of a service that has limits or a breaker, as all workers count it.
+    /// Returns the load across all workers of a service that has limits or a breaker.
     pub fn load(&self, service: &Service) -> Option<Arc<ServiceLoad>> {
         let known = self
             .services
@@ -180,7 +188,8 @@ impl Upstreams {
         load.or_else(|| self.registry.load(service))
     }
 
-    /// Takes over new addresses of host names, and closes idle connections for which others wait. Called every tenth of a second or so.
+    /// Applies new addresses of host names, and closes idle connections whose slots other requests
+    /// need. Called about every 100 ms.
     pub fn tick(&self) {
         self.follow_names();
         for name in self
@@ -214,12 +223,13 @@ impl Upstreams {
         }
     }
 
-    /// Closes the connection that stands idle for longest; whether there was one.
+    /// Closes the connection that has been idle longest. Returns false if there is none.
     pub fn close_idle(&self) -> bool {
         self.budget.close_oldest()
     }
 
-    /// Forgets services that `snapshot` lacks and closes connections that were idle for too long. Called every second or so.
+    /// Forgets services that are not in `snapshot`, and closes connections that were idle for too
+    /// long. Called about once per second.
     pub fn sweep(&self, snapshot: &Snapshot, now: Instant) {
         let mut services = self.services.borrow_mut();
         services.retain(|name, runtime| {
@@ -274,14 +284,14 @@ impl Runtime {
                 .as_ref()
                 .is_some_and(|policy| policy.limits.max_connections.is_some())
         });
-        let speaks_same = |endpoint: &&Rc<Endpoint>| {
+        let is_compatible = |endpoint: &&Rc<Endpoint>| {
             endpoint.protocol() == protocol
                 && endpoint.is_secured_by(client.as_ref())
                 && endpoint.is_limited() == connections.is_some()
         };
         let known: HashMap<&EndpointId, &Rc<Endpoint>, foldhash::fast::RandomState> = known
             .iter()
-            .filter(speaks_same)
+            .filter(is_compatible)
             .map(|endpoint| (endpoint.id(), endpoint))
             .collect();
         let count = |result| {
@@ -342,16 +352,17 @@ impl Runtime {
         }
     }
 
-    /// Takes over another version of the service, or of its certificate. What belongs to an endpoint stays with its address; a service that was made anew
-    /// starts with nothing.
+    /// Switches to another version of the service or its certificate. Endpoints with the same
+    /// address keep their state, unless the service was deleted and created again.
     fn follow(
         &mut self,
         service: &Arc<Service>,
         certificate: Option<&Arc<Certificate>>,
         all: &Upstreams,
     ) {
-        let shows_same = self.certificate.as_ref().map(Arc::as_ptr) == certificate.map(Arc::as_ptr);
-        if Arc::ptr_eq(&self.service, service) && shows_same {
+        let is_same_certificate =
+            self.certificate.as_ref().map(Arc::as_ptr) == certificate.map(Arc::as_ptr);
+        if Arc::ptr_eq(&self.service, service) && is_same_certificate {
             return;
         }
         let known = if self.service.id == service.id {
@@ -365,7 +376,7 @@ impl Runtime {
         self.replace_by(Runtime::new(service, certificate, known, all));
     }
 
-    /// Takes over what the names of its endpoints lead to now.
+    /// Applies the current addresses of the endpoints' host names.
     fn resolve_again(&mut self, all: &Upstreams) {
         let next = Runtime::new(
             &self.service,
@@ -436,7 +447,7 @@ impl Runtime {
         healthy.count() * 100 < self.weighted().count() * percent
     }
 
-    /// Tries to connect to an unreachable endpoint, if the time for that has come.
+    /// Probes an unreachable endpoint if a probe is due.
     fn probe(&self, endpoint: &Rc<Endpoint>) {
         // An unlisted and unreachable instance is gone, until the registry lists it again.
         if endpoint.exclusion() != Some(Exclusion::Unreachable)
@@ -446,11 +457,11 @@ impl Runtime {
         }
     }
 
-    /// An endpoint for who cannot just take `next`, whose turn it is: it is excluded.
+    /// Selects a replacement for `next`, which the round robin picked but which is excluded.
     #[cold]
     fn select(&mut self, mut next: Rc<Endpoint>) -> Option<Rc<Endpoint>> {
         let is_panic = self.is_panic();
-        // To skip turns keeps the shares of the others.
+        // Skipping turns preserves the shares of the other endpoints.
         for _ in 0..TURNS_SKIPPED_MAX {
             self.probe(&next);
             if gets_requests(&next, is_panic) {
@@ -469,7 +480,7 @@ impl Runtime {
         self.select_by_weight(&[])
     }
 
-    /// An endpoint that is not in `tried`, by weight, if there is one.
+    /// Selects an endpoint by weight, preferring those that are not in `tried`.
     #[cold]
     fn select_by_weight(&mut self, tried: &[Rc<Endpoint>]) -> Option<Rc<Endpoint>> {
         let is_panic = self.is_panic();
@@ -491,8 +502,8 @@ impl Runtime {
         ) {
             return Some(chosen);
         }
-        // But for those that fail their checks, the last endpoint of a service is never left out. The weakest reason counts least, and of several
-        // unreachable ones it is the one that worked last.
+        // Fall back to excluded endpoints, except those that fail their checks. Prefer the weakest
+        // exclusion and, among unreachable endpoints, the one that worked most recently.
         let untried: Vec<_> = self
             .weighted()
             .filter(|(_, endpoint)| is_new(endpoint) && may_be_chosen(endpoint, is_panic))
@@ -514,7 +525,7 @@ impl Runtime {
                     .filter(|(_, endpoint)| endpoint.exclusion() == Some(weakest))
                     .collect(),
             ),
-            // Of those that were tried it is the one whose try was longest ago.
+            // All candidates were tried, so pick the one that was tried longest ago.
             None => {
                 let last_try = |endpoint: &&Rc<Endpoint>| {
                     tried.iter().rposition(|tried| Rc::ptr_eq(tried, endpoint))
@@ -529,7 +540,7 @@ impl Runtime {
     }
 }
 
-/// Whether an endpoint gets requests as others do.
+/// Returns true if the endpoint takes part in normal load balancing.
 fn gets_requests(endpoint: &Endpoint, is_panic: bool) -> bool {
     match endpoint.exclusion() {
         None => true,
@@ -538,17 +549,17 @@ fn gets_requests(endpoint: &Endpoint, is_panic: bool) -> bool {
     }
 }
 
-/// Whether an endpoint may be chosen if there is none without an exclusion.
+/// Returns true if the endpoint may be used as a fallback when all endpoints are excluded.
 fn may_be_chosen(endpoint: &Endpoint, is_panic: bool) -> bool {
     is_panic || endpoint.exclusion() != Some(Exclusion::Unhealthy)
 }
 
-/// Why a service has no endpoint for a request.
+/// The reason why a service has no endpoint for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NoEndpoint {
-    /// None has a weight.
+    /// No endpoint has a weight.
     None,
-    /// All fail their checks.
+    /// All endpoints fail their health checks.
     Unhealthy,
 }
 

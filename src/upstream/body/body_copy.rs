@@ -1,7 +1,8 @@
-//! Copies a request's body while it is forwarded, for a mirrored request.
+//! Copies a request body while it is forwarded, for a mirrored request.
 //!
-//! The original never waits. What the reader of the copy has not taken yet is buffered up to a limit; a copy that falls further
-//! behind is abandoned. The bytes are copied, so that the buffer uses no more memory than its limit.
+//! The original never waits for the copy. Unread bytes are buffered up to a limit, and a copy that
+//! falls further behind is abandoned. The bytes are copied, so that the buffer uses no more memory
+//! than its limit.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -14,10 +15,11 @@ use tokio::sync::Notify;
 
 use super::{BodyError, BodyProgress, BodyState};
 
-/// Bytes that a copy may lag behind: what a client sends while a connection is opened for the copy.
+/// The maximum number of bytes that a copy may lag behind. It covers the bytes that a client sends
+/// while the mirror's connection is being opened.
 const BUFFER_BYTES_MAX: usize = 1024 * 1024;
 
-/// What the ends of a copy share.
+/// The state shared by the writer and the reader of a copy.
 #[derive(Debug)]
 struct Shared {
     buffer: RefCell<Buffer>,
@@ -32,37 +34,37 @@ struct Buffer {
     reader: Option<Waker>,
 }
 
-/// How a copy ends.
+/// The way in which a copy ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
-    /// Not yet.
+    /// The copy has not ended yet.
     Open,
-    /// All of it came.
+    /// The whole body was received.
     Complete,
-    /// The original was given up.
+    /// The original body was dropped before its end.
     CutOff,
     /// The reader was too slow.
     Lagged,
 }
 
-/// The end that the original fills. Its drop ends the copy.
+/// The writing end of a copy, filled by the original body. Dropping it ends the copy.
 #[derive(Debug)]
 pub(crate) struct Tap(Rc<Shared>);
 
-/// The copy itself.
+/// The reading end of a copied request body.
 #[derive(Debug)]
 pub struct BodyCopy {
     shared: Rc<Shared>,
     progress: Rc<BodyProgress>,
-    /// What the length of the original says of what is still to come.
+    /// The remaining length, derived from the length of the original.
     left: SizeHint,
 }
 
-/// Tells when a copy is given up.
+/// Signals that a copy was abandoned because it lagged behind.
 #[derive(Debug)]
 pub struct CopyWatch(Option<Rc<Shared>>);
 
-/// A new copy of a body of this length.
+/// Creates a copy for a body of the given length.
 pub(crate) fn tap(length: SizeHint) -> (Tap, BodyCopy, CopyWatch) {
     let buffer = Buffer {
         bytes: BytesMut::new(),
@@ -83,7 +85,7 @@ pub(crate) fn tap(length: SizeHint) -> (Tap, BodyCopy, CopyWatch) {
 }
 
 impl Tap {
-    /// Takes what passes.
+    /// Appends a frame of the original body to the copy.
     pub(crate) fn fill(&self, frame: &Frame<Bytes>) {
         let mut buffer = self.0.buffer.borrow_mut();
         if buffer.end != End::Open {
@@ -103,7 +105,7 @@ impl Tap {
         buffer.wake();
     }
 
-    /// All of it came.
+    /// Marks the copy as complete.
     pub(crate) fn complete(&self) {
         self.0.buffer.borrow_mut().end(End::Complete);
     }
@@ -116,7 +118,7 @@ impl Drop for Tap {
 }
 
 impl Buffer {
-    /// The first end counts.
+    /// Ends the copy. Only the first call has an effect.
     fn end(&mut self, end: End) {
         if self.end == End::Open {
             self.end = end;
@@ -149,7 +151,7 @@ impl BodyCopy {
             End::Lagged => (BodyState::Lagged, Some(Err(BodyError::Lagged))),
             end if !buffer.bytes.is_empty() => {
                 let bytes = buffer.bytes.split().freeze();
-                self.left = less(self.left, bytes.len() as u64);
+                self.left = reduce_hint(self.left, bytes.len() as u64);
                 let is_last = end == End::Complete && buffer.trailers.is_none();
                 (
                     if is_last {
@@ -187,7 +189,7 @@ impl BodyCopy {
     }
 }
 
-fn less(hint: SizeHint, bytes: u64) -> SizeHint {
+fn reduce_hint(hint: SizeHint, bytes: u64) -> SizeHint {
     let mut left = SizeHint::new();
     left.set_lower(hint.lower().saturating_sub(bytes));
     if let Some(upper) = hint.upper() {
@@ -197,12 +199,12 @@ fn less(hint: SizeHint, bytes: u64) -> SizeHint {
 }
 
 impl CopyWatch {
-    /// Of a request without a body.
+    /// Returns a watch that never fires, for a request without a body.
     pub(crate) fn idle() -> CopyWatch {
         CopyWatch(None)
     }
 
-    /// Returns once the copy fell too far behind, and never where it does not.
+    /// Waits until the copy falls too far behind. Never returns if the copy keeps up.
     pub async fn lagged(&self) {
         match &self.0 {
             Some(shared) => shared.has_lagged.notified().await,

@@ -1,4 +1,4 @@
-//! What a client sends of a request, by what it speaks.
+//! The request body as received from a client, over HTTP/1.1 or HTTP/2.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -16,56 +16,57 @@ use thiserror::Error;
 
 use crate::wire::{Received, is_malformed};
 
-/// A request's body as it comes.
+/// A request body that is being received from a client.
 #[derive(Debug)]
 pub enum ClientBody {
-    /// None.
+    /// No body.
     Empty,
-    /// Over HTTP/1.1.
+    /// A body received over HTTP/1.1.
     Http1(Incoming),
-    /// Over a stream of HTTP/2.
+    /// A body received over an HTTP/2 stream.
     Http2(StreamBody),
 }
 
-/// Why it ended before its end.
+/// The reason why a client's body ended prematurely.
 #[derive(Debug, Error)]
 pub enum ClientBodyError {
-    /// Over HTTP/1.1.
+    /// The HTTP/1.1 connection failed, or the body is malformed.
     #[error(transparent)]
     Http1(hyper::Error),
-    /// Over HTTP/2.
+    /// The HTTP/2 stream failed, or the body is malformed.
     #[error("the stream broke off")]
     Http2(#[source] h2::Error),
 }
 
-/// What comes over a stream of HTTP/2.
+/// The request body of an HTTP/2 stream.
 pub struct StreamBody {
     source: Rc<Source>,
-    /// Of a client that waits to be asked.
+    /// Present if the client waits for `100 Continue`.
     go_ahead: Option<GoAhead>,
-    /// Whether trailers that came are malformed in a way that h2 does not tell.
+    /// Checks whether the received trailers are malformed in a way that h2 does not report.
     are_malformed: Box<dyn Fn() -> bool>,
 }
 
-/// Where it comes from, for who reads it and who comes after him.
+/// The receiving stream, shared by the body and its [`Remainder`].
 #[derive(Debug)]
 struct Source {
     received: RefCell<Received>,
-    /// Of who comes after, while he waits for his turn.
-    heir: RefCell<Option<Waker>>,
+    /// Wakes the [`Remainder`] when the body is dropped.
+    remainder_waker: RefCell<Option<Waker>>,
 }
 
-/// What comes of a body once nobody reads it any more.
+/// The part of a request body that is still unread when its reader is dropped.
 #[derive(Debug)]
 pub struct Remainder(Rc<Source>);
 
 impl Remainder {
-    /// Whether there is nothing.
+    /// Returns true if the whole body has been read.
     pub fn is_empty(&self) -> bool {
         self.0.received.borrow().is_end_stream()
     }
 
-    /// Reads and forgets it, to its end or to that of the stream, as soon as nobody else reads it.
+    /// Waits until the body's reader is dropped, then reads and discards the rest until the body or
+    /// the stream ends.
     pub async fn discard(&mut self) {
         while let Some(Ok(_)) = poll_fn(|cx| self.poll_frame(cx)).await {}
     }
@@ -77,20 +78,20 @@ impl Remainder {
         match Rc::get_mut(&mut self.0) {
             Some(source) => source.received.get_mut().poll_frame(cx),
             None => {
-                *self.0.heir.borrow_mut() = Some(cx.waker().clone());
+                *self.0.remainder_waker.borrow_mut() = Some(cx.waker().clone());
                 Poll::Pending
             }
         }
     }
 }
 
-/// Asks the client for the body (100, RFC 9110 10.1.1).
+/// A callback that sends `100 Continue` to the client (RFC 9110 10.1.1).
 pub struct GoAhead(Box<dyn FnOnce()>);
 
 impl GoAhead {
-    /// By this.
-    pub fn new(ask: impl FnOnce() + 'static) -> GoAhead {
-        GoAhead(Box::new(ask))
+    /// Wraps the function that sends `100 Continue`.
+    pub fn new(send_continue: impl FnOnce() + 'static) -> GoAhead {
+        GoAhead(Box::new(send_continue))
     }
 }
 
@@ -109,17 +110,17 @@ impl fmt::Debug for StreamBody {
 }
 
 impl StreamBody {
-    /// What follows a head with these fields. A client that waits is asked once somebody reads it. `are_malformed` is asked once there are
-    /// trailers.
+    /// Creates the body of a request with the given headers. `go_ahead` is called on the first
+    /// read, and `are_malformed` when trailers arrive.
     pub fn new(
         receiving: RecvStream,
-        fields: &HeaderMap,
+        headers: &HeaderMap,
         go_ahead: Option<GoAhead>,
         are_malformed: Box<dyn Fn() -> bool>,
     ) -> StreamBody {
         let source = Source {
-            received: RefCell::new(Received::new(receiving, fields)),
-            heir: RefCell::default(),
+            received: RefCell::new(Received::new(receiving, headers)),
+            remainder_waker: RefCell::default(),
         };
         StreamBody {
             source: Rc::new(source),
@@ -128,7 +129,7 @@ impl StreamBody {
         }
     }
 
-    /// What will be left of it.
+    /// Returns a handle to the part of the body that will be left unread.
     pub fn remainder(&self) -> Remainder {
         Remainder(Rc::clone(&self.source))
     }
@@ -137,10 +138,10 @@ impl StreamBody {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
-        if let Some(GoAhead(ask)) = self.go_ahead.take() {
-            ask();
+        if let Some(GoAhead(send_continue)) = self.go_ahead.take() {
+            send_continue();
         }
-        // As a head would be, or as the frames showed.
+        // Reject trailers that would be malformed as headers, or whose frames were malformed.
         let are_refused = |trailers: &HeaderMap| is_malformed(trailers) || (self.are_malformed)();
         self.source
             .received
@@ -157,8 +158,8 @@ impl StreamBody {
 
 impl Drop for StreamBody {
     fn drop(&mut self) {
-        if let Some(heir) = self.source.heir.take() {
-            heir.wake();
+        if let Some(remainder_waker) = self.source.remainder_waker.take() {
+            remainder_waker.wake();
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Holds back a request's body until the backend sends `100 Continue` (RFC 9110 10.1.1), or a timeout passes.
+//! Delays a request body until the backend sends `100 Continue` (RFC 9110 10.1.1) or a timeout
+//! expires.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -7,18 +8,19 @@ use std::time::Duration;
 
 use tokio::time::{Sleep, sleep};
 
-/// How long a body waits. A backend that does not know the expectation says nothing until it has all of the request.
+/// The maximum wait for `100 Continue`. A backend that ignores `Expect` sends nothing until it has
+/// the whole request.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// What a body waits for, if nobody lets it go before.
+/// The timer that releases a body if the backend does not send `100 Continue`.
 #[derive(Debug, Default)]
 pub(crate) struct ContinueTimeout {
-    /// Begins with the first question, which is when the head goes out.
+    /// The timer starts on the first poll, which is when the request headers are sent.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl ContinueTimeout {
-    /// Ready once the body may go out all the same.
+    /// Returns `Ready` once the body may be sent without `100 Continue`.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.timer
             .get_or_insert_with(|| Box::pin(sleep(WAIT_MAX)))

@@ -1,4 +1,4 @@
-//! The body of a request on its way to a backend: streamed, counted and bounded.
+//! The request body sent to a backend. It is streamed, counted and limited in size.
 
 pub(super) mod body_copy;
 pub(super) mod client_body;
@@ -21,26 +21,26 @@ use self::expect_continue::ContinueTimeout;
 use self::replay::{Keep, Replay};
 use crate::wire::Trailers;
 
-/// How far a request's body came.
+/// The progress of a request body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BodyState {
-    /// Nobody asked for it yet, so that it can still be sent elsewhere.
+    /// The body has not been polled yet, so it can still be sent to another endpoint.
     Unstarted,
-    /// Under way.
+    /// The body is being sent.
     Started,
-    /// The endpoint takes more and the client has not sent it yet.
+    /// The endpoint is ready for more data, but the client has not sent it yet.
     Awaited,
-    /// Through to the last byte.
+    /// The last byte has been passed on.
     Complete,
-    /// The client broke it off.
+    /// The client aborted the body.
     Broken,
-    /// It went over the limit.
+    /// The body exceeded the size limit.
     TooLarge,
-    /// A copy that could not keep up.
+    /// The body is a copy that could not keep up with its original.
     Lagged,
 }
 
-/// Shared by the body and by whoever must know how far it came.
+/// The progress of a request body, shared between the body and its observers.
 #[derive(Debug)]
 pub struct BodyProgress {
     state: Cell<BodyState>,
@@ -74,17 +74,17 @@ impl BodyProgress {
         self.bytes.set(self.bytes.get() + bytes as u64);
     }
 
-    /// Bytes of it that came since this was asked last.
+    /// Returns the number of bytes received since the last call.
     pub fn take_bytes(&self) -> u64 {
         self.bytes.replace(0)
     }
 
-    /// Whether it was asked for the first time since this was asked last.
+    /// Returns true if the body was polled for the first time since the last call.
     pub fn is_just_asked(&self) -> bool {
         self.is_just_asked.replace(false)
     }
 
-    /// Whether something of it came since this was asked last.
+    /// Returns true if any part of the body was received since the last call.
     pub fn has_moved(&self) -> bool {
         self.has_moved.replace(false)
     }
@@ -94,58 +94,59 @@ impl BodyProgress {
         self.completed_at.get()
     }
 
-    /// How far it came.
+    /// Returns the current state of the body.
     pub fn state(&self) -> BodyState {
         self.state.get()
     }
 }
 
-/// Why a request's body ended before its end.
+/// The reason why a request body ended prematurely.
 #[derive(Debug, Error)]
 pub enum BodyError {
-    /// The client went away, or what it sent is not a body.
+    /// The client disconnected or sent a malformed body.
     #[error("the request's body broke off")]
     Broken(#[source] ClientBodyError),
-    /// Over what the rule or the listener allows.
+    /// The body exceeds the limit of the rule or the listener.
     #[error("the request's body is over {0} bytes")]
     TooLarge(u64),
-    /// A copy whose original broke off.
+    /// The body is a copy, and its original ended prematurely.
     #[error("the original of the copied body broke off")]
     CutOff,
-    /// A copy that could not keep up with its original.
+    /// The body is a copy that could not keep up with its original.
     #[error("the copied body lagged behind")]
     Lagged,
 }
 
-/// A request's body. Small, for a request is passed on by value many times, and without an allocation where there is none.
+/// A request body. The type is small because requests are moved often, and an empty body needs no
+/// allocation.
 #[derive(Debug)]
 pub enum RequestBody {
     /// No body.
     Empty,
-    /// What the client sends, passed on as it comes.
+    /// The client's body, forwarded as it arrives.
     Stream(Box<Stream>),
-    /// The same, with its beginning kept, so that it can be sent again.
+    /// The client's body, with its beginning buffered so that it can be sent again.
     Replay(Box<Replay>),
-    /// A copy of what passes elsewhere.
+    /// A copy of another request's body, for a mirror.
     Copy(Box<BodyCopy>),
 }
 
-/// What a client sends, counted and bounded.
+/// A client's body, counted and limited in size.
 #[derive(Debug)]
 pub struct Stream {
     incoming: ClientBody,
     trailers: Trailers,
     progress: Rc<BodyProgress>,
-    /// Bytes that may still come, and the limit.
+    /// The number of bytes still allowed, and the total limit.
     allowed: Option<(u64, u64)>,
-    /// Copies that are filled beside.
+    /// The copies that are filled while this body is read.
     taps: Vec<Tap>,
-    /// Where it waits to be asked for.
+    /// Present while the body waits for `100 Continue`.
     hold: Option<ContinueTimeout>,
 }
 
 impl RequestBody {
-    /// Wraps what a client sends; at most `bytes_max` bytes of it pass, and these trailers.
+    /// Wraps a client's body. At most `bytes_max` bytes and only the given trailers are forwarded.
     pub fn new(
         incoming: ClientBody,
         trailers: impl FnOnce() -> Trailers,
@@ -167,7 +168,8 @@ impl RequestBody {
         }))
     }
 
-    /// Lets it wait for [`go_ahead`](RequestBody::go_ahead), or for a second; whether there is something to send, and it did not begin.
+    /// Delays the body until [`go_ahead`](RequestBody::go_ahead) is called or one second passes.
+    /// Returns false if the body is empty, a replay or a copy, which are not delayed.
     pub fn hold(&mut self) -> bool {
         match self {
             RequestBody::Stream(stream) => {
@@ -178,7 +180,8 @@ impl RequestBody {
         }
     }
 
-    /// Lets it wait anew where it still waits: another backend is to be asked.
+    /// Restarts the wait for `100 Continue`, if the body is still waiting, before another backend
+    /// is tried.
     pub fn hold_anew(&mut self) {
         match self {
             RequestBody::Stream(stream) => stream.hold_anew(),
@@ -187,7 +190,7 @@ impl RequestBody {
         }
     }
 
-    /// Whether it waits.
+    /// Returns true if the body waits for `100 Continue`.
     pub(super) fn is_held(&self) -> bool {
         match self {
             RequestBody::Stream(stream) => stream.is_held(),
@@ -196,7 +199,7 @@ impl RequestBody {
         }
     }
 
-    /// The backend asks for it.
+    /// Releases the body because the backend sent `100 Continue`.
     pub(super) fn go_ahead(&mut self) {
         match self {
             RequestBody::Stream(stream) => stream.go_ahead(),
@@ -205,14 +208,15 @@ impl RequestBody {
         }
     }
 
-    /// The answer began: what is kept of it for another try is of no more use.
+    /// Records that the response has started, so the buffer for retries is no longer needed.
     pub(super) fn note_answered(&mut self) {
         if let RequestBody::Replay(replay) = self {
             replay.note_answered();
         }
     }
 
-    /// Keeps the beginning from now on, so that [`again`](RequestBody::again) has an answer.
+    /// Starts buffering the beginning of the body, so that [`again`](RequestBody::again) can replay
+    /// it.
     pub fn keep(self, keep: Keep) -> RequestBody {
         match self {
             RequestBody::Stream(stream) => RequestBody::Replay(Box::new(Replay::new(stream, keep))),
@@ -220,8 +224,8 @@ impl RequestBody {
         }
     }
 
-    /// The same body from its first byte, for another try. `None` where that is gone. Of two bodies of one request only the later may
-    /// still be read.
+    /// Returns the same body from its first byte, for a retry, or `None` if the beginning is no
+    /// longer available. Only the newest body of a request may be read.
     pub fn again(&self) -> Option<RequestBody> {
         match self {
             RequestBody::Empty => Some(RequestBody::Empty),
@@ -232,7 +236,7 @@ impl RequestBody {
         }
     }
 
-    /// Whether it may be longer than what is kept of it.
+    /// Returns true if the body may be longer than its replay buffer.
     pub fn may_outgrow(&self) -> bool {
         match self {
             RequestBody::Replay(replay) => replay.may_outgrow(),
@@ -240,7 +244,7 @@ impl RequestBody {
         }
     }
 
-    /// Whether it is still there from its first byte.
+    /// Returns true if the body can still be sent from its first byte.
     pub fn is_whole(&self) -> bool {
         match self {
             RequestBody::Empty => true,
@@ -250,7 +254,7 @@ impl RequestBody {
         }
     }
 
-    /// Whether nobody asked for any of it yet.
+    /// Returns true if the body has not been polled yet.
     pub(super) fn is_untouched(&self) -> bool {
         match self {
             RequestBody::Empty => true,
@@ -260,8 +264,8 @@ impl RequestBody {
         }
     }
 
-    /// A copy that is filled while this one is read, from now on, and what tells whether it keeps up. `None` of a body that is a copy
-    /// itself, or that is sent again: its beginning may have passed.
+    /// Returns a copy that is filled while this body is read, and a watch that reports if the copy
+    /// lags. Returns `None` for a copy or a replay, whose beginning may already have been read.
     pub fn tap(&mut self) -> Option<(RequestBody, CopyWatch)> {
         match self {
             RequestBody::Empty => Some((RequestBody::Empty, CopyWatch::idle())),
@@ -270,7 +274,7 @@ impl RequestBody {
         }
     }
 
-    /// Follows how far it comes; `None` where there is no body.
+    /// Returns a handle to the body's progress, or `None` if there is no body.
     pub fn progress(&self) -> Option<Rc<BodyProgress>> {
         match self {
             RequestBody::Empty => None,
@@ -348,7 +352,8 @@ impl Stream {
             *left = rest;
         }
         self.taps.iter().for_each(|tap| tap.fill(&frame));
-        // A body of known length is not asked again after its last byte, and none after its trailers.
+        // The body is not polled again after its trailers or, if its length is known, after its
+        // last byte.
         if frame.is_trailers() || self.incoming.is_end_stream() {
             self.complete();
         }

@@ -1,4 +1,4 @@
-//! A request's body that can be sent again: its beginning is kept as it passes.
+//! A request body that can be sent again, because its beginning is buffered while it is forwarded.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -10,21 +10,24 @@ use http_body::{Frame, SizeHint};
 
 use super::{BodyError, BodyProgress, BodyState, Stream};
 
-/// Bytes of a short body.
+/// The buffer size for [`Keep::Short`].
 const SHORT_BYTES_MAX: usize = 64 * 1024;
-/// Bytes of a long one.
+/// The buffer size for [`Keep::Long`] and [`Keep::Beginning`].
 const LONG_BYTES_MAX: usize = 1024 * 1024;
-/// Bytes that a worker keeps of all requests. What comes while they are taken is sent once: clients that are slow must not fill the memory.
-const KEPT_BYTES_OF_WORKER_MAX: usize = 64 * 1024 * 1024;
+/// The maximum number of bytes that a worker buffers for all requests, so that slow clients cannot
+/// exhaust memory. Bodies that do not fit are sent only once.
+const KEPT_BYTES_PER_WORKER_MAX: usize = 64 * 1024 * 1024;
 
-/// How much of a body is kept. Of one that is longer nothing is, once more than that came: it is sent once.
+/// The amount of a body that is buffered for retries. If a body exceeds it, the buffer is freed and
+/// the body is sent only once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keep {
-    /// 64 KiB.
+    /// Up to 64 KiB.
     Short,
-    /// A MiB.
+    /// Up to 1 MiB.
     Long,
-    /// A MiB, also of a body that is known to be longer. For backends that say when they did nothing with a request: they do before much more went out.
+    /// Up to 1 MiB, even if the body is known to be longer. This suits backends that report
+    /// unprocessed requests, because they do so before much more has been sent.
     Beginning,
 }
 
@@ -32,7 +35,7 @@ thread_local! {
     static KEPT_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
-/// The beginning of a body, and how much of one is kept.
+/// The buffered beginning of a body, and the limit of the buffer.
 #[derive(Debug)]
 struct Kept {
     bytes: Vec<u8>,
@@ -47,17 +50,18 @@ impl Kept {
         }
     }
 
-    /// Adds to it where there is room. All of the body has this `length` at least.
+    /// Appends `data` and returns true if there is room. `length` is a lower bound for the length
+    /// of the whole body.
     fn keep(&mut self, data: &[u8], length: usize) -> bool {
         let own = self.bytes.len() + data.len();
         let all = KEPT_BYTES.get() + data.len();
-        let has_room = own <= self.bytes_max && all <= all_max(own);
+        let has_room = own <= self.bytes_max && all <= worker_limit(own);
         if has_room {
             if self.bytes.is_empty() {
                 self.bytes
                     .reserve_exact(length.min(self.bytes_max).max(data.len()));
             }
-            // Copied, so that many small pieces take no more room than their bytes.
+            // Copy the data, so that many small pieces use no more memory than their total size.
             self.bytes.extend_from_slice(data);
             KEPT_BYTES.set(all);
         }
@@ -65,12 +69,13 @@ impl Kept {
     }
 }
 
-/// Bytes that a worker may keep of all requests where one of them has so many. Half of the room is for short bodies alone.
-fn all_max(own: usize) -> usize {
+/// Returns the worker's buffer limit for a request that has buffered `own` bytes. Half of the
+/// budget is reserved for short bodies.
+fn worker_limit(own: usize) -> usize {
     if own > SHORT_BYTES_MAX {
-        KEPT_BYTES_OF_WORKER_MAX / 2
+        KEPT_BYTES_PER_WORKER_MAX / 2
     } else {
-        KEPT_BYTES_OF_WORKER_MAX
+        KEPT_BYTES_PER_WORKER_MAX
     }
 }
 
@@ -80,29 +85,30 @@ impl Drop for Kept {
     }
 }
 
-/// What all tries of one request share.
+/// The state shared by all attempts of one request.
 #[derive(Debug)]
 struct Source {
     stream: Box<Stream>,
-    /// What came so far.
+    /// The bytes received so far.
     kept: Kept,
     trailers: Option<HeaderMap>,
-    /// Whether nothing is kept because its length says that it is too long: then it is whole until it begins.
+    /// True if the declared length exceeds the limit. Nothing is buffered then, so the body can be
+    /// sent again only until it is first read.
     is_too_long: bool,
-    /// Whether more came than is kept.
+    /// True if more bytes were received than are buffered.
     is_cut: bool,
 }
 
-/// The body of one try. Its progress is its own: what an earlier try has sent is not what this one has.
+/// The body of one attempt. Each attempt tracks its own progress.
 #[derive(Debug)]
 pub struct Replay {
     source: Rc<RefCell<Source>>,
     progress: Rc<BodyProgress>,
-    /// Bytes of what is kept that this try has sent.
+    /// The number of buffered bytes that this attempt has sent.
     sent: usize,
     are_trailers_sent: bool,
-    /// Whether its answer began.
-    is_answered: bool,
+    /// True once the response to this attempt has started.
+    has_response: bool,
 }
 
 impl Replay {
@@ -129,11 +135,12 @@ impl Replay {
             progress: BodyProgress::new(),
             sent: 0,
             are_trailers_sent: false,
-            is_answered: false,
+            has_response: false,
         }
     }
 
-    /// Whether it may be longer than what is kept, or than there is room for. One of unknown length may.
+    /// Returns true if the body may exceed its own limit or the worker's budget, which includes any
+    /// body of unknown length.
     pub(crate) fn may_outgrow(&self) -> bool {
         let source = self.source.borrow();
         let upper = source
@@ -142,7 +149,7 @@ impl Replay {
             .upper()
             .and_then(|upper| usize::try_from(upper).ok());
         upper.is_none_or(|upper| {
-            upper > source.kept.bytes_max || KEPT_BYTES.get() + upper > all_max(upper)
+            upper > source.kept.bytes_max || KEPT_BYTES.get() + upper > worker_limit(upper)
         })
     }
 
@@ -175,16 +182,17 @@ impl Replay {
         self.source.borrow_mut().stream.go_ahead();
     }
 
-    /// Once more is read, nothing is kept any longer, unless another try may follow for what the answer says.
+    /// Records that the response has started. The next read frees the buffer, unless the response
+    /// may still cause a retry.
     pub(crate) fn note_answered(&mut self) {
-        self.is_answered = true;
+        self.has_response = true;
     }
 
     pub(crate) fn poll_frame(
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let is_last_try = self.is_answered && Rc::strong_count(&self.source) == 1;
+        let is_last_try = self.has_response && Rc::strong_count(&self.source) == 1;
         let mut source = self.source.borrow_mut();
         if let Some(rest) = source
             .kept
@@ -242,13 +250,13 @@ impl Replay {
 }
 
 impl Source {
-    /// Keeps no more of it, nor what there was.
+    /// Stops buffering and frees the buffer.
     fn cut(&mut self) {
         self.is_cut = true;
         self.kept = Kept::new(0);
     }
 
-    /// Keeps what passes, if all of it can be kept; gives how many bytes of it are.
+    /// Buffers `frame` if it fits completely. Returns the number of bytes buffered.
     fn keep(&mut self, frame: &Frame<Bytes>) -> usize {
         if let Some(trailers) = frame.trailers_ref() {
             self.trailers = Some(trailers.clone());
@@ -270,14 +278,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_worker_keeps_so_much_of_all_requests() {
+    fn a_worker_limits_the_bytes_buffered_for_all_requests() {
         let fill = |bytes: usize, length: usize| {
             let part = vec![0; length];
             let mut all: Vec<Kept> = (0..bytes / length).map(|_| Kept::new(length)).collect();
             assert!(all.iter_mut().all(|kept| kept.keep(&part, 0)));
             all
         };
-        let half = KEPT_BYTES_OF_WORKER_MAX / 2;
+        let half = KEPT_BYTES_PER_WORKER_MAX / 2;
         let long = fill(half, LONG_BYTES_MAX);
         let mut next = Kept::new(LONG_BYTES_MAX);
         assert!(

@@ -1,4 +1,5 @@
-//! How a connection to an endpoint is opened: its address, TCP, TLS, the handshake of HTTP/2; and what each failure is called.
+//! Opens a connection to an endpoint (name resolution, TCP, TLS, HTTP/2 handshake) and classifies
+//! the failures.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,7 +19,7 @@ use crate::upstream::monitor::host_name::HostName;
 use crate::upstream::overload::Slot;
 use crate::upstream::tls::{Secured, TlsError, TlsProblem};
 
-/// A connection, with TLS or without.
+/// A connection with or without TLS.
 pub(in crate::upstream) trait ByteStream:
     AsyncRead + AsyncWrite + Unpin
 {
@@ -86,7 +87,8 @@ impl Endpoint {
         })
     }
 
-    /// A connection over which nothing was said yet but, if the service uses it, TLS. For who speaks HTTP himself.
+    /// Opens a raw connection, with TLS if the service uses it, for callers that speak HTTP
+    /// themselves.
     pub(in crate::upstream) async fn open_stream(
         &self,
     ) -> Result<Box<dyn ByteStream>, SendFailure> {
@@ -97,7 +99,7 @@ impl Endpoint {
         })
     }
 
-    /// A TCP connection.
+    /// Opens a TCP connection.
     pub(in crate::upstream) async fn connect(&self) -> Result<TcpStream, SendFailure> {
         let stream = match &self.target {
             Target::Address(address) => self.connect_to(*address).await,
@@ -122,7 +124,8 @@ impl Endpoint {
         }
     }
 
-    /// A connection. Where the files that the process may open are all but used up, one that stands idle is closed for it.
+    /// Connects to `address`. If the process is close to its limit of open files, an idle
+    /// connection is closed first.
     async fn connect_to(&self, address: SocketAddr) -> io::Result<TcpStream> {
         let socket = if address.is_ipv4() {
             TcpSocket::new_v4()?
@@ -133,7 +136,8 @@ impl Endpoint {
             return Err(io::ErrorKind::QuotaExceeded.into());
         }
         let stream = socket.connect(address).await?;
-        // Who connects to a port of this machine where nobody listens may be given that port himself, and is answered by himself (RFC 9293 3.5).
+        // A connection to an unused local port may get that port as its source, and so connect to
+        // itself (RFC 9293 3.5).
         if stream.local_addr()? == address {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
@@ -151,7 +155,7 @@ impl Endpoint {
         };
         let addresses = name.resolved().await.map_err(unresolved)?;
         let mut last = io::Error::new(io::ErrorKind::NotFound, "no address");
-        // As the system does: IPv6 first (RFC 6724).
+        // Try IPv6 first, as the operating system does (RFC 6724).
         for &address in addresses.iter().rev() {
             match self.connect_to((address, port).into()).await {
                 Ok(stream) => return Ok(Ok(stream)),

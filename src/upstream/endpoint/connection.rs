@@ -1,4 +1,4 @@
-//! What a request goes over, and how it is sent.
+//! Sends a request over an HTTP/1.1 connection or an HTTP/2 stream.
 
 use std::future::{Future, poll_fn};
 use std::mem;
@@ -16,37 +16,38 @@ use crate::upstream::error::{ExchangeError, SendError};
 use crate::upstream::http1::Http1;
 use crate::upstream::http2::{Exchange, Slot, Unsent};
 
-/// By what it speaks.
+/// The transport of a request, by protocol.
 #[derive(Debug)]
 pub(crate) enum Channel {
     Http1(Box<Http1>),
     Http2(Slot),
 }
 
-/// A connection to an endpoint, or a stream of one. Dropping it closes it.
+/// A connection to an endpoint, or one stream of an HTTP/2 connection. Dropping it closes it.
 #[derive(Debug)]
 pub struct Connection(pub(crate) Channel);
 
 impl Connection {
-    /// Whether a request that failed before an answer began comes back, as long as its body is there from its first byte. Over HTTP/2 it
-    /// does only if nothing of it went out.
+    /// Returns true if a request that fails before the response starts is returned to the caller,
+    /// provided that its body can be replayed. HTTP/2 returns a request only if none of it was
+    /// sent.
     pub fn gives_back(&self) -> bool {
         matches!(self.0, Channel::Http1(_))
     }
 
-    /// Sends `request` and waits for the head of the answer, without a deadline of its own. `inform` takes the interim answers that come before
-    /// (RFC 9110 15.2), but for 100, which asks for the body.
+    /// Sends `request` and waits for the response headers, without a timeout. `inform` receives the
+    /// interim responses (RFC 9110 15.2) except `100 Continue`, which releases the body.
     pub fn send(
         self,
         endpoint: &Rc<Endpoint>,
         request: Box<Request<RequestBody>>,
         inform: impl FnMut(Response<()>),
     ) -> impl Future<Output = Result<Response<UpstreamBody>, SendError>> {
-        // Handed over before anything is waited for, so that what waits does not hold the request too.
+        // Hand the request over before awaiting, so that the future does not store it as well.
         match self.0 {
             Channel::Http1(mut connection) => {
                 connection.begin(request);
-                Either::Left(answer_of_http1(connection, Rc::clone(endpoint), inform))
+                Either::Left(http1_response(connection, Rc::clone(endpoint), inform))
             }
             Channel::Http2(slot) => {
                 let scheme = if endpoint.is_secured() {
@@ -55,19 +56,15 @@ impl Connection {
                     Scheme::HTTP
                 };
                 let begun = Exchange::begin(slot, *request, scheme);
-                // Boxed: each request over HTTP/1.1 would hold it as well.
-                Either::Right(Box::pin(answer_of_http2(
-                    begun,
-                    Rc::clone(endpoint),
-                    inform,
-                )))
+                // Boxed, so that it does not enlarge the future of every HTTP/1.1 request.
+                Either::Right(Box::pin(http2_response(begun, Rc::clone(endpoint), inform)))
             }
         }
     }
 }
 
-/// Waits for the head of an answer over HTTP/2.
-async fn answer_of_http2(
+/// Waits for the response headers over HTTP/2.
+async fn http2_response(
     begun: Result<Exchange, Box<Unsent>>,
     endpoint: Rc<Endpoint>,
     inform: impl FnMut(Response<()>),
@@ -89,25 +86,27 @@ async fn answer_of_http2(
         .map_err(|error| endpoint.failed(error, None, false))
 }
 
-/// Sends what began, and waits for the head of its answer.
+/// Sends the request that was started on `connection` and waits for the response headers.
 ///
-/// It is sent one turn later than it might: what else came with it is read first, and then all of it goes out in one run. To send each
-/// request between two reads gives a backend on the same machine the time to fall asleep, and to wake it costs a microsecond or two. One
-/// with a body goes out at once: bodies that wait for each other leave the processor's cache before they are sent, which costs more.
-async fn answer_of_http1(
+/// A request without a body yields once before it is sent, so that the worker first reads the other
+/// requests that are ready and then sends them all in a batch. Sending each request between two
+/// reads lets a backend on the same machine go to sleep, and waking it costs a microsecond or two.
+/// A request with a body is sent immediately, because waiting bodies are evicted from the CPU
+/// cache, which costs more.
+async fn http1_response(
     mut connection: Box<Http1>,
     endpoint: Rc<Endpoint>,
     mut inform: impl FnMut(Response<()>),
 ) -> Result<Response<UpstreamBody>, SendError> {
     let mut is_next_turn = connection.has_body();
-    let answered = poll_fn(|cx| {
+    let received = poll_fn(|cx| {
         if !mem::replace(&mut is_next_turn, true) {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
         connection.poll_head(cx, &mut inform)
     });
-    match answered.await {
+    match received.await {
         Ok(response) => {
             let is_switched = response.status() == StatusCode::SWITCHING_PROTOCOLS;
             Ok(response.map(|()| UpstreamBody::of_http1(connection, endpoint, is_switched)))
@@ -126,7 +125,7 @@ async fn answer_of_http1(
 
 #[cfg(test)]
 impl Connection {
-    /// Ends an exchange that never began.
+    /// Returns an unused connection to the pool.
     pub(crate) fn give_back(self, endpoint: &Rc<Endpoint>) {
         let Channel::Http1(connection) = self.0 else {
             return;
@@ -134,7 +133,7 @@ impl Connection {
         endpoint.keep(connection);
     }
 
-    /// Waits until the other side has closed or said something.
+    /// Waits until the backend closes the connection or sends data.
     pub(crate) async fn gone(&mut self) {
         let Channel::Http1(connection) = &mut self.0 else {
             return;

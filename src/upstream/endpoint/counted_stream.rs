@@ -1,4 +1,4 @@
-//! A connection that counts for its service's `maxConnections` as long as it is open.
+//! A stream that counts towards its service's `maxConnections` while it is open.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

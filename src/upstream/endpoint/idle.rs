@@ -1,4 +1,4 @@
-//! How many connections of HTTP/1.1 a worker keeps although no request goes over them.
+//! Limits the number of idle HTTP/1.1 connections that a worker keeps.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
@@ -6,20 +6,22 @@ use std::time::Instant;
 
 use super::Endpoint;
 
-/// Idle connections that one endpoint keeps in one worker. Of more clients at once each would open one again and again.
+/// The maximum number of idle connections per endpoint and worker. With more concurrent clients
+/// than this, connections are opened and closed repeatedly.
 const IDLE_PER_ENDPOINT_MAX: usize = 1024;
-/// Idle connections that one worker keeps.
+/// The maximum number of idle connections per worker.
 const IDLE_PER_WORKER_MAX: usize = 4096;
 
-/// All pools of a worker, for the bound that they share.
+/// The limit on idle connections that all pools of a worker share.
 #[derive(Debug)]
 pub(crate) struct IdleBudget {
-    /// For each endpoint.
+    /// The maximum number of idle connections per endpoint.
     per_endpoint: usize,
-    /// Those that there are.
+    /// The current number of idle connections in all pools.
     count: Cell<usize>,
     endpoints: RefCell<Vec<Weak<Endpoint>>>,
-    /// When the last sweep was: time enough for connections that stay idle for a minute.
+    /// The time of the last sweep. This coarse clock is precise enough for an idle timeout of one
+    /// minute.
     now: Cell<Option<Instant>>,
 }
 
@@ -30,7 +32,7 @@ impl Default for IdleBudget {
 }
 
 impl IdleBudget {
-    /// With so many for each endpoint.
+    /// Creates a budget that allows `per_endpoint` idle connections for each endpoint.
     pub(crate) fn new(per_endpoint: usize) -> IdleBudget {
         IdleBudget {
             per_endpoint,
@@ -51,17 +53,17 @@ impl IdleBudget {
             .retain(|endpoint| endpoint.strong_count() > 0);
     }
 
-    /// The time, as the last sweep had it.
+    /// Returns the time of the last sweep.
     pub(crate) fn now(&self) -> Instant {
         self.now.get().unwrap_or_else(Instant::now)
     }
 
-    /// Whether an endpoint that has so many keeps no more.
+    /// Returns true if an endpoint with `count` idle connections has reached its limit.
     pub(crate) fn is_full(&self, count: usize) -> bool {
         count >= self.per_endpoint
     }
 
-    /// Counts one more, for which the oldest of all is closed where there are too many.
+    /// Counts a new idle connection. Closes the worker's oldest one first if the limit is reached.
     pub(crate) fn add(&self) {
         if self.count.get() >= IDLE_PER_WORKER_MAX {
             self.close_oldest();
@@ -69,12 +71,13 @@ impl IdleBudget {
         self.count.set(self.count.get() + 1);
     }
 
-    /// Counts so many less.
+    /// Subtracts `count` connections that are no longer idle.
     pub(crate) fn remove(&self, count: usize) {
         self.count.set(self.count.get() - count);
     }
 
-    /// Closes the one that is idle for longest, if there is one. A scan, but only at a bound.
+    /// Closes the connection that has been idle longest, and returns false if there is none. This
+    /// scans all endpoints, but runs only when a limit is reached.
     pub(crate) fn close_oldest(&self) -> bool {
         let endpoints = self.endpoints.borrow();
         let oldest = endpoints

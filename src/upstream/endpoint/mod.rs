@@ -46,28 +46,30 @@ use crate::model::Name;
 use crate::model::spec::Protocol;
 use crate::observe::Counter;
 
-/// How long a connection stays idle at most.
+/// The maximum time that a connection stays idle.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// How long an endpoint that said more than it was asked for gets a connection for each request. What it says next could come a moment after its connection
-/// was taken for another request, which would be answered by it.
-const DISTRUST: Duration = Duration::from_secs(60);
+/// How long connections are not reused after an endpoint sent bytes beyond the end of a response.
+/// Such bytes could arrive just after the next request took the connection, and be mistaken for its
+/// response.
+const NO_REUSE_PERIOD: Duration = Duration::from_secs(60);
 
-/// Which kept connections a request may go over. One that stands idle may be closed by its endpoint just as the request comes.
+/// Selects the pooled connections that a request may use. An endpoint may close an idle connection
+/// just as a request is sent on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reuse {
-    /// All of them.
+    /// Any pooled connection.
     Any,
-    /// Those of HTTP/2, which say when they end and what they did nothing with.
+    /// Only HTTP/2 connections, which announce their shutdown and report unprocessed requests.
     Shared,
-    /// None.
+    /// Only a new connection.
     No,
 }
 
 /// Counts the connections to a service's endpoints.
 #[derive(Debug, Clone)]
 pub(super) struct Connects {
-    /// Whose they are.
+    /// The service to which the counters belong.
     pub(super) service: Name,
     pub(super) opened: Counter,
     pub(super) failed: Counter,
@@ -77,11 +79,11 @@ pub(super) struct Connects {
 #[derive(Debug)]
 pub struct Endpoint {
     id: EndpointId,
-    /// What failures and the log call it.
+    /// The name of the endpoint in errors and logs.
     pub(super) label: Box<str>,
     pub(super) target: Target,
     health: Arc<EndpointHealth>,
-    /// Of a service with a limit of connections.
+    /// Present if the service limits its connections.
     load: Option<Arc<ServiceLoad>>,
     is_probed: Cell<bool>,
     protocol: Protocol,
@@ -91,7 +93,7 @@ pub struct Endpoint {
     spare: Spare,
     shared: Rc<Http2Pool>,
     is_retired: Cell<bool>,
-    /// When it last said more than it was asked for.
+    /// The last time that the endpoint sent bytes beyond the end of a response.
     distrusted_since: Cell<Option<Instant>>,
     pub(super) budget: Rc<IdleBudget>,
     connects: Connects,
@@ -130,22 +132,22 @@ impl Endpoint {
         endpoint
     }
 
-    /// `host:port`, as the service's document has it.
+    /// Returns `host:port` as written in the service's spec.
     pub fn address(&self) -> &str {
         &self.id.address
     }
 
-    /// Which endpoint of its service it is.
+    /// Returns the ID of the endpoint within its service.
     pub(super) fn id(&self) -> &EndpointId {
         &self.id
     }
 
-    /// What it speaks.
     pub(super) fn protocol(&self) -> Protocol {
         self.protocol
     }
 
-    /// Whether it goes over TLS under the settings of `client`, or in clear text where there is none.
+    /// Returns true if the endpoint uses the TLS settings of `client`, or uses plain text and
+    /// `client` is `None`.
     pub(super) fn is_secured_by(&self, client: Option<&Arc<TlsClient>>) -> bool {
         match (&self.tls, client) {
             (Some(tls), Some(client)) => tls.is_of(client),
@@ -154,17 +156,16 @@ impl Endpoint {
         }
     }
 
-    /// Whether it goes over TLS.
+    /// Returns true if the endpoint uses TLS.
     pub(super) fn is_secured(&self) -> bool {
         self.tls.is_some()
     }
 
-    /// Whether it speaks HTTP/2.
     pub(super) fn speaks_http2(&self) -> bool {
         self.protocol.carries_grpc()
     }
 
-    /// Whether its connections count for a limit.
+    /// Returns true if the endpoint's connections count towards `maxConnections`.
     pub(super) fn is_limited(&self) -> bool {
         self.load.is_some()
     }
@@ -174,14 +175,14 @@ impl Endpoint {
         self.is_limited() && !self.is_excluded()
     }
 
-    /// Whether somebody waits for another connection of the service to close.
+    /// Returns true if a request is waiting for another connection of the service to close.
     fn is_crowded(&self) -> bool {
         self.load
             .as_ref()
             .is_some_and(|load| load.wants_connections())
     }
 
-    /// Closes what is idle, if somebody waits for it.
+    /// Closes the idle connections if a request is waiting because of `maxConnections`.
     pub(super) fn make_room(&self) {
         if self.is_crowded() {
             while self.oldest().is_some() {
@@ -191,39 +192,41 @@ impl Endpoint {
         }
     }
 
-    /// Whether requests go to other endpoints of its service, if there are any.
+    /// Returns true if the balancer prefers the service's other endpoints to this one.
     pub(super) fn is_excluded(&self) -> bool {
         self.health.is_excluded()
     }
 
-    /// Why they do.
+    /// Returns the reason why the endpoint is excluded.
     pub(super) fn exclusion(&self) -> Option<Exclusion> {
         self.health.exclusion()
     }
 
-    /// The name of its service.
+    /// Returns the name of the endpoint's service.
     pub(super) fn service(&self) -> &Name {
         &self.connects.service
     }
 
-    /// What the node knows of it.
+    /// Returns the endpoint's health, which all workers of the node share.
     pub(super) fn health(&self) -> &EndpointHealth {
         &self.health
     }
 
-    /// A request was answered.
+    /// Records that the endpoint responded to a request.
     pub fn note_answer(&self) {
         self.health.note_answer();
     }
 
-    /// Ends an ejection whose time is over, and opens a connection next to the traffic if it is time to see whether that works again.
+    /// Ends an expired ejection. If a probe is due, opens a connection in the background to check
+    /// whether the endpoint has recovered.
     pub(super) fn probe_if_due(self: &Rc<Self>, connect_timeout: Duration) {
         if self.health.begins_probe(Instant::now()) {
             self.probe(connect_timeout);
         }
     }
 
-    /// A request did not wait for its connection as long as the service allows: whether there would have been one is found out next to the traffic.
+    /// Records that a request stopped waiting for a connection before the connect timeout. A
+    /// background probe then checks whether the endpoint is reachable.
     pub fn give_up(self: &Rc<Self>, connect_timeout: Duration) {
         if self.exclusion() != Some(Exclusion::Unreachable) && !self.is_probed.replace(true) {
             self.probe(connect_timeout);
@@ -236,7 +239,7 @@ impl Endpoint {
             match endpoint.protocol {
                 Protocol::Http1 | Protocol::Https => {
                     let opened = endpoint
-                        .noted(connect_timeout, |slot| endpoint.open_http1(slot))
+                        .open_and_record(connect_timeout, |slot| endpoint.open_http1(slot))
                         .await;
                     opened
                         .into_iter()
@@ -250,7 +253,8 @@ impl Endpoint {
         });
     }
 
-    /// A connection that takes a request at once: one that is kept, or comes back meanwhile, as far as `reuse` allows, or a new one, opened within
+    /// Returns a connection that is ready for a request. If `reuse` allows, this is a pooled
+    /// connection or one that becomes free meanwhile. Otherwise a new one is opened within
     /// `connect_timeout`.
     pub async fn connection(
         self: &Rc<Self>,
@@ -263,7 +267,7 @@ impl Endpoint {
         {
             return Ok(Connection(Channel::Http1(kept)));
         }
-        // Rare, and large: not a part of every request.
+        // This path is rare and its future is large, so it is boxed.
         Box::pin(self.open(connect_timeout, reuse)).await
     }
 
@@ -277,10 +281,10 @@ impl Endpoint {
                 Channel::Http1(self.wait(connect_timeout).await?)
             }
             Protocol::Http1 | Protocol::Https => {
-                // It takes the place of one that stands idle, or there would be more and more of them.
+                // The new connection replaces an idle one. Otherwise the pool would keep growing.
                 self.close_oldest();
                 Channel::Http1(
-                    self.noted(connect_timeout, |slot| self.open_http1(slot))
+                    self.open_and_record(connect_timeout, |slot| self.open_http1(slot))
                         .await?,
                 )
             }
@@ -302,17 +306,18 @@ impl Endpoint {
         }))
     }
 
-    /// A connection that comes back, or a new one, whichever is there first: where many requests come at once, a backend that is slow to accept drops some of
-    /// their connections, and the system asks again a second later. Nobody is to wait for that as long as others get through.
+    /// Returns a connection that becomes free or a new one, whichever is ready first. In a burst, a
+    /// backend that accepts slowly drops some connection attempts, and the kernel retries them only
+    /// after a second. Requests should not wait for that while other connections work.
     async fn wait(self: &Rc<Self>, connect_timeout: Duration) -> Result<Box<Http1>, SendFailure> {
-        let mut place = self.waiting.wait();
+        let mut waiter = self.waiting.wait();
         let mut opening = self
             .spare
             .take(connect_timeout)
             .unwrap_or_else(|| self.begin_opening(connect_timeout));
         let failure = tokio::select! {
             biased;
-            Ok(connection) = &mut place.handed => {
+            Ok(connection) = &mut waiter.handed => {
                 match opening.opened.try_recv() {
                     Ok(opened) => opened.into_iter().for_each(|unneeded| self.keep(unneeded)),
                     Err(_) => self.spare.add(opening),
@@ -325,8 +330,8 @@ impl Endpoint {
             },
             else => return Err(self.not_in_time()),
         };
-        // There is no room for another one: somebody may be done with theirs in time.
-        match timeout(connect_timeout, &mut place.handed).await {
+        // No further connection can be opened, but another request may release one in time.
+        match timeout(connect_timeout, &mut waiter.handed).await {
             Ok(Ok(connection)) => Ok(connection),
             Ok(Err(_)) | Err(_) => Err(failure),
         }
@@ -335,16 +340,16 @@ impl Endpoint {
     fn begin_opening(self: &Rc<Self>, connect_timeout: Duration) -> Opening {
         let number = self.spare.number();
         let endpoint = Rc::clone(self);
-        let (told, opened) = oneshot::channel();
+        let (sender, opened) = oneshot::channel();
         let task = spawn_local(async move {
             let opened = endpoint
-                .noted(connect_timeout, |slot| endpoint.open_http1(slot))
+                .open_and_record(connect_timeout, |slot| endpoint.open_http1(slot))
                 .await;
             match endpoint.spare.remove(number) {
                 true => opened
                     .into_iter()
                     .for_each(|connection| endpoint.keep(connection)),
-                false => drop(told.send(opened)),
+                false => drop(sender.send(opened)),
             }
         });
         Opening::new(number, opened, task)
@@ -354,12 +359,13 @@ impl Endpoint {
         self: Rc<Self>,
         connect_timeout: Duration,
     ) -> Result<http2::Begun, SendFailure> {
-        self.noted(connect_timeout, |slot| self.begin_http2(slot))
+        self.open_and_record(connect_timeout, |slot| self.begin_http2(slot))
             .await
     }
 
-    /// What `open` gives, if it does in time; counted, and noted in the endpoint's health. It begins once the service may have another connection.
-    async fn noted<T, F: Future<Output = Result<T, SendFailure>>>(
+    /// Runs `open` with a timeout, counts the result and records it in the endpoint's health. First
+    /// waits until `maxConnections` allows another connection.
+    async fn open_and_record<T, F: Future<Output = Result<T, SendFailure>>>(
         &self,
         connect_timeout: Duration,
         open: impl FnOnce(Option<Slot>) -> F,
@@ -384,18 +390,19 @@ impl Endpoint {
                 }
             }
             Err(failure) => {
-                // The process's own limit says nothing about the endpoint.
+                // Reaching the process's limit of open files is not the endpoint's fault.
                 let is_of_endpoint = !matches!(failure, SendFailure::TooMany { .. });
                 if is_of_endpoint && self.health.note_failed(begun, Instant::now(), failure) {
                     let error = failure as &dyn std::error::Error;
-                    tracing::warn!(service = %self.connects.service, endpoint = %self.label, error, "no connection: other endpoints of the service get its requests");
+                    tracing::warn!(service = %self.connects.service, endpoint = %self.label, error, "cannot connect to the endpoint; its requests go to the other endpoints \
+                         of the service");
                 }
             }
         }
         opened
     }
 
-    /// Counts a connection that was opened or not.
+    /// Counts a successful or failed connection attempt.
     pub(super) fn counted<'t, T>(
         &self,
         opened: &'t Result<T, SendFailure>,
@@ -408,7 +415,7 @@ impl Endpoint {
         opened
     }
 
-    /// Closes what was idle for too long or was closed by the other side.
+    /// Drops the connections that were idle for too long or were closed by the backend.
     pub(super) fn sweep(&self, now: Instant) {
         let mut idle = self.idle.borrow_mut();
         let before = idle.len();
@@ -419,7 +426,8 @@ impl Endpoint {
         self.shared.sweep(now, IDLE_MAX);
     }
 
-    /// The service goes on without it: what is idle is closed now, and what is under way once it is through.
+    /// Removes the endpoint from use. Idle connections close now, and busy ones when their requests
+    /// finish.
     pub(super) fn retire(&self) {
         self.is_retired.set(true);
         let idle = std::mem::take(&mut *self.idle.borrow_mut());
@@ -429,19 +437,20 @@ impl Endpoint {
 
     fn take_idle(&self) -> Option<Box<Http1>> {
         loop {
-            // The last one that came back is the first to go.
+            // Reuse the most recently returned connection first.
             let (since, mut connection) = self.idle.borrow_mut().pop_back()?;
             self.budget.remove(1);
             match connection.listen() {
                 Heard::Nothing => return Some(connection),
-                // Later some say that they close (408).
+                // Only bytes right after a response are suspicious. Some backends send 408 before
+                // they close an idle connection.
                 Heard::Bytes if since == self.budget.now() => self.distrust(),
                 Heard::Bytes | Heard::End => {}
             }
         }
     }
 
-    /// The exchange over `connection` is over. It is kept if it can be used again.
+    /// Ends the exchange on `connection`, and returns it to the pool if it can be reused.
     pub(super) fn take_back(self: &Rc<Self>, mut connection: Box<Http1>) {
         if connection.says_more() {
             self.distrust();
@@ -451,14 +460,15 @@ impl Endpoint {
         }
     }
 
-    /// Keeps a connection for who waits for one, or for who comes next.
+    /// Hands `connection` to a waiting request, or stores it for the next one.
     pub(super) fn keep(self: &Rc<Self>, mut connection: Box<Http1>) {
         if self.waiting.is_empty() {
             return self.set_aside(connection);
         }
         let endpoint = Rc::clone(self);
         spawn_local(async move {
-            // What came right behind its last answer is known once the system was asked for news.
+            // Yield so that the runtime polls for I/O and notices any bytes that followed the last
+            // response.
             yield_now().await;
             match connection.listen() {
                 Heard::Nothing if endpoint.is_distrusted() => connection.spare_port(),
@@ -473,7 +483,7 @@ impl Endpoint {
         });
     }
 
-    /// From now on each request has a connection of its own.
+    /// Stops reusing connections to this endpoint for [`NO_REUSE_PERIOD`].
     fn distrust(&self) {
         if !self.is_distrusted() {
             tracing::warn!(service = %self.connects.service, endpoint = %self.label, "received bytes after the end of a response; connections are not reused for a minute");
@@ -484,9 +494,9 @@ impl Endpoint {
     }
 
     fn is_distrusted(&self) -> bool {
-        self.distrusted_since
-            .get()
-            .is_some_and(|since| self.budget.now().saturating_duration_since(since) < DISTRUST)
+        self.distrusted_since.get().is_some_and(|since| {
+            self.budget.now().saturating_duration_since(since) < NO_REUSE_PERIOD
+        })
     }
 
     fn set_aside(&self, connection: Box<Http1>) {
@@ -505,21 +515,23 @@ impl Endpoint {
             .push_back((self.budget.now(), connection));
     }
 
-    /// Since when its oldest one stands idle.
+    /// Returns the time since which the oldest idle connection has been idle.
     pub(super) fn oldest(&self) -> Option<Instant> {
         self.idle.borrow().front().map(|(since, _)| *since)
     }
 
-    /// Closes that one.
+    /// Closes the oldest idle connection.
     pub(super) fn close_oldest(&self) {
         if let Some((_, connection)) = self.idle.borrow_mut().pop_front() {
-            // Where each request opens one, as many are closed.
+            // If every request opens a connection, just as many are closed here, so avoid
+            // `TIME_WAIT`.
             connection.spare_port();
             self.budget.remove(1);
         }
     }
 
-    /// A failure of an exchange, whose request is `is_unsent` if no byte of it can have gone out.
+    /// Builds the error for a failed exchange. `is_unsent` is true if no byte of the request can
+    /// have been sent.
     pub(super) fn failed(
         &self,
         source: ExchangeError,
@@ -541,8 +553,8 @@ impl Endpoint {
         }
     }
 
-    /// A connection that ended. Over TLS 1.3 the gateway's own side of the handshake is done before the endpoint judges it (RFC 8446 4.4),
-    /// so that a refusal comes in place of an answer.
+    /// Builds the failure for a connection that ended. In TLS 1.3 the client finishes its handshake
+    /// before the server verifies it (RFC 8446 4.4), so a rejection arrives instead of a response.
     pub(super) fn terminated(&self, source: ExchangeError) -> SendFailure {
         match TlsProblem::behind(&source) {
             Some(problem) => self.not_secured(problem, Some(io::Error::other(source))),
@@ -556,12 +568,12 @@ impl Endpoint {
 
 #[cfg(test)]
 impl Endpoint {
-    /// How many connections were opened.
+    /// Returns the number of connections opened so far.
     pub(super) fn opened_count(&self) -> u64 {
         self.connects.opened.get()
     }
 
-    /// How many connections of HTTP/1.1 stand idle.
+    /// Returns the number of idle HTTP/1.1 connections.
     pub(super) fn idle_count(&self) -> usize {
         self.idle.borrow().len()
     }

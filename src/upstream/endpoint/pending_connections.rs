@@ -1,8 +1,8 @@
 //! HTTP/1.1 connections that are being opened, each for one request.
 //!
-//! A request may get another connection before its own is open. Its own continues to open, and for a moment the next request may
-//! take it over, so that a burst of requests does not open connections that nobody needs. No request waits for an older attempt,
-//! which may hang.
+//! A request may get another connection before its own is open. The attempt then continues, and for
+//! a short time the next request may take it over, so that a burst of requests does not open
+//! unneeded connections. No request waits for an older attempt, which may hang.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -15,15 +15,16 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::upstream::error::SendFailure;
 use crate::upstream::http1::Http1;
 
-/// How long one may be under way that a request takes over, or a quarter of the time that there is.
-const YOUNG_MAX: Duration = Duration::from_millis(100);
-/// Those of an endpoint that go on without a request.
+/// The maximum age of an attempt that another request may take over. It is capped at a quarter of
+/// the connect timeout.
+const TAKEOVER_AGE_MAX: Duration = Duration::from_millis(100);
+/// The maximum number of attempts per endpoint that continue without a request.
 const SPARE_MAX: usize = 64;
 
-/// What becomes of one.
+/// The result of a connection attempt.
 pub(crate) type Opened = Result<Box<Http1>, SendFailure>;
 
-/// A connection that is being opened. Dropping it gives it up.
+/// A connection attempt in progress. Dropping it cancels the attempt.
 #[derive(Debug)]
 pub(crate) struct Opening {
     number: u64,
@@ -33,7 +34,8 @@ pub(crate) struct Opening {
 }
 
 impl Opening {
-    /// One that began just now. `task` opens it and tells `opened`, unless it is nobody's by then ([`Spare::remove`]).
+    /// Records an attempt that just started. `task` sends its result to `opened`, unless the
+    /// attempt has become spare by then ([`Spare::remove`]).
     pub(crate) fn new(
         number: u64,
         opened: oneshot::Receiver<Opened>,
@@ -48,7 +50,7 @@ impl Opening {
     }
 }
 
-/// Those whose requests got another connection.
+/// The connection attempts whose requests got another connection.
 #[derive(Debug, Default)]
 pub(crate) struct Spare {
     next: Cell<u64>,
@@ -56,19 +58,20 @@ pub(crate) struct Spare {
 }
 
 impl Spare {
-    /// The number of the next one.
+    /// Allocates the number of the next attempt.
     pub(crate) fn number(&self) -> u64 {
         self.next.replace(self.next.get() + 1)
     }
 
-    /// The last one that began, if that was just now.
+    /// Takes the newest attempt if it started recently enough.
     pub(crate) fn take(&self, connect_timeout: Duration) -> Option<Opening> {
         let mut openings = self.openings.borrow_mut();
         let last = openings.last_entry()?;
-        (last.get().begun.elapsed() < YOUNG_MAX.min(connect_timeout / 4)).then(|| last.remove())
+        (last.get().begun.elapsed() < TAKEOVER_AGE_MAX.min(connect_timeout / 4))
+            .then(|| last.remove())
     }
 
-    /// Lets one go on whose request needs it no more.
+    /// Keeps an attempt running after its request no longer needs it.
     pub(crate) fn add(&self, opening: Opening) {
         let mut openings = self.openings.borrow_mut();
         openings.insert(opening.number, opening);
@@ -77,7 +80,7 @@ impl Spare {
         }
     }
 
-    /// Whether the one of this number was nobody's. It is at its end.
+    /// Removes a finished attempt. Returns true if it was spare.
     pub(crate) fn remove(&self, number: u64) -> bool {
         self.openings.borrow_mut().remove(&number).is_some()
     }
@@ -88,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_that_is_no_more_needed_is_taken_over_or_given_up() {
+    fn an_unneeded_attempt_is_taken_over_or_cancelled() {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .build()
@@ -97,10 +100,10 @@ mod tests {
             let spare = Spare::default();
             let mut ends = Vec::new();
             for _ in 0..=SPARE_MAX {
-                let (told, opened) = oneshot::channel();
+                let (sender, opened) = oneshot::channel();
                 let (alive, end) = oneshot::channel::<()>();
                 let task = tokio::task::spawn_local(async move {
-                    let _held = (told, alive);
+                    let _held = (sender, alive);
                     std::future::pending::<()>().await;
                 });
                 spare.add(Opening::new(spare.number(), opened, task));

@@ -1,4 +1,4 @@
-//! The body of a backend's response. It holds the connection, and returns it to the pool or closes it.
+//! The body of a backend's response, which owns the connection until it returns it to the pool.
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -12,27 +12,30 @@ use crate::upstream::error::ExchangeError;
 use crate::upstream::http1::{Http1, Switched};
 use crate::upstream::http2::AnswerStream;
 
-/// The body of an answer. It has its connection until its end: a connection of HTTP/1.1 goes back to its pool then, if the request's body is
-/// through too, and is closed in any other case. Dropping it before closes the connection, or resets the stream.
+/// The body of a backend's response, which owns its connection until the body ends.
+///
+/// An HTTP/1.1 connection then returns to its pool if the request body is also complete, and is
+/// closed otherwise. Dropping the body early closes the connection or resets the stream.
 #[derive(Debug)]
 pub struct UpstreamBody(Source);
 
 #[derive(Debug)]
 enum Source {
     Done,
-    /// It came with the head, and the connection is back already.
+    /// The whole body arrived with the headers, and the connection is already back in the pool.
     Whole(Bytes),
     Http1 {
         connection: Box<Http1>,
         endpoint: Rc<Endpoint>,
     },
     Http2(Box<AnswerStream>),
-    /// It broke off, which is still to be told.
+    /// The body failed, and the error has not been returned yet.
     Broken(Option<ExchangeError>),
 }
 
 impl UpstreamBody {
-    /// What follows a head that came over `connection`, or the connection itself where the head says so (101).
+    /// Creates the body of a response received on `connection`. After a 101 response, the body only
+    /// carries the connection.
     pub(crate) fn of_http1(
         mut connection: Box<Http1>,
         endpoint: Rc<Endpoint>,
@@ -60,12 +63,14 @@ impl UpstreamBody {
         }
     }
 
-    /// What follows a head that came over a stream, if anything does.
+    /// Creates the body of an HTTP/2 response. `rest` is `None` if the stream ended with the
+    /// headers.
     pub(crate) fn of_http2(rest: Option<AnswerStream>) -> UpstreamBody {
         UpstreamBody(rest.map_or(Source::Done, |rest| Source::Http2(Box::new(rest))))
     }
 
-    /// The connection behind an answer of 101, which speaks something else from here on. Error: this, where it has none to itself.
+    /// Returns the connection of a 101 response, which now speaks another protocol. Returns `self`
+    /// as the error if the body does not own a connection.
     pub fn into_switched(self) -> Result<Switched, UpstreamBody> {
         match self.0 {
             Source::Http1 { connection, .. } => Ok(connection.into_switched()),
@@ -75,7 +80,7 @@ impl UpstreamBody {
         }
     }
 
-    /// Gives the connection back.
+    /// Returns the connection to its endpoint.
     fn finish(&mut self) {
         if let Source::Http1 {
             connection,
@@ -95,7 +100,7 @@ impl Body for UpstreamBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ExchangeError>>> {
-        let (polled, is_through) = match &mut self.0 {
+        let (polled, is_complete) = match &mut self.0 {
             Source::Done => return Poll::Ready(None),
             Source::Whole(bytes) => {
                 let bytes = std::mem::take(bytes);
@@ -111,14 +116,14 @@ impl Body for UpstreamBody {
             Source::Broken(error) => (error.take().map(Err), true),
             Source::Http2(stream) => (ready!(stream.poll_frame(cx)), stream.is_end_stream()),
         };
-        // A server that gets an error drops what it has not sent yet of what came before: it has a turn for that.
+        // The server discards unsent data when it gets an error, so yield once to let it flush.
         if let (Source::Http1 { .. } | Source::Http2(_), Some(Err(_))) = (&self.0, &polled) {
             self.0 = Source::Broken(polled.and_then(Result::err));
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
         match &polled {
-            Some(Ok(_)) if !is_through => {}
+            Some(Ok(_)) if !is_complete => {}
             Some(Err(_)) => self.0 = Source::Done,
             Some(Ok(_)) | None => self.finish(),
         }

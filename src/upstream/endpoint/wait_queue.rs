@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use tokio::sync::oneshot;
 
-/// Those who wait for a `T`.
+/// A queue of requests that wait for a `T`.
 #[derive(Debug)]
 pub(crate) struct WaitQueue<T> {
     places: RefCell<BTreeMap<u64, oneshot::Sender<T>>>,
@@ -22,12 +22,12 @@ impl<T> Default for WaitQueue<T> {
     }
 }
 
-/// The place of one who waits. Dropping it gives it up.
+/// A place in the queue. Dropping it leaves the queue.
 #[derive(Debug)]
 pub(crate) struct Waiter<T> {
     waiting: Rc<WaitQueue<T>>,
     number: u64,
-    /// Where it comes.
+    /// Receives the value.
     pub(crate) handed: oneshot::Receiver<T>,
 }
 
@@ -43,17 +43,17 @@ impl<T> WaitQueue<T> {
         }
     }
 
-    /// Whether nobody does.
+    /// Returns true if no request is waiting.
     pub(crate) fn is_empty(&self) -> bool {
         self.places.borrow().is_empty()
     }
 
-    /// Gives it to who came first; it comes back where nobody waits.
-    pub(crate) fn hand_over(&self, mut given: T) -> Option<T> {
+    /// Hands the value to the oldest waiter. Returns the value if there is no waiter.
+    pub(crate) fn hand_over(&self, mut value: T) -> Option<T> {
         while let Some((_, place)) = self.places.borrow_mut().pop_first() {
-            given = place.send(given).err()?;
+            value = place.send(value).err()?;
         }
-        Some(given)
+        Some(value)
     }
 }
 
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_came_first_and_still_waits_is_served_first() {
+    fn the_oldest_remaining_waiter_is_served_first() {
         let waiting = Rc::new(WaitQueue::default());
         let [first, mut second, mut third, mut fourth] = [(); 4].map(|()| waiting.wait());
         drop(first);
@@ -76,7 +76,7 @@ mod tests {
             (waiting.hand_over('a'), second.handed.try_recv()),
             (None, Ok('a'))
         );
-        // It takes nothing any more, and has not given its place up.
+        // The third waiter is still queued but no longer receives.
         third.handed.close();
         assert_eq!(
             (waiting.hand_over('b'), fourth.handed.try_recv()),

@@ -1,4 +1,4 @@
-//! A body in chunks (RFC 9112 7.1) with its trailers, cut out of the bytes that come.
+//! Decodes a chunked body (RFC 9112 7.1) and its trailers.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -7,9 +7,9 @@ use super::error::Http1Error;
 use super::head::FIELDS_MAX;
 use crate::wire::{ChunkFlaw, ChunkFrame, Sizes};
 
-/// Bytes of all trailers.
+/// The maximum total size of the trailers.
 const TRAILER_BYTES_MAX: usize = 16 * 1024;
-/// Where a body stands.
+/// The position of the decoder within the body.
 #[derive(Debug)]
 enum ParserState {
     Chunks(ChunkFrame),
@@ -18,39 +18,39 @@ enum ParserState {
     Done,
 }
 
-/// A body on its way.
+/// The decoder of one chunked body.
 #[derive(Debug)]
 pub(super) struct Chunks {
-    place: ParserState,
-    /// The trailers as they stand, so far as they came.
+    state: ParserState,
+    /// The raw trailer bytes received so far.
     trailers: Vec<u8>,
-    /// What was found while looking ahead.
+    /// An error found while reading ahead, which the next call returns.
     flaw: Option<&'static str>,
 }
 
-/// What comes next of a body in chunks.
+/// The next part of a chunked body.
 #[derive(Debug)]
 pub(super) enum Part {
     /// Bytes of a chunk.
     Data(Bytes),
-    /// Its end, with the trailers if there are any.
+    /// The end of the body, with the trailers if there are any.
     End(Option<HeaderMap>),
-    /// Nothing, until more bytes come.
+    /// More input is needed.
     Starved,
 }
 
 impl Chunks {
     pub(super) fn new() -> Chunks {
         Chunks {
-            place: ParserState::Chunks(ChunkFrame::new(Sizes::Padded)),
+            state: ParserState::Chunks(ChunkFrame::new(Sizes::Padded)),
             trailers: Vec::new(),
             flaw: None,
         }
     }
 
-    /// Whether the end came, and nothing of it is left to be told.
+    /// Returns true if the body has ended and its trailers have been returned.
     pub(super) fn is_done(&self) -> bool {
-        matches!(self.place, ParserState::Done) && self.trailers.is_empty()
+        matches!(self.state, ParserState::Done) && self.trailers.is_empty()
     }
 
     /// Takes the next part out of `input`.
@@ -59,10 +59,10 @@ impl Chunks {
         if let Some(flaw) = self.flaw {
             return Err(Http1Error::Flaw(flaw));
         }
-        match &mut self.place {
+        match &mut self.state {
             ParserState::Chunks(frame) if !input.is_empty() => {
                 let data = input.split_to(frame.pass_data(input.len()));
-                // So that who gets the last of it knows that it is the last.
+                // Read ahead, so that the caller can tell whether this is the last data.
                 self.skip_frame(input);
                 Ok(Part::Data(data))
             }
@@ -71,21 +71,21 @@ impl Chunks {
         }
     }
 
-    /// Goes past all bytes up to the next chunk's own.
+    /// Consumes the framing bytes up to the data of the next chunk.
     fn skip_frame(&mut self, input: &mut Bytes) {
         let mut at = 0;
         while let Some(&byte) = input.get(at).filter(|_| self.flaw.is_none()) {
-            let passed = match &mut self.place {
+            let passed = match &mut self.state {
                 ParserState::Chunks(frame) if frame.is_at_data() => break,
                 ParserState::Chunks(frame) => frame
                     .pass(byte)
-                    .map_err(told)
+                    .map_err(describe_flaw)
                     .map(|()| frame.is_over().then_some(ParserState::Trailers)),
                 ParserState::Trailers => self.trailer(byte).map(Some),
                 ParserState::Done => break,
             };
             match passed {
-                Ok(Some(place)) => self.place = place,
+                Ok(Some(state)) => self.state = state,
                 Ok(None) => {}
                 Err(flaw) => self.flaw = Some(flaw),
             }
@@ -99,7 +99,7 @@ impl Chunks {
             return Err("the response's trailers are over 16 KiB");
         }
         if (byte == b'\n') != (self.trailers.last() == Some(&b'\r')) {
-            return Err("a trailer ends with half a line end");
+            return Err("a trailer line ends with a bare CR or LF");
         }
         self.trailers.push(byte);
         if self.trailers == b"\r\n" {
@@ -135,10 +135,10 @@ impl Chunks {
     }
 }
 
-fn told(found: ChunkFlaw) -> &'static str {
+fn describe_flaw(found: ChunkFlaw) -> &'static str {
     match found {
         ChunkFlaw::Size => "a chunk's size is not a hexadecimal number of at most 16 digits",
-        ChunkFlaw::BareLf | ChunkFlaw::BareCr => "a chunk's size ends with half a line end",
+        ChunkFlaw::BareLf | ChunkFlaw::BareCr => "a chunk size line ends with a bare CR or LF",
         ChunkFlaw::Extension => "a chunk extension contains a control character",
         ChunkFlaw::Extensions => "the extensions of the chunks are over 4 KiB",
         ChunkFlaw::End => "a chunk of the response is longer than its size",

@@ -1,4 +1,4 @@
-//! A connection, and one exchange after another on it.
+//! An HTTP/1.1 connection to a backend, which carries one exchange at a time.
 
 use std::io;
 use std::pin::Pin;
@@ -17,32 +17,33 @@ use super::outgoing::Outgoing;
 use super::wire::{Heard, Wire};
 use crate::upstream::overload::Slot;
 
-/// A connection, which one exchange has at a time. Dropping it closes it: at once where an exchange is not through, for nobody must take
-/// what came for whole; else with a word, where TLS demands one.
+/// An HTTP/1.1 connection to a backend.
+///
+/// Dropping it during an exchange resets it, so that the backend cannot mistake a partial request
+/// for a complete one. Otherwise it closes gracefully, with a TLS `close_notify` if needed.
 #[derive(Debug)]
 pub(crate) struct Http1 {
     wire: Wire,
     outgoing: Outgoing,
     incoming: Incoming,
-    /// What is still to come of the present answer.
+    /// The remaining body of the current response.
     content: Content,
-    /// Whether it may serve another request after this one, as far as the head of the answer says.
+    /// True if the response headers allow the connection to be reused.
     is_kept: bool,
     is_between_exchanges: bool,
-    /// Whether it had an exchange before the present one.
+    /// True if the connection carried an earlier exchange.
     is_reused: bool,
-    /// A response of 101 that came before the content of its request was sent.
+    /// A 101 response that arrived before the request body was sent.
     switching: Option<Box<Response<()>>>,
-    /// Whether it speaks something else by now, which ends it in its own way.
+    /// True if the connection has switched to another protocol, which handles its own shutdown.
     is_switched: bool,
-    /// Why the request could not be sent to its end. The answer may have come before that.
+    /// The error that interrupted sending the request. A response may have arrived before it.
     write_error: Option<io::ErrorKind>,
-    /// What it counts for as long as it is open.
+    /// The connection's share of `maxConnections`, released on drop.
     _slot: Option<Slot>,
 }
 
 impl Http1 {
-    /// A new connection.
     pub(in crate::upstream) fn new(wire: Wire, slot: Option<Slot>) -> Box<Http1> {
         Box::new(Http1 {
             wire,
@@ -65,12 +66,13 @@ impl Http1 {
         self.outgoing.begin(request);
     }
 
-    /// Whether the request has a body.
+    /// Returns true if the request has a body.
     pub(in crate::upstream) fn has_body(&self) -> bool {
         self.outgoing.has_body()
     }
 
-    /// The head of the answer; its body is asked for by [`poll_frame`](Http1::poll_frame). `inform` takes the interim answers but 100.
+    /// Polls for the response headers. Read the body with [`poll_frame`](Http1::poll_frame).
+    /// `inform` receives all interim responses except `100 Continue`.
     pub(in crate::upstream) fn poll_head(
         &mut self,
         cx: &mut Context<'_>,
@@ -90,10 +92,10 @@ impl Http1 {
                 wire,
                 ..
             } = self;
-            let mut is_asked = false;
+            let mut got_continue = false;
             let is_to_head = outgoing.is_to_head();
             let on_interim = |interim: Response<()>| match interim.status() {
-                StatusCode::CONTINUE => is_asked = true,
+                StatusCode::CONTINUE => got_continue = true,
                 _ => inform(interim),
             };
             let head = incoming.take_head(|| outgoing.take_room(), is_to_head, on_interim)?;
@@ -104,17 +106,17 @@ impl Http1 {
                 {
                     if !outgoing.has_content() {
                         return Poll::Ready(Err(Http1Error::Flaw(
-                            "the protocol changed before the request was through",
+                            "the backend switched protocols before the request was complete",
                         )));
                     }
-                    // What the backend said instead of 100.
+                    // The 101 response takes the place of `100 Continue`.
                     outgoing.go_ahead();
                     self.switching = Some(Box::new(head.response));
                     continue;
                 }
                 return Poll::Ready(Ok(head.response));
             }
-            if is_asked {
+            if got_continue {
                 outgoing.go_ahead();
                 continue;
             }
@@ -129,7 +131,8 @@ impl Http1 {
         }
     }
 
-    /// The response of 101, once the content of the request is sent: a client cannot change the protocol in the middle of it (RFC 9110 7.8).
+    /// Returns the 101 response once the request body is sent, because a client cannot switch
+    /// protocols in the middle of a body (RFC 9110 7.8).
     fn poll_switching(&mut self) -> Poll<Result<Response<()>, Http1Error>> {
         if self.write_error.is_some() {
             return Poll::Ready(Err(Http1Error::Flaw(
@@ -142,14 +145,15 @@ impl Http1 {
         }
     }
 
-    /// Sends more of the request. An answer may be there although that failed, if something went out.
+    /// Sends more of the request. A write error after the first byte is only recorded, because a
+    /// response may already have arrived.
     fn send(&mut self, cx: &mut Context<'_>) -> Result<(), Http1Error> {
         if self.write_error.is_some() {
             return Ok(());
         }
         match self.outgoing.poll(cx, &mut self.wire) {
             Poll::Ready(Err(Http1Error::Io(error))) if !self.outgoing.is_unsent() => {
-                tracing::debug!(%error, "a request could not be sent to its end");
+                tracing::debug!(%error, "could not send the whole request");
                 self.write_error = Some(error.kind());
                 Ok(())
             }
@@ -158,17 +162,18 @@ impl Http1 {
         }
     }
 
-    /// Whether no byte of the request can have gone out.
+    /// Returns true if no byte of the request can have been sent.
     pub(in crate::upstream) fn is_unsent(&self) -> bool {
         self.outgoing.is_unsent()
     }
 
-    /// The request, after a failure, where no answer began and its body is there from its first byte.
+    /// Takes back the request after a failure, if no response has started and the body can be
+    /// replayed.
     pub(in crate::upstream) fn take_request(&mut self) -> Option<Box<Request<RequestBody>>> {
         self.outgoing.take_request()
     }
 
-    /// The next frame of the answer's body.
+    /// Polls for the next frame of the response body.
     pub(in crate::upstream) fn poll_frame(
         &mut self,
         cx: &mut Context<'_>,
@@ -185,7 +190,8 @@ impl Http1 {
             }
             let left = self.content.size_hint().lower();
             if ready!(self.incoming.poll_body(cx, &mut self.wire, left))? == 0 {
-                // The system tells of a reset once, and whoever reads after that finds an end like any other.
+                // The kernel reports a reset only once. After the failed write, a read sees a
+                // normal end of stream.
                 if self.write_error == Some(io::ErrorKind::ConnectionReset) {
                     return Poll::Ready(Some(Err(
                         io::Error::from(io::ErrorKind::ConnectionReset).into()
@@ -196,7 +202,7 @@ impl Http1 {
         }
     }
 
-    /// All of the body, where it came with the head and nothing is left to do.
+    /// Takes the whole response body if it arrived with the headers and the request is fully sent.
     pub(in crate::upstream) fn take_whole(&mut self) -> Option<Bytes> {
         let is_whole = matches!(self.content, Content::Length(length) if length == self.incoming.input.len() as u64);
         if !is_whole || !self.outgoing.is_done() {
@@ -206,24 +212,25 @@ impl Http1 {
         Some(std::mem::take(&mut self.incoming.input))
     }
 
-    /// Whether the answer is through.
+    /// Returns true if the whole response has been read.
     pub(in crate::upstream) fn is_answered(&self) -> bool {
         self.content.is_done()
     }
 
-    /// How many bytes of the answer's body are still to come.
+    /// Returns the remaining length of the response body.
     pub(in crate::upstream) fn size_hint(&self) -> SizeHint {
         self.content.size_hint()
     }
 
-    /// Whether more came than the answer.
+    /// Returns true if bytes arrived after the end of the response.
     pub(in crate::upstream) fn says_more(&self) -> bool {
         self.content.is_done() && !self.incoming.is_empty()
     }
 
-    /// Ends the exchange; whether another may follow.
+    /// Ends the exchange. Returns true if the connection can be reused.
     pub(in crate::upstream) fn end(&mut self) -> bool {
-        // A request that is not through makes a connection unusable, and so do bytes that belong to no answer (CVE-2025-4366).
+        // An incomplete request, or bytes after the end of the response, make the connection
+        // unusable (CVE-2025-4366).
         self.is_between_exchanges = self.outgoing.is_done() && self.content.is_done();
         let is_usable = self.is_between_exchanges && self.is_kept && self.incoming.is_empty();
         self.incoming.rest();
@@ -231,22 +238,23 @@ impl Http1 {
         is_usable
     }
 
-    /// Whether it had an exchange before the present one.
+    /// Returns true if the connection carried an earlier exchange.
     pub(in crate::upstream) fn is_reused(&self) -> bool {
         self.is_reused
     }
 
-    /// What came since the last exchange. Another may begin where that is nothing.
+    /// Checks for input since the last exchange. The connection can be reused only if there is
+    /// none.
     pub(in crate::upstream) fn listen(&mut self) -> Heard {
         self.wire.listen()
     }
 
-    /// Says that it is closed for no fault of its own; see [`Wire::spare_port`].
+    /// Prepares a healthy connection for closing; see [`Wire::spare_port`].
     pub(in crate::upstream) fn spare_port(&self) {
         self.wire.spare_port();
     }
 
-    /// The connection after 101.
+    /// Converts the connection into a raw stream after a 101 response.
     pub(in crate::upstream) fn into_switched(mut self: Box<Self>) -> Switched {
         let early = std::mem::take(&mut self.incoming.input);
         self.is_switched = true;
@@ -267,10 +275,10 @@ impl Drop for Http1 {
     }
 }
 
-/// A connection that speaks something else from here on.
+/// A connection that has switched to another protocol.
 #[derive(Debug)]
 pub struct Switched {
-    /// What came with the head.
+    /// The bytes that arrived together with the 101 response.
     early: Bytes,
     connection: Box<Http1>,
 }

@@ -1,4 +1,4 @@
-//! What can go wrong on a connection of HTTP/1.1.
+//! The errors of an HTTP/1.1 connection to a backend.
 
 use std::io;
 
@@ -6,40 +6,40 @@ use thiserror::Error;
 
 use super::super::body::BodyError;
 
-/// Why an exchange over HTTP/1.1 broke off.
+/// The reason why an HTTP/1.1 exchange failed.
 #[derive(Debug, Error)]
 pub enum Http1Error {
     /// The connection failed.
     #[error("the connection failed")]
     Io(#[from] io::Error),
-    /// It ended before the head of an answer was through.
+    /// The connection closed before any response arrived.
     #[error("the connection closed before the response")]
     Ended,
-    /// It ended within the head of an answer.
+    /// The connection closed in the middle of the response headers.
     #[error("the connection closed within the response headers")]
     HeadTruncated,
-    /// It ended before the body of the answer was through.
+    /// The connection closed in the middle of the response body.
     #[error("the connection closed within the response body")]
     Truncated,
-    /// What came is not the head of an answer.
+    /// The response headers cannot be parsed.
     #[error("the response headers are malformed")]
     Head(#[from] httparse::Error),
-    /// The head of an answer is over its bound.
+    /// The response headers exceed their size limit.
     #[error("{0}")]
     HeadSize(&'static str),
-    /// What came is an answer that can be read in two ways, or in none.
+    /// The response is ambiguous or violates the protocol.
     #[error("{0}")]
     Flaw(&'static str),
-    /// The request's own body broke off.
+    /// Reading the request body failed.
     #[error("the request's body cannot be sent")]
     Body(#[from] BodyError),
-    /// The request's own body is longer or shorter than it said.
+    /// The request body is longer or shorter than its declared length.
     #[error("the request body does not have its declared length")]
     BodyLength,
 }
 
 impl Http1Error {
-    /// Whether the head of an answer is over its bound.
+    /// Returns true if the response headers exceed their size or count limit.
     pub(in crate::upstream) fn is_head_size(&self) -> bool {
         matches!(
             self,
@@ -47,12 +47,12 @@ impl Http1Error {
         )
     }
 
-    /// Whether only a part of the head of an answer came.
+    /// Returns true if only part of the response headers arrived.
     pub(in crate::upstream) fn is_head_truncated(&self) -> bool {
         matches!(self, Http1Error::HeadTruncated)
     }
 
-    /// Whether the backend said something that is not HTTP, or not all of it.
+    /// Returns true if the backend sent invalid HTTP or incomplete response headers.
     pub(in crate::upstream) fn is_malformed(&self) -> bool {
         matches!(
             self,

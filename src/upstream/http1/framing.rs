@@ -1,4 +1,4 @@
-//! What follows the head of an answer (RFC 9112 6.3), and how it is cut out of the bytes that come.
+//! Determines how a response body is framed (RFC 9112 6.3), and extracts it from the input.
 
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING};
@@ -8,14 +8,14 @@ use http_body::SizeHint;
 use super::chunks::{Chunks, Part};
 use super::error::Http1Error;
 
-/// Lengths above are refused. More than any body, and within what everybody can count.
+/// The maximum `Content-Length`. It exceeds any real body and fits a signed 64-bit integer.
 const LENGTH_MAX: u64 = i64::MAX as u64;
 
-/// What the fields of an answer say of its framing, gathered in one pass.
+/// The headers of a response that affect its framing, collected in one pass.
 #[derive(Debug, Default)]
 pub(super) struct Said {
     length: Option<u64>,
-    /// Whether the same length was said more than once.
+    /// True if the same length was declared more than once.
     is_length_repeated: bool,
     codings: u8,
     is_chunked: bool,
@@ -24,7 +24,7 @@ pub(super) struct Said {
 }
 
 impl Said {
-    /// Takes in one field.
+    /// Records one header.
     pub(super) fn read(
         &mut self,
         name: &HeaderName,
@@ -32,8 +32,8 @@ impl Said {
     ) -> Result<(), Http1Error> {
         match *name {
             CONNECTION => {
-                self.closes |= lists(value, b"close");
-                self.keeps |= lists(value, b"keep-alive");
+                self.closes |= has_token(value, b"close");
+                self.keeps |= has_token(value, b"keep-alive");
             }
             CONTENT_LENGTH => self.read_length(value)?,
             TRANSFER_ENCODING => {
@@ -45,7 +45,7 @@ impl Said {
         Ok(())
     }
 
-    /// A length may be said more than once, if it is the same (RFC 9110 8.6).
+    /// Reads `Content-Length`, which may be repeated if all values are equal (RFC 9110 8.6).
     fn read_length(&mut self, value: &HeaderValue) -> Result<(), Http1Error> {
         for digits in value.as_bytes().split(|byte| *byte == b',') {
             let length = number(digits.trim_ascii()).ok_or(Http1Error::Flaw(
@@ -60,7 +60,8 @@ impl Said {
         Ok(())
     }
 
-    /// What follows, and whether the connection may serve another request after it. Leaves one length in `headers`, or none.
+    /// Returns the framing of the body, and whether the connection can be reused afterwards. Leaves
+    /// at most one `Content-Length` in `headers`.
     pub(super) fn content(
         &self,
         status: StatusCode,
@@ -84,7 +85,8 @@ impl Said {
             return Ok((Content::Done, is_kept));
         }
         if status == StatusCode::NO_CONTENT {
-            // It has none whatever it says; but who says so may send one (RFC 9110 8.6, RFC 9112 6.1).
+            // A 204 response never has a body. A backend that declares one may still send it, so
+            // the connection is not reused (RFC 9110 8.6, RFC 9112 6.1).
             return Ok((
                 Content::Done,
                 is_kept && !has_coding && self.length.is_none_or(|length| length == 0),
@@ -97,7 +99,8 @@ impl Said {
                         "the response's Transfer-Encoding is not a single chunked",
                     ));
                 }
-                // Somebody may have been meant to read it by its length.
+                // A response that also has a length may be a smuggling attempt, so the connection
+                // is not reused.
                 Ok((
                     Content::Chunks(Box::new(Chunks::new())),
                     is_kept && length.is_none(),
@@ -110,14 +113,14 @@ impl Said {
     }
 }
 
-fn lists(value: &HeaderValue, token: &[u8]) -> bool {
+fn has_token(value: &HeaderValue, token: &[u8]) -> bool {
     value
         .as_bytes()
         .split(|byte| *byte == b',')
         .any(|listed| listed.trim_ascii().eq_ignore_ascii_case(token))
 }
 
-/// The number that these digits are.
+/// Parses a decimal length of at most [`LENGTH_MAX`].
 pub(super) fn number(digits: &[u8]) -> Option<u64> {
     if digits.is_empty() {
         return None;
@@ -132,34 +135,34 @@ pub(super) fn number(digits: &[u8]) -> Option<u64> {
     digits.iter().try_fold(0, append)
 }
 
-/// What is still to come of an answer's body.
+/// The remaining part of a response body.
 #[derive(Debug)]
 pub(super) enum Content {
-    /// Nothing.
+    /// The body is complete.
     Done,
-    /// So many bytes.
+    /// This many bytes remain.
     Length(u64),
-    /// Chunks. Boxed: most answers have a length.
+    /// A chunked body. It is boxed because most responses have a length.
     Chunks(Box<Chunks>),
-    /// All that comes until the other side closes.
+    /// The body ends when the backend closes the connection.
     UntilClose,
 }
 
-/// What comes next of a body.
+/// The next piece of a response body.
 #[derive(Debug)]
 pub(super) enum Piece {
-    /// Bytes of it.
+    /// Body data.
     Data(Bytes),
-    /// What stands behind it.
+    /// The trailers.
     Trailers(HeaderMap),
-    /// Its end.
+    /// The end of the body.
     End,
-    /// Nothing, until more bytes come.
+    /// More input is needed.
     Starved,
 }
 
 impl Content {
-    /// Takes the next piece out of `input`. What is left there after the end belongs to nobody.
+    /// Takes the next piece out of `input`. Bytes beyond the end of the body stay in `input`.
     pub(super) fn next(&mut self, input: &mut Bytes) -> Result<Piece, Http1Error> {
         match self {
             Content::Done => Ok(Piece::End),
@@ -189,7 +192,7 @@ impl Content {
         }
     }
 
-    /// The other side closed.
+    /// Handles the backend closing the connection. Fails if the body is incomplete.
     pub(super) fn end(&mut self) -> Result<(), Http1Error> {
         match self {
             Content::Done => Ok(()),
@@ -201,12 +204,12 @@ impl Content {
         }
     }
 
-    /// Whether nothing more comes.
+    /// Returns true if the body is complete.
     pub(super) fn is_done(&self) -> bool {
         matches!(self, Content::Done)
     }
 
-    /// How many bytes are still to come.
+    /// Returns the remaining length of the body.
     pub(super) fn size_hint(&self) -> SizeHint {
         match self {
             Content::Done => SizeHint::with_exact(0),

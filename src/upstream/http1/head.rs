@@ -1,4 +1,4 @@
-//! Heads: of the request, as it is written, and of the answer, as it is read.
+//! Writes the request line and headers, and parses the status line and headers of the response.
 
 use std::mem::MaybeUninit;
 
@@ -12,17 +12,18 @@ use super::error::Http1Error;
 use super::framing::{self, Content, Said};
 use super::outgoing::Form;
 
-/// Bytes of an answer's head at most.
+/// The maximum size of a response's status line and headers.
 pub(super) const HEAD_BYTES_MAX: usize = 80 * 1024;
-/// Fields of an answer's head, and of its trailers.
+/// The maximum number of headers in a response, and also of trailers.
 pub(super) const FIELDS_MAX: usize = 100;
-/// What an answer over [`HEAD_BYTES_MAX`] is called.
+/// The error for response headers larger than [`HEAD_BYTES_MAX`].
 pub(super) const TOO_LARGE: Http1Error =
     Http1Error::HeadSize("the response headers are over 80 KiB");
-/// What a field of a request takes on average.
+/// The estimated average size of a request header.
 const FIELD_BYTES: usize = 48;
 
-/// Writes the head of a request whose body is sent as `form` says. What the fields say of that is not taken over.
+/// Writes the request line and headers. The framing headers are derived from `form`, not copied
+/// from the request.
 pub(super) fn write<B>(out: &mut Vec<u8>, request: &Request<B>, form: &Form) {
     let target = request
         .uri()
@@ -42,14 +43,15 @@ pub(super) fn write<B>(out: &mut Vec<u8>, request: &Request<B>, form: &Form) {
             CONTENT_LENGTH => match form {
                 Form::Length(length) => {
                     if std::mem::take(&mut is_length_due) {
-                        // As it was said, if that is right.
+                        // Keep the client's spelling if the value is correct.
                         match framing::number(value.as_bytes()) == Some(*length) {
                             true => write_field(out, name, value),
                             false => write_length(out, *length),
                         }
                     }
                 }
-                // A length of 0 is said where the client said so: not every backend knows a POST without one.
+                // Keep the client's `Content-Length: 0`, because some backends reject a POST
+                // without a length.
                 Form::Nothing if value.as_bytes() == b"0" => write_field(out, name, value),
                 Form::Nothing | Form::Chunks(_) => {}
             },
@@ -65,7 +67,7 @@ pub(super) fn write<B>(out: &mut Vec<u8>, request: &Request<B>, form: &Form) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Writes one field as HTTP/1.1 has it.
+/// Writes one header line in HTTP/1.1 format.
 pub fn write_field(out: &mut Vec<u8>, name: &HeaderName, value: &HeaderValue) {
     out.extend_from_slice(name.as_str().as_bytes());
     out.extend_from_slice(b": ");
@@ -79,32 +81,33 @@ fn write_length(out: &mut Vec<u8>, length: u64) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// The head of an answer.
+/// The parsed status line and headers of a response.
 #[derive(Debug)]
 pub(super) struct Head {
-    /// Without a reason phrase, which is nobody's concern.
+    /// The response without its reason phrase, which is not forwarded.
     pub(super) response: Response<()>,
-    /// What follows it.
+    /// The framing of the body.
     pub(super) content: Content,
-    /// Whether its connection may serve another request after it.
+    /// True if the connection can be reused after this response.
     pub(super) is_kept: bool,
-    /// What was read beyond it.
+    /// The bytes that were read beyond the headers.
     pub(super) rest: Bytes,
 }
 
 impl Head {
-    /// Whether another head follows.
+    /// Returns true if another response follows this one.
     pub(super) fn is_interim(&self) -> bool {
         is_interim(self.response.status())
     }
 }
 
-/// 1xx but 101 (RFC 9110 15.2).
+/// Returns true for any 1xx status except 101 (RFC 9110 15.2).
 fn is_interim(status: StatusCode) -> bool {
     status.is_informational() && status != StatusCode::SWITCHING_PROTOCOLS
 }
 
-/// Reads a head out of `buffer`; `None`, and nothing taken, where its end has not come. `room` gives an empty map for the fields of an answer.
+/// Parses response headers from `buffer`. Returns `None` and consumes nothing if they are
+/// incomplete. `room` supplies an empty map for the headers of a final response.
 pub(super) fn parse(
     buffer: &mut BytesMut,
     room: impl FnOnce() -> HeaderMap,
@@ -114,7 +117,7 @@ pub(super) fn parse(
     let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
     let mut parsed = httparse::Response::new(&mut []);
     let mut parser = ParserConfig::default();
-    // A proxy takes it out (RFC 9112 5.1).
+    // A proxy must remove whitespace before the colon (RFC 9112 5.1).
     parser.allow_spaces_after_header_name_in_responses(true);
     let length = match parser
         .parse_response_with_uninit_headers(&mut parsed, &bytes, &mut fields)
@@ -123,7 +126,7 @@ pub(super) fn parse(
         Status::Complete(length) if length > HEAD_BYTES_MAX => return Err(TOO_LARGE),
         Status::Complete(length) => length,
         Status::Partial => {
-            // Nobody else holds them, so they are not copied.
+            // This is the only reference to the bytes, so they are not copied.
             *buffer = BytesMut::from(bytes);
             return Ok(None);
         }
@@ -137,24 +140,24 @@ pub(super) fn parse(
     } else {
         Version::HTTP_10
     };
-    // A request is kept until its own answer comes.
+    // `room` consumes the request, which must be kept until the final response.
     let mut headers = if is_interim(status) {
         HeaderMap::new()
     } else {
         room()
     };
     headers.reserve(parsed.headers.len());
-    let mut said = Said::default();
+    let mut framing_headers = Said::default();
     for field in &*parsed.headers {
         let name = HeaderName::from_bytes(field.name.as_bytes())
             .map_err(|_| httparse::Error::HeaderName)?;
-        // A slice of what was read, not a copy.
+        // The value shares the read buffer instead of copying it.
         let value = HeaderValue::from_maybe_shared(bytes.slice_ref(field.value))
             .map_err(|_| httparse::Error::HeaderValue)?;
-        said.read(&name, &value)?;
+        framing_headers.read(&name, &value)?;
         headers.append(name, value);
     }
-    let (content, is_kept) = said.content(status, version, is_to_head, &mut headers)?;
+    let (content, is_kept) = framing_headers.content(status, version, is_to_head, &mut headers)?;
     let mut response = Response::new(());
     *response.status_mut() = status;
     *response.version_mut() = version;
@@ -167,7 +170,7 @@ pub(super) fn parse(
     }))
 }
 
-/// The parser takes a folded header (RFC 9112 5.2) for an invalid name.
+/// Converts a parser error. httparse reports a folded header (RFC 9112 5.2) as an invalid name.
 #[cold]
 fn malformed(error: httparse::Error, bytes: &[u8]) -> Http1Error {
     let mut lines = bytes

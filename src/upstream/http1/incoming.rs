@@ -1,9 +1,10 @@
-//! What comes: bytes that were read and nobody took yet.
+//! The read side of a connection, with its buffer.
 //!
-//! A connection that is idle holds none. How much is read at once follows what came before: a small answer takes a small buffer, and of
-//! a large one up to [`ROOM_MAX`] bytes are read, and passed on, as one piece. Once the client has all of a piece, the next is read
-//! into the same room; as long as it has not, less is read, so that many slow clients do not cost a large buffer each. Nor do those that take
-//! nothing at all: what is read first of a body follows the answers before it, and not its length.
+//! An idle connection has no buffer. The read size adapts to earlier reads: a small response uses a
+//! small buffer, and a large one is read and forwarded in pieces of up to [`READ_BYTES_MAX`] bytes.
+//! Once the client has received a piece, its buffer is reused. Until then reads are smaller, so
+//! that slow clients do not each cost a large buffer. The size of the first read of a body depends
+//! on earlier responses and not on its length, so clients that read nothing are cheap too.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -17,30 +18,32 @@ use super::head::{self, HEAD_BYTES_MAX, Head};
 use super::wire::Wire;
 use crate::wire::Interim;
 
-/// What is read at once at first.
-const ROOM_MIN: usize = 8 * 1024;
-/// What is read at once at most. hyper's server queues as much, and asks for no more until some of that is out: with less, it would ask for the
-/// next piece before it has sent this one, and every other would be one for a slow client.
-const ROOM_MAX: usize = 80 * 1024;
-/// What is read at once as long as the client has not taken what was read before.
-const ROOM_OF_SLOW: usize = 16 * 1024;
-/// Read beyond a known length: a read that is not filled spares another one, and tells of bytes that are not the answer's.
+/// The initial and minimum read size.
+const READ_BYTES_MIN: usize = 8 * 1024;
+/// The maximum read size. It matches the write buffer of hyper's server. With a smaller size, hyper
+/// would poll for the next piece before sending the current one, and every second read would be
+/// treated as one for a slow client.
+const READ_BYTES_MAX: usize = 80 * 1024;
+/// The read size while the client has not yet received the previous piece.
+const SLOW_READ_BYTES: usize = 16 * 1024;
+/// Extra bytes to read beyond a known length. A short read saves another system call, and reveals
+/// bytes that follow the response.
 const BEYOND_BYTES: u64 = 64;
 
-/// The side of a connection that is read.
+/// The read side of a connection.
 #[derive(Debug)]
 pub(super) struct Incoming {
-    /// A head that is not through yet, and room for more.
+    /// Incomplete response headers, and spare capacity for the next read.
     pub(super) buffer: BytesMut,
-    /// Bytes of the buffer in which no end of a head was found.
+    /// The number of bytes in `buffer` that were already searched for the end of the headers.
     searched: usize,
-    /// What follows a head.
+    /// The unconsumed bytes that follow the headers.
     pub(super) input: Bytes,
-    /// What is read at once.
+    /// The current read size.
     room: usize,
-    /// Whether somebody may still hold what was read into the buffer before.
+    /// True if bytes read into the buffer earlier may still be referenced elsewhere.
     is_lent: bool,
-    /// Interim answers of the present exchange.
+    /// Counts the interim responses of the current exchange.
     interim: Interim,
 }
 
@@ -52,18 +55,18 @@ impl Incoming {
             buffer,
             searched: 0,
             input,
-            room: ROOM_MIN,
+            room: READ_BYTES_MIN,
             is_lent: false,
             interim: Interim::default(),
         }
     }
 
-    /// Whether nothing was read that nobody took.
+    /// Returns true if all bytes that were read have been consumed.
     pub(super) fn is_empty(&self) -> bool {
         self.buffer.is_empty() && self.input.is_empty()
     }
 
-    /// Lets go of everything but what it learnt.
+    /// Frees the buffers and resets all state except the read size.
     pub(super) fn rest(&mut self) {
         self.buffer = BytesMut::new();
         self.input = Bytes::new();
@@ -72,7 +75,8 @@ impl Incoming {
         self.interim = Interim::default();
     }
 
-    /// The next head that is not an interim one, as far as it came; `on_interim` takes those before it.
+    /// Returns the final response headers if they have arrived. `on_interim` receives the interim
+    /// responses before them.
     pub(super) fn take_head(
         &mut self,
         mut room: impl FnMut() -> HeaderMap,
@@ -86,7 +90,8 @@ impl Incoming {
             match head::parse(&mut self.buffer, &mut room, is_to_head)? {
                 Some(head) if head.is_interim() => {
                     let counted = self.interim.count(&head.response);
-                    // Its fields are slices of what was read: only if nobody keeps them, that is taken on without a copy.
+                    // The headers share the read buffer. Release them first, so that the rest of
+                    // the buffer can be reused without a copy.
                     on_interim(head.response);
                     counted.map_err(Http1Error::Flaw)?;
                     self.buffer = BytesMut::from(head.rest);
@@ -103,8 +108,8 @@ impl Incoming {
         }
     }
 
-    /// Whether it is worth a try: at first, and then once an empty line came. So a head that comes byte by byte is not gone through a
-    /// thousand times.
+    /// Returns true if parsing is worth trying: on the first call, and then after an empty line.
+    /// This avoids parsing headers again for every byte that arrives.
     fn may_hold_head(&mut self) -> bool {
         let is_first = self.searched == 0;
         let unsearched = &self.buffer[self.searched.saturating_sub(2)..];
@@ -115,7 +120,7 @@ impl Incoming {
             || unsearched.windows(3).any(|three| three == b"\n\r\n")
     }
 
-    /// The connection ended before the head was through: why, or that it ended.
+    /// Returns the error for a connection that closed before the headers were complete.
     pub(super) fn end_of_head(&mut self) -> Http1Error {
         match head::parse(&mut self.buffer, HeaderMap::new, false) {
             Err(error) => error,
@@ -124,13 +129,13 @@ impl Incoming {
         }
     }
 
-    /// Reads more of a head.
+    /// Reads more of the response headers.
     pub(super) fn poll_head(
         &mut self,
         cx: &mut Context<'_>,
         wire: &mut Wire,
     ) -> Poll<Result<usize, Http1Error>> {
-        // Room is made once there is something to read: who waits for a slow backend holds no buffer.
+        // Allocate only when data is ready, so that waiting for a slow backend needs no buffer.
         ready!(wire.poll_readable(cx))?;
         match self.buffer.capacity() {
             0 => self.buffer = BytesMut::with_capacity(self.room),
@@ -141,7 +146,7 @@ impl Incoming {
         self.poll_read(cx, wire)
     }
 
-    /// Reads more of a body, of which `left` bytes are still to come at least.
+    /// Reads more of the body, of which at least `left` bytes remain.
     pub(super) fn poll_body(
         &mut self,
         cx: &mut Context<'_>,
@@ -150,9 +155,9 @@ impl Incoming {
     ) -> Poll<Result<usize, Http1Error>> {
         ready!(wire.poll_readable(cx))?;
         let most = if self.is_lent {
-            ROOM_MAX
+            READ_BYTES_MAX
         } else {
-            self.room.max(ROOM_OF_SLOW)
+            self.room.max(SLOW_READ_BYTES)
         };
         self.make_room(match left {
             0 => self.room,
@@ -165,17 +170,17 @@ impl Incoming {
         Poll::Ready(Ok(count))
     }
 
-    /// Makes room for so many bytes, or for fewer as long as the client is slow. The buffer holds none.
+    /// Reserves `room` bytes in the empty buffer, or fewer while the client is slow.
     fn make_room(&mut self, room: usize) {
-        let least = room.min(ROOM_OF_SLOW);
+        let least = room.min(SLOW_READ_BYTES);
         if self.is_lent && self.buffer.capacity() >= least {
-            // What is left costs nothing, for the rest of it is held anyway.
+            // The remaining capacity is free, because the allocation is still in use anyway.
             return;
         }
         let is_held = self.is_lent && !self.buffer.try_reclaim(least);
         let room = if is_held { least } else { room };
         if self.buffer.capacity() < room {
-            // Not by `reserve`, which takes as much as there was before at least.
+            // Avoid `reserve`, which allocates at least the previous capacity.
             self.buffer = BytesMut::with_capacity(room);
         }
     }
@@ -187,9 +192,9 @@ impl Incoming {
     ) -> Poll<Result<usize, Http1Error>> {
         let count = ready!(poll_read_buf(Pin::new(wire), cx, &mut self.buffer))?;
         if count >= self.room {
-            self.room = (self.room * 2).min(ROOM_MAX);
+            self.room = (self.room * 2).min(READ_BYTES_MAX);
         } else if count < self.room / 4 {
-            self.room = (self.room / 2).max(ROOM_MIN);
+            self.room = (self.room / 2).max(READ_BYTES_MIN);
         }
         Poll::Ready(Ok(count))
     }

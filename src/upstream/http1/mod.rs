@@ -1,22 +1,24 @@
-//! HTTP/1.1 towards backends: a connection that the task of the request itself drives.
+//! An HTTP/1.1 client for backends, driven by the task of the request.
 //!
-//! There is no task of the connection's own and no channel: who waits for an answer, or for a piece of its body, polls the
-//! connection ([`Http1`]), and that poll first sends what of the request can be sent ([`outgoing`]) and then reads what came
-//! ([`incoming`]). Both sides hold one piece at a time, so that whoever is slow makes the other wait.
+//! A connection has no task or channel of its own. The caller that waits for a response or a piece
+//! of its body polls the connection ([`Http1`]). Each poll first sends as much of the request as
+//! possible ([`outgoing`]) and then reads the input ([`incoming`]). Each direction holds one piece
+//! at a time, so a slow receiver applies backpressure to the sender.
 //!
-//! - [`head`] writes the head of a request, and reads that of an answer with `httparse`;
-//! - [`framing`] says what follows a head (RFC 9112 6.3), and cuts it out of the bytes that come; it does no IO, and gives the same
-//!   however the bytes are split. [`chunks`] is its part for chunks;
-//! - [`wire`] is the socket, in clear text or over TLS.
+//! - [`head`] writes the request headers, and parses the response headers with `httparse`.
+//! - [`framing`] determines how the body is framed (RFC 9112 6.3) and extracts it. It does no I/O,
+//!   and its result does not depend on how the input is split. [`chunks`] decodes chunked bodies.
+//! - [`wire`] is the socket, with or without TLS.
 //!
-//! An answer may come before its request is through. It is passed on at once, and the rest of the request is sent while the
-//! answer's body is asked for. A connection is used again only where both are through to the last byte, nothing came after the
-//! answer, and neither side said that it closes.
+//! A response may arrive before its request is fully sent. It is forwarded immediately, and the
+//! rest of the request is sent while the response body is polled. A connection is reused only if
+//! both messages are complete, no bytes followed the response, and neither side announced a close.
 //!
-//! Stricter than RFC 9112 demands of a client: any coding but one `chunked` is refused, and so is a length that is said twice and
-//! differs. An answer whose length is said in two ways is read by its chunks, loses the other field, and is the last of its connection.
+//! The client is stricter than RFC 9112 requires. It rejects any transfer coding other than a
+//! single `chunked`, and conflicting lengths. A response with both a length and chunks is read as
+//! chunked, its `Content-Length` is removed, and its connection is not reused.
 //!
-//! Absent: pipelining, CONNECT, 0.9.
+//! Pipelining, CONNECT and HTTP/0.9 are not supported.
 
 mod chunks;
 mod connection;

@@ -1,8 +1,10 @@
-//! What goes out: the head of a request and its body, piece by piece.
+//! The write side of a connection, which sends the request headers and then the body piece by
+//! piece.
 //!
-//! The head waits for the first piece of the body if that is at hand, so that both go out with one call of the system's. Where it is not,
-//! the head waits for one turn of the task: the server that the request comes from reads a body only once somebody asked for it, and
-//! has it then, most often. Small pieces are copied together; a large one is sent as it came, and no other is asked for until it is out.
+//! If the first piece of the body is ready, it is sent with the headers in one system call. If not,
+//! the task yields once, because the server reads a client's body only after it is polled and
+//! usually has it by then. Small pieces are copied into one buffer. A large piece is sent without
+//! copying, and the next one is not polled until it has been written.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -19,47 +21,50 @@ use super::head;
 use super::wire::Wire;
 use crate::wire::announced;
 
-/// Up to so many bytes pieces are copied together: that costs less than a call with several of them.
+/// The maximum size up to which pieces are copied into one buffer, which is cheaper than a vectored
+/// write.
 const GATHERED_BYTES_MAX: usize = 2 * 1024;
 
-/// Room for a head that a connection keeps between requests, which spares each an allocation.
+/// The maximum buffer capacity that a connection keeps between requests, to avoid an allocation for
+/// each.
 const KEPT_BYTES_MAX: usize = 1024;
 
-/// How a body is sent.
+/// The framing of a request body.
 #[derive(Debug)]
 pub(super) enum Form {
-    /// Not at all.
+    /// No body.
     Nothing,
-    /// By a length that was said; so many bytes are left.
+    /// A body with `Content-Length`, and the number of bytes left.
     Length(u64),
-    /// In chunks, and then those of these trailers that come.
+    /// A chunked body, and the names of the trailers that may follow it.
     Chunks(Vec<HeaderName>),
 }
 
-/// How far a request is.
+/// The progress of sending a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// Its head waits.
+    /// The headers have not been encoded yet.
     Head,
-    /// Its head is written here, or out.
+    /// The headers are buffered or sent, and the body follows.
     Body,
-    /// All of it is written here.
+    /// The whole request is buffered or sent.
     Last,
-    /// All of it is out.
+    /// The whole request is sent.
     Done,
 }
 
-/// The side of a connection that is written.
+/// The write side of a connection.
 #[derive(Debug)]
 pub(super) struct Outgoing {
     stage: Stage,
-    /// Until an answer begins, for it may have to be sent elsewhere. Without its body.
+    /// The request without its body. It is kept until the response starts, because it may have to
+    /// be sent to another endpoint.
     request: Option<Box<Request<RequestBody>>>,
-    /// Whether a byte of it may have gone out.
+    /// True if any byte of the request may have been sent.
     is_exposed: bool,
     body: RequestBody,
     form: Form,
-    /// What goes out first, of which `sent` bytes are out; then `data`, then `after`.
+    /// The bytes to send first, of which `sent` are already written. `data` and `after` follow.
     before: Vec<u8>,
     sent: usize,
     data: Bytes,
@@ -70,7 +75,6 @@ pub(super) struct Outgoing {
 }
 
 impl Outgoing {
-    /// Nothing to send.
     pub(super) fn new() -> Outgoing {
         Outgoing {
             stage: Stage::Done,
@@ -88,7 +92,7 @@ impl Outgoing {
         }
     }
 
-    /// A request is to be sent.
+    /// Starts sending `request`.
     pub(super) fn begin(&mut self, mut request: Box<Request<RequestBody>>) {
         self.is_to_head = *request.method() == Method::HEAD;
         self.body = std::mem::replace(request.body_mut(), RequestBody::Empty);
@@ -98,37 +102,37 @@ impl Outgoing {
         self.has_waited = false;
     }
 
-    /// Whether the request asks for no body.
+    /// Returns true if the request method is HEAD.
     pub(super) fn is_to_head(&self) -> bool {
         self.is_to_head
     }
 
-    /// Whether there is a body to send.
+    /// Returns true if there is a body to send.
     pub(super) fn has_body(&self) -> bool {
         !self.body.is_end_stream()
     }
 
-    /// Whether content follows the head, whose end may still wait.
+    /// Returns true if the request headers announce a body, which may not be fully sent yet.
     pub(super) fn has_content(&self) -> bool {
         !matches!(self.form, Form::Nothing)
     }
 
-    /// Whether the head waits still, so that nothing can be answered.
+    /// Returns true if the headers have not been sent, so no response can arrive yet.
     pub(super) fn is_waiting(&self) -> bool {
         self.stage == Stage::Head
     }
 
-    /// Whether all of the request is out.
+    /// Returns true if the whole request has been sent.
     pub(super) fn is_done(&self) -> bool {
         self.stage == Stage::Done
     }
 
-    /// Whether nothing of the request can have gone out.
+    /// Returns true if no byte of the request can have been sent.
     pub(super) fn is_unsent(&self) -> bool {
         !self.is_exposed
     }
 
-    /// The answer begins: an empty map, with the room that the fields of the request took.
+    /// Drops the request when the response starts, and returns its emptied header map for reuse.
     pub(super) fn take_room(&mut self) -> HeaderMap {
         let mut headers = self
             .request
@@ -143,12 +147,12 @@ impl Outgoing {
         headers
     }
 
-    /// The backend asks for the body.
+    /// Releases the body because the backend sent `100 Continue`.
     pub(super) fn go_ahead(&mut self) {
         self.body.go_ahead();
     }
 
-    /// The request, where no answer began and its body is there from its first byte.
+    /// Takes back the request, if no response has started and the body can be replayed.
     pub(super) fn take_request(&mut self) -> Option<Box<Request<RequestBody>>> {
         let mut request = self.request.take()?;
         *request.body_mut() = match self.body.is_untouched() {
@@ -158,7 +162,7 @@ impl Outgoing {
         Some(request)
     }
 
-    /// Sends what can be sent; ready once all of it is out.
+    /// Sends as much as possible. Returns `Ready` once the whole request is sent.
     pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -187,7 +191,7 @@ impl Outgoing {
         }
     }
 
-    /// Fills what goes out; pending where the body has no more.
+    /// Fills the output buffers. Returns `Pending` if the body has no data ready.
     fn poll_collect(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Http1Error>> {
         if self.stage == Stage::Head {
             ready!(self.poll_begin(cx))?;
@@ -202,7 +206,7 @@ impl Outgoing {
         Poll::Ready(Ok(()))
     }
 
-    /// Writes the head, and the first piece of the body if it is at hand.
+    /// Buffers the headers, and the first piece of the body if it is ready.
     fn poll_begin(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Http1Error>> {
         let Some(request) = &self.request else {
             return Poll::Ready(Ok(()));
@@ -212,7 +216,7 @@ impl Outgoing {
             self.stage = Stage::Last;
             return Poll::Ready(Ok(()));
         }
-        // What it says before it is asked: of a length only what is left.
+        // Read the length before polling, because the size hint covers only the remaining bytes.
         let length = self.body.size_hint().exact();
         let first = Pin::new(&mut self.body).poll_frame(cx);
         if first.is_pending() && !self.has_waited && !self.body.is_held() {
@@ -220,11 +224,12 @@ impl Outgoing {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let is_most_often_without = matches!(*request.method(), Method::GET | Method::HEAD);
+        let is_usually_empty = matches!(*request.method(), Method::GET | Method::HEAD);
         self.form = match length {
             Some(length) => Form::Length(length),
-            // Over HTTP/2 it is not always known at once that there is none, and few backends await chunks here.
-            None if is_most_often_without && matches!(first, Poll::Ready(None)) => Form::Nothing,
+            // An HTTP/2 request may reveal only now that it has no body, and few backends expect a
+            // chunked GET or HEAD.
+            None if is_usually_empty && matches!(first, Poll::Ready(None)) => Form::Nothing,
             None => Form::Chunks(announced(request.headers())),
         };
         head::write(&mut self.before, request, &self.form);
@@ -276,7 +281,8 @@ impl Outgoing {
         Ok(())
     }
 
-    /// The body is over. `trailers` come by themselves, so that no data waits then.
+    /// Ends the body. Trailers arrive in a frame of their own, so no data is pending if there are
+    /// any.
     fn finish(&mut self, trailers: Option<HeaderMap>) -> Result<(), Http1Error> {
         self.stage = Stage::Last;
         match &self.form {
@@ -307,7 +313,7 @@ impl Outgoing {
         cx: &mut Context<'_>,
         wire: &mut Wire,
     ) -> Poll<Result<(), Http1Error>> {
-        // TLS takes bytes before it knows whether they go out.
+        // TLS accepts bytes before it knows whether they can be sent.
         self.is_exposed |= wire.takes_early();
         let wire = Pin::new(wire);
         let before = &self.before[self.sent..];
@@ -357,7 +363,8 @@ impl Outgoing {
         Poll::Ready(Ok(()))
     }
 
-    /// Lets go of what nobody needs once the request is out, but for the room of a usual head.
+    /// Frees the state of a fully sent request, but keeps a buffer large enough for typical
+    /// headers.
     fn end(&mut self) {
         self.stage = Stage::Done;
         if self.request.is_none() {

@@ -1,4 +1,4 @@
-//! The socket of a connection, in clear text or over TLS.
+//! The socket of a connection, with or without TLS.
 
 use std::io;
 use std::pin::Pin;
@@ -13,45 +13,49 @@ use tokio_rustls::client::TlsStream;
 use crate::wire::RateThreshold;
 
 thread_local! {
-    /// Those of a worker that are closed in the ordinary way: in a minute a seventh of the ports that there are.
+    /// Limits a worker's graceful closes, so that they occupy at most a seventh of the ephemeral
+    /// ports during their minute in `TIME_WAIT`.
     static CLOSED: RateThreshold = const { RateThreshold::new(64) };
 }
 
-/// What a connection said that was asked nothing.
+/// The input found on an idle connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::upstream) enum Heard {
     Nothing,
-    /// Something, which is nobody's answer.
+    /// Unsolicited bytes.
     Bytes,
-    /// That it ends.
+    /// The end of the stream, or an error.
     End,
 }
 
-/// A socket. Not generic: a request polls it without a call through a table, and a pool holds both kinds.
+/// A socket. An enum avoids dynamic dispatch, and unlike a generic type lets one pool hold both
+/// kinds.
 #[derive(Debug)]
 pub(in crate::upstream) enum Wire {
-    /// In clear text.
+    /// Plain TCP.
     Clear(TcpStream),
-    /// Over TLS.
+    /// TLS over TCP.
     Secured(Box<TlsStream<TcpStream>>),
 }
 
 impl Wire {
-    /// Whether bytes that were not written may have gone out all the same: TLS takes them before it knows.
+    /// Returns true if bytes may have been sent even though the write failed, because TLS buffers
+    /// them first.
     pub(super) fn takes_early(&self) -> bool {
         matches!(self, Wire::Secured(_))
     }
 
-    /// Ready once a read is worth a try.
+    /// Returns `Ready` once a read may succeed.
     pub(super) fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Wire::Clear(socket) => socket.poll_read_ready(cx),
-            // What it has decrypted already is not the socket's.
+            // TLS may have decrypted data buffered, which the socket's readiness does not reflect.
             Wire::Secured(_) => Poll::Ready(Ok(())),
         }
     }
 
-    /// What came, as far as the system has reported it: that takes no call. What TLS itself has to say (tickets) is taken in.
+    /// Checks for input that the runtime has already noticed, which needs no system call. TLS
+    /// messages such as session tickets are consumed.
     pub(super) fn listen(&mut self) -> Heard {
         let mut byte = [0];
         let read = match self {
@@ -73,9 +77,12 @@ impl Wire {
         }
     }
 
-    /// Before a connection is closed that the backend would have kept. Where that happens often it is reset: closed in the ordinary way each
-    /// takes a port for a minute (RFC 9293 3.6.1), and clients that give up what they ask for would leave none for others. A few are closed so that
-    /// the backend can read what was sent, for some clients send and do not wait.
+    /// Prepares to close a connection that the backend would have kept open. If this happens often,
+    /// the connection is reset instead.
+    ///
+    /// Each graceful close occupies a port for a minute (RFC 9293 3.6.1), so clients that cancel
+    /// their requests could exhaust the ports. A few closes stay graceful so that the backend can
+    /// read the request, because some clients send without waiting for a response.
     pub(super) fn spare_port(&self) {
         let socket = match self {
             Wire::Clear(socket) => socket,
@@ -84,11 +91,11 @@ impl Wire {
         if CLOSED.with(RateThreshold::is_over)
             && let Err(error) = SockRef::from(socket).set_linger(Some(Duration::ZERO))
         {
-            tracing::debug!(%error, "a connection is not reset");
+            tracing::debug!(%error, "cannot set a connection to be reset on close");
         }
     }
 
-    /// Says that nothing more comes, where TLS demands a word (RFC 8446 6.1). It goes out if the socket takes it now: nobody waits for that.
+    /// Sends a TLS `close_notify` (RFC 8446 6.1) if the socket accepts it immediately. Never waits.
     pub(super) fn say_goodbye(&mut self) {
         if let Wire::Secured(stream) = self {
             let _ = Pin::new(stream).poll_shutdown(&mut Context::from_waker(Waker::noop()));

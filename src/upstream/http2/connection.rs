@@ -1,4 +1,4 @@
-//! One connection of HTTP/2 to an endpoint, and the task that reads and writes it.
+//! One HTTP/2 connection to an endpoint, and the task that drives it.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -18,46 +18,53 @@ use tokio::time::{sleep, timeout};
 use super::STREAMS_MAX;
 use crate::wire::Http2Io;
 
-/// Bytes of one answer that may be under way.
+/// The flow-control window of one response.
 const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
-/// Bytes of all answers of a connection: what clients that do not read hold back leaves room for the answers of others.
+/// The flow-control window of a connection. It covers all streams, so that clients that do not read
+/// cannot block the responses of others.
 const CONNECTION_WINDOW_BYTES: u32 = STREAM_WINDOW_BYTES * STREAMS_MAX;
-/// What small frames of answers may cost that wait for their clients, each 256 bytes less its own: some 270,000 frames, 40 MiB. h2 ends the
-/// connection above, and with it the exchanges of all.
+/// The budget for small DATA frames that wait for their clients. Each costs 256 bytes minus its
+/// length, which allows about 270,000 frames (40 MiB). Above this, h2 closes the connection and all
+/// its streams.
 const SMALL_FRAMES_MAX: usize = 64 * 1024 * 1024;
-/// Bytes of one request's body that wait to be sent.
+/// The maximum number of buffered bytes of one request body.
 const SEND_BUFFER_BYTES_MAX: usize = 64 * 1024;
-/// Bytes of an answer's head.
+/// The maximum size of a response's headers.
 const HEADER_BYTES_MAX: u32 = 64 * 1024;
-/// Streams that were given up of late and are still known, so that what is under way to them is passed over.
-const GIVEN_UP_MAX: usize = STREAMS_MAX as usize;
-/// How long a connection may be silent after a request before it is asked for a sign of life, and how long that may take.
+/// The number of recently reset streams that are remembered, so that frames still in flight to them
+/// are ignored.
+const RESET_STREAMS_MAX: usize = STREAMS_MAX as usize;
+/// How long a connection may be silent after a request before it is pinged, and the timeout of that
+/// ping.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// How long more is given to an endpoint that does not take all that it is sent.
+/// How long an endpoint that stops reading still gets new requests.
 const BACKED_UP_MAX: Duration = Duration::from_secs(1);
-/// How long an endpoint that gave a sign of life, and neither says nor is asked anything else, is not asked for another: servers of gRPC end a
-/// connection that does so more often than every five minutes.
-const TRUST: Duration = Duration::from_secs(6 * 60);
-/// What stands for a limit of streams that the endpoint has not said yet. No limit is that number.
+/// The minimum interval between pings on a connection without other traffic. gRPC servers close a
+/// connection that pings more often than every five minutes.
+const IDLE_PING_INTERVAL: Duration = Duration::from_secs(6 * 60);
+/// The placeholder for the stream limit until the endpoint's settings arrive. No real limit has
+/// this value.
 const UNKNOWN: usize = (1 << 31) - 3;
 
-/// A connection that takes requests. Its task ends by itself once this and all exchanges are gone.
+/// An established connection that accepts requests. Its task ends once this handle and all
+/// exchanges are dropped.
 #[derive(Debug)]
 pub(crate) struct Begun {
     sender: RefCell<SendRequest<Bytes>>,
     state: Rc<State>,
 }
 
-/// What a connection and its task know of each other.
+/// The state shared by a connection and its task.
 #[derive(Debug)]
 struct State {
-    /// Exchanges under way.
+    /// The number of exchanges in flight.
     streams: Cell<usize>,
-    /// Whether one was begun since the endpoint was heard last. It may be over: given up.
-    is_answer_due: Cell<bool>,
-    /// What the endpoint allows, as far as it said so.
+    /// True if an exchange started since the endpoint last sent anything, even if it has been
+    /// cancelled since.
+    is_response_due: Cell<bool>,
+    /// The endpoint's limit of concurrent streams, once it is known.
     streams_max: Cell<usize>,
-    /// Since when the endpoint has not taken all that is there to be sent.
+    /// The time since which the endpoint has not accepted all pending output.
     backed_up_since: Cell<Option<Instant>>,
 }
 
@@ -72,17 +79,18 @@ impl Begun {
 
     pub(super) fn add_stream(&self) {
         self.state.streams.set(self.state.streams.get() + 1);
-        self.state.is_answer_due.set(true);
+        self.state.is_response_due.set(true);
     }
 
-    /// Gives how many are left.
+    /// Removes a stream and returns the number that remain.
     pub(super) fn remove_stream(&self) -> usize {
         let left = self.state.streams.get() - 1;
         self.state.streams.set(left);
         left
     }
 
-    /// Whether the endpoint reads what it is sent. Where it does not, what is given up stays in h2 until it does, and so nothing more is given.
+    /// Returns true if the endpoint reads its input. If it does not, cancelled requests accumulate
+    /// in h2, so the connection gets no new ones.
     pub(super) fn is_read(&self) -> bool {
         self.state
             .backed_up_since
@@ -90,12 +98,12 @@ impl Begun {
             .is_none_or(|since| since.elapsed() < BACKED_UP_MAX)
     }
 
-    /// Whether it takes another request.
+    /// Returns true if the connection accepts another request.
     pub(super) fn is_open(&self) -> bool {
         self.check().is_ok()
     }
 
-    /// What sends one request. Error: it takes none any more.
+    /// Returns a sender for one request, or an error if the connection accepts no more.
     pub(super) fn sender(&self) -> Result<SendRequest<Bytes>, h2::Error> {
         self.check()?;
         Ok(self.sender.borrow().clone())
@@ -108,28 +116,28 @@ impl Begun {
             .poll_ready(&mut Context::from_waker(Waker::noop()))
         {
             Poll::Ready(checked) => checked,
-            // No request went through this sender itself, so that it waits for none.
+            // This sender never sends a request itself, so it has none to wait for.
             Poll::Pending => Ok(()),
         }
     }
 }
 
-/// Why HTTP/2 did not begin on a connection.
+/// The reason why the HTTP/2 handshake failed.
 #[derive(Debug)]
 pub(in crate::upstream) enum HandshakeError {
     /// The connection failed.
     Failed {
-        /// What h2 made of it.
+        /// The error reported by h2.
         source: h2::Error,
-        /// What its reader met, if it did.
+        /// The underlying read error, if any.
         read: Option<io::Error>,
     },
-    /// It ended before the other side said anything.
+    /// The connection ended before the endpoint sent anything.
     Ended,
 }
 
-/// Begins HTTP/2 on a connection, and waits for the endpoint's settings: before, nobody knows how many streams it takes, and h2 would let
-/// those that are too many wait for each other.
+/// Performs the HTTP/2 handshake and waits for the endpoint's settings. Until they arrive the
+/// stream limit is unknown, and h2 would queue excess streams behind each other.
 pub(in crate::upstream) async fn handshake<I>(io: I) -> Result<Begun, HandshakeError>
 where
     I: AsyncRead + AsyncWrite + Unpin + 'static,
@@ -155,38 +163,38 @@ where
         .max_send_buffer_size(SEND_BUFFER_BYTES_MAX)
         .max_header_list_size(HEADER_BYTES_MAX)
         .initial_max_send_streams(UNKNOWN);
-    // What comes for one that is no longer known is answered with a reset, and counts for nothing: clients that go away must not end the
-    // connection of others.
+    // Frames for a forgotten stream cause a reset that counts towards no limit. Otherwise clients
+    // that disconnect could close a connection that others share.
     builder
-        .max_concurrent_reset_streams(GIVEN_UP_MAX)
+        .max_concurrent_reset_streams(RESET_STREAMS_MAX)
         .max_local_error_reset_streams(None);
     builder.data_frame_budget(SMALL_FRAMES_MAX);
     let (sender, mut connection) = builder.handshake(outbox.clone()).await.map_err(failed)?;
     let state = Rc::new(State {
         streams: Cell::new(0),
-        is_answer_due: Cell::new(false),
+        is_response_due: Cell::new(false),
         streams_max: Cell::new(UNKNOWN),
         backed_up_since: Cell::new(None),
     });
     let pings = connection.ping_pong();
-    let (known, is_known) = oneshot::channel();
+    let (settings_sender, settings_receiver) = oneshot::channel();
     let driver = Driver {
         connection,
         outbox: outbox.clone(),
         state: Rc::clone(&state),
-        known: Some(known),
+        settings_sender: Some(settings_sender),
     };
     let watched = (outbox.clone(), Rc::clone(&state));
     tokio::task::spawn_local(async move {
         let (outbox, state) = watched;
-        // Biased: an end that is known is told for what it is.
+        // Biased, so that a known cause of the end is logged instead of a ping timeout.
         tokio::select! {
             biased;
             () = driver => {}
             () = silence(pings, &outbox, &state, silence_max) => tracing::debug!("an endpoint does not respond to keepalive PINGs"),
         }
     });
-    match is_known.await {
+    match settings_receiver.await {
         Ok(Ok(())) => Ok(Begun {
             sender: RefCell::new(sender),
             state,
@@ -196,13 +204,13 @@ where
     }
 }
 
-/// Reads and writes a connection until its end.
+/// The future that reads and writes a connection until it ends.
 struct Driver<I: AsyncRead + AsyncWrite + Unpin> {
     connection: Connection<Http2Io<I>, Bytes>,
     outbox: Http2Io<I>,
     state: Rc<State>,
-    /// Who waits for the settings.
-    known: Option<oneshot::Sender<Result<(), h2::Error>>>,
+    /// Notifies the handshake when the endpoint's settings arrive.
+    settings_sender: Option<oneshot::Sender<Result<(), h2::Error>>>,
 }
 
 impl<I: AsyncRead + AsyncWrite + Unpin> Future for Driver<I> {
@@ -216,10 +224,10 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Future for Driver<I> {
             .streams_max
             .set(this.connection.max_concurrent_send_streams());
         if this.state.streams_max.get() != UNKNOWN
-            && let Some(known) = this.known.take()
+            && let Some(settings_sender) = this.settings_sender.take()
         {
-            // Nobody waits any more where the time is over.
-            let _ = known.send(Ok(()));
+            // The receiver is gone if the handshake timed out.
+            let _ = settings_sender.send(Ok(()));
         }
         let sent = this.outbox.poll_send(cx);
         let backed_up_since = this.state.backed_up_since.take();
@@ -230,8 +238,8 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Future for Driver<I> {
         let is_broken = matches!(sent, Poll::Ready(Err(_)));
         match polled {
             Poll::Pending if !is_broken => return Poll::Pending,
-            Poll::Ready(Err(error)) => match this.known.take() {
-                Some(known) => drop(known.send(Err(error))),
+            Poll::Ready(Err(error)) => match this.settings_sender.take() {
+                Some(settings_sender) => drop(settings_sender.send(Err(error))),
                 None => tracing::debug!(%error, "connection to an endpoint ended"),
             },
             Poll::Ready(Ok(())) | Poll::Pending => {}
@@ -240,24 +248,24 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Future for Driver<I> {
     }
 }
 
-/// Ends where an endpoint that owes an answer is silent, and stays so though it is asked.
+/// Returns when an endpoint that owes a response is silent and does not acknowledge a ping either.
 async fn silence<I: AsyncWrite + Unpin>(
     mut pings: Option<PingPong>,
     outbox: &Http2Io<I>,
     state: &State,
     silence_max: Duration,
 ) {
-    // When it gave a sign of life, as long as it says nothing else.
-    let mut trusted: Option<Instant> = None;
+    // The time of the last acknowledged ping, if the endpoint has sent nothing else since.
+    let mut last_pong: Option<Instant> = None;
     loop {
         sleep(silence_max).await;
         if outbox.take_heard() {
-            trusted = None;
-            state.is_answer_due.set(false);
+            last_pong = None;
+            state.is_response_due.set(false);
             continue;
         }
-        let is_trusted = trusted.is_some_and(|since| since.elapsed() < TRUST);
-        let is_due = state.is_answer_due.get() || (state.streams.get() > 0 && !is_trusted);
+        let has_recent_pong = last_pong.is_some_and(|since| since.elapsed() < IDLE_PING_INTERVAL);
+        let is_due = state.is_response_due.get() || (state.streams.get() > 0 && !has_recent_pong);
         let Some(pings) = pings.as_mut().filter(|_| is_due) else {
             continue;
         };
@@ -267,10 +275,10 @@ async fn silence<I: AsyncWrite + Unpin>(
         {
             return;
         }
-        // The sign itself tells nothing else.
+        // The acknowledgement itself does not count as traffic.
         outbox.take_heard();
-        trusted = Some(Instant::now());
-        state.is_answer_due.set(false);
+        last_pong = Some(Instant::now());
+        state.is_response_due.set(false);
     }
 }
 
@@ -286,19 +294,20 @@ mod tests {
 
     const SILENCE: Duration = Duration::from_millis(60);
 
-    /// Runs a test where tasks of one thread can be begun.
+    /// Runs a test in a `LocalSet`, with a timeout.
     async fn locally(test: impl Future<Output = ()>) {
         LocalSet::new()
             .run_until(timeout(SILENCE_MAX, test))
             .await
-            .expect("it hangs");
+            .expect("the test timed out");
     }
 
-    /// An endpoint that answers after `delay`, and reads nothing in the meantime if it `is_deaf`.
-    async fn serve(io: DuplexStream, delay: Duration, is_deaf: bool) {
+    /// Runs an endpoint that responds after `delay`. If `stops_reading`, it reads nothing until
+    /// then.
+    async fn serve(io: DuplexStream, delay: Duration, stops_reading: bool) {
         let mut connection = h2::server::handshake(io).await.unwrap();
         let (_, mut reply) = connection.accept().await.unwrap().unwrap();
-        if is_deaf {
+        if stops_reading {
             sleep(delay).await;
         } else {
             let _ = timeout(delay, poll_fn(|cx| connection.poll_closed(cx))).await;
@@ -307,35 +316,36 @@ mod tests {
         poll_fn(|cx| connection.poll_closed(cx)).await.ok();
     }
 
-    /// Whether a request is answered that takes the endpoint five times what it may be silent.
-    async fn is_answered(is_deaf: bool) -> bool {
+    /// Returns true if a request succeeds when the endpoint takes five times the allowed silence to
+    /// respond.
+    async fn gets_response(stops_reading: bool) -> bool {
         let (ours, theirs) = tokio::io::duplex(64 * 1024);
-        spawn_local(serve(theirs, 5 * SILENCE, is_deaf));
+        spawn_local(serve(theirs, 5 * SILENCE, stops_reading));
         let begun = begin(ours, SILENCE).await.unwrap();
         begun.add_stream();
         let request = Request::get("http://a.example/").body(()).unwrap();
-        let (answer, _) = begun.sender().unwrap().send_request(request, true).unwrap();
-        let answered = answer.await.is_ok();
-        assert_eq!(begun.is_open(), answered);
-        answered
+        let (response, _) = begun.sender().unwrap().send_request(request, true).unwrap();
+        let has_response = response.await.is_ok();
+        assert_eq!(begun.is_open(), has_response);
+        has_response
     }
 
     #[tokio::test]
-    async fn an_endpoint_is_asked_for_a_sign_of_life_and_given_up_without_one() {
+    async fn a_silent_endpoint_is_pinged_and_dropped_if_it_does_not_reply() {
         locally(async {
-            assert!(is_answered(false).await, "it answered each ping");
-            assert!(!is_answered(true).await, "it said nothing");
+            assert!(gets_response(false).await, "it answered each ping");
+            assert!(!gets_response(true).await, "it said nothing");
         })
         .await;
     }
 
     #[tokio::test]
-    async fn an_endpoint_that_lets_each_exchange_be_given_up_is_given_up_too() {
+    async fn a_silent_endpoint_is_dropped_even_if_all_exchanges_are_cancelled() {
         locally(async {
             let (ours, theirs) = tokio::io::duplex(64 * 1024);
             spawn_local(serve(theirs, 100 * SILENCE, true));
             let begun = begin(ours, SILENCE).await.unwrap();
-            let given_up = async {
+            let cancelling = async {
                 while begun.is_open() {
                     begun.add_stream();
                     let request = Request::get("http://a.example/").body(()).unwrap();
@@ -344,15 +354,15 @@ mod tests {
                     sleep(SILENCE / 4).await;
                 }
             };
-            timeout(50 * SILENCE, given_up)
+            timeout(50 * SILENCE, cancelling)
                 .await
-                .expect("it is trusted for ever");
+                .expect("the connection was never closed");
         })
         .await;
     }
 
     #[tokio::test]
-    async fn an_endpoint_that_reads_nothing_gets_no_more_until_it_does() {
+    async fn an_endpoint_gets_no_requests_while_it_does_not_read() {
         locally(async {
             let (ours, theirs) = tokio::io::duplex(1024);
             let (go_on, waiting) = oneshot::channel::<()>();
@@ -366,7 +376,7 @@ mod tests {
                 drop(first);
             });
             let begun = begin(ours, SILENCE_MAX).await.unwrap();
-            // None is in HPACK's table when the next is written.
+            // The values differ, so that HPACK cannot compress them by reference.
             let long = |number| format!("{number}").repeat(1000);
             let request = |number| {
                 Request::get("http://a.example/")
@@ -374,15 +384,15 @@ mod tests {
                     .body(())
                     .unwrap()
             };
-            let ask = |number| {
+            let send = |number| {
                 begun
                     .sender()
                     .unwrap()
                     .send_request(request(number), true)
                     .unwrap()
             };
-            let asked: Vec<_> = (0..9).map(ask).collect();
-            assert!(begun.is_read(), "it was given no time");
+            let requests: Vec<_> = (0..9).map(send).collect();
+            assert!(begun.is_read(), "the grace period was skipped");
             let changes_to = async |is_read| {
                 while begun.is_read() != is_read {
                     sleep(Duration::from_millis(5)).await;
@@ -390,19 +400,19 @@ mod tests {
             };
             timeout(10 * BACKED_UP_MAX, changes_to(false))
                 .await
-                .expect("it is given more");
+                .expect("the connection still gets requests");
             assert!(begun.is_open());
             go_on.send(()).unwrap();
             timeout(10 * BACKED_UP_MAX, changes_to(true))
                 .await
-                .expect("it is given nothing for ever");
-            drop(asked);
+                .expect("the connection never gets requests again");
+            drop(requests);
         })
         .await;
     }
 
     #[tokio::test]
-    async fn a_connection_that_nobody_needs_any_more_is_closed() {
+    async fn an_unused_connection_is_closed() {
         locally(async {
             let (ours, theirs) = tokio::io::duplex(64 * 1024);
             let serving = spawn_local(async move {

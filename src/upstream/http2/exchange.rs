@@ -1,4 +1,4 @@
-//! One request and its answer over a stream of HTTP/2.
+//! One request and its response on an HTTP/2 stream.
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -20,22 +20,23 @@ use crate::wire::{
     Interim, Received, Sending, is_malformed, keep_out_of_tables, remove_of_connections,
 };
 
-/// What is wrong with a message of HTTP/2 with such a field (RFC 9113 8.2.1).
+/// The error for a header that is malformed in HTTP/2 (RFC 9113 8.2.1).
 const MALFORMED_FIELD: ExchangeError = ExchangeError::Malformed(
     "a header value starts or ends with white space, or its name contains a quotation mark",
 );
 
-/// A request that is under way, until the head of its answer is there. Dropping it resets the stream.
+/// A request in flight, until its response headers arrive. Dropping it resets the stream.
 #[derive(Debug)]
 pub(crate) struct Exchange {
-    answer: ResponseFuture,
-    /// What is still to be sent.
+    response: ResponseFuture,
+    /// The part of the request body that is not yet sent.
     upload: Option<Sending<RequestBody>>,
     interim: Interim,
     slot: Slot,
 }
 
-/// A request that no stream took, and, where nothing of it was given to h2, the request.
+/// The error for a request that could not be started. It includes the request unless h2 consumed
+/// it.
 #[derive(Debug)]
 pub(crate) struct Unsent {
     pub(in crate::upstream) source: h2::Error,
@@ -43,7 +44,8 @@ pub(crate) struct Unsent {
 }
 
 impl Exchange {
-    /// Sends the head of `request` over the stream `slot`; [`head`](Exchange::head) sends the rest.
+    /// Sends the headers of `request` on the stream `slot`. [`head`](Exchange::head) sends the
+    /// rest.
     pub(in crate::upstream) fn begin(
         slot: Slot,
         request: Request<RequestBody>,
@@ -58,9 +60,9 @@ impl Exchange {
                 }));
             }
         };
-        let (head, body) = in_terms_of_http2(request, scheme).into_parts();
+        let (head, body) = to_http2(request, scheme).into_parts();
         let is_whole = body.is_end_stream();
-        let (answer, stream) = sender
+        let (response, stream) = sender
             .send_request(Request::from_parts(head, ()), is_whole)
             .map_err(|source| {
                 Box::new(Unsent {
@@ -70,16 +72,18 @@ impl Exchange {
             })?;
         let upload = (!is_whole).then(|| Sending::new(stream, body, reason_of));
         Ok(Exchange {
-            answer,
+            response,
             upload,
             interim: Interim::default(),
             slot,
         })
     }
 
-    /// Waits for the head of the answer, and gives what follows it, if anything does. After a status that has no content the end is awaited,
-    /// for DATA may follow, and there would be no way to take the head back. Error: with the interim answers that came before it.
-    /// `inform` takes the interim answers but 100.
+    /// Waits for the response headers, and returns them with the body if there is one. `inform`
+    /// receives all interim responses except `100 Continue`, even if an error follows.
+    ///
+    /// For a status that allows no body, this also waits for the end of the stream. DATA frames
+    /// could still follow, and forwarded headers cannot be taken back.
     pub(in crate::upstream) async fn head(
         mut self,
         mut inform: impl FnMut(Response<()>),
@@ -90,7 +94,7 @@ impl Exchange {
         if is_malformed(&head.headers) {
             return Err(MALFORMED_FIELD);
         }
-        if !clear_length(&mut head.headers) {
+        if !normalize_length(&mut head.headers) {
             return Err(ExchangeError::Malformed("Content-Length is not one number"));
         }
         let received = Received::new(receiving, &head.headers);
@@ -114,17 +118,18 @@ impl Exchange {
         loop {
             let sent = self.upload.as_mut().map(|upload| Pin::new(upload).poll(cx));
             if let Some(Poll::Ready(sent)) = sent {
-                // Why it ended is what the answer tells, which may have come all the same.
+                // Only log an upload error. The response may have arrived anyway, and otherwise
+                // reports the cause.
                 log_end(sent);
                 self.upload = None;
             }
-            match ready!(self.answer.poll_informational(cx))
+            match ready!(self.response.poll_informational(cx))
                 .transpose()
                 .map_err(ExchangeError::Http2)?
             {
                 Some(interim) => self.take(interim, inform)?,
                 None => {
-                    return Pin::new(&mut self.answer)
+                    return Pin::new(&mut self.response)
                         .poll(cx)
                         .map_err(ExchangeError::Http2);
                 }
@@ -139,7 +144,7 @@ impl Exchange {
     ) -> Result<(), ExchangeError> {
         let counted = self.interim.count(&interim);
         match interim.status() {
-            // RFC 9113 8.6.
+            // HTTP/2 does not support 101 (RFC 9113 8.6).
             StatusCode::SWITCHING_PROTOCOLS => {
                 return Err(ExchangeError::Malformed("101 over HTTP/2"));
             }
@@ -154,11 +159,12 @@ impl Exchange {
     }
 }
 
-/// What follows the head of an answer. Dropping it before its end resets the stream, and ends what is still sent of the request.
+/// The body and trailers of a response. Dropping it early resets the stream and stops the upload.
 #[derive(Debug)]
 pub(crate) struct AnswerStream {
     received: Received,
-    /// The rest of the request: a client that reads nothing yet can send on.
+    /// The task that sends the rest of the request, so that a client can keep sending without
+    /// reading.
     _upload: Option<AbortOnDropHandle<()>>,
     _slot: Slot,
 }
@@ -182,7 +188,7 @@ impl AnswerStream {
         }
     }
 
-    /// Waits for its end.
+    /// Waits for the end of the stream, and fails if any data arrives.
     async fn no_content(&mut self) -> Result<(), ExchangeError> {
         while let Some(frame) = poll_fn(|cx| self.poll_frame(cx)).await {
             if frame?.data_ref().is_some_and(|data| !data.is_empty()) {
@@ -194,7 +200,7 @@ impl AnswerStream {
         Ok(())
     }
 
-    /// The next frame.
+    /// Polls for the next frame.
     pub(in crate::upstream) fn poll_frame(
         &mut self,
         cx: &mut Context<'_>,
@@ -203,7 +209,8 @@ impl AnswerStream {
             Some(Ok(frame)) if frame.trailers_ref().is_some_and(is_malformed) => {
                 Some(Err(MALFORMED_FIELD))
             }
-            // Behind a whole answer, for the request is not needed to its end (RFC 9113 8.1). What is not whole is another reset by now.
+            // After a complete response, this reset only declines the rest of the request (RFC 9113
+            // 8.1). An incomplete response has a different reason by now.
             Some(Err(error)) if error.is_reset() && error.reason() == Some(Reason::NO_ERROR) => {
                 None
             }
@@ -211,55 +218,57 @@ impl AnswerStream {
         })
     }
 
-    /// Whether nothing follows.
+    /// Returns true if the response is complete.
     pub(in crate::upstream) fn is_end_stream(&self) -> bool {
         self.received.is_end_stream()
     }
 
-    /// How much is still to come.
+    /// Returns the remaining length of the body.
     pub(in crate::upstream) fn size_hint(&self) -> SizeHint {
         self.received.size_hint()
     }
 }
 
-/// Whether a head says one length or none, once if it is repeated (RFC 9110 8.6). h2 takes an empty one, and looks at the first alone.
-fn clear_length(fields: &mut HeaderMap) -> bool {
-    let Some(first) = fields.get(CONTENT_LENGTH).cloned() else {
+/// Merges repeated `Content-Length` headers, and returns false if they are invalid or differ (RFC
+/// 9110 8.6). h2 accepts an empty value and checks only the first.
+fn normalize_length(headers: &mut HeaderMap) -> bool {
+    let Some(first) = headers.get(CONTENT_LENGTH).cloned() else {
         return true;
     };
     let is_number = !first.is_empty() && first.as_bytes().iter().all(u8::is_ascii_digit);
     let is_one = is_number
-        && fields
+        && headers
             .get_all(CONTENT_LENGTH)
             .iter()
             .all(|length| *length == first);
     if is_one {
-        fields.insert(CONTENT_LENGTH, first);
+        headers.insert(CONTENT_LENGTH, first);
     }
     is_one
 }
 
 fn log_end(sent: Result<(), h2::Error>) {
     if let Err(error) = sent {
-        tracing::debug!(%error, "a stream took no more of its request");
+        tracing::debug!(%error, "could not send the whole request on a stream");
     }
 }
 
-/// What the endpoint is told of a body that broke off: the request is void, whoever is to blame.
+/// Returns the reset reason for a request body that failed. The request is cancelled whatever the
+/// cause.
 fn reason_of(_: &BodyError) -> Reason {
     Reason::CANCEL
 }
 
-/// Says who is meant in the target and not in `Host` (RFC 9113 8.3.1), and how long the body is, where that is known. A request that comes back
-/// unsent can be taken again.
-fn in_terms_of_http2(mut request: Request<RequestBody>, scheme: Scheme) -> Request<RequestBody> {
+/// Converts a request to HTTP/2: moves `Host` into the URI (RFC 9113 8.3.1) and adds
+/// `Content-Length` if it is known. A request that is returned unsent can be converted again.
+fn to_http2(mut request: Request<RequestBody>, scheme: Scheme) -> Request<RequestBody> {
     *request.version_mut() = Version::HTTP_2;
     let length = request.body().size_hint().exact();
-    let has_none_most_often = matches!(
+    let is_usually_empty = matches!(
         *request.method(),
         Method::GET | Method::HEAD | Method::DELETE | Method::CONNECT
     );
-    if let Some(length) = length.filter(|length| *length > 0 || !has_none_most_often) {
+    if let Some(length) = length.filter(|length| *length > 0 || !is_usually_empty) {
         request
             .headers_mut()
             .entry(CONTENT_LENGTH)
@@ -275,7 +284,7 @@ fn in_terms_of_http2(mut request: Request<RequestBody>, scheme: Scheme) -> Reque
         let mut parts = std::mem::take(request.uri_mut()).into_parts();
         parts.scheme = Some(scheme);
         parts.authority = Some(authority);
-        // A target that cannot be said so stays without its parts, and is refused by the sender.
+        // An invalid URI is left empty, and the sender then rejects it.
         *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
     }
     request

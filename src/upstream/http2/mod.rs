@@ -1,12 +1,13 @@
-//! The connections of one endpoint that speaks HTTP/2: few, each shared by many exchanges.
+//! The pool of HTTP/2 connections to one endpoint. A few connections carry many exchanges.
 //!
-//! h2 speaks it, without hyper, which shows nobody the interim answers that come before an answer. [`connection`] is a connection and the task
-//! that reads and writes it, [`exchange`] a request and its answer over one stream.
+//! It uses h2 directly, because hyper does not expose interim responses. [`connection`] is one
+//! connection and its task, and [`exchange`] is a request and its response on one stream.
 //!
-//! A request takes a *slot*, which is one stream of a connection. h2 itself queues streams past the peer's limit without a bound; so
-//! they are counted here, and where all connections are full another one is opened. Of all who find no slot one opens a connection, and
-//! the others wait for it, or for a slot that comes free. Who needs a connection that served nobody yet opens his own, beside others, and has it to
-//! himself until he is through, as long as there are not too many.
+//! A request takes a *slot*, which is one stream of a connection. h2 queues streams beyond the
+//! peer's limit without a bound, so the pool counts them itself and opens another connection if all
+//! are full. One of the requests without a slot opens the connection, and the others wait for it or
+//! for a free slot. A request that needs an unused connection opens its own concurrently, and has
+//! it to itself until it finishes, unless the pool is full.
 
 mod connection;
 mod exchange;
@@ -22,9 +23,9 @@ pub(super) use self::connection::{Begun, HandshakeError, handshake};
 pub(super) use self::exchange::{AnswerStream, Exchange, Unsent};
 use super::error::SendFailure;
 
-/// Exchanges that share one connection, where the endpoint allows more.
+/// The maximum number of streams per connection, even if the endpoint allows more.
 const STREAMS_MAX: u32 = 256;
-/// Connections to one endpoint.
+/// The maximum number of connections to one endpoint.
 const CONNECTIONS_MAX: usize = 64;
 
 /// The connections to one endpoint.
@@ -32,7 +33,7 @@ const CONNECTIONS_MAX: usize = 64;
 pub(super) struct Http2Pool {
     connections: RefCell<Vec<Rc<Http2>>>,
     opening: Mutex<()>,
-    /// Those that are being opened, each for one request.
+    /// The number of connections that are being opened for a single request each.
     fresh: Cell<usize>,
     freed: Notify,
 }
@@ -42,11 +43,12 @@ pub(super) struct Http2Pool {
 struct Http2 {
     begun: Begun,
     idle_since: Cell<Instant>,
-    /// Whether it is one request's alone until that is through: what made the last connection end may be its own answer.
+    /// True while the connection is reserved for one request, whose response may have caused its
+    /// previous connection to fail.
     is_reserved: Cell<bool>,
 }
 
-/// One stream of a connection, from before its request to the end of its answer.
+/// One stream of a connection, held from before the request until the end of the response.
 #[derive(Debug)]
 pub(crate) struct Slot {
     connection: Rc<Http2>,
@@ -54,7 +56,8 @@ pub(crate) struct Slot {
 }
 
 impl Http2Pool {
-    /// A free slot, and whether its connection served before. `open` makes another connection.
+    /// Returns a free slot, and whether its connection was used before. `open` opens another
+    /// connection.
     pub(super) async fn slot<F>(
         self: &Rc<Self>,
         is_fresh: bool,
@@ -84,7 +87,7 @@ impl Http2Pool {
                 turn = self.opening.lock() => turn,
                 () = self.freed.notified() => continue,
             };
-            // Who was here first may have opened one meanwhile.
+            // The previous holder of the lock may have opened a connection meanwhile.
             if let Some(slot) = self.take() {
                 return Ok((slot, true));
             }
@@ -104,7 +107,7 @@ impl Http2Pool {
         Slot::new(connection, self)
     }
 
-    /// Closes what is idle for too long, and lets go of what was closed.
+    /// Closes the connections that were idle for too long, and forgets closed ones.
     pub(super) fn sweep(&self, now: Instant, idle_max: Duration) {
         let is_kept = |connection: &Rc<Http2>| {
             let is_idle = connection.begun.streams() == 0
@@ -115,7 +118,7 @@ impl Http2Pool {
         self.freed.notify_waiters();
     }
 
-    /// Keeps no connection any more; exchanges end over theirs.
+    /// Releases all connections. Exchanges in flight still finish on theirs.
     pub(super) fn let_go(&self) {
         self.connections.borrow_mut().clear();
         self.freed.notify_waiters();
@@ -159,7 +162,8 @@ impl Fresh<'_> {
 impl Drop for Fresh<'_> {
     fn drop(&mut self) {
         self.0.fresh.set(self.0.fresh.get() - 1);
-        // There is a connection more, which is shared if there are too many, or room for another one.
+        // Either there is a new connection, which is shared if the pool is full, or there is room
+        // for another.
         self.0.freed.notify_waiters();
     }
 }
@@ -179,7 +183,7 @@ impl Drop for Slot {
         if self.connection.begun.remove_stream() == 0 {
             self.connection.idle_since.set(Instant::now());
             if self.connection.is_reserved.replace(false) {
-                // There is room for many.
+                // The connection is no longer reserved, so many waiters can use it.
                 self.pool.freed.notify_waiters();
             }
         }
@@ -196,7 +200,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn who_waits_for_room_hears_of_connections_that_do_not_open() {
+    async fn waiters_are_woken_when_connections_fail_to_open() {
         let pool = Rc::new(Http2Pool::default());
         let refuse = || async {
             yield_now().await;
@@ -204,10 +208,10 @@ mod tests {
                 address: "a:1".into(),
             })
         };
-        let asking = (0..2 * CONNECTIONS_MAX).map(|_| pool.slot(true, refuse));
-        let answers = timeout(Duration::from_millis(1), join_all(asking))
+        let requests = (0..2 * CONNECTIONS_MAX).map(|_| pool.slot(true, refuse));
+        let results = timeout(Duration::from_millis(1), join_all(requests))
             .await
-            .expect("all hear of it");
-        assert!(answers.iter().all(Result::is_err));
+            .expect("all waiters are woken");
+        assert!(results.iter().all(Result::is_err));
     }
 }

@@ -1,4 +1,5 @@
-//! One active check of one endpoint: a new connection, a request, and what is wrong with the response.
+//! One active health check, which opens a new connection, sends a request and evaluates the
+//! response.
 
 use std::error::Error;
 use std::ops::RangeInclusive;
@@ -18,12 +19,12 @@ use crate::model::spec::{ActiveCheck, CheckRequest, HeaderValue};
 use crate::pb::health::{self, ServingStatus};
 use crate::upstream::endpoint::Endpoint;
 
-/// Bytes of a response to a gRPC check.
+/// The maximum size of the response to a gRPC check.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;
-/// In front of each message of gRPC: whether it is compressed, and its length.
+/// The size of the prefix of a gRPC message: a compression flag and the length.
 const PREFIX_BYTES: usize = 5;
 
-/// Checks `endpoint` once. Error: what is wrong, for people.
+/// Checks `endpoint` once. The error is a human-readable reason.
 pub(super) async fn check(endpoint: &Endpoint, policy: &ActiveCheck) -> Result<(), String> {
     let ActiveCheck {
         request,
@@ -147,7 +148,8 @@ fn request(
         .map_err(|error| error.to_string())
 }
 
-/// The response, and what drives its connection, which closes when it is dropped.
+/// Sends `request` on a new connection. Returns the response and the connection's task, which
+/// closes the connection when dropped.
 async fn send(
     endpoint: &Endpoint,
     request: Request<Full<Bytes>>,
@@ -155,22 +157,22 @@ async fn send(
     let opened = endpoint.open_stream().await;
     endpoint.counted(&opened);
     let stream = TokioIo::new(opened.map_err(|failure| describe(&failure))?);
-    let said = |error: hyper::Error| describe(&error);
-    // Errors of the connection are those of the response too.
+    let to_text = |error: hyper::Error| describe(&error);
+    // Connection errors can be ignored, because the response reports them too.
     if endpoint.speaks_http2() {
         let (mut sender, connection) = http2::handshake(LocalExecutor, stream)
             .await
-            .map_err(said)?;
+            .map_err(to_text)?;
         let driver = AbortOnDropHandle::new(spawn_local(async move { drop(connection.await) }));
-        Ok((sender.send_request(request).await.map_err(said)?, driver))
+        Ok((sender.send_request(request).await.map_err(to_text)?, driver))
     } else {
-        let (mut sender, connection) = http1::handshake(stream).await.map_err(said)?;
+        let (mut sender, connection) = http1::handshake(stream).await.map_err(to_text)?;
         let driver = AbortOnDropHandle::new(spawn_local(async move { drop(connection.await) }));
-        Ok((sender.send_request(request).await.map_err(said)?, driver))
+        Ok((sender.send_request(request).await.map_err(to_text)?, driver))
     }
 }
 
-/// Spawns what a connection of HTTP/2 needs on the monitor's own thread.
+/// Spawns the tasks of an HTTP/2 connection on the monitor's thread.
 #[derive(Debug, Clone, Copy)]
 struct LocalExecutor;
 
@@ -180,7 +182,7 @@ impl<F: Future<Output: 'static> + 'static> hyper::rt::Executor<F> for LocalExecu
     }
 }
 
-/// Whether the response says that the service takes calls.
+/// Checks that a gRPC health response reports `SERVING`.
 async fn serving(response: Response<Incoming>) -> Result<(), String> {
     let status = response.status();
     if !status.is_success() {
@@ -189,7 +191,7 @@ async fn serving(response: Response<Incoming>) -> Result<(), String> {
             status.as_u16()
         ));
     }
-    // A call that fails at once has its status among the headers.
+    // A call that fails immediately has its status in the headers.
     grpc_status(response.headers())?;
     let body = Limited::new(response.into_body(), MESSAGE_BYTES_MAX)
         .collect()
@@ -235,7 +237,7 @@ fn grpc_status(headers: &HeaderMap) -> Result<(), String> {
     }
 }
 
-/// As the service's spec may have it.
+/// Formats status ranges as they are written in a service's spec.
 fn ranges(statuses: &[RangeInclusive<u16>]) -> String {
     let range = |range: &RangeInclusive<u16>| match range.start() == range.end() {
         true => range.start().to_string(),
@@ -244,7 +246,7 @@ fn ranges(statuses: &[RangeInclusive<u16>]) -> String {
     statuses.iter().map(range).collect::<Vec<_>>().join(", ")
 }
 
-/// An error with its causes, each once.
+/// Formats an error with its causes, omitting repeated text.
 fn describe(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

@@ -1,4 +1,5 @@
-//! When endpoints are checked: each at its interval, with some jitter, and no more than [`CHECKS_PER_SECOND`] in all.
+//! Schedules health checks. Each endpoint is checked at its interval with some jitter, up to
+//! [`CHECKS_PER_SECOND`] in total.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -13,15 +14,15 @@ use super::health::EndpointHealth;
 use crate::model::spec::ActiveCheck;
 use crate::upstream::endpoint::Endpoint;
 
-/// With more endpoints than this allows, intervals stretch.
+/// The maximum rate of checks. With more endpoints than this allows, the intervals get longer.
 const CHECKS_PER_SECOND: u32 = 2_000;
-/// A check that is this late is worth a warning, once every [`WARNING_INTERVAL`].
+/// A check that is delayed this long causes a warning, at most once per [`WARNING_INTERVAL`].
 const LATE: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// A timeout that fires this much later than it should says that this process got no time, and nothing of the endpoint.
+/// A timeout that fires this late means that the process was stalled, so the result is ignored.
 const LAG: Duration = Duration::from_millis(100);
 
-/// Gives checks their turns.
+/// Spaces checks out to stay within [`CHECKS_PER_SECOND`].
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     next: Cell<Option<Instant>>,
@@ -42,7 +43,8 @@ impl Pace {
                 .is_none_or(|warned| now - warned > WARNING_INTERVAL)
         {
             self.warned.set(Some(now));
-            tracing::warn!(late = ?wait, "there are more health checks than {CHECKS_PER_SECOND} a second: their intervals are longer than configured");
+            tracing::warn!(late = ?wait, "more than {CHECKS_PER_SECOND} health checks per second are configured, so \
+                 their intervals are longer than specified");
         }
         if !wait.is_zero() {
             tokio::time::sleep(wait).await;
@@ -80,17 +82,17 @@ impl FirstResults {
     }
 }
 
-/// The running checks of one endpoint. Dropping it ends them; what they found stays.
+/// The running checks of one endpoint. Dropping it stops them but keeps their verdict.
 #[derive(Debug)]
 pub(super) struct EndpointChecks {
     pub(super) health: Arc<EndpointHealth>,
-    /// Whether a check has ended.
+    /// True once a check has finished.
     pub(super) has_result: Rc<Cell<bool>>,
     _task: AbortOnDropHandle<()>,
 }
 
 impl EndpointChecks {
-    /// Checks `endpoint` from now on.
+    /// Starts checking `endpoint` periodically.
     pub(super) fn start(
         endpoint: Rc<Endpoint>,
         policy: Arc<ActiveCheck>,
@@ -139,7 +141,7 @@ async fn run(
                 first.note(&health, is_pass);
             }
         }
-        // Nodes that started together do not check together for ever.
+        // Add jitter, so that nodes that started together do not keep checking at the same time.
         let interval = policy.interval.mul_f64(0.9 + 0.2 * fastrand::f64());
         tokio::time::sleep(interval.saturating_sub(elapsed)).await;
     }

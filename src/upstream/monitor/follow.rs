@@ -1,8 +1,9 @@
-//! Looks one host name up again and again.
+//! Keeps the addresses of one host name up to date.
 //!
-//! Its addresses are looked up anew when their TTL is over, whether there is traffic or not. An error changes nothing: the last addresses
-//! stay. If a server says that there are none, they stay for [`HOLD`]. What DNS does not find may be known to the operating system, which is
-//! asked every [`SYSTEM_INTERVAL`], because a look-up of it blocks a thread.
+//! The name is looked up again when its TTL expires, with or without traffic. After an error the
+//! last addresses stay in use. If a server reports that the name has none, they stay for [`HOLD`].
+//! The operating system may know names that DNS does not, but is queried only every
+//! [`SYSTEM_INTERVAL`], because its lookups block a thread.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -16,22 +17,25 @@ use crate::dns::{self, Answer, LookupError, Resolver};
 
 const TTL_MIN: Duration = Duration::from_secs(1);
 const TTL_MAX: Duration = Duration::from_secs(60);
-/// For records whose TTL is zero: they say that nobody may keep them, and a look-up for each request would cost more than it tells.
-const TTL_OF_ZERO: Duration = Duration::from_secs(5);
-/// The longest wait after a look-up that found nothing; the first is a second.
+/// The TTL used for records with a TTL of zero. They forbid caching, but a lookup per request would
+/// be too expensive.
+const ZERO_TTL_FALLBACK: Duration = Duration::from_secs(5);
+/// The maximum delay after a failed lookup. The delay starts at one second.
 const RETRY_MAX: Duration = Duration::from_secs(30);
-/// How long addresses are used after a server said that there are none.
+/// How long the last addresses stay in use after a server reports that there are none.
 const HOLD: Duration = Duration::from_secs(60);
-/// Between two look-ups of one name by the operating system.
+/// The minimum interval between two operating system lookups of one name.
 const SYSTEM_INTERVAL: Duration = Duration::from_secs(30);
-/// Look-ups at one time: each opens some sockets, and the process needs files for more than this.
+/// The maximum number of concurrent lookups. Each opens sockets, and the process needs its file
+/// descriptors for other work too.
 const LOOKUPS_MAX: usize = 128;
-/// The same of names for which no server answered last time: they take long, and must not delay the others.
+/// A separate limit for names whose last lookup got no response. Such lookups are slow and must not
+/// delay the others.
 const FAILED_LOOKUPS_MAX: usize = 32;
 
-/// The resolver that is in use, and word of a change of it.
+/// The current resolver, and a signal for when it is replaced.
 pub(super) struct Resolvers {
-    present: RefCell<Rc<Resolver>>,
+    current: RefCell<Rc<Resolver>>,
     replaced: watch::Sender<()>,
     turns: Semaphore,
     failed_turns: Semaphore,
@@ -40,27 +44,28 @@ pub(super) struct Resolvers {
 impl Resolvers {
     pub(super) fn new(resolver: Resolver) -> Resolvers {
         Resolvers {
-            present: RefCell::new(Rc::new(resolver)),
+            current: RefCell::new(Rc::new(resolver)),
             replaced: watch::Sender::new(()),
             turns: Semaphore::new(LOOKUPS_MAX),
             failed_turns: Semaphore::new(FAILED_LOOKUPS_MAX),
         }
     }
 
-    /// Reads the system's files again if they have changed, and has every name looked up by them.
+    /// Reloads the system's resolver files if they changed, and triggers a new lookup of every
+    /// name.
     pub(super) fn renew(&self) {
-        if !self.present.borrow().is_outdated() {
+        if !self.current.borrow().is_outdated() {
             return;
         }
         tracing::info!(
             "/etc/resolv.conf or /etc/hosts changed: host names of endpoints are looked up again"
         );
-        self.present.replace(Rc::new(Resolver::from_system()));
+        self.current.replace(Rc::new(Resolver::from_system()));
         self.replaced.send_replace(());
     }
 }
 
-/// Follows `name` until nobody has it any more.
+/// Looks up `name` repeatedly until it is no longer used.
 pub(super) async fn follow(name: Weak<HostName>, names: Arc<HostNames>, resolvers: Rc<Resolvers>) {
     let mut progress = Progress::default();
     let mut replaced = resolvers.replaced.subscribe();
@@ -68,14 +73,14 @@ pub(super) async fn follow(name: Weak<HostName>, names: Arc<HostNames>, resolver
         return;
     };
     loop {
-        let turns = if progress.is_unanswered {
+        let turns = if progress.has_lookup_failed {
             &resolvers.failed_turns
         } else {
             &resolvers.turns
         };
-        // They are never closed.
+        // The semaphores are never closed.
         let turn = turns.acquire().await;
-        let resolver = Rc::clone(&resolvers.present.borrow());
+        let resolver = Rc::clone(&resolvers.current.borrow());
         let found = match resolver.look_up(&host).await {
             Err(error) if progress.begins_system_lookup(Instant::now()) => {
                 match dns::look_up_by_system(&host).await {
@@ -99,10 +104,10 @@ pub(super) async fn follow(name: Weak<HostName>, names: Arc<HostNames>, resolver
         if let Some(resolution) = resolution
             && names.set(&name, resolution.clone())
         {
-            tell(&host, &resolution);
+            log_change(&host, &resolution);
         }
         drop(name);
-        // Names that were written together are not asked for together for ever.
+        // Add jitter, so that names that were added together are not always looked up together.
         let wait = wait.mul_f64(0.9 + 0.1 * fastrand::f64());
         tokio::select! {
             () = tokio::time::sleep(wait) => {}
@@ -111,7 +116,7 @@ pub(super) async fn follow(name: Weak<HostName>, names: Arc<HostNames>, resolver
     }
 }
 
-fn tell(host: &str, resolution: &Resolution) {
+fn log_change(host: &str, resolution: &Resolution) {
     match resolution {
         Resolution::Addresses(addresses) => {
             tracing::info!(host, ?addresses, "the addresses of a host name changed")
@@ -123,44 +128,45 @@ fn tell(host: &str, resolution: &Resolution) {
     }
 }
 
-/// How the look-ups of a name go.
+/// The state of the lookups of one name.
 #[derive(Debug, Default)]
 struct Progress {
-    /// Look-ups that found nothing since one that did.
+    /// The number of consecutive failed lookups.
     failures: u32,
-    /// Since when servers say that there are no addresses.
+    /// The time since which servers report that there are no addresses.
     missing_since: Option<Instant>,
-    /// Whether no server answered last time.
-    is_unanswered: bool,
-    system_asked: Option<Instant>,
+    /// True if no server responded to the last lookup.
+    has_lookup_failed: bool,
+    last_system_lookup: Option<Instant>,
 }
 
 impl Progress {
-    /// Whether the operating system's turn has come.
+    /// Returns true, and records the time, if an operating system lookup is due.
     fn begins_system_lookup(&mut self, now: Instant) -> bool {
         let is_due = self
-            .system_asked
-            .is_none_or(|asked| now.saturating_duration_since(asked) >= SYSTEM_INTERVAL);
+            .last_system_lookup
+            .is_none_or(|last| now.saturating_duration_since(last) >= SYSTEM_INTERVAL);
         if is_due {
-            self.system_asked = Some(now);
+            self.last_system_lookup = Some(now);
         }
         is_due
     }
 
-    /// What a look-up changes, and the wait before the next one.
+    /// Records the result of a lookup. Returns the new resolution, if any, and the delay until the
+    /// next lookup.
     fn note(
         &mut self,
         found: Result<Answer, LookupError>,
         has_addresses: bool,
         now: Instant,
     ) -> (Option<Resolution>, Duration) {
-        self.is_unanswered = matches!(found, Err(LookupError::Failed(_)));
+        self.has_lookup_failed = matches!(found, Err(LookupError::Failed(_)));
         let error = match found {
             Ok(answer) => {
                 self.failures = 0;
                 self.missing_since = None;
                 let ttl = if answer.ttl.is_zero() {
-                    TTL_OF_ZERO
+                    ZERO_TTL_FALLBACK
                 } else {
                     answer.ttl.clamp(TTL_MIN, TTL_MAX)
                 };
@@ -244,12 +250,12 @@ mod tests {
     }
 
     #[test]
-    fn the_system_is_asked_every_half_minute() {
+    fn the_system_resolver_is_queried_every_30_seconds() {
         let start = Instant::now();
         let mut progress = Progress::default();
-        let asked = (0..90)
+        let lookups = (0..90)
             .filter(|&after| progress.begins_system_lookup(start + seconds(after)))
             .collect::<Vec<_>>();
-        assert_eq!(asked, [0, 30, 60]);
+        assert_eq!(lookups, [0, 30, 60]);
     }
 }

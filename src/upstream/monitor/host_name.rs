@@ -1,7 +1,8 @@
-//! The host names of endpoints, and what they lead to at present.
+//! The host names of endpoints, and their current addresses.
 //!
-//! Anybody who needs a name takes it from [`HostNames`]; the monitor then looks it up again and again until nobody has it any more
-//! ([`super::follow()`]). Workers read the addresses, and notice a change of any name by one counter.
+//! Callers get a name from [`HostNames`], and the monitor keeps it up to date while it is in use
+//! ([`super::follow()`]). Workers read the addresses, and detect a change of any name through a
+//! single counter.
 
 use std::collections::HashMap;
 use std::io;
@@ -12,18 +13,18 @@ use tokio::sync::{mpsc, watch};
 
 use crate::dns::LookupError;
 
-/// What is known of a name.
+/// The result of looking up a name.
 #[derive(Debug, Clone)]
 pub(in crate::upstream) enum Resolution {
-    /// The first look-up has not ended.
+    /// The first lookup has not finished.
     Pending,
-    /// Its addresses, sorted, at least one.
+    /// The sorted addresses, at least one.
     Addresses(Arc<[IpAddr]>),
-    /// There are none.
+    /// The name has no addresses.
     Failed(LookupError),
 }
 
-/// A host name.
+/// A host name and its current resolution.
 #[derive(Debug)]
 pub(in crate::upstream) struct HostName {
     pub(super) host: Box<str>,
@@ -31,7 +32,7 @@ pub(in crate::upstream) struct HostName {
 }
 
 impl HostName {
-    /// Its addresses, if there are any.
+    /// Returns the current addresses, if there are any.
     pub(in crate::upstream) fn addresses(&self) -> Option<Arc<[IpAddr]>> {
         match &*self.resolution.borrow() {
             Resolution::Addresses(addresses) => Some(Arc::clone(addresses)),
@@ -39,10 +40,10 @@ impl HostName {
         }
     }
 
-    /// The same, once the first look-up has ended.
+    /// Waits for the first lookup to finish, then returns the addresses.
     pub(in crate::upstream) async fn resolved(&self) -> io::Result<Arc<[IpAddr]>> {
         let mut resolution = self.resolution.subscribe();
-        // The sender is in `self`.
+        // The channel cannot close, because `self` owns the sender.
         let known = resolution
             .wait_for(|resolution| !matches!(resolution, Resolution::Pending))
             .await;
@@ -55,23 +56,23 @@ impl HostName {
         }
     }
 
-    /// Whether the first look-up has not ended.
+    /// Returns true if the first lookup has not finished.
     pub(in crate::upstream) fn is_pending(&self) -> bool {
         matches!(&*self.resolution.borrow(), Resolution::Pending)
     }
 }
 
-/// The names that somebody uses.
+/// The host names that are in use.
 #[derive(Debug)]
 pub(in crate::upstream) struct HostNames {
     known: Mutex<HashMap<Box<str>, Weak<HostName>>>,
     changes: watch::Sender<u64>,
-    /// Where the monitor takes names that it does not follow yet.
+    /// Sends new names to the monitor.
     new: mpsc::UnboundedSender<Weak<HostName>>,
 }
 
 impl HostNames {
-    /// None yet. New ones are told to `new`.
+    /// Creates an empty set that reports new names to `new`.
     pub(super) fn new(new: mpsc::UnboundedSender<Weak<HostName>>) -> HostNames {
         HostNames {
             known: Mutex::default(),
@@ -80,7 +81,7 @@ impl HostNames {
         }
     }
 
-    /// The name `host`. Not for the path of a request: it locks.
+    /// Returns the shared entry for `host`. This takes a lock, so do not call it per request.
     pub(in crate::upstream) fn name(&self, host: &str) -> Arc<HostName> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(name) = known.get(host).and_then(Weak::upgrade) {
@@ -94,22 +95,22 @@ impl HostNames {
             known.retain(|_, name| name.strong_count() > 0);
         }
         known.insert(host.into(), Arc::downgrade(&name));
-        // Without a monitor the node is stopping.
+        // Sending fails only if the monitor is gone, which means that the node is stopping.
         let _ = self.new.send(Arc::downgrade(&name));
         name
     }
 
-    /// Grows with every change of a name's addresses.
+    /// Returns a counter that increases whenever the resolution of any name changes.
     pub(in crate::upstream) fn changes(&self) -> u64 {
         *self.changes.borrow()
     }
 
-    /// Tells of these changes.
+    /// Subscribes to the change counter.
     pub(super) fn subscribe(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
-    /// Notes what a look-up of `name` found. True if that differs from what was known.
+    /// Stores the result of a lookup. Returns true if it differs from the previous one.
     pub(super) fn set(&self, name: &HostName, resolution: Resolution) -> bool {
         let is_changed = match (&*name.resolution.borrow(), &resolution) {
             (Resolution::Addresses(known), Resolution::Addresses(found)) => known != found,
@@ -132,13 +133,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_name_is_shared_as_long_as_somebody_uses_it() {
-        let (new, mut told) = mpsc::unbounded_channel();
+    async fn a_name_is_shared_while_it_is_in_use() {
+        let (new, mut new_names) = mpsc::unbounded_channel();
         let names = HostNames::new(new);
         let one = names.name("a");
         let other = names.name("a");
         assert!(Arc::ptr_eq(&one, &other) && one.is_pending() && one.addresses().is_none());
-        assert!(told.recv().await.unwrap().upgrade().is_some() && told.is_empty());
+        assert!(new_names.recv().await.unwrap().upgrade().is_some() && new_names.is_empty());
         let addresses: Arc<[IpAddr]> = Arc::from([Ipv4Addr::LOCALHOST.into()]);
         assert!(
             names.set(&one, Resolution::Addresses(Arc::clone(&addresses))) && names.changes() == 1
@@ -158,7 +159,7 @@ mod tests {
         drop((one, other));
         assert!(
             names.name("a").is_pending(),
-            "nobody had it, so it begins anew"
+            "an unused name is looked up from scratch"
         );
     }
 }

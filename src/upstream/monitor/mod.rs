@@ -1,15 +1,16 @@
-//! What a node finds out about endpoints beside the traffic.
+//! Resolves host names and checks the health of endpoints in the background.
 //!
-//! [`EndpointRegistry`] is what it knows, and is shared by the proxy's workers, the admin API and the monitor. [`EndpointMonitor`] is a
-//! thread that follows the live table, looks up the host names of endpoints, and checks their health.
+//! [`EndpointRegistry`] stores the results, and is shared by the proxy's workers, the admin API and
+//! the monitor. [`EndpointMonitor`] is a thread that follows the live table, looks up the host
+//! names of endpoints, and checks their health.
 //!
 //! | module | purpose |
 //! |---|---|
 //! | `registry` | health by service and endpoint |
-//! | `health` | whether an endpoint gets requests |
+//! | `health` | decides whether an endpoint gets requests |
 //! | `host_name` | host names and their addresses |
-//! | `follow` | looks up a name again when its TTL is over |
-//! | `checks`, `check` | when endpoints are checked, and one check |
+//! | `follow` | looks up a name again when its TTL expires |
+//! | `checks`, `check` | schedules health checks, and runs one check |
 
 mod check;
 mod checks;
@@ -41,11 +42,11 @@ use crate::model::Name;
 use crate::observe::CounterVec;
 use crate::table::{Certificate, Live, MonitoredServices, Service};
 
-/// Look-ups of names by the operating system at one time, each of which blocks a thread.
+/// The maximum number of concurrent operating system lookups, each of which blocks a thread.
 const SYSTEM_LOOKUPS_MAX: usize = 128;
-/// How often the files that name DNS servers and hosts are looked at.
+/// The interval at which `/etc/resolv.conf` and `/etc/hosts` are checked for changes.
 const FILES_INTERVAL: Duration = Duration::from_secs(5);
-/// Between two looks at a table, or at names, that change all the time.
+/// The minimum interval between processing two changes of the table or of host names.
 const CHANGES_INTERVAL: Duration = Duration::from_millis(20);
 /// The longest time that readiness waits for the first round of checks.
 const FIRST_ROUND_MAX: Duration = Duration::from_secs(1);
@@ -58,12 +59,14 @@ pub struct EndpointMonitor {
 }
 
 impl EndpointMonitor {
-    /// Starts the thread, which follows the services of `live`. A registry has one monitor. Checks go over TLS as `clients` do, and their
-    /// connections are counted in `connects`.
+    /// Starts the thread, which follows the services of `live`. A registry can have only one
+    /// monitor. Checks use the TLS settings of `clients`, and their connections are counted in
+    /// `connects`.
     ///
     /// # Errors
     ///
-    /// The system gives no thread or runtime.
+    /// Fails if the thread or its runtime cannot be created, or if the registry already has a
+    /// monitor.
     pub fn start(
         live: Arc<Live>,
         registry: Arc<EndpointRegistry>,
@@ -111,7 +114,7 @@ impl EndpointMonitor {
                     () = monitor.run(new_names) => {}
                 }
             });
-            // The system's look-ups cannot be ended, and nobody waits for them.
+            // Operating system lookups cannot be cancelled, so do not wait for them.
             runtime.shutdown_background();
         };
         let thread = std::thread::Builder::new()
@@ -133,7 +136,7 @@ impl Drop for EndpointMonitor {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the monitor of endpoints panicked");
+            tracing::error!("the endpoint monitor panicked");
         }
     }
 }
@@ -146,16 +149,16 @@ struct Monitor {
     resolvers: Rc<Resolvers>,
     budget: Rc<IdleBudget>,
     pace: Rc<Pace>,
-    /// Those of the table that was looked at last.
+    /// The services of the most recently processed table.
     table: MonitoredServices,
     services: HashMap<Name, MonitoredService>,
 }
 
-/// A service whose endpoints are followed.
+/// A service whose endpoints are monitored.
 struct MonitoredService {
     service: Arc<Service>,
     certificate: Option<Arc<Certificate>>,
-    /// Held, so that they are looked up before the first request comes.
+    /// Keeps the names in use, so that they are resolved before the first request.
     names: Vec<Arc<HostName>>,
     checks: HashMap<EndpointId, EndpointChecks>,
     first_results: Rc<FirstResults>,
@@ -203,12 +206,12 @@ impl Monitor {
             .all(|checks| checks.has_result.get())
     }
 
-    /// Takes over the services of the present table.
+    /// Applies the changes in the current table.
     fn follow_table(&mut self) {
         let table = self.live.load();
-        let present = table.monitored_services().clone();
-        let known = std::mem::replace(&mut self.table, present.clone());
-        for (name, service) in present.changes_since(&known) {
+        let current = table.monitored_services().clone();
+        let known = std::mem::replace(&mut self.table, current.clone());
+        for (name, service) in current.changes_since(&known) {
             match service {
                 Some(service) => {
                     self.update(service, table.client_certificate(service).ok().flatten())
@@ -216,7 +219,7 @@ impl Monitor {
                 None => self.forget(name),
             }
         }
-        // A certificate may change without the services that show it.
+        // A client certificate may change although the services that use it do not.
         let with_certificate = self
             .services
             .values()
@@ -237,7 +240,7 @@ impl Monitor {
         }
     }
 
-    /// Takes over new addresses of host names.
+    /// Applies new addresses of host names.
     fn follow_names(&mut self) {
         let with_names = self
             .services
@@ -262,7 +265,8 @@ impl Monitor {
         }
     }
 
-    /// Follows a service that is new or changed, or whose host names have other addresses.
+    /// Updates the monitoring of a service that is new or changed, or whose host names have new
+    /// addresses.
     fn update(&mut self, service: &Arc<Service>, certificate: Option<&Arc<Certificate>>) {
         let name = &service.id.name;
         if self.services.get(name).is_some_and(|known| {
@@ -273,7 +277,7 @@ impl Monitor {
         let (resolved, names) = resolve(service.endpoints(), &self.registry.names);
         let known = self.services.remove(name);
         let is_same = known.as_ref().is_some_and(|known| {
-            is_checked_alike(&known.service, service) && known.certificate.as_ref() == certificate
+            has_same_checks(&known.service, service) && known.certificate.as_ref() == certificate
         });
         let first_results = known
             .as_ref()
@@ -295,8 +299,8 @@ impl Monitor {
                 failed: count("failed"),
             };
             for endpoint in resolved {
-                let of_endpoint = match running.remove(&endpoint.id).filter(|_| is_same) {
-                    Some(of_endpoint) => of_endpoint,
+                let endpoint_checks = match running.remove(&endpoint.id).filter(|_| is_same) {
+                    Some(endpoint_checks) => endpoint_checks,
                     None => {
                         let health = self.registry.health(service, &endpoint.id);
                         let checked = ResolvedEndpoint {
@@ -324,7 +328,7 @@ impl Monitor {
                         )
                     }
                 };
-                checks.insert(endpoint.id, of_endpoint);
+                checks.insert(endpoint.id, endpoint_checks);
             }
         }
         let monitored = MonitoredService {
@@ -346,16 +350,16 @@ fn has_checks(services: &MonitoredServices) -> bool {
     all.any(|service| service.spec.health_check().active.is_some())
 }
 
-/// Whether checks of both are the same requests, sent in the same way.
-fn is_checked_alike(one: &Service, other: &Service) -> bool {
-    let manner = |service: &Service| {
+/// Returns true if the checks of both services send the same requests in the same way.
+fn has_same_checks(one: &Service, other: &Service) -> bool {
+    let settings = |service: &Service| {
         (
             service.spec.protocol,
             service.spec.tls.clone(),
             service.spec.health_check().active.clone(),
         )
     };
-    manner(one) == manner(other)
+    settings(one) == settings(other)
 }
 
 fn at_port(target: Target, port: Option<u16>) -> Target {

@@ -1,4 +1,4 @@
-//! What a node knows of endpoints, shared by the proxy's workers, the admin API and the monitor.
+//! The state of endpoints, shared by the proxy's workers, the admin API and the monitor.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -13,30 +13,30 @@ use crate::table::{Service, ServiceId, Snapshot};
 use crate::upstream::addresses::{EndpointId, ResolvedEndpoint, resolve};
 use crate::upstream::overload::ServiceLoad;
 
-/// Those of one service.
+/// The health records of one service's endpoints.
 type Endpoints = HashMap<EndpointId, Weak<EndpointHealth>>;
 
 fn system_time(at: Instant) -> SystemTime {
     SystemTime::now() + at.saturating_duration_since(Instant::now())
 }
 
-/// An endpoint as a node sees it.
+/// The status of an endpoint on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndpointStatus {
-    /// Which endpoint.
+    /// The ID of the endpoint.
     pub id: EndpointId,
-    /// As the spec has it; the addresses of a name share it.
+    /// The weight in the spec, which all addresses of a host name share.
     pub weight: u32,
-    /// Whether it registered itself.
+    /// True if the endpoint was registered or discovered instead of listed in the spec.
     pub is_registered: bool,
-    /// Why it gets no requests.
+    /// The reason why the endpoint gets no requests, if it is excluded.
     pub exclusion: Option<ExclusionReport>,
 }
 
 /// The health of endpoints, and the addresses of their host names.
 ///
-/// Health belongs to a service by its identity (name and the revision that created it) and to an endpoint by its address, and outlives every
-/// change of either's other fields.
+/// Health is keyed by the service's identity (its name and creation revision) and the endpoint's
+/// address, so it survives changes to any other field.
 #[derive(Debug)]
 pub struct EndpointRegistry {
     pub(in crate::upstream) names: Arc<HostNames>,
@@ -47,12 +47,12 @@ pub struct EndpointRegistry {
     pub(in crate::upstream) ejecting: Mutex<()>,
     /// The deadline of the first round of checks, while that round is in progress.
     first_round: Mutex<Option<Instant>>,
-    /// For the monitor, which follows what comes.
+    /// The receiver of new host names, until the monitor takes it.
     pub(super) new_names: Mutex<Option<mpsc::UnboundedReceiver<Weak<HostName>>>>,
 }
 
 impl EndpointRegistry {
-    /// Nothing yet.
+    /// Creates an empty registry.
     pub fn new() -> EndpointRegistry {
         let (new, new_names) = mpsc::unbounded_channel();
         EndpointRegistry {
@@ -81,19 +81,20 @@ impl EndpointRegistry {
             .unwrap_or_else(PoisonError::into_inner) = deadline;
     }
 
-    /// The health of the endpoint `id` of a service. Not for the path of a request: it locks.
+    /// Returns the health of the endpoint `id` of a service. This takes a lock, so do not call it
+    /// per request.
     pub(in crate::upstream) fn health(
         &self,
         service: &Service,
         id: &EndpointId,
     ) -> Arc<EndpointHealth> {
         let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
-        let of_service = services.entry(service.id.clone()).or_default();
-        if let Some(known) = of_service.get(id).and_then(Weak::upgrade) {
+        let endpoints = services.entry(service.id.clone()).or_default();
+        if let Some(known) = endpoints.get(id).and_then(Weak::upgrade) {
             return known;
         }
         let has_healthy = service.spec.health_check().active.is_some()
-            && of_service
+            && endpoints
                 .values()
                 .filter_map(Weak::upgrade)
                 .any(|health| health.is_checked_healthy());
@@ -101,14 +102,15 @@ impl EndpointRegistry {
         if has_healthy {
             new.await_check();
         }
-        if of_service.len() == of_service.capacity() {
-            of_service.retain(|_, health| health.strong_count() > 0);
+        if endpoints.len() == endpoints.capacity() {
+            endpoints.retain(|_, health| health.strong_count() > 0);
         }
-        of_service.insert(id.clone(), Arc::downgrade(&new));
+        endpoints.insert(id.clone(), Arc::downgrade(&new));
         new
     }
 
-    /// The load of a service that has limits or a breaker. Not for the path of a request: it locks.
+    /// Returns the load of a service that has limits or a breaker. This takes a lock, so do not
+    /// call it per request.
     pub(in crate::upstream) fn load(&self, service: &Service) -> Option<Arc<ServiceLoad>> {
         let policy = service.spec.overload.as_ref()?;
         let mut loads = self.loads.lock().unwrap_or_else(PoisonError::into_inner);
@@ -125,12 +127,12 @@ impl EndpointRegistry {
         Some(load)
     }
 
-    /// When a service gets requests again whose breaker is open.
+    /// Returns the time at which the service gets requests again, if its breaker is open.
     pub fn open_until(&self, service: &Service) -> Option<SystemTime> {
         self.load(service)?.open_until().map(system_time)
     }
 
-    /// Services whose breaker is open, and until when.
+    /// Returns the services whose breaker is open, each with the time until which it stays open.
     pub fn open_breakers(&self) -> Vec<(Name, SystemTime)> {
         let loads = self.loads.lock().unwrap_or_else(PoisonError::into_inner);
         let open = |(id, load): (&ServiceId, &Weak<ServiceLoad>)| {
@@ -141,13 +143,13 @@ impl EndpointRegistry {
         open
     }
 
-    /// The health of an endpoint, if anybody has asked for it.
+    /// Returns the health of an endpoint if a record exists.
     fn known_health(&self, service: &ServiceId, id: &EndpointId) -> Option<Arc<EndpointHealth>> {
         let services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
         services.get(service)?.get(id)?.upgrade()
     }
 
-    /// The endpoints of a service as this node sees them, in the order of its spec.
+    /// Returns the status of a service's endpoints on this node, in the order of its spec.
     pub fn endpoints(&self, service: &Service) -> Vec<EndpointStatus> {
         let now = Instant::now();
         let weights: HashMap<&str, u32> = service
@@ -155,7 +157,7 @@ impl EndpointRegistry {
             .iter()
             .map(|endpoint| (endpoint.address.as_str(), endpoint.weight))
             .collect();
-        let of_spec: HashSet<&str> = service
+        let in_spec: HashSet<&str> = service
             .spec
             .endpoints
             .iter()
@@ -166,7 +168,7 @@ impl EndpointRegistry {
             let exclusion = self
                 .known_health(&service.id, &id)
                 .and_then(|health| health.report(now));
-            let is_registered = !of_spec.contains(&*id.address);
+            let is_registered = !in_spec.contains(&*id.address);
             EndpointStatus {
                 id,
                 weight,
@@ -181,21 +183,23 @@ impl EndpointRegistry {
             .collect()
     }
 
-    /// All endpoints that get no requests and are meant to, by service and address. `table` says which are.
+    /// Returns the excluded endpoints that have a weight in `table`, sorted by service and address.
     pub fn excluded(&self, table: &Snapshot) -> Vec<(Name, EndpointId, ExclusionReport)> {
         let now = Instant::now();
-        let mut meant: HashMap<ServiceId, HashSet<&str>> = HashMap::new();
-        let mut is_meant = |service: &ServiceId, endpoint: &EndpointId| {
-            let weighted = meant.entry(service.clone()).or_insert_with(|| {
-                let present = table
-                    .service(&service.name)
-                    .filter(|present| present.id == *service);
-                let endpoints = present.into_iter().flat_map(|present| present.endpoints());
-                endpoints
-                    .filter(|endpoint| endpoint.weight > 0)
-                    .map(|endpoint| endpoint.address.as_str())
-                    .collect()
-            });
+        let mut weighted_by_service: HashMap<ServiceId, HashSet<&str>> = HashMap::new();
+        let mut has_weight = |service: &ServiceId, endpoint: &EndpointId| {
+            let weighted = weighted_by_service
+                .entry(service.clone())
+                .or_insert_with(|| {
+                    let current = table
+                        .service(&service.name)
+                        .filter(|current| current.id == *service);
+                    let endpoints = current.into_iter().flat_map(|current| current.endpoints());
+                    endpoints
+                        .filter(|endpoint| endpoint.weight > 0)
+                        .map(|endpoint| endpoint.address.as_str())
+                        .collect()
+                });
             weighted.contains(&*endpoint.address)
         };
         let report = |health: Arc<EndpointHealth>| {
@@ -204,7 +208,7 @@ impl EndpointRegistry {
             } = health
                 .owner
                 .as_ref()
-                .filter(|owner| is_meant(&owner.service, &owner.endpoint))?;
+                .filter(|owner| has_weight(&owner.service, &owner.endpoint))?;
             Some((service.name.clone(), endpoint.clone(), health.report(now)?))
         };
         let mut excluded: Vec<_> = self.excluded.all().into_iter().filter_map(report).collect();
@@ -212,7 +216,7 @@ impl EndpointRegistry {
         excluded
     }
 
-    /// Forgets a service of which nobody has endpoints any more.
+    /// Forgets a service if none of its endpoints is in use.
     pub(in crate::upstream) fn forget(&self, service: &ServiceId) {
         let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
         if services
@@ -239,7 +243,7 @@ mod tests {
     use crate::model::{Name, Revision};
 
     #[test]
-    fn health_lives_as_long_as_somebody_has_it() {
+    fn health_is_kept_while_it_is_in_use() {
         let registry = EndpointRegistry::new();
         let spec =
             json!({"endpoints": [{"address": "a:1"}], "healthCheck": {"active": {"type": "TCP"}}});
@@ -264,9 +268,9 @@ mod tests {
         );
         assert!(
             !Arc::ptr_eq(&one, &registry.health(&service(2), &first)),
-            "made again under its name"
+            "a recreated service starts from scratch"
         );
-        // What comes to a service with a healthy endpoint waits for its first check.
+        // If a service has a healthy endpoint, a new endpoint waits for its first check.
         assert!(!registry.health(&service(1), &second).is_excluded());
         one.note_check(
             service(1).spec.health_check().active.as_ref().unwrap(),

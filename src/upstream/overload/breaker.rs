@@ -1,18 +1,19 @@
-//! A circuit breaker: while too many requests of a service fail, no more are sent, and then a few that show whether it works again.
+//! A circuit breaker. If too many requests to a service fail, it stops all requests for a while,
+//! and then lets a few probes test whether the service has recovered.
 
 use std::time::{Duration, Instant};
 
 use crate::model::spec::BreakerPolicy;
 
-/// The longest time without requests.
+/// The maximum time that the breaker stays open.
 const OPEN_MAX: Duration = Duration::from_secs(60);
-/// Parts of the window, of which the oldest is forgotten as a whole.
+/// The number of buckets in the sliding window. The oldest bucket expires as a whole.
 const PARTS: usize = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Breaker {
     state: State,
-    /// How often it opened since it was closed last.
+    /// The number of times that the breaker opened since it was last closed.
     openings: u32,
 }
 
@@ -20,9 +21,9 @@ pub(super) struct Breaker {
 enum State {
     /// Requests are sent.
     Closed(Outcomes),
-    /// None is.
+    /// No requests are sent until the given time.
     Open(Instant),
-    /// A few are.
+    /// A few requests are sent as probes.
     HalfOpen {
         in_progress: u32,
         /// The probes whose response has begun.
@@ -39,16 +40,16 @@ impl Default for State {
     }
 }
 
-/// Requests that ended, by part of the window.
+/// The numbers of finished and failed requests in each bucket of the window.
 #[derive(Debug, Default)]
 struct Outcomes {
     parts: [(u32, u32); PARTS],
-    /// When the present part began, which is the first.
+    /// The start time of the current bucket, which is at index 0.
     began: Option<Instant>,
 }
 
 impl Outcomes {
-    /// Counts one. Gives all and failed ones of the window.
+    /// Counts an outcome. Returns the numbers of all and of failed requests in the window.
     fn add(&mut self, is_failure: bool, window: Duration, now: Instant) -> (u64, u64) {
         let part = window / PARTS as u32;
         let began = *self.began.get_or_insert(now);
@@ -69,7 +70,8 @@ impl Outcomes {
 }
 
 impl Breaker {
-    /// Whether a request may be sent. If so, its outcome or [`forget`](Breaker::forget) follows.
+    /// Returns true if a request may be sent. The caller must then report its outcome or call
+    /// [`forget`](Breaker::forget).
     pub(super) fn admits(&mut self, policy: &BreakerPolicy, now: Instant) -> bool {
         if let State::Open(until) = self.state
             && now >= until
@@ -116,7 +118,7 @@ impl Breaker {
         }
     }
 
-    /// A request ended.
+    /// Records the outcome of a request.
     pub(super) fn note_outcome(&mut self, policy: &BreakerPolicy, is_failure: bool, now: Instant) {
         match &mut self.state {
             State::Closed(outcomes) => {
@@ -128,7 +130,7 @@ impl Breaker {
                     self.open(policy, now);
                 }
             }
-            // It began before that.
+            // The request started before the breaker opened.
             State::Open(_) => {}
             State::HalfOpen { .. } if is_failure => self.open(policy, now),
             State::HalfOpen {
@@ -154,14 +156,14 @@ impl Breaker {
         }
     }
 
-    /// A request ended, and nobody knows how.
+    /// Records that a request ended without a known outcome.
     pub(super) fn forget(&mut self) {
         if let State::HalfOpen { in_progress, .. } = &mut self.state {
             *in_progress = in_progress.saturating_sub(1);
         }
     }
 
-    /// When requests are sent again, if none is now.
+    /// Returns the time at which requests resume, if the breaker is open.
     pub(super) fn open_until(&self) -> Option<Instant> {
         if let State::Open(until) = self.state {
             Some(until)
@@ -196,7 +198,7 @@ mod tests {
         Duration::from_secs(count)
     }
 
-    /// So many requests, one after another.
+    /// Sends up to `count` requests in sequence, and returns the number admitted.
     fn send(breaker: &mut Breaker, count: usize, is_failure: bool, now: Instant) -> usize {
         let admitted = (0..count).take_while(|_| {
             let is_admitted = breaker.admits(&POLICY, now);
@@ -281,13 +283,13 @@ mod tests {
         breaker.forget();
         assert!(
             breaker.admits(&POLICY, now),
-            "a client that went away says nothing"
+            "a cancelled probe frees its place"
         );
         (0..3).for_each(|_| breaker.note_outcome(&POLICY, false, now));
         assert_eq!(
             send(&mut breaker, 19, true, now),
             19,
-            "it is as if nothing had been"
+            "the breaker starts from scratch"
         );
     }
 }

@@ -1,11 +1,13 @@
-//! What a service has to do at present, as all workers of a node count it, and whether it may get more.
+//! Tracks the load of a service across all workers of a node, and decides whether to admit more
+//! requests.
 //!
-//! Only services with `limits` or a `breaker` are counted; a request to any other one does not come here.
+//! Only services with `limits` or a `breaker` are tracked. Requests to other services bypass this
+//! module.
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `slots` | requests in progress and connections, with a queue |
-//! | `retry_budget` | retries in proportion to requests |
+//! | `slots` | limits requests in progress and connections, with a queue |
+//! | `retry_budget` | limits retries in proportion to requests |
 //! | `breaker` | stops requests while too many fail |
 
 mod breaker;
@@ -27,47 +29,47 @@ use crate::model::spec::OverloadPolicy;
 pub struct ServiceLoad {
     requests: Arc<Slots>,
     connections: Arc<Slots>,
-    /// Zero: there is no limit.
+    /// The maximum number of connections, or zero for no limit.
     connections_max: AtomicU32,
     retries: Mutex<RetryBudget>,
     breaker: Mutex<Breaker>,
 }
 
-/// Why a service gets no further request.
+/// The reason why a request to a service was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refused {
-    /// There are as many as `maxRequests`, and as many wait as may.
+    /// `maxRequests` is reached, and the queue is full or the wait timed out.
     Requests,
-    /// Too many failed; none is sent for this long.
+    /// The circuit breaker is open, and stays open for this long.
     Breaker(Duration),
 }
 
-/// A request that the service may get. It counts until it is dropped.
+/// A permit for one request to a service. It counts towards the limits until it is dropped.
 #[derive(Debug)]
 pub struct Admission {
     load: Arc<ServiceLoad>,
     policy: Arc<OverloadPolicy>,
-    /// Whether the breaker waits for the outcome.
+    /// True while the breaker is waiting for the outcome.
     owes_outcome: bool,
     _slot: Option<Slot>,
 }
 
 impl ServiceLoad {
-    /// Lets a request in, at once or within `patience`.
+    /// Admits a request, waiting up to `wait_max` for a free slot.
     ///
     /// # Errors
     ///
-    /// There are too many, or too many failed.
+    /// Fails if the service has too many requests or its breaker is open.
     pub async fn admit(
         self: &Arc<Self>,
         policy: &Arc<OverloadPolicy>,
-        patience: Duration,
+        wait_max: Duration,
     ) -> Result<Admission, Refused> {
         let slot = match policy.limits.max_requests {
             None => None,
             Some(max) => Some(
                 self.requests
-                    .take(max, policy.limits.max_pending, patience)
+                    .take(max, policy.limits.max_pending, wait_max)
                     .await
                     .ok_or(Refused::Requests)?,
             ),
@@ -97,7 +99,7 @@ impl ServiceLoad {
         })
     }
 
-    /// When the breaker sends requests again, if it does not now.
+    /// Returns the time at which requests resume, if the breaker is open.
     pub fn open_until(&self) -> Option<Instant> {
         self.breaker
             .lock()
@@ -105,29 +107,30 @@ impl ServiceLoad {
             .open_until()
     }
 
-    /// The limit of connections from now on.
+    /// Sets the maximum number of connections.
     pub(super) fn limit_connections(&self, max: Option<u32>) {
         self.connections_max
             .store(max.unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// Room for a connection, at once or within `patience`. `None`: there was none.
-    pub(super) async fn connection(&self, patience: Duration) -> Option<Slot> {
+    /// Reserves a slot for a connection. Returns `None` if none becomes free within `wait_max`.
+    pub(super) async fn connection(&self, wait_max: Duration) -> Option<Slot> {
         let max = match self.connections_max.load(Ordering::Relaxed) {
             0 => u32::MAX,
             max => max,
         };
-        self.connections.take(max, None, patience).await
+        self.connections.take(max, None, wait_max).await
     }
 
-    /// Whether somebody waits for a connection to close.
+    /// Returns true if a request is waiting for a connection slot.
     pub(super) fn wants_connections(&self) -> bool {
         self.connections.has_waiting()
     }
 }
 
 impl Admission {
-    /// The request ended. Whether it failed counts for the breaker; gives for how long that opens because of it.
+    /// Reports the outcome of the request to the breaker. If this opens the breaker, returns for
+    /// how long.
     pub fn note_outcome(&mut self, is_failure: bool) -> Option<Duration> {
         let policy = self
             .policy
@@ -170,7 +173,7 @@ impl Admission {
         }
     }
 
-    /// Whether the budget allows the request to be sent again. If so, that counts.
+    /// Returns true, and counts the retry, if the retry budget allows it.
     pub fn may_retry(&self) -> bool {
         match self.policy.limits.retry_budget_percent {
             None => true,
@@ -185,7 +188,7 @@ impl Admission {
 }
 
 impl Drop for Admission {
-    /// Without an outcome the client went away.
+    /// A request that is dropped without an outcome was cancelled by the client.
     fn drop(&mut self) {
         self.excuse();
     }

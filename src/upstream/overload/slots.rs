@@ -1,4 +1,4 @@
-//! A number of slots, whose limit may change at any time, and those who wait for one.
+//! A counting semaphore with a bounded queue, whose limit may change at any time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -14,17 +14,18 @@ pub(super) struct Slots {
     freed: Notify,
 }
 
-/// One of them, until it is dropped.
+/// An acquired slot, released on drop.
 #[derive(Debug)]
 pub(in crate::upstream) struct Slot(Arc<Slots>);
 
 impl Slots {
-    /// A slot if fewer than `max` are taken, now or within `patience`. As many as `waiting_max` may wait.
+    /// Acquires a slot if fewer than `max` are taken, waiting up to `wait_max`. At most
+    /// `waiting_max` callers may wait.
     pub(super) async fn take(
         self: &Arc<Self>,
         max: u32,
         waiting_max: Option<u32>,
-        patience: Duration,
+        wait_max: Duration,
     ) -> Option<Slot> {
         if let Some(slot) = self.try_take(max) {
             return Some(slot);
@@ -33,7 +34,7 @@ impl Slots {
         let waiting = async {
             loop {
                 let mut freed = std::pin::pin!(self.freed.notified());
-                // From here on no word is missed.
+                // Register before checking, so that no notification is missed.
                 freed.as_mut().enable();
                 if let Some(slot) = self.try_take(max) {
                     return slot;
@@ -41,7 +42,7 @@ impl Slots {
                 freed.await;
             }
         };
-        timeout(patience, waiting).await.ok()
+        timeout(wait_max, waiting).await.ok()
     }
 
     fn try_take(self: &Arc<Self>, max: u32) -> Option<Slot> {
@@ -67,7 +68,7 @@ impl Drop for Slot {
     }
 }
 
-/// One who waits.
+/// Counts a caller as waiting until it is dropped.
 struct Waiting<'a>(&'a Slots);
 
 impl Waiting<'_> {
@@ -95,7 +96,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn as_many_as_may_are_served_and_wait() {
+    async fn slots_and_waiters_are_limited() {
         let slots = Arc::new(Slots::default());
         let second = Duration::from_secs(1);
         let first = slots.take(1, Some(0), second).await.unwrap();
@@ -113,7 +114,7 @@ mod tests {
             "the limit grew"
         );
         drop(served);
-        // Each who waits has his turn.
+        // Every waiter gets a slot eventually.
         let turns = (0..50).map(|_| async { slots.take(3, None, second).await.map(drop) });
         assert!(join_all(turns).await.iter().all(Option::is_some));
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Connections to one of several servers.
+//! Connects to one of several equivalent servers, with failover.
 
 use std::io;
 use std::pin::Pin;
@@ -17,12 +17,12 @@ use crate::upstream::tls::{ServerProtocol, ServerTls};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Connects to one of the servers: to the one that answered last, as long as it does.
+/// Connects to one of several servers, and stays with that server until it fails.
 #[derive(Debug, Clone)]
 pub struct Connector {
     servers: Arc<RegistryServers>,
-    /// The index of the one that is used.
-    present: Arc<AtomicUsize>,
+    /// The index of the current server.
+    current: Arc<AtomicUsize>,
     id: ServiceId,
     live: Arc<Live>,
 }
@@ -30,26 +30,27 @@ pub struct Connector {
 /// A connection, with or without TLS.
 #[derive(Debug)]
 pub enum Connection {
-    /// In clear text.
+    /// A plain TCP connection.
     Plain(TcpStream),
-    /// Over TLS.
+    /// A TLS connection.
     Tls(Box<TlsStream<TcpStream>>),
 }
 
 impl Connector {
-    /// To these servers. `id` is the resource that names them; `live` has the client certificate that they may ask for.
+    /// Creates a connector for `servers`. `id` identifies the resource that lists them, and `live`
+    /// provides the client certificate if one is configured.
     pub fn new(servers: RegistryServers, id: ServiceId, live: Arc<Live>) -> Connector {
         Connector {
             servers: Arc::new(servers),
-            present: Arc::default(),
+            current: Arc::default(),
             id,
             live,
         }
     }
 
-    /// The server that is used, for messages and `Host`.
+    /// Returns the current server, for messages and the `Host` header.
     pub fn server(&self) -> &ServerAddress {
-        &self.servers.addresses[self.present.load(Ordering::Relaxed) % self.servers.addresses.len()]
+        &self.servers.addresses[self.current.load(Ordering::Relaxed) % self.servers.addresses.len()]
     }
 
     /// Returns a connector that stays with the current server, for exchanges of several steps.
@@ -60,51 +61,58 @@ impl Connector {
         Connector::new(servers, self.id.clone(), Arc::clone(&self.live))
     }
 
-    /// The present server gave an error: the next connection goes to another one.
+    /// Records that `server` failed. If it is the current server, the next connection goes to
+    /// another one.
     pub fn avoid(&self, server: &ServerAddress) {
-        let present = self.present.load(Ordering::Relaxed);
-        if self.servers.addresses[present % self.servers.addresses.len()] == *server {
-            let _ = self.present.compare_exchange(
-                present,
-                present + 1,
+        let current = self.current.load(Ordering::Relaxed);
+        if self.servers.addresses[current % self.servers.addresses.len()] == *server {
+            let _ = self.current.compare_exchange(
+                current,
+                current + 1,
                 Ordering::Relaxed,
                 Ordering::Relaxed,
             );
         }
     }
 
-    /// Connects to the port that is `above` the configured one.
+    /// Connects to the current server, at its configured port plus `port_offset`.
     ///
     /// # Errors
     ///
-    /// The server cannot be reached, or TLS fails. The next try goes to another server.
-    pub async fn connect(&self, above: u16, protocol: ServerProtocol) -> io::Result<Connection> {
+    /// Fails if the server is unreachable or TLS fails. The next attempt then goes to another
+    /// server.
+    pub async fn connect(
+        &self,
+        port_offset: u16,
+        protocol: ServerProtocol,
+    ) -> io::Result<Connection> {
         let server = self.server().clone();
-        let told = ServerAddress {
-            port: server.port.saturating_add(above),
+        let target = ServerAddress {
+            port: server.port.saturating_add(port_offset),
             ..server.clone()
         };
-        self.connect_to(&server, above, protocol)
+        self.connect_to(&server, port_offset, protocol)
             .await
             .map_err(|error| {
                 self.avoid(&server);
-                io::Error::new(error.kind(), format!("{told}: {error}"))
+                io::Error::new(error.kind(), format!("{target}: {error}"))
             })
     }
 
-    /// The same to `server`, whichever one is used at present.
+    /// Connects to `server` instead of the current server, at its configured port plus
+    /// `port_offset`.
     ///
     /// # Errors
     ///
-    /// The server cannot be reached, or TLS fails.
+    /// Fails if the server is unreachable or TLS fails.
     pub async fn connect_to(
         &self,
         server: &ServerAddress,
-        above: u16,
+        port_offset: u16,
         protocol: ServerProtocol,
     ) -> io::Result<Connection> {
         let connected =
-            tokio::time::timeout(CONNECT_TIMEOUT, self.open(server, above, protocol)).await;
+            tokio::time::timeout(CONNECT_TIMEOUT, self.open(server, port_offset, protocol)).await;
         let hint = if server.is_tls {
             ", or no TLS at this port"
         } else {
@@ -121,12 +129,12 @@ impl Connector {
     async fn open(
         &self,
         server: &ServerAddress,
-        above: u16,
+        port_offset: u16,
         protocol: ServerProtocol,
     ) -> io::Result<Connection> {
         let port = server
             .port
-            .checked_add(above)
+            .checked_add(port_offset)
             .ok_or_else(|| io::Error::other("the port is too high"))?;
         let stream = TcpStream::connect((server.host.as_str(), port)).await?;
         stream.set_nodelay(true)?;

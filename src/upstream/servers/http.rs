@@ -1,4 +1,4 @@
-//! A client for plain HTTP requests to such servers.
+//! A simple HTTP client for registries and token issuers.
 
 use std::time::Duration;
 
@@ -18,10 +18,10 @@ const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The `User-Agent`. Firewalls in front of some servers refuse requests without one.
 const PRODUCT: HeaderValue =
     HeaderValue::from_static(concat!("raftgate/", env!("CARGO_PKG_VERSION")));
-/// Characters of an error response that people are shown.
+/// The maximum number of characters of an error response that are shown to users.
 const DETAIL_CHARS_MAX: usize = 200;
 
-/// Sends one request after the other, over one connection as long as it holds.
+/// Sends requests in sequence, reusing one connection while it stays open.
 #[derive(Debug)]
 pub struct HttpClient<'a> {
     connector: &'a Connector,
@@ -30,17 +30,17 @@ pub struct HttpClient<'a> {
     connection: Option<SendRequest<Full<Bytes>>>,
 }
 
-/// Why there is no response that can be used.
+/// The reason why a request got no usable response.
 #[derive(Debug)]
 pub struct HttpError {
-    /// `None`: there is no response at all.
+    /// The status of the response, or `None` if there was no response.
     pub status: Option<StatusCode>,
-    /// For people, with the server.
+    /// A human-readable message that names the server.
     pub message: String,
 }
 
 impl<'a> HttpClient<'a> {
-    /// Asks the servers of `connector`.
+    /// Creates a client for the servers of `connector`.
     pub fn new(connector: &'a Connector) -> HttpClient<'a> {
         HttpClient {
             connector,
@@ -50,7 +50,7 @@ impl<'a> HttpClient<'a> {
         }
     }
 
-    /// The same, without reading more than `bytes` of a response.
+    /// Limits the size of response bodies to `bytes`.
     pub fn reading(self, bytes: usize) -> HttpClient<'a> {
         HttpClient {
             response_bytes_max: bytes,
@@ -66,11 +66,12 @@ impl<'a> HttpClient<'a> {
         }
     }
 
-    /// Sends a request whose target is a path, and reads the whole response. After an error the next request goes to another server.
+    /// Sends a request whose target is a path, and reads the whole response. After an error the
+    /// next request goes to another server.
     ///
     /// # Errors
     ///
-    /// There is no response within `limit`, or none with status 200.
+    /// Fails if no response arrives within `limit`, or if its status is not 200.
     pub async fn send(
         &mut self,
         mut request: Request<Full<Bytes>>,
@@ -125,7 +126,7 @@ fn host_header(server: &ServerAddress) -> String {
         .to_owned()
 }
 
-/// The beginning of an error response, in one line.
+/// Returns the beginning of an error response as a single line.
 fn detail(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body);
     if text.trim_start().starts_with('<') {
@@ -145,7 +146,7 @@ async fn exchange(
     response_bytes_max: usize,
 ) -> Result<(Response<Bytes>, SendRequest<Full<Bytes>>), String> {
     let server = connector.server().clone();
-    let told = |error: hyper::Error| format!("{server}: {error}");
+    let describe = |error: hyper::Error| format!("{server}: {error}");
     let mut connection = match connection.filter(|connection| !connection.is_closed()) {
         Some(connection) => connection,
         None => {
@@ -153,16 +154,16 @@ async fn exchange(
                 .connect(0, ServerProtocol::Http1)
                 .await
                 .map_err(|error| error.to_string())?;
-            let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(told)?;
+            let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(describe)?;
             tokio::spawn(connection);
             sender
         }
     };
-    connection.ready().await.map_err(told)?;
+    connection.ready().await.map_err(describe)?;
     let (parts, body) = connection
         .send_request(request)
         .await
-        .map_err(told)?
+        .map_err(describe)?
         .into_parts();
     let body = Limited::new(body, response_bytes_max)
         .collect()

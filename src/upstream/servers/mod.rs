@@ -1,4 +1,4 @@
-//! Clients of servers that are no endpoints of services: registries, and issuers of tokens.
+//! Clients for servers that are not endpoints of services, such as registries and token issuers.
 
 mod connector;
 mod http;

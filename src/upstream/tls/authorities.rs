@@ -1,4 +1,4 @@
-//! The CAs of the machine.
+//! The CA certificates of the operating system.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -6,7 +6,8 @@ use std::sync::{Arc, OnceLock};
 use rustls::RootCertStore;
 use rustls_native_certs::CertificateResult;
 
-/// The CAs of the machine, read once, when the first service asks for them. Those that are installed later are seen by the next process.
+/// The system's CA certificates, loaded once when a service first needs them. Certificates
+/// installed later require a restart.
 #[derive(Clone)]
 pub(super) struct SystemAuthorities {
     load: fn() -> CertificateResult,
@@ -14,7 +15,7 @@ pub(super) struct SystemAuthorities {
 }
 
 impl SystemAuthorities {
-    /// Read by `load`.
+    /// Creates a store that is filled by `load` on first use.
     pub(super) fn new(load: fn() -> CertificateResult) -> SystemAuthorities {
         SystemAuthorities {
             load,
@@ -22,14 +23,15 @@ impl SystemAuthorities {
         }
     }
 
-    /// All that can be used; `None` where there are none. The disk is not read on a worker's own thread.
+    /// Returns the usable certificates, or `None` if there are none. The files are read off the
+    /// worker's thread.
     pub(super) async fn get(&self) -> Option<Arc<RootCertStore>> {
         let loaded = match self.loaded.get() {
             Some(loaded) => Arc::clone(loaded),
             None => {
                 let load = self.load;
                 let loaded = Arc::clone(&self.loaded);
-                // What was read stays, also where nobody waits for it any more.
+                // The result is stored even if the caller stops waiting.
                 tokio::task::spawn_blocking(move || {
                     Arc::clone(loaded.get_or_init(|| Arc::new(read(load))))
                 })
@@ -54,7 +56,7 @@ fn read(load: fn() -> CertificateResult) -> RootCertStore {
     for error in &found.errors {
         tracing::warn!(
             error = error as &dyn std::error::Error,
-            "CA certificates of this machine not read"
+            "cannot read some of this host's CA certificates"
         );
     }
     let mut authorities = RootCertStore::empty();
@@ -63,7 +65,7 @@ fn read(load: fn() -> CertificateResult) -> RootCertStore {
         0 => tracing::warn!(
             "this host has no CA certificates: install them, or set tls.caCertificates in each service"
         ),
-        _ => tracing::info!(count, ignored, "CA certificates of this machine read"),
+        _ => tracing::info!(count, ignored, "loaded this host's CA certificates"),
     }
     authorities
 }

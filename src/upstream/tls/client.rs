@@ -1,4 +1,4 @@
-//! One service's side of TLS.
+//! The TLS client of one service.
 
 use std::io;
 use std::sync::Arc;
@@ -20,11 +20,11 @@ use super::verifier::Verifier;
 use crate::model::spec::{Authorities, Protocol, ServiceTls, TlsVersion};
 use crate::table::{Certificate, ServiceId};
 
-/// What is offered by ALPN (RFC 7301 6).
+/// The ALPN protocol IDs (RFC 7301 6).
 const HTTP1: &[u8] = b"http/1.1";
 const HTTP2: &[u8] = b"h2";
 
-/// What a client is made of. A change of any of it makes another one.
+/// The inputs of a TLS client. Changing any of them creates a new client.
 #[derive(Debug, PartialEq)]
 pub(super) struct Identity {
     pub(super) service: ServiceId,
@@ -33,21 +33,21 @@ pub(super) struct Identity {
     pub(super) certificate: Option<Arc<Certificate>>,
 }
 
-/// TLS under one service's settings; sessions are resumed among its connections.
+/// A TLS client with one service's settings. Its connections resume each other's sessions.
 #[derive(Debug)]
 pub(in crate::upstream) struct TlsClient {
     pub(super) identity: Identity,
     provider: Arc<CryptoProvider>,
     system: SystemAuthorities,
-    /// Offered by ALPN.
+    /// The protocol offered through ALPN.
     pub(super) alpn: &'static [u8],
     config: OnceCell<Arc<ClientConfig>>,
 }
 
-/// Why there is no TLS.
+/// The reason why a TLS connection could not be established.
 #[derive(Debug)]
 pub(in crate::upstream) enum TlsError {
-    /// TLS itself failed, with what was behind it.
+    /// TLS itself failed. The second field is the underlying error, if any.
     Tls(TlsProblem, Option<io::Error>),
     /// The connection failed.
     Io(io::Error),
@@ -134,16 +134,16 @@ impl TlsClient {
     }
 }
 
-/// TLS to one endpoint.
+/// The TLS settings for one endpoint.
 #[derive(Debug)]
 pub(in crate::upstream) struct Secured {
     client: Arc<TlsClient>,
-    /// What its certificate must be for.
+    /// The name for which the endpoint's certificate must be valid.
     name: Option<ServerName<'static>>,
 }
 
 impl Secured {
-    /// For the endpoint at `address`.
+    /// Creates the settings for the endpoint at `address`.
     pub(in crate::upstream) fn new(client: &Arc<TlsClient>, address: &str) -> Secured {
         let host = match &client.identity.tls.hostname {
             Some(hostname) => hostname,
@@ -155,12 +155,13 @@ impl Secured {
         }
     }
 
-    /// Whether it is under the settings of `client`.
+    /// Returns true if these settings use `client`.
     pub(in crate::upstream) fn is_of(&self, client: &Arc<TlsClient>) -> bool {
         Arc::ptr_eq(&self.client, client)
     }
 
-    /// Shakes hands over `stream`. Where the service speaks HTTP/2, that is agreed on when this is done.
+    /// Performs the TLS handshake on `stream`. If the service uses HTTP/2, this fails unless ALPN
+    /// selects it.
     pub(in crate::upstream) async fn handshake(
         &self,
         stream: TcpStream,
@@ -180,7 +181,7 @@ impl Secured {
     }
 }
 
-/// The host of `host:port`, without the brackets of an IPv6 address.
+/// Returns the host of `host:port`, without the brackets of an IPv6 address.
 fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.strip_prefix('[')

@@ -1,11 +1,13 @@
-//! TLS to endpoints.
+//! TLS connections to endpoints.
 //!
-//! A [`TlsClient`] stands for one service with one set of TLS settings and one revision of its client certificate. It is made once and
-//! shared by all workers ([`TlsClients`]), with the sessions that can be resumed: an endpoint under other settings gets a client of its
-//! own, so that neither a connection nor a session of before is used under them. Its configuration is made with the first connection,
-//! for that is when the machine's CAs are read ([`SystemAuthorities`]).
+//! A [`TlsClient`] represents one service with one set of TLS settings and one revision of its
+//! client certificate. It is created once, and all workers share it and its resumable sessions
+//! ([`TlsClients`]). New settings get a new client, so no old connection or session is used with
+//! them. The configuration is built on the first connection, because that is when the system's CA
+//! certificates are read ([`SystemAuthorities`]).
 //!
-//! Early data is never sent: it can be replayed (RFC 8446 8). Absent: revocation lists, names beside `hostname` (`subjectAltNames`).
+//! Early data is never sent, because it can be replayed (RFC 8446 8). Revocation lists, and names
+//! other than `hostname` (`subjectAltNames`), are not supported.
 
 mod authorities;
 mod client;

@@ -1,4 +1,4 @@
-//! Why TLS did not come about, in the terms of RFC 9209.
+//! Classifies TLS failures in the terms of RFC 9209.
 
 use std::error::Error as StdError;
 use std::io;
@@ -8,24 +8,26 @@ use thiserror::Error as ThisError;
 
 use super::verifier::is_of_authority;
 
-/// Why there is no TLS with an endpoint. What it says names no address and no certificate: clients may read it.
+/// The reason why TLS with an endpoint failed. The text contains no address or certificate data, so
+/// clients may see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ThisError)]
 pub enum TlsProblem {
-    /// Its certificate is refused (`tls_certificate_error`).
+    /// The endpoint's certificate was rejected (`tls_certificate_error`).
     #[error("the endpoint's certificate {0}")]
     Certificate(&'static str),
-    /// It refused the gateway with this alert (`tls_alert_received`).
+    /// The endpoint rejected the gateway with this alert (`tls_alert_received`).
     #[error("the endpoint sent TLS alert {code} ({0:?}){hint}", code = u8::from(*.0), hint = hint(*.0))]
     Alert(AlertDescription),
-    /// What it says is not TLS as the service demands it (`tls_protocol_error`).
+    /// The endpoint does not speak TLS as the service requires (`tls_protocol_error`).
     #[error("{0}")]
     Protocol(&'static str),
-    /// Nobody can vouch for it: the service names no CAs, and the machine has none.
+    /// The certificate cannot be verified, because neither the service nor the host has CA
+    /// certificates.
     #[error("the node's host has no CA certificates: set tls.caCertificates")]
     NoAuthorities,
 }
 
-/// What an alert says of the two sides.
+/// Returns an explanation of a common alert, to append to the message.
 fn hint(alert: AlertDescription) -> &'static str {
     match alert {
         AlertDescription::CertificateRequired => ": it demands a client certificate",
@@ -37,22 +39,22 @@ fn hint(alert: AlertDescription) -> &'static str {
 }
 
 impl TlsProblem {
-    /// HTTP/2 was not agreed on.
+    /// ALPN did not select HTTP/2.
     pub(in crate::upstream) const NO_HTTP2: TlsProblem = TlsProblem::Protocol(
         "the endpoint did not agree on HTTP/2 (ALPN h2), which the configured protocol demands",
     );
-    /// The host of the endpoint is nothing that a certificate is for.
+    /// The endpoint's host is not a valid server name.
     pub(super) const NO_NAME: TlsProblem =
-        TlsProblem::Protocol("the endpoint's host is not a name that TLS knows");
+        TlsProblem::Protocol("the endpoint's host is not a valid TLS server name");
 
-    /// The problem behind an error of a connection, if TLS is what went wrong.
+    /// Returns the TLS problem that caused a connection error, if there is one.
     pub(crate) fn behind(error: &(dyn StdError + 'static)) -> Option<TlsProblem> {
         let mut next = Some(error);
         while let Some(error) = next {
             if let Some(found) = error.downcast_ref::<Error>() {
                 return Some(TlsProblem::of(found));
             }
-            // Of an error within an `io::Error`, `source` gives the source alone.
+            // `io::Error::source` skips the wrapped error, so use `get_ref`.
             next = match error
                 .downcast_ref::<io::Error>()
                 .and_then(io::Error::get_ref)
@@ -66,37 +68,38 @@ impl TlsProblem {
 
     fn of(error: &Error) -> TlsProblem {
         match error {
-            Error::InvalidCertificate(error) => TlsProblem::Certificate(complaint(error)),
+            Error::InvalidCertificate(error) => {
+                TlsProblem::Certificate(describe_certificate_error(error))
+            }
             Error::NoCertificatesPresented => TlsProblem::Certificate("is missing"),
             Error::AlertReceived(alert) => TlsProblem::Alert(*alert),
             Error::InvalidMessage(
                 InvalidMessage::InvalidContentType | InvalidMessage::UnknownProtocolVersion,
             ) => TlsProblem::Protocol("the endpoint does not use TLS"),
             Error::PeerIncompatible(_) => TlsProblem::Protocol(
-                "the endpoint and the gateway have no version, cipher suite or extension of TLS in common",
+                "the endpoint and the gateway have no TLS version, cipher suite or extension in \
+                 common",
             ),
             _ => TlsProblem::Protocol("the endpoint broke the rules of TLS"),
         }
     }
 }
 
-fn complaint(error: &CertificateError) -> &'static str {
+fn describe_certificate_error(error: &CertificateError) -> &'static str {
     match error {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => "has expired",
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             "is not valid yet"
         }
-        CertificateError::UnknownIssuer => "is of no trusted CA (tls.caCertificates)",
+        CertificateError::UnknownIssuer => "is not signed by a trusted CA (tls.caCertificates)",
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            "is not for the name that is expected (tls.hostname)"
+            "does not match the expected name (tls.hostname)"
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "is not for servers"
+            "is not valid for server authentication"
         }
         CertificateError::Revoked => "is revoked",
-        error if is_of_authority(error) => {
-            "is a CA's own, and not a trusted one (tls.caCertificates)"
-        }
+        error if is_of_authority(error) => "is an untrusted CA certificate (tls.caCertificates)",
         _ => "cannot be verified",
     }
 }

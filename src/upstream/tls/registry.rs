@@ -1,4 +1,4 @@
-//! The TLS settings that are in use, shared by all workers.
+//! The TLS clients that are in use, shared by all workers.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -11,12 +11,13 @@ use super::client::{Identity, TlsClient};
 use crate::model::spec::ServiceTls;
 use crate::table::{Certificate, Service, ServiceId};
 
-/// Services that are looked at, before those whose clients are gone are looked for.
+/// The minimum number of services at which unused entries are swept.
 const SERVICES_MIN: usize = 16;
 
-/// One [`TlsClient`] for each service, set of settings and certificate that some worker uses; those that nobody uses any more are gone.
+/// A cache with one [`TlsClient`] for each combination of service, settings and certificate that a
+/// worker uses. Unused clients are dropped.
 ///
-/// It is asked when a worker meets a service or a change of it, never on the way of a request to a service that is known.
+/// A worker queries it only when it sees a new or changed service, not for every request.
 #[derive(Debug)]
 pub struct TlsClients {
     provider: Arc<CryptoProvider>,
@@ -27,17 +28,17 @@ pub struct TlsClients {
 #[derive(Debug, Default)]
 struct Known {
     by_service: HashMap<ServiceId, Vec<Weak<TlsClient>>>,
-    /// How many services there were when those without clients were let go.
+    /// The number of services that remained after the last sweep.
     swept_at: usize,
 }
 
 impl TlsClients {
-    /// None yet.
+    /// Creates an empty cache.
     pub fn new() -> TlsClients {
         TlsClients::with_system(load_native_certs)
     }
 
-    /// With the CAs that `load` gives in place of the machine's.
+    /// Creates a cache that gets the system's CA certificates from `load`.
     pub(super) fn with_system(load: fn() -> CertificateResult) -> TlsClients {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let system = SystemAuthorities::new(load);
@@ -48,7 +49,8 @@ impl TlsClients {
         }
     }
 
-    /// The client of `service` under `tls`, which is its own, that shows `certificate`.
+    /// Returns the client for `service`, with its settings `tls` and the client certificate
+    /// `certificate`.
     pub(in crate::upstream) fn client(
         &self,
         service: &Service,
@@ -84,7 +86,7 @@ impl TlsClients {
 
 #[cfg(test)]
 impl TlsClients {
-    /// Services that are known.
+    /// Returns the number of cached services.
     pub(super) fn service_count(&self) -> usize {
         self.known
             .lock()
@@ -101,7 +103,7 @@ impl Default for TlsClients {
 }
 
 impl Known {
-    /// Lets go of services without clients, once there are twice as many as there were.
+    /// Removes services without clients, once their number has doubled since the last sweep.
     fn sweep(&mut self) {
         if self.by_service.len() >= SERVICES_MIN.max(2 * self.swept_at) {
             self.by_service

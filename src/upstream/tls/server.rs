@@ -1,4 +1,4 @@
-//! TLS to servers that are no endpoints: the same settings, and the same checks.
+//! TLS to servers that are not endpoints, with the same settings and checks as for endpoints.
 
 use std::io;
 use std::sync::Arc;
@@ -12,23 +12,24 @@ use super::client::{Identity, Secured, TlsClient, TlsError};
 use crate::model::spec::{Protocol, ServiceTls};
 use crate::table::{Certificate, ServiceId};
 
-/// What is spoken to a server.
+/// The application protocol used with a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ServerProtocol {
     /// HTTP/1.1.
     Http1,
     /// HTTP/2.
     Http2,
-    /// DNS over a stream.
+    /// DNS over TLS.
     Dns,
 }
 
-/// TLS to a server.
+/// A TLS client for a server.
 #[derive(Debug)]
 pub(crate) struct ServerTls(Arc<TlsClient>);
 
 impl ServerTls {
-    /// Under the settings `tls`, to speak `protocol`, with `certificate` for a server that asks for one. `id` names whose settings they are.
+    /// Creates a client for `protocol` with the settings `tls`. It presents `certificate` if the
+    /// server requests one. `id` identifies the resource that owns the settings.
     pub(crate) fn new(
         id: ServiceId,
         protocol: ServerProtocol,
@@ -58,11 +59,11 @@ impl ServerTls {
         ServerTls(Arc::new(client))
     }
 
-    /// Shakes hands with the server at `address`, which is `host:port`.
+    /// Performs the TLS handshake with the server at `address`, which is `host:port`.
     ///
     /// # Errors
     ///
-    /// There is no TLS, or the server is not who it should be.
+    /// Fails if the handshake fails or the server's certificate cannot be verified.
     pub(crate) async fn handshake(
         &self,
         address: &str,

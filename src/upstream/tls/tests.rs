@@ -1,4 +1,4 @@
-//! Which services share what, and who vouches where a service names nobody.
+//! Tests the sharing of TLS clients, and verification with the system's CA certificates.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -17,7 +17,7 @@ use crate::model::spec::parse_service;
 use crate::model::{Name, Revision};
 use crate::table::{Service, ServiceId};
 
-/// A certificate that vouches for itself.
+/// A self-signed certificate that serves as the system's CA.
 static MACHINE: LazyLock<CertifiedKey<rcgen::KeyPair>> =
     LazyLock::new(|| generate_simple_self_signed(vec!["orders.internal".to_owned()]).unwrap());
 static LOADS: AtomicUsize = AtomicUsize::new(0);
@@ -48,7 +48,7 @@ fn loaded() -> CertificateResult {
 }
 
 #[test]
-fn a_client_is_shared_by_what_is_the_same() {
+fn a_client_is_shared_if_the_settings_are_equal() {
     let clients = TlsClients::with_system(CertificateResult::default);
     let https = |fields: Value| {
         let mut spec = json!({"protocol": "https"});
@@ -58,7 +58,7 @@ fn a_client_is_shared_by_what_is_the_same() {
         spec
     };
     let first = client(&clients, &service("s", 1, https(json!({}))));
-    // Another worker, and another revision with other endpoints.
+    // The service as another worker sees it, in a revision with other endpoints.
     let same = client(
         &clients,
         &service(
@@ -78,7 +78,7 @@ fn a_client_is_shared_by_what_is_the_same() {
     let others: Vec<_> = others.iter().map(|other| client(&clients, other)).collect();
     assert!(others.iter().all(|other| !Arc::ptr_eq(other, &first)));
 
-    // Nobody keeps what nobody uses.
+    // Unused clients are dropped.
     let gone = Arc::downgrade(&first);
     drop((first, same, others));
     assert!(gone.upgrade().is_none());
@@ -92,7 +92,7 @@ fn a_client_is_shared_by_what_is_the_same() {
 }
 
 #[tokio::test]
-async fn the_machines_cas_are_read_once_and_vouch() {
+async fn the_system_cas_are_read_once_and_trusted() {
     let key = PrivateKeyDer::try_from(MACHINE.signing_key.serialize_der()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ServerConfig::builder_with_provider(provider)
@@ -134,7 +134,7 @@ async fn the_machines_cas_are_read_once_and_vouch() {
 }
 
 #[tokio::test]
-async fn a_machine_without_cas_is_named() {
+async fn missing_system_cas_are_reported() {
     let clients = TlsClients::with_system(CertificateResult::default);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

@@ -1,4 +1,4 @@
-//! Who vouches for an endpoint's certificate.
+//! Verifies the certificates of endpoints.
 
 use std::sync::Arc;
 
@@ -12,16 +12,19 @@ use rustls::{
 };
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-/// Verifies what an endpoint shows. That it has the certificate's key is verified in any case.
+/// The verifier of an endpoint's certificate. It always checks that the endpoint has the private
+/// key.
 #[derive(Debug)]
 pub(super) struct Verifier {
     provider: Arc<CryptoProvider>,
-    /// `None`: any certificate will do (`insecureSkipVerify`).
+    /// `None` accepts any certificate (`insecureSkipVerify`).
     trusted: Option<Trusted>,
 }
 
-/// Trusted certificates: CAs, and such as an endpoint shows itself. What `openssl req -x509` makes is a CA's, which webpki takes for no server's;
-/// and a server's own may be trusted without its CA, as Envoy has it.
+/// The trusted certificates, which may be CAs or an endpoint's own certificate.
+///
+/// `openssl req -x509` creates a CA certificate, which webpki rejects as a server certificate. As
+/// in Envoy, a server's certificate may also be trusted without its CA.
 #[derive(Debug)]
 struct Trusted {
     authorities: Arc<RootCertStore>,
@@ -29,7 +32,7 @@ struct Trusted {
 }
 
 impl Verifier {
-    /// Takes any certificate.
+    /// Creates a verifier that accepts any certificate.
     pub(super) fn of_none(provider: &Arc<CryptoProvider>) -> Verifier {
         Verifier {
             provider: Arc::clone(provider),
@@ -37,7 +40,7 @@ impl Verifier {
         }
     }
 
-    /// Trusts `authorities`, of which there is at least one.
+    /// Creates a verifier that trusts `authorities`, which must not be empty.
     pub(super) fn of(
         authorities: Arc<RootCertStore>,
         provider: &Arc<CryptoProvider>,
@@ -60,25 +63,25 @@ impl Verifier {
 }
 
 impl Trusted {
-    /// Whether `certificate` is one of them itself.
-    fn holds(&self, certificate: &CertificateDer<'_>) -> bool {
+    /// Returns true if `certificate` itself is one of the trusted certificates.
+    fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
         let mut alone = RootCertStore::empty();
         alone.add(certificate.clone().into_owned()).is_ok()
             && self.authorities.roots.contains(&alone.roots[0])
     }
 }
 
-/// Whether a certificate was refused for being a CA's.
+/// Returns true if a certificate was rejected because it is a CA certificate.
 pub(super) fn is_of_authority(error: &CertificateError) -> bool {
     matches!(error, CertificateError::Other(OtherError(cause)) if cause.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity))
 }
 
-/// Whether it was refused for who signed it.
+/// Returns true if a certificate was rejected because it has no trusted issuer.
 fn is_without_issuer(error: &CertificateError) -> bool {
     *error == CertificateError::UnknownIssuer || is_of_authority(error)
 }
 
-/// What is asked of a certificate beside who signed it.
+/// Checks a certificate's validity period, purpose and name, but not its issuer.
 fn check_own(
     certificate: &CertificateDer<'_>,
     name: &ServerName<'_>,
@@ -123,7 +126,7 @@ impl ServerCertVerifier for Verifier {
             now,
         ) {
             Err(Error::InvalidCertificate(error))
-                if is_without_issuer(&error) && trusted.holds(end_entity) =>
+                if is_without_issuer(&error) && trusted.contains(end_entity) =>
             {
                 check_own(end_entity, server_name, now).map(|()| ServerCertVerified::assertion())
             }

@@ -1,8 +1,9 @@
-//! Fuzz target: an answer is never read in another way than hyper's client reads it, which is what this client took the place of. It may be
-//! refused here and not there.
+//! Fuzz target: this client never parses a response differently from hyper's client, which it
+//! replaced. It may reject responses that hyper accepts.
 //!
-//! `cargo test` runs it with random input for a second, `RAFTGATE_FUZZ_SECONDS=600 cargo test --lib http1::tests::fuzz` longer, and
-//! `cargo bolero test upstream::http1::tests::fuzz::answers` under libFuzzer.
+//! `cargo test` runs it with random input for one second. For a longer run, use
+//! `RAFTGATE_FUZZ_SECONDS=600 cargo test --lib http1::tests::fuzz`. For libFuzzer, use `cargo
+//! bolero test upstream::http1::tests::fuzz::answers`.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::read;
 
 const SECONDS_VARIABLE: &str = "RAFTGATE_FUZZ_SECONDS";
-/// The sound ones stand first; the others are there to be refused, and seldom, or nothing would come behind them.
+/// Status lines, with the valid ones first. The invalid ones are chosen rarely, because parsing
+/// stops at them.
 const LINES: [&str; 12] = [
     "HTTP/1.1 200 OK\r\n",
     "HTTP/1.1 200\r\n",
@@ -80,7 +82,7 @@ const BODIES: [&str; 18] = [
     "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok",
 ];
 
-/// Choices, made by bytes; zero for ever once they are used up.
+/// A source of choices backed by fuzzer bytes. It returns 0 once they run out.
 struct Choices<'a>(&'a [u8]);
 
 impl Choices<'_> {
@@ -92,12 +94,12 @@ impl Choices<'_> {
         usize::from(*first) % below
     }
 
-    /// One of `list`, of whose first `sound` ones most are.
-    fn one<'a>(&mut self, list: &[&'a str], sound: usize) -> &'a str {
+    /// Picks an item of `list`, usually from the first `valid` items.
+    fn one<'a>(&mut self, list: &[&'a str], valid: usize) -> &'a str {
         let among = if self.number(8) == 1 {
             list.len()
         } else {
-            sound
+            valid
         };
         list[self.number(among)]
     }
@@ -115,7 +117,8 @@ fn input(choices: &mut Choices<'_>) -> Vec<u8> {
     input
 }
 
-/// What hyper's client makes of the same bytes: status, fields, body, trailers. `None`: nothing, or a body that broke off.
+/// Parses `bytes` with hyper's client and returns the status, headers, body and trailers. Returns
+/// `None` if the response or its body fails.
 async fn read_by_hyper(
     bytes: &[u8],
     method: &str,
@@ -136,7 +139,7 @@ async fn read_by_hyper(
         far.write_all(bytes).await.unwrap();
         drop(far);
     };
-    let ask = async {
+    let client = async {
         let response = sender.send_request(request).await.ok()?;
         let (head, body) = response.into_parts();
         let collected = body.collect().await.ok()?;
@@ -148,8 +151,8 @@ async fn read_by_hyper(
             trailers,
         ))
     };
-    let (answer, _, ()) = tokio::join!(ask, connection, serve);
-    answer
+    let (parsed, _, ()) = tokio::join!(client, connection, serve);
+    parsed
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! What is read and written: `exchanges` over sockets, with the connection's fate; `pieces` and `fuzz` without, however bytes are split.
+//! Tests of the HTTP/1.1 client. `exchanges` and `sending` use sockets. `pieces` and `fuzz` feed
+//! the parser directly, with the input split in various ways.
 
 mod exchanges;
 mod fuzz;
@@ -20,12 +21,12 @@ use crate::upstream::addresses::{EndpointId, ResolvedEndpoint, Target};
 use crate::upstream::endpoint::idle::IdleBudget;
 use crate::upstream::endpoint::{Connects, Endpoint};
 
-/// An endpoint in clear text, alone in its worker.
+/// Creates a plain-text endpoint with its own idle budget.
 pub(super) fn endpoint(address: &str) -> Rc<Endpoint> {
     endpoint_of(IdleBudget::default(), address)
 }
 
-/// The same, whose worker keeps so many idle connections.
+/// Creates a plain-text endpoint with the given idle budget.
 pub(super) fn endpoint_of(budget: IdleBudget, address: &str) -> Rc<Endpoint> {
     let counter = || Counter::new("connects", "connects").unwrap();
     let id = EndpointId {
@@ -53,32 +54,33 @@ pub(super) fn endpoint_of(budget: IdleBudget, address: &str) -> Rc<Endpoint> {
     )
 }
 
-/// What came of reading an answer.
+/// The result of reading a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Read {
     status: u16,
     headers: HeaderMap,
     body: Vec<u8>,
     trailers: Option<HeaderMap>,
-    /// Whether the body came to its end.
+    /// True if the body was read to its end.
     is_whole: bool,
-    /// Whether its connection may be used again.
+    /// True if the connection can be reused.
     is_usable: bool,
-    /// How many times the body was asked for.
-    asked: usize,
+    /// The number of interim responses.
+    interim_count: usize,
 }
 
-/// Reads an answer that comes in `pieces`, after which the connection ends. Error: there is none, and why.
+/// Reads a response that arrives in `pieces`, after which the connection closes. Returns the error
+/// text if there is no valid response.
 pub(super) fn read<'a>(
     pieces: impl IntoIterator<Item = &'a [u8]>,
     is_to_head: bool,
 ) -> Result<Read, String> {
     let mut incoming = Incoming::new();
-    let mut asked = 0;
+    let mut interim_count = 0;
     let mut pieces = pieces.into_iter();
     let head = loop {
         let taken = incoming
-            .take_head(HeaderMap::new, is_to_head, |_| asked += 1)
+            .take_head(HeaderMap::new, is_to_head, |_| interim_count += 1)
             .map_err(|error| error.to_string())?;
         match (taken, pieces.next()) {
             (Some(head), next) => {
@@ -100,7 +102,7 @@ pub(super) fn read<'a>(
         trailers: None,
         is_whole: false,
         is_usable: false,
-        asked,
+        interim_count,
     };
     let mut content = head.content;
     let mut rest = rest.chunks(7);

@@ -1,11 +1,11 @@
-//! The same bytes mean the same, however they are split.
+//! Tests that parsing does not depend on how the input is split.
 
 use proptest::prelude::*;
 
 use super::read;
 
-/// Answers that are sound, and some that are not, from which random ones are put together.
-static ANSWERS: [&str; 18] = [
+/// Valid and invalid responses, from which random inputs are assembled.
+static RESPONSES: [&str; 18] = [
     "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello",
     "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n",
     "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5;a=\"b\"\r\nhello\r\n00a \r\n0123456789\r\n0\r\n\r\n",
@@ -28,9 +28,9 @@ static ANSWERS: [&str; 18] = [
 
 proptest! {
     #[test]
-    fn an_answer_in_pieces_is_the_answer(
-        first in prop::sample::select(&ANSWERS[..]),
-        second in prop::sample::select(&ANSWERS[..]),
+    fn a_response_parses_the_same_in_any_pieces(
+        first in prop::sample::select(&RESPONSES[..]),
+        second in prop::sample::select(&RESPONSES[..]),
         cut in 0..200_usize,
         lengths in prop::collection::vec(1..40_usize, 1..60),
         is_to_head in any::<bool>(),
@@ -52,7 +52,7 @@ proptest! {
 }
 
 #[test]
-fn heads_have_bounds_however_they_come() {
+fn header_limits_apply_however_the_input_is_split() {
     let fields = |count: usize| {
         (0..count)
             .map(|index| format!("X-{index}: a\r\n"))
@@ -89,7 +89,7 @@ fn heads_have_bounds_however_they_come() {
 }
 
 #[test]
-fn one_length_is_passed_on_or_none() {
+fn at_most_one_content_length_is_forwarded() {
     let table = [
         ("Content-Length: 5\r\n", &["5"][..]),
         ("Content-Length: 5\r\nX: y\r\nContent-Length: 5\r\n", &["5"]),

@@ -1,4 +1,4 @@
-//! What a backend gets: the exact bytes of requests.
+//! Tests the exact bytes that a backend receives.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -17,19 +17,20 @@ use super::exchanges::block_on;
 use crate::upstream::body::body_copy::tap;
 use crate::upstream::endpoint::Reuse;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A backend that reads until `end` stands there and answers; what it got comes out of the channel.
+/// Starts a backend that reads until it sees `end` and then responds. The channel delivers the
+/// bytes that it received.
 fn backend(end: &'static str) -> (String, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let (got, gets) = channel();
+    let (got, received) = channel();
     std::thread::spawn(move || serve(listener.accept().unwrap().0, end, &got));
-    (address, gets)
+    (address, received)
 }
 
 fn serve(mut stream: TcpStream, end: &str, got: &Sender<String>) {
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut bytes = Vec::new();
     let mut chunk = [0; 64 * 1024];
     while !bytes.ends_with(end.as_bytes()) {
@@ -44,10 +45,10 @@ fn serve(mut stream: TcpStream, end: &str, got: &Sender<String>) {
         .unwrap();
 }
 
-/// Sends `request`; the failure where there is no answer.
+/// Sends `request` and returns the status, or the failure and whether the request was unsent.
 async fn send(address: &str, request: Request<RequestBody>) -> Result<u16, (SendFailure, bool)> {
     let endpoint = endpoint(address);
-    let connection = endpoint.connection(PATIENCE, Reuse::Any).await.unwrap();
+    let connection = endpoint.connection(TIMEOUT, Reuse::Any).await.unwrap();
     match connection.send(&endpoint, Box::new(request), |_| {}).await {
         Ok(response) => {
             let status = response.status().as_u16();
@@ -58,7 +59,7 @@ async fn send(address: &str, request: Request<RequestBody>) -> Result<u16, (Send
     }
 }
 
-/// A body of these pieces, all of them at hand. Without a length it is sent in chunks.
+/// Builds a complete body from `pieces`. Without a length it is sent in chunks.
 fn body(length: Option<u64>, pieces: &[&str], trailers: Option<HeaderMap>) -> RequestBody {
     let (tap, copy, _) = tap(length.map_or(SizeHint::new(), SizeHint::with_exact));
     pieces
@@ -74,7 +75,7 @@ fn body(length: Option<u64>, pieces: &[&str], trailers: Option<HeaderMap>) -> Re
 type Fields = &'static [(&'static str, &'static str)];
 
 #[test]
-fn a_request_goes_out_as_its_body_says() {
+fn a_request_is_framed_according_to_its_body() {
     let trailers = || {
         let pairs = [("x-sum", "7"), ("x-other", "8"), ("content-length", "9")];
         pairs
@@ -84,7 +85,7 @@ fn a_request_goes_out_as_its_body_says() {
     };
     let large = "x".repeat(59_999) + "y";
     let post = "POST /a?b HTTP/1.1\r\nhost: a\r\n";
-    // Method, further fields, body, what the backend gets.
+    // Columns: the method, extra headers, the body, and the bytes that the backend receives.
     let table: [(&str, Fields, RequestBody, String); 18] = [
         (
             "GET",
@@ -111,14 +112,14 @@ fn a_request_goes_out_as_its_body_says() {
             body(Some(5), &["hello"], None),
             format!("{post}content-length: 5\r\nx: y\r\n\r\nhello"),
         ),
-        // As the client says it.
+        // The client's spelling of the length is kept.
         (
             "POST",
             &[("content-length", "0005")],
             body(Some(5), &["hello"], None),
             format!("{post}content-length: 0005\r\n\r\nhello"),
         ),
-        // What the body says counts, whatever the fields say.
+        // The body's own length overrides the headers.
         (
             "POST",
             &[("content-length", "9"), ("content-length", "8")],
@@ -169,7 +170,7 @@ fn a_request_goes_out_as_its_body_says() {
             body(None, &[&large], None),
             format!("{post}transfer-encoding: chunked\r\n\r\nEA60\r\n{large}\r\n0\r\n\r\n"),
         ),
-        // Trailers that are announced, and may be.
+        // Only trailers that are announced and permitted are sent.
         (
             "POST",
             &[],
@@ -196,7 +197,7 @@ fn a_request_goes_out_as_its_body_says() {
     for (method, fields, body, expected) in table {
         let end: &'static str =
             String::leak(expected[expected.len().saturating_sub(20)..].to_owned());
-        let (address, gets) = backend(end);
+        let (address, received) = backend(end);
         let mut request = Request::builder()
             .method(method)
             .uri("/a?b")
@@ -204,17 +205,17 @@ fn a_request_goes_out_as_its_body_says() {
         for (name, value) in fields {
             request = request.header(*name, *value);
         }
-        let answered = block_on(send(&address, request.body(body).unwrap()));
-        let got = gets.recv_timeout(PATIENCE).unwrap();
+        let result = block_on(send(&address, request.body(body).unwrap()));
+        let got = received.recv_timeout(TIMEOUT).unwrap();
         assert!(got == expected, "{method} {fields:?}: {got:.300}");
-        assert!(matches!(answered, Ok(200)), "{answered:?}");
+        assert!(matches!(result, Ok(200)), "{result:?}");
     }
 }
 
 #[test]
-fn a_body_that_is_not_as_long_as_it_says_is_not_made_whole() {
+fn a_body_with_the_wrong_length_is_never_completed() {
     for (length, pieces) in [(5, ["hell", ""]), (5, ["hello!", ""]), (0, ["a", "b"])] {
-        let (address, gets) = backend("never");
+        let (address, received) = backend("never");
         let request = Request::builder()
             .method(Method::POST)
             .uri("/")
@@ -225,20 +226,21 @@ fn a_body_that_is_not_as_long_as_it_says_is_not_made_whole() {
             matches!(failure, (SendFailure::Terminated { .. }, _)),
             "{failure:?}"
         );
-        let got = gets.recv_timeout(PATIENCE).unwrap();
+        let got = received.recv_timeout(TIMEOUT).unwrap();
         assert!(!got.ends_with("hello") && !got.ends_with("ab"), "{got}");
     }
 }
 
 #[test]
-fn a_request_of_which_nothing_went_out_comes_back() {
+fn an_unsent_request_is_returned() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     block_on(async {
         let endpoint = endpoint(&address);
         for body_of in [|| RequestBody::Empty, || body(Some(5), &["hello"], None)] {
-            let mut connection = endpoint.connection(PATIENCE, Reuse::No).await.unwrap();
-            // The other side goes away with a reset, which is seen before the request is written.
+            let mut connection = endpoint.connection(TIMEOUT, Reuse::No).await.unwrap();
+            // The backend resets the connection, and the client notices before it writes the
+            // request.
             let (stream, _) = listener.accept().unwrap();
             socket2::SockRef::from(&stream)
                 .set_linger(Some(Duration::ZERO))
@@ -261,7 +263,7 @@ fn a_request_of_which_nothing_went_out_comes_back() {
             );
             assert!(error.is_unsent);
             let request = error.request.map(|request| request.uri().path().to_owned());
-            // A body that was asked for is not there from its first byte any more.
+            // A body that was polled can no longer be sent from its first byte.
             assert_eq!(
                 request.as_deref(),
                 matches!(body_of(), RequestBody::Empty).then_some("/kept")
@@ -279,8 +281,8 @@ fn the_protocol_changes_only_once_the_backend_has_the_request() {
         stream
             .write_all(b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: x\r\n\r\n")
             .unwrap();
-        // The head is more than the sockets hold, and nobody reads it.
-        std::thread::park_timeout(PATIENCE);
+        // The headers exceed the socket buffers, and the backend never reads them.
+        std::thread::park_timeout(TIMEOUT);
     });
     let large = HeaderValue::try_from("x".repeat(16 * 1024 * 1024)).unwrap();
     let request = Request::builder()

@@ -1,15 +1,21 @@
-//! Whether an endpoint gets requests, as all workers of a node know it.
+//! The health of an endpoint, shared by all workers of a node.
 //!
-//! There are four reasons why one gets none ([`Exclusion`]):
+//! An endpoint is excluded from load balancing for one of four reasons ([`Exclusion`]):
 //!
-//! - *unreachable*: no connection could be opened. After a second one worker opens a connection next to the traffic, so that no request waits
-//!   for a host that is gone. If that fails too, the next such probe follows after two seconds, then four, up to [`PROBE_INTERVAL_MAX`];
-//! - *ejected*: several requests in a row failed. It ends by itself, and the first further failure ejects the endpoint again;
-//! - *unhealthy*: it fails its active checks;
-//! - *unchecked*: it has passed no check while another endpoint has, and is new or has failed one.
+//! - *unreachable*: no connection could be opened. After a second, one worker probes it in the
+//!   background, so that no request waits for a dead host. After each failed probe the interval
+//!   doubles, up to [`PROBE_INTERVAL_MAX`].
+//! - *ejected*: several consecutive requests failed. The ejection expires by itself, and the next
+//!   failure ejects the endpoint again.
+//! - *unhealthy*: it fails its active checks.
+//! - *unchecked*: it is new or has failed a check, and has not passed one although another endpoint
+//!   has.
 //!
-//! Each request reads one atomic number. Everything else is behind a lock, which only changes take, and requests whose turn falls on an
-//! endpoint that is excluded.
+//! A request normally reads a single atomic. The lock is taken only for changes, and by requests
+//! for which the balancer picked an excluded endpoint.
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
@@ -20,32 +26,34 @@ use crate::model::spec::{ActiveCheck, PassiveCheck};
 use crate::table::ServiceId;
 use crate::upstream::addresses::EndpointId;
 
-/// From the first failure to the first probe. It doubles with each probe that fails.
+/// The delay between the first failure and the first probe. It doubles after each failed probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Between two probes at most.
+/// The maximum interval between two probes.
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(30);
-/// How long an endpoint is ejected at most.
+/// The limit up to which repeated ejections get longer.
 const EJECTION_MAX: Duration = Duration::from_secs(300);
-/// An ejection that follows the end of the last one within this time is longer than that.
+/// An ejection that starts within this time after the previous one ended lasts longer than it.
 const EJECTIONS_REMEMBERED: Duration = Duration::from_secs(300);
 
-/// Times are kept as milliseconds since this one, plus one: zero means "never".
+/// The origin of timestamps. They are stored as milliseconds since then plus one, so zero means
+/// "never".
 static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 fn stamp(time: Instant) -> u64 {
     u64::try_from(time.saturating_duration_since(*EPOCH).as_millis()).unwrap_or(u64::MAX - 1) + 1
 }
 
-/// Why an endpoint gets no requests. If there are several reasons, the last one counts.
+/// The reason why an endpoint gets no requests. If several apply, the last variant takes
+/// precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Exclusion {
-    /// It has not passed its first check.
+    /// The endpoint has not passed its first check.
     Unchecked,
-    /// Requests to it failed.
+    /// Too many consecutive requests failed.
     Ejected,
     /// No connection can be opened.
     Unreachable,
-    /// It fails its checks.
+    /// The endpoint fails its active checks.
     Unhealthy,
 }
 
@@ -61,7 +69,7 @@ impl Exclusion {
         1 << self as u8
     }
 
-    /// Its name in the admin API and in metrics.
+    /// Returns the name used in the admin API and in metrics.
     pub fn as_str(self) -> &'static str {
         match self {
             Exclusion::Unchecked => "unchecked",
@@ -72,20 +80,20 @@ impl Exclusion {
     }
 }
 
-/// An exclusion, for people.
+/// A human-readable description of an exclusion.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExclusionReport {
-    /// Which.
+    /// The kind of exclusion.
     pub exclusion: Exclusion,
-    /// When it began.
+    /// The time at which the exclusion began.
     pub since: SystemTime,
-    /// What failed.
+    /// The failure that caused the exclusion.
     pub reason: String,
-    /// When it ends by itself.
+    /// The time at which the exclusion expires, if it does.
     pub until: Option<SystemTime>,
 }
 
-/// The endpoints that get no requests: nobody has to look at all to find them.
+/// An index of the excluded endpoints, so that listing them needs no scan of all endpoints.
 #[derive(Debug, Default)]
 pub(super) struct ExcludedEndpoints(Mutex<HashMap<usize, Weak<EndpointHealth>>>);
 
@@ -94,7 +102,7 @@ impl ExcludedEndpoints {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Those that there are, in no order.
+    /// Returns all excluded endpoints, in no particular order.
     pub(super) fn all(&self) -> Vec<Arc<EndpointHealth>> {
         let mut excluded = self.lock();
         excluded.retain(|_, health| health.strong_count() > 0);
@@ -102,7 +110,7 @@ impl ExcludedEndpoints {
     }
 }
 
-/// Whose health it is, and where that is listed while it is excluded.
+/// The endpoint to which a health record belongs, and the index that lists it while it is excluded.
 #[derive(Debug)]
 pub(super) struct Owner {
     pub(super) service: ServiceId,
@@ -114,15 +122,16 @@ pub(super) struct Owner {
 /// The health of one endpoint.
 #[derive(Debug, Default)]
 pub(in crate::upstream) struct EndpointHealth {
-    /// `None`: it is nobody else's business.
+    /// `None` if the record is private and never listed.
     pub(super) owner: Option<Owner>,
-    /// One bit for each [`Exclusion`]. Zero: the endpoint gets requests.
+    /// One bit for each [`Exclusion`], or zero if the endpoint gets requests.
     exclusions: AtomicU8,
-    /// Failed requests since one that did not fail.
+    /// The number of consecutive failed requests.
     errors: AtomicU32,
-    /// When a connection was opened last.
+    /// The time at which a connection was last opened.
     last_opened: AtomicU64,
-    /// When the next probe is due or an ejection ends, whichever comes first. Zero: neither.
+    /// The time of the next probe or the end of the ejection, whichever is earlier. Zero if there
+    /// is neither.
     due: AtomicU64,
     details: Mutex<Details>,
 }
@@ -131,7 +140,7 @@ pub(in crate::upstream) struct EndpointHealth {
 struct Details {
     unreachable: Option<Unreachable>,
     ejected: Option<Ejected>,
-    /// How many there were in a row, and when the last one ended.
+    /// The number of consecutive ejections, and the time at which the last one ended.
     ejections: (u32, Option<Instant>),
     check: CheckState,
 }
@@ -152,24 +161,24 @@ struct Ejected {
     until: Instant,
 }
 
-/// What active checks say.
+/// The state of the active checks.
 #[derive(Debug, Default)]
 struct CheckState {
     verdict: Option<Verdict>,
-    /// Checks in a row that said the contrary.
+    /// The number of consecutive checks that contradict the verdict.
     contrary: u32,
 }
 
 #[derive(Debug)]
 enum Verdict {
-    /// No check has succeeded, and none is needed for requests to come if there are no others.
+    /// No check has succeeded yet. The endpoint still gets requests if there is no other.
     Unchecked(SystemTime),
     Healthy,
     Unhealthy(SystemTime, String),
 }
 
 impl EndpointHealth {
-    /// Of this endpoint.
+    /// Creates the health record of an endpoint.
     pub(super) fn of(
         service: &ServiceId,
         endpoint: &EndpointId,
@@ -205,9 +214,9 @@ impl EndpointHealth {
         self.details.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes the atomic numbers agree with `details`.
+    /// Updates the atomics from `details`.
     fn publish(&self, details: &Details) {
-        let of = |is_so: bool, exclusion: Exclusion| if is_so { exclusion.bit() } else { 0 };
+        let of = |applies: bool, exclusion: Exclusion| if applies { exclusion.bit() } else { 0 };
         let exclusions = of(details.unreachable.is_some(), Exclusion::Unreachable)
             | of(details.ejected.is_some(), Exclusion::Ejected)
             | match details.check.verdict {
@@ -238,12 +247,12 @@ impl EndpointHealth {
         }
     }
 
-    /// Whether requests go to other endpoints, if there are any.
+    /// Returns true if the balancer prefers other endpoints to this one.
     pub(in crate::upstream) fn is_excluded(&self) -> bool {
         self.exclusions.load(Ordering::Relaxed) != 0
     }
 
-    /// Why they do.
+    /// Returns the strongest reason why the endpoint is excluded.
     pub(in crate::upstream) fn exclusion(&self) -> Option<Exclusion> {
         let exclusions = self.exclusions.load(Ordering::Relaxed);
         Exclusion::ALL
@@ -251,7 +260,8 @@ impl EndpointHealth {
             .find(|exclusion| exclusions & exclusion.bit() != 0)
     }
 
-    /// When it became unreachable: of several that are, the last one worked last.
+    /// Returns the time at which the endpoint became unreachable, which identifies the endpoint
+    /// that worked most recently.
     pub(in crate::upstream) fn unreachable_since(&self) -> Option<Instant> {
         self.lock()
             .unreachable
@@ -259,7 +269,7 @@ impl EndpointHealth {
             .map(|unreachable| unreachable.began)
     }
 
-    /// A connection was opened. True if the endpoint was unreachable.
+    /// Records that a connection was opened. Returns true if the endpoint was unreachable.
     pub(in crate::upstream) fn note_opened(&self, now: Instant) -> bool {
         self.last_opened.store(stamp(now), Ordering::Relaxed);
         if self.exclusions.load(Ordering::Relaxed) & Exclusion::Unreachable.bit() == 0 {
@@ -271,8 +281,11 @@ impl EndpointHealth {
         was_unreachable
     }
 
-    /// A connection whose opening began at `begun` failed at `now`. True if the endpoint is unreachable because of it. If another one was
-    /// opened since `begun`, the failure says nothing: a backend that gets many connections at once drops some of them.
+    /// Records that a connection attempt that started at `begun` failed at `now`. Returns true if
+    /// this makes the endpoint unreachable.
+    ///
+    /// The failure is ignored if another connection was opened since `begun`, because a backend
+    /// drops some connections in a burst.
     pub(in crate::upstream) fn note_failed(
         &self,
         begun: Instant,
@@ -299,8 +312,8 @@ impl EndpointHealth {
         true
     }
 
-    /// Ends an ejection whose time is over. True if the caller is to probe the endpoint now, which is said to one caller each time that a
-    /// probe is due.
+    /// Ends an expired ejection. Returns true if the caller should probe the endpoint now. Only one
+    /// caller gets true for each probe.
     pub(in crate::upstream) fn begins_probe(&self, now: Instant) -> bool {
         let due = self.due.load(Ordering::Relaxed);
         if due == 0 || due > stamp(now) {
@@ -317,7 +330,8 @@ impl EndpointHealth {
         }
         let is_due = match &mut details.unreachable {
             Some(unreachable) if unreachable.probe_due <= now => {
-                // The next one is due if this one does not succeed, whatever becomes of the worker that makes it.
+                // Schedule the next probe now, so that it happens even if this worker never reports
+                // a result.
                 unreachable.failed_probes = unreachable.failed_probes.saturating_add(1);
                 let interval =
                     PROBE_INTERVAL.saturating_mul(2_u32.saturating_pow(unreachable.failed_probes));
@@ -330,30 +344,32 @@ impl EndpointHealth {
         is_due
     }
 
-    /// A request was answered.
+    /// Records that a request got a response.
     pub(in crate::upstream) fn note_answer(&self) {
         if self.errors.load(Ordering::Relaxed) != 0 {
             self.errors.store(0, Ordering::Relaxed);
         }
     }
 
-    /// A request failed. True if `policy` has the endpoint ejected for it.
+    /// Records a failed request. Returns true if `policy` calls for ejecting the endpoint.
     pub(in crate::upstream) fn note_error(&self, policy: &PassiveCheck, now: Instant) -> bool {
         let errors = self
             .errors
             .fetch_add(1, Ordering::Relaxed)
             .saturating_add(1);
-        // An endpoint that comes back is not trusted at once.
-        let is_known = || {
+        // Shortly after an ejection, a single error is enough.
+        let was_ejected_recently = || {
             self.lock()
                 .ejections
                 .1
                 .is_some_and(|ended| now.saturating_duration_since(ended) < policy.eject_for)
         };
-        policy.consecutive_errors > 0 && (errors >= policy.consecutive_errors || is_known())
+        policy.consecutive_errors > 0
+            && (errors >= policy.consecutive_errors || was_ejected_recently())
     }
 
-    /// Ejects the endpoint. Gives for how long; `None` if it is ejected already. `random` is from 0 to 1.
+    /// Ejects the endpoint and returns the duration, or `None` if it is already ejected. `random`
+    /// is the jitter, from 0 to 1.
     pub(in crate::upstream) fn eject(
         &self,
         policy: &PassiveCheck,
@@ -389,7 +405,7 @@ impl EndpointHealth {
         Some(time)
     }
 
-    /// Ends an ejection, and forgets earlier ones: another policy judges from now on.
+    /// Ends the ejection and forgets earlier ones, because the policy has changed.
     pub(in crate::upstream) fn pardon(&self) {
         let mut details = self.lock();
         details.ejected = None;
@@ -398,7 +414,8 @@ impl EndpointHealth {
         self.publish(&details);
     }
 
-    /// An active check ended. Gives whether the endpoint is healthy, if that changed.
+    /// Records the result of an active check. If the verdict changed, returns whether the endpoint
+    /// is now healthy.
     pub(in crate::upstream) fn note_check(
         &self,
         check: &ActiveCheck,
@@ -421,29 +438,29 @@ impl EndpointHealth {
             return None;
         }
         let is_healthy = result.is_ok();
-        let is_news = state.verdict.is_some() || !is_healthy;
+        let is_change = state.verdict.is_some() || !is_healthy;
         state.contrary = 0;
         state.verdict = Some(match result {
             Ok(()) => Verdict::Healthy,
             Err(reason) => Verdict::Unhealthy(SystemTime::now(), reason),
         });
         self.publish(&details);
-        is_news.then_some(is_healthy)
+        is_change.then_some(is_healthy)
     }
 
-    /// Whether it has passed a check.
+    /// Returns true if active checks have found the endpoint healthy.
     pub(in crate::upstream) fn is_checked_healthy(&self) -> bool {
         matches!(self.lock().check.verdict, Some(Verdict::Healthy))
     }
 
-    /// There are no active checks any more.
+    /// Discards the verdict, because the endpoint no longer has active checks.
     pub(in crate::upstream) fn forget_checks(&self) {
         let mut details = self.lock();
         details.check = CheckState::default();
         self.publish(&details);
     }
 
-    /// Why the endpoint gets no requests, for people.
+    /// Returns a human-readable report of why the endpoint is excluded.
     pub(in crate::upstream) fn report(&self, now: Instant) -> Option<ExclusionReport> {
         let details = self.lock();
         let report = |exclusion, since: &SystemTime, reason: &str, until| {
@@ -487,159 +504,5 @@ impl EndpointHealth {
             ),
             _ => None,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::model::spec::CheckRequest;
-
-    fn seconds(count: u64) -> Duration {
-        Duration::from_secs(count)
-    }
-
-    #[test]
-    fn probes_follow_at_growing_intervals_and_one_caller_makes_each() {
-        let health = EndpointHealth::default();
-        let start = Instant::now();
-        assert!(!health.is_excluded() && !health.begins_probe(start + seconds(99)));
-        assert!(health.note_failed(start, start, &"refused"));
-        assert!(
-            health.is_excluded() && !health.note_failed(start, start, &"refused"),
-            "it is out once"
-        );
-        assert_eq!(health.report(start).unwrap().reason, "refused");
-        let mut now = start;
-        for interval in [1, 2, 4, 8, 16, 30, 30] {
-            assert!(
-                !health.begins_probe(now + seconds(interval) - Duration::from_millis(2)),
-                "{interval}"
-            );
-            now += seconds(interval);
-            assert!(
-                health.begins_probe(now) && !health.begins_probe(now),
-                "{interval}"
-            );
-            assert!(!health.note_failed(now, now + seconds(1), &"refused"));
-        }
-        assert!(health.note_opened(now) && !health.is_excluded() && !health.note_opened(now));
-        // What began before that says nothing any more.
-        assert!(!health.note_failed(now - seconds(1), now + seconds(1), &"refused"));
-        let later = now + seconds(2);
-        assert!(
-            health.note_failed(later, later, &"refused") && health.begins_probe(later + seconds(1)),
-            "it begins with a second again"
-        );
-    }
-
-    #[test]
-    fn errors_in_a_row_eject_for_longer_each_time() {
-        let health = EndpointHealth::default();
-        let policy = PassiveCheck::DEFAULT;
-        let mut now = Instant::now();
-        for _ in 0..3 {
-            assert!((0..4).all(|_| !health.note_error(&policy, now)));
-            health.note_answer();
-        }
-        assert!(
-            (0..4).all(|_| !health.note_error(&policy, now)) && health.note_error(&policy, now)
-        );
-        for times in [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 10] {
-            assert_eq!(
-                health.eject(&policy, &"reset", now, 0.0),
-                Some(seconds(30 * times))
-            );
-            assert_eq!(
-                (
-                    health.eject(&policy, &"reset", now, 0.0),
-                    health.exclusion()
-                ),
-                (None, Some(Exclusion::Ejected))
-            );
-            assert_eq!(health.report(now).unwrap().exclusion, Exclusion::Ejected);
-            now += seconds(30 * times);
-            assert!(!health.begins_probe(now) && !health.is_excluded());
-            assert!(health.note_error(&policy, now), "one error is enough now");
-        }
-        now += EJECTIONS_REMEMBERED;
-        assert!(!health.note_error(&policy, now), "it is trusted again");
-        assert_eq!(health.eject(&policy, &"reset", now, 1.0), Some(seconds(33)));
-        let never = PassiveCheck {
-            consecutive_errors: 0,
-            ..policy
-        };
-        assert!((0..99).all(|_| !EndpointHealth::default().note_error(&never, now)));
-    }
-
-    #[test]
-    fn checks_change_their_verdict_after_as_many_as_it_says() {
-        let times = (seconds(5), seconds(1));
-        let check = ActiveCheck {
-            request: CheckRequest::Tcp,
-            headers: Box::default(),
-            port: None,
-            interval: times.0,
-            timeout: times.1,
-            healthy_after: 2,
-            unhealthy_after: 3,
-        };
-        for is_unchecked in [false, true] {
-            let health = EndpointHealth::default();
-            if is_unchecked {
-                health.await_check();
-            }
-            assert_eq!(health.is_excluded(), is_unchecked);
-            let check = |good: bool| {
-                health.note_check(
-                    &check,
-                    if good {
-                        Ok(())
-                    } else {
-                        Err("status 500".into())
-                    },
-                )
-            };
-            assert_eq!(
-                (check(true), health.is_excluded()),
-                (is_unchecked.then_some(true), false),
-                "one success is enough"
-            );
-            assert_eq!(
-                [
-                    check(false),
-                    check(false),
-                    check(true),
-                    check(false),
-                    check(false)
-                ],
-                [None; 5]
-            );
-            assert_eq!(
-                (check(false), health.exclusion()),
-                (Some(false), Some(Exclusion::Unhealthy))
-            );
-            assert_eq!(health.report(Instant::now()).unwrap().reason, "status 500");
-            assert_eq!([check(true), check(false), check(true)], [None; 3]);
-            assert_eq!((check(true), health.is_excluded()), (Some(true), false));
-            assert_eq!([check(false), check(false)], [None; 2]);
-            assert_eq!(check(false), Some(false));
-            health.forget_checks();
-            assert!(!health.is_excluded() && !health.is_checked_healthy());
-        }
-    }
-
-    #[test]
-    fn the_strongest_reason_counts_and_the_others_stay() {
-        let health = EndpointHealth::default();
-        let now = Instant::now();
-        health.await_check();
-        health.eject(&PassiveCheck::DEFAULT, &"reset", now, 0.0);
-        assert_eq!(health.exclusion(), Some(Exclusion::Ejected));
-        health.note_failed(now, now, &"refused");
-        assert_eq!(health.exclusion(), Some(Exclusion::Unreachable));
-        assert!(health.note_opened(now) && health.exclusion() == Some(Exclusion::Ejected));
-        health.begins_probe(now + seconds(40));
-        assert_eq!(health.exclusion(), Some(Exclusion::Unchecked));
     }
 }
