@@ -1,4 +1,4 @@
-//! Who signs the tests' certificates, and the documents that these come in.
+//! A certificate authority for tests, and builders for certificate documents.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,7 +21,7 @@ pub(super) struct Issued {
     pub(super) key: KeyPair,
 }
 
-/// Who signs certificates.
+/// A CA that signs test certificates.
 pub(super) struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
@@ -31,7 +31,7 @@ impl Authority {
         Authority(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
     }
 
-    /// One with a name that no other has.
+    /// Creates a CA with a unique name.
     pub(super) fn another() -> Authority {
         static COUNT: AtomicUsize = AtomicUsize::new(0);
         Authority::new(&format!("CA {}", COUNT.fetch_add(1, Ordering::SeqCst)))
@@ -58,7 +58,7 @@ impl Authority {
         }
     }
 
-    /// One for servers and clients under `name`.
+    /// Issues a server and client certificate for `name`.
     pub(super) fn issue_as(
         &self,
         name: &str,
@@ -73,7 +73,7 @@ impl Authority {
         self.issue(&params)
     }
 
-    /// A client's, with a URI, good for so many seconds from now on.
+    /// Issues a client certificate with a URI name that expires in `seconds`.
     pub(super) fn client(&self, name: &str, uri: &str, seconds: i64) -> Issued {
         let mut params = named(name);
         params.subject_alt_names = vec![SanType::URI(uri.try_into().unwrap())];
@@ -93,17 +93,17 @@ fn named(name: &str) -> CertificateParams {
     params
 }
 
-/// What the gateways of these tests seal and open with.
+/// Returns the keyring with which the test gateways encrypt and decrypt secrets.
 pub(super) fn keyring() -> Arc<Keyring> {
     Arc::new(Keyring::of_bytes(&[1]))
 }
 
-/// A certificate's document as it is stored.
+/// Builds a certificate document in its stored form.
 pub(super) fn document(name: &str, issued: &Issued, is_default: bool) -> Value {
     document_with(name, issued, &issued.key.serialize_pem(), is_default)
 }
 
-/// The same, with the key as it stands in `key`.
+/// Builds a certificate document with `key` as the text of its private key.
 pub(super) fn document_with(name: &str, issued: &Issued, key: &str, is_default: bool) -> Value {
     let name = Name::new(name).unwrap();
     let place = SecretLocation {

@@ -1,4 +1,4 @@
-//! Which failures count against a service: the backend's do, and the client's do not.
+//! Tests that the backend's failures count against a service, and the client's do not.
 
 use std::io::{Read, Write};
 use std::net::SocketAddr;
@@ -42,19 +42,19 @@ fn counts(mut spec: Value, timeout: &str, provoke: impl Fn(&Gateway)) -> [bool; 
     let rule = json!({"timeouts": {"request": timeout}});
     let guarded = gateway(with_breaker(spec.clone()), rule.clone());
     provoke(&guarded);
-    let is_open = guarded.ask(GET).contains("breaker");
+    let is_open = guarded.request(GET).contains("breaker");
 
     // The second endpoint has a tiny share, unless the first one is ejected.
     let is_http2 = spec["protocol"] == "h2c";
     let spare = match is_http2 {
         true => backend(|stream| head(stream, true, &[(":status", "204")])),
-        false => Backend::answering("HTTP/1.1 204 No Content\r\n\r\n").address,
+        false => Backend::responding("HTTP/1.1 204 No Content\r\n\r\n").address,
     };
     spec["endpoints"] = json!([{"address": spec["endpoints"][0]["address"], "weight": 1_000_000}, {"address": spare}]);
     spec["healthCheck"] = json!({"passive": {"consecutiveErrors": 1}});
     let watched = gateway(spec, rule);
     provoke(&watched);
-    [is_open, status(&watched.ask(GET)) == 204]
+    [is_open, status(&watched.request(GET)) == 204]
 }
 
 /// Starts a backend that serves GET, and sends `reaction` after the headers of other requests and
@@ -74,7 +74,7 @@ fn reacting(delay: u64, reaction: Option<&'static str>) -> Value {
 }
 
 fn expect(request: &str, expected: u16) -> impl Fn(&Gateway) {
-    move |gateway| assert_eq!(status(&gateway.ask(request)), expected, "{request}")
+    move |gateway| assert_eq!(status(&gateway.request(request)), expected, "{request}")
 }
 
 #[test]
@@ -98,14 +98,15 @@ fn a_timeout_counts_only_if_the_service_had_the_request_and_the_time() {
         client.send(STALLED);
         std::thread::sleep(Duration::from_millis(700));
         client.send("x");
-        assert_eq!(status(&client.answer()), 504);
+        assert_eq!(status(&client.response()), 504);
     };
     assert_eq!(counts(reacting(0, None), "800ms", finish_late), [false; 2]);
 
     for (timeout, expected) in [("0n", false), ("30m", false), ("1H", true)] {
         let request = call(&format!("grpc-timeout: {timeout}\r\n"));
-        let provoke =
-            |gateway: &Gateway| assert_eq!(field(&gateway.ask(&request), "grpc-status"), Some("4"));
+        let provoke = |gateway: &Gateway| {
+            assert_eq!(field(&gateway.request(&request), "grpc-status"), Some("4"))
+        };
         assert_eq!(
             counts(h2c(&[backend(|_| Vec::new())]), "400ms", provoke),
             [expected; 2],
@@ -164,7 +165,7 @@ fn broken_uploads_and_disconnects_do_not_count() {
 
 #[test]
 fn connections_that_slow_clients_hold_do_not_open_the_breaker() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let mut spec = with_breaker(service(&[backend.address]));
     spec["limits"] = json!({"maxConnections": 1});
     spec["connectTimeout"] = json!("200ms");
@@ -172,10 +173,10 @@ fn connections_that_slow_clients_hold_do_not_open_the_breaker() {
     let mut slow = gateway.connect();
     slow.send(STALLED);
     wait_for("the connection", || backend.connections() == 1);
-    assert!(gateway.ask(GET).contains("maxConnections"));
+    assert!(gateway.request(GET).contains("maxConnections"));
     slow.send("x");
     assert_eq!(
-        [slow.answer(), gateway.ask(GET)].map(|response| status(&response)),
+        [slow.response(), gateway.request(GET)].map(|response| status(&response)),
         [200; 2]
     );
 }
@@ -199,7 +200,7 @@ fn retries_that_a_client_provokes_leave_the_budget_alone() {
         json!({"retry": {"codes": [501, 503], "attempts": 1, "backoff": "0s"}}),
     );
     (0..110).for_each(|_| expect("FOO / HTTP/1.1\r\nHost: a\r\n\r\n", 501)(&gateway));
-    gateway.ask(GET);
+    gateway.request(GET);
     assert_eq!(
         backend
             .seen()
@@ -233,7 +234,7 @@ fn unavailable_counts_in_headers_and_trailers_and_other_codes_do_not() {
     ] {
         let failing = grpc_backend(code, in_trailers);
         let failures = |gateway: Gateway| {
-            let responses = (0..40).map(|_| gateway.ask(&call("")));
+            let responses = (0..40).map(|_| gateway.request(&call("")));
             responses
                 .filter(|response| {
                     response.contains(&format!("grpc-status: {code}"))

@@ -1,4 +1,4 @@
-//! Bodies stream both ways, and a body that breaks off leaves nothing behind.
+//! Tests that bodies stream in both directions, and that an aborted body leaves no state behind.
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -18,7 +18,7 @@ use crate::proxy::ListenerOptions;
 const CHUNKED: &str = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
 
 #[test]
-pub(super) fn a_chunk_passes_before_the_next_is_made() {
+pub(super) fn a_response_chunk_is_forwarded_before_the_next_is_sent() {
     let (go, wait) = channel::<()>();
     let wait = Mutex::new(wait);
     let backend = Backend::with(move |_, _, stream| {
@@ -58,7 +58,7 @@ pub(super) fn a_request_chunk_passes_before_the_next_is_sent() {
     came.recv_timeout(std::time::Duration::from_secs(10))
         .unwrap();
     client.send("0\r\n\r\n");
-    assert_eq!(status(&client.answer()), 200);
+    assert_eq!(status(&client.response()), 200);
 }
 
 #[test]
@@ -82,7 +82,8 @@ pub(super) fn a_broken_request_body_aborts_the_upstream_request() {
         let gateway = Gateway::to(&backend);
         let mut client = gateway.connect();
         client.send(CHUNKED);
-        // What is malformed as a whole does not go there at all.
+        // Wait for the connection first, because a request that arrives malformed in one piece is
+        // never forwarded.
         wait_for("the request upstream", || backend.connections() == 1);
         client.send(rest);
         client.stream.shutdown(std::net::Shutdown::Write).unwrap();
@@ -120,7 +121,7 @@ pub(super) fn a_client_that_leaves_closes_the_upstream_connection() {
 }
 
 #[test]
-pub(super) fn an_early_answer_leaves_no_dirty_connection() {
+pub(super) fn an_early_response_leaves_no_dirty_connection() {
     let backend = Backend::raw(|mut stream| {
         let mut buffer = Vec::new();
         read_until(&mut stream, &mut buffer, "\r\n\r\n");
@@ -130,11 +131,11 @@ pub(super) fn an_early_answer_leaves_no_dirty_connection() {
     let gateway = Gateway::to(&backend);
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1000\r\n\r\npart");
-    let answer = client.answer();
+    let response = client.response();
     assert_eq!(
-        (status(&answer), field(&answer, "connection")),
+        (status(&response), field(&response, "connection")),
         (200, Some("close")),
-        "{answer}"
+        "{response}"
     );
     assert_eq!(status(&gateway.get("/")), 200);
     assert_eq!(
@@ -145,17 +146,17 @@ pub(super) fn an_early_answer_leaves_no_dirty_connection() {
 }
 
 #[test]
-pub(super) fn an_answer_that_ends_with_the_connection_says_so_to_http_1_0() {
+pub(super) fn a_close_delimited_response_is_announced_to_http_1_0_clients() {
     let chunked = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n";
-    for (answer, expected) in [(chunked, "close"), (OK, "keep-alive")] {
-        let gateway = Gateway::to(&Backend::answering(answer));
+    for (response, expected) in [(chunked, "close"), (OK, "keep-alive")] {
+        let gateway = Gateway::to(&Backend::responding(response));
         let mut client = gateway.connect();
         client.send("GET / HTTP/1.0\r\nHost: a\r\nConnection: keep-alive\r\n\r\n");
-        let answer = client.until("ok");
+        let response = client.until("ok");
         assert_eq!(
-            (status(&answer), field(&answer, "connection")),
+            (status(&response), field(&response, "connection")),
             (200, Some(expected)),
-            "{answer}"
+            "{response}"
         );
         if expected == "close" {
             assert!(client.is_closed());
@@ -164,8 +165,8 @@ pub(super) fn an_answer_that_ends_with_the_connection_says_so_to_http_1_0() {
 }
 
 #[test]
-pub(super) fn an_answer_says_whether_the_connection_outlives_it() {
-    let backend = Backend::answering(OK);
+pub(super) fn a_response_announces_whether_the_connection_closes() {
+    let backend = Backend::responding(OK);
     let mut gateway = Gateway::to(&backend);
     gateway.put(&[(Route, "r", json!({"rules": [{"matches": [{"path": {"value": "/ok"}}], "backendRefs": [{"name": "s"}]}]}))]);
     let table = [
@@ -194,25 +195,25 @@ pub(super) fn an_answer_says_whether_the_connection_outlives_it() {
     for (path, rest, expected, is_last) in table {
         let mut client = gateway.connect();
         client.send(&format!("POST {path} HTTP/1.1\r\nHost: a\r\n{rest}"));
-        let answer = client.answer();
-        let told = (status(&answer), field(&answer, "connection"));
+        let response = client.response();
+        let actual = (status(&response), field(&response, "connection"));
         assert_eq!(
-            told,
+            actual,
             (expected, is_last.then_some("close")),
-            "{rest:?}: {answer}"
+            "{rest:?}: {response}"
         );
         if !is_last {
             client.send("GET /ok HTTP/1.1\r\nHost: a\r\n\r\n");
-            assert_eq!(status(&client.answer()), 200, "{rest:?}");
+            assert_eq!(status(&client.response()), 200, "{rest:?}");
         }
     }
 }
 
-/// Many clients read no answer before all of their request is out.
+/// Many clients do not read the response until they have sent the whole request.
 #[test]
-pub(super) fn an_early_answer_waits_for_a_client_that_only_sends() {
+pub(super) fn an_early_response_waits_for_a_client_that_only_sends() {
     const LENGTH: usize = 50_000_000;
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let gateway = Gateway::with(
         ListenerOptions {
             body_bytes_max: Some(1000),
@@ -225,15 +226,15 @@ pub(super) fn an_early_answer_waits_for_a_client_that_only_sends() {
         "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {LENGTH}\r\n\r\n"
     ));
     client.send(&"x".repeat(LENGTH));
-    let answer = client.answer();
+    let response = client.response();
     assert_eq!(
-        (status(&answer), field(&answer, "connection")),
+        (status(&response), field(&response, "connection")),
         (413, Some("close"))
     );
 }
 
 #[test]
-fn an_answer_that_is_reset_while_its_request_is_sent_is_not_whole() {
+fn a_response_that_is_reset_during_the_upload_is_not_completed() {
     let backend = Backend::raw(|mut stream| {
         read_until(&mut stream, &mut Vec::new(), "\r\n\r\n");
         stream.write_all(b"HTTP/1.1 200 OK\r\n\r\npart").unwrap();
@@ -243,25 +244,25 @@ fn an_answer_that_is_reset_while_its_request_is_sent_is_not_whole() {
             .unwrap();
     });
     let gateway = Gateway::to(&backend);
-    // Whether it is who writes that hears of the reset first, or who reads, is a matter of luck.
+    // Either the write or the read may see the reset first, so repeat to cover both.
     for _ in 0..50 {
         let mut client = gateway.connect();
         client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 50000000\r\n\r\n");
         let mut sending = client.stream.try_clone().unwrap();
         let sent = std::thread::spawn(move || while sending.write_all(&[b'x'; 100_000]).is_ok() {});
-        let answer = client.until("never");
+        let response = client.until("never");
         assert!(
-            answer.contains("part") && !answer.contains("\r\n0\r\n"),
-            "{answer}"
+            response.contains("part") && !response.contains("\r\n0\r\n"),
+            "{response}"
         );
         let _ = client.stream.shutdown(Shutdown::Both);
         sent.join().unwrap();
     }
 }
 
-/// An early answer of unknown length, too.
+/// This also applies to an early response of unknown length.
 #[test]
-fn an_answer_that_refuses_the_rest_of_its_request_is_the_last() {
+fn an_early_error_response_closes_the_connection() {
     for (code, expected) in [(413, Some("close")), (200, None)] {
         let gateway = Gateway::to(&Backend::raw(move |mut stream| {
             read_until(&mut stream, &mut Vec::new(), "\r\n\r\n");
@@ -274,11 +275,11 @@ fn an_answer_that_refuses_the_rest_of_its_request_is_the_last() {
         }));
         let mut client = gateway.connect();
         client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 10\r\n\r\npart");
-        let answer = client.until("\r\n\r\n");
+        let response = client.until("\r\n\r\n");
         assert_eq!(
-            (status(&answer), field(&answer, "connection")),
+            (status(&response), field(&response, "connection")),
             (code, expected),
-            "{answer}"
+            "{response}"
         );
     }
 }
@@ -286,19 +287,19 @@ fn an_answer_that_refuses_the_rest_of_its_request_is_the_last() {
 #[test]
 fn a_backend_can_demand_an_upgrade() {
     let demand = "HTTP/1.1 426 Upgrade Required\r\nConnection: upgrade\r\nUpgrade: custom/1\r\nUpgrade: b\r\nContent-Length: 0\r\n\r\n";
-    let gateway = Gateway::to(&Backend::answering(demand));
+    let gateway = Gateway::to(&Backend::responding(demand));
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
-    let answer = client.answer();
-    let told = (
-        status(&answer),
-        field(&answer, "upgrade"),
-        field(&answer, "connection"),
+    let response = client.response();
+    let actual = (
+        status(&response),
+        field(&response, "upgrade"),
+        field(&response, "connection"),
     );
     assert_eq!(
-        told,
+        actual,
         (426, Some("custom/1, b"), Some("upgrade")),
-        "{answer}"
+        "{response}"
     );
     let mut wire = Wire::open(gateway.address);
     wire.send(&get_head(1, "/"));
@@ -306,7 +307,7 @@ fn a_backend_can_demand_an_upgrade() {
 }
 
 #[test]
-pub(super) fn a_body_goes_on_after_the_answer_began() {
+pub(super) fn an_upload_continues_after_the_response_began() {
     const LENGTH: usize = 4_000_000;
     let backend = Backend::raw(|mut stream| {
         let mut buffer = Vec::new();
@@ -339,18 +340,18 @@ pub(super) fn a_body_goes_on_after_the_answer_began() {
                 .ends_with("4\r\nlast\r\n0\r\n\r\n")
         );
     }
-    assert_eq!(backend.connections(), 1, "both bodies were through");
+    assert_eq!(backend.connections(), 1, "both bodies were complete");
 }
 
 #[test]
-pub(super) fn an_answer_that_breaks_off_is_not_made_whole() {
-    for answer in [
+pub(super) fn a_truncated_response_is_not_completed() {
+    for response in [
         "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n",
         "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nfirst",
     ] {
-        let answer = answer.to_owned();
+        let response = response.to_owned();
         let backend = Backend::with(move |_, _, stream| {
-            stream.write_all(answer.as_bytes()).unwrap();
+            stream.write_all(response.as_bytes()).unwrap();
             false
         });
         let gateway = Gateway::to(&backend);
@@ -366,15 +367,15 @@ pub(super) fn an_answer_that_breaks_off_is_not_made_whole() {
 }
 
 #[test]
-pub(super) fn lengths_and_heads_without_bodies_pass_as_they_are() {
+pub(super) fn lengths_and_responses_without_bodies_pass_unchanged() {
     let backend = Backend::with(|_, seen, stream| {
-        let answer = match seen.bytes.split(' ').nth(1) {
+        let response = match seen.bytes.split(' ').nth(1) {
             Some("/304") => "HTTP/1.1 304 Not Modified\r\nETag: \"a\"\r\n\r\n",
             Some("/204") => "HTTP/1.1 204 No Content\r\n\r\n",
             _ if seen.bytes.starts_with("HEAD") => "HTTP/1.1 200 OK\r\nContent-Length: 42\r\n\r\n",
             _ => OK,
         };
-        stream.write_all(answer.as_bytes()).is_ok()
+        stream.write_all(response.as_bytes()).is_ok()
     });
     let gateway = Gateway::to(&backend);
     let mut client = gateway.connect();
@@ -383,10 +384,10 @@ pub(super) fn lengths_and_heads_without_bodies_pass_as_they_are() {
     assert_eq!(field(&head, "content-length"), Some("42"));
     for (path, code) in [("/304", 304), ("/204", 204), ("/", 200)] {
         client.send(&format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n"));
-        assert_eq!(status(&client.answer()), code);
+        assert_eq!(status(&client.response()), code);
     }
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc");
-    assert_eq!(status(&client.answer()), 200);
+    assert_eq!(status(&client.response()), 200);
     let seen = backend.seen();
     assert!(
         seen[4].bytes.ends_with("\r\n\r\nabc")
@@ -398,12 +399,12 @@ pub(super) fn lengths_and_heads_without_bodies_pass_as_they_are() {
 }
 
 #[test]
-pub(super) fn trailers_pass_where_they_are_announced() {
-    let backend = Backend::answering(OK);
+pub(super) fn announced_trailers_are_forwarded() {
+    let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n1\r\na\r\n0\r\nX-Sum: 7\r\nContent-Length: 5\r\n\r\n");
-    assert_eq!(status(&client.answer()), 200);
+    assert_eq!(status(&client.response()), 200);
     let seen = &backend.seen()[0].bytes;
     assert_eq!(field(seen, "trailer"), Some("X-Sum"));
     assert!(
@@ -425,21 +426,21 @@ pub(super) fn a_connection_is_kept_after_trailers() {
     for _ in 0..3 {
         client.send(CHUNKED.trim_end());
         client.send("\r\nTrailer: X-Sum\r\n\r\n1\r\na\r\n0\r\nX-Sum: 7\r\n\r\n");
-        assert_eq!(status(&client.answer()), 200);
+        assert_eq!(status(&client.response()), 200);
     }
     assert_eq!(backend.connections(), 1);
 }
 
 #[test]
-pub(super) fn a_client_that_expects_100_gets_it_where_the_backend_does_not_know_it_too() {
-    // It answers once it has all of the request.
-    let backend = Backend::answering(OK);
+pub(super) fn a_client_gets_100_continue_even_if_the_backend_ignores_expect() {
+    // This backend responds only after it has the whole request.
+    let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n");
     assert!(client.until("\r\n\r\n").starts_with("HTTP/1.1 100"));
     client.send("abc");
-    assert_eq!(status(&client.answer()), 200);
+    assert_eq!(status(&client.response()), 200);
     assert_eq!(
         field(&backend.seen()[0].bytes, "expect"),
         Some("100-continue")
@@ -447,8 +448,8 @@ pub(super) fn a_client_that_expects_100_gets_it_where_the_backend_does_not_know_
 }
 
 #[test]
-pub(super) fn trailers_of_requests_are_announced_only_where_they_can_follow() {
-    let backend = Backend::answering(OK);
+pub(super) fn request_trailers_are_announced_only_if_they_can_follow() {
+    let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
     let table = [
         ("GET", "\r\n", None),
@@ -460,65 +461,65 @@ pub(super) fn trailers_of_requests_are_announced_only_where_they_can_follow() {
         ),
     ];
     for (method, rest, expected) in table {
-        let answer = gateway.ask(&format!(
+        let response = gateway.request(&format!(
             "{method} / HTTP/1.1\r\nHost: a\r\nTrailer: X-Sum\r\n{rest}"
         ));
-        assert_eq!(status(&answer), 200, "{answer}");
+        assert_eq!(status(&response), 200, "{response}");
         let seen = backend.seen().pop().unwrap().bytes;
         assert_eq!(field(&seen, "trailer"), expected, "{seen}");
     }
 }
 
 #[test]
-pub(super) fn trailers_are_announced_only_where_they_can_follow() {
+pub(super) fn response_trailers_are_announced_only_if_they_can_follow() {
     let known = "HTTP/1.1 200 OK\r\nTrailer: X-Sum\r\nContent-Length: 2\r\n\r\nok";
     let chunked = "HTTP/1.1 200 OK\r\nTrailer: X-Sum\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nX-Sum: 7\r\n\r\n";
-    for (answer, te, expected) in [
+    for (response, te, expected) in [
         (known, "TE: trailers\r\n", None),
         (chunked, "", None),
         (chunked, "TE: trailers\r\n", Some("X-Sum")),
     ] {
-        let gateway = Gateway::to(&Backend::answering(answer));
+        let gateway = Gateway::to(&Backend::responding(response));
         let mut client = gateway.connect();
         client.send(&format!(
             "GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{te}\r\n"
         ));
-        let answer = client.until("never");
-        assert_eq!(field(&answer, "trailer"), expected, "{answer}");
+        let response = client.until("never");
+        assert_eq!(field(&response, "trailer"), expected, "{response}");
         assert_eq!(
-            answer.to_ascii_lowercase().contains("x-sum: 7"),
+            response.to_ascii_lowercase().contains("x-sum: 7"),
             expected.is_some(),
-            "{answer}"
+            "{response}"
         );
     }
 }
 
 #[test]
-pub(super) fn interim_answers_pass_before_the_final_one() {
+pub(super) fn interim_responses_are_forwarded_before_the_final_one() {
     let interim = "HTTP/1.1 102 Processing\r\nContent-Length: 0\r\nConnection: x-own\r\nX-Own: 1\r\n\r\n\
                    HTTP/1.1 103 Early Hints\r\nLink: </style.css>; rel=preload\r\n\r\n";
     let expected = "HTTP/1.1 102 Processing\r\n\r\nHTTP/1.1 103 Early Hints\r\nlink: </style.css>; rel=preload\r\n\r\n";
-    let backend = Backend::answering(&format!("{interim}{OK}"));
+    let backend = Backend::responding(&format!("{interim}{OK}"));
     let gateway = Gateway::to(&backend);
     let mut client = gateway.connect();
     for _ in 0..3 {
         client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
         assert_eq!(client.until("preload\r\n\r\n"), expected);
-        let answer = client.answer();
+        let response = client.response();
         assert!(
-            answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("\r\n\r\nok"),
-            "{answer}"
+            response.starts_with("HTTP/1.1 200 OK\r\n") && response.ends_with("\r\n\r\nok"),
+            "{response}"
         );
-        assert_eq!(field(&answer, "link"), None, "{answer}");
+        assert_eq!(field(&response, "link"), None, "{response}");
     }
-    // They are behind each other where the requests are, and a client of HTTP/1.0 knows none.
+    // Pipelined requests get their interim responses in order. An HTTP/1.0 client gets none.
     client.send(&"GET / HTTP/1.1\r\nHost: a\r\n\r\n".repeat(2));
     for _ in 0..2 {
         assert_eq!(client.until("preload\r\n\r\n"), expected);
-        assert_eq!(status(&client.answer()), 200);
+        assert_eq!(status(&client.response()), 200);
     }
     client.send("GET / HTTP/1.0\r\nHost: a\r\n\r\n");
-    assert_eq!(status(&client.answer()), 200);
+    assert_eq!(status(&client.response()), 200);
     assert_eq!(backend.connections(), 1);
     let count = |status| {
         gateway
@@ -531,7 +532,7 @@ pub(super) fn interim_answers_pass_before_the_final_one() {
 }
 
 #[test]
-fn interim_answers_are_signs_of_life() {
+fn interim_responses_reset_the_idle_timeout() {
     let backend = Backend::raw(|mut stream| {
         read_until(&mut stream, &mut Vec::new(), "\r\n\r\n");
         for _ in 0..6 {
@@ -548,7 +549,7 @@ fn interim_answers_are_signs_of_life() {
     };
     let gateway = Gateway::with(options, &backend);
     assert_eq!(
-        status(&gateway.ask("GET / HTTP/1.0\r\nHost: a\r\n\r\n")),
+        status(&gateway.request("GET / HTTP/1.0\r\nHost: a\r\n\r\n")),
         200
     );
     let mut wire = Wire::open(gateway.address);
@@ -560,18 +561,18 @@ fn interim_answers_are_signs_of_life() {
 }
 
 #[test]
-fn interim_answers_without_an_end_are_not_waited_for() {
+fn the_number_of_interim_responses_is_limited() {
     for (count, expected) in [(100_usize, 200), (101, 502)] {
-        let backend = Backend::answering(&format!(
+        let backend = Backend::responding(&format!(
             "{}{OK}",
             "HTTP/1.1 110 Working\r\n\r\n".repeat(count)
         ));
         let gateway = Gateway::to(&backend);
         let mut client = gateway.connect();
         client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
-        let (interim, answer) = client.answers();
+        let (interim, response) = client.responses();
         assert_eq!(
-            (interim, status(&answer)),
+            (interim, status(&response)),
             ("HTTP/1.1 110 \r\n\r\n".repeat(count), expected)
         );
         let counted = gateway
@@ -584,9 +585,9 @@ fn interim_answers_without_an_end_are_not_waited_for() {
 }
 
 #[test]
-pub(super) fn the_backend_decides_whether_a_body_is_asked_for() {
+pub(super) fn the_backend_decides_whether_the_client_gets_100_continue() {
     let request = "POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n";
-    // It asks, and only then it gets.
+    // The backend receives the body only after it sends `100 Continue`.
     let (order, events) = std::sync::mpsc::channel();
     let asking = Backend::asking(order.clone());
     let gateway = Gateway::to(&asking);
@@ -595,7 +596,7 @@ pub(super) fn the_backend_decides_whether_a_body_is_asked_for() {
     assert!(client.until("\r\n\r\n").starts_with("HTTP/1.1 100"));
     order.send("client is asked").unwrap();
     client.send("abc");
-    assert!(client.answer().ends_with("ok"));
+    assert!(client.response().ends_with("ok"));
     let events: Vec<&str> = events.try_iter().collect();
     assert_eq!(
         events,
@@ -606,7 +607,7 @@ pub(super) fn the_backend_decides_whether_a_body_is_asked_for() {
         ]
     );
 
-    // It refuses: the client is never asked, and nothing is sent.
+    // If the backend refuses, the client gets no `100 Continue` and no body is sent.
     let (bytes, rest) = std::sync::mpsc::channel();
     let refusing = Backend::raw(move |mut stream| {
         let head = read_until(&mut stream, &mut Vec::new(), "\r\n\r\n");
@@ -620,7 +621,7 @@ pub(super) fn the_backend_decides_whether_a_body_is_asked_for() {
     let gateway = Gateway::to(&refusing);
     let mut client = gateway.connect();
     client.send(request);
-    assert_eq!(status(&client.answer()), 401);
+    assert_eq!(status(&client.response()), 401);
     assert_eq!(
         rest.recv_timeout(Duration::from_secs(10)).unwrap(),
         (false, vec![])

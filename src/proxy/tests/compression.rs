@@ -1,4 +1,4 @@
-//! Responses that are compressed on their way.
+//! Tests the compression of responses.
 
 use std::io::{Read as _, Write as _};
 use std::sync::mpsc::channel;
@@ -22,7 +22,8 @@ fn gateway(backend: &Backend, settings: Value) -> Gateway {
     Gateway::start(ListenerOptions::default(), &documents)
 }
 
-/// Asks for `/` with these headers, and reads until the connection ends: the head, and the body without its chunks.
+/// Requests `/` with `headers` and reads until the connection closes. Returns the response headers
+/// and the dechunked body.
 fn ask(gateway: &Gateway, headers: &str) -> (String, Vec<u8>) {
     let mut client = gateway.connect();
     client.send(&format!(
@@ -82,13 +83,13 @@ fn document() -> String {
 }
 
 #[test]
-fn clients_get_the_same_bytes_in_the_coding_that_they_take() {
+fn clients_get_the_same_bytes_in_the_encoding_they_accept() {
     let content = document();
     let response = format!(
         "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nETag: \"a\"\r\nAccept-Ranges: bytes\r\nContent-Length: {}\r\n\r\n{content}",
         content.len()
     );
-    let backend = Backend::answering(&response);
+    let backend = Backend::responding(&response);
     let gateway = gateway(&backend, json!({}));
     for (accepted, coding) in [("gzip, br, zstd", "zstd"), ("gzip, deflate", "gzip")] {
         let (head, body) = ask(
@@ -133,7 +134,7 @@ fn clients_get_the_same_bytes_in_the_coding_that_they_take() {
 }
 
 #[test]
-fn what_is_small_finished_or_no_text_stays_as_it_is() {
+fn small_encoded_and_binary_responses_are_not_compressed() {
     let long = "x".repeat(4096);
     for (fields, content) in [
         ("Content-Type: text/plain\r\n", "short"),
@@ -149,7 +150,7 @@ fn what_is_small_finished_or_no_text_stays_as_it_is() {
         ),
         ("", &long),
     ] {
-        let backend = Backend::answering(&format!(
+        let backend = Backend::responding(&format!(
             "HTTP/1.1 200 OK\r\n{fields}Content-Length: {}\r\n\r\n{content}",
             content.len()
         ));
@@ -163,7 +164,7 @@ fn what_is_small_finished_or_no_text_stays_as_it_is() {
         "HTTP/1.1 206 Partial Content\r\nContent-Type: text/plain\r\nContent-Length: 4096\r\n\r\n{long}"
     );
     let (head, body) = ask(
-        &gateway(&Backend::answering(&partial), json!({})),
+        &gateway(&Backend::responding(&partial), json!({})),
         "Accept-Encoding: gzip\r\nRange: bytes=0-4095\r\n",
     );
     assert!(
@@ -230,9 +231,9 @@ fn head_and_304_have_the_headers_of_the_200() {
     }
 }
 
-/// The client has each part before the backend sends the next one.
+/// The client receives each part before the backend sends the next one.
 #[test]
-fn a_stream_that_pauses_is_not_held_back() {
+fn a_stream_that_pauses_is_not_delayed() {
     for coding in ["zstd", "gzip"] {
         let (go_on, wait) = channel::<()>();
         let wait = std::sync::Mutex::new(wait);
@@ -267,7 +268,7 @@ fn a_stream_that_pauses_is_not_held_back() {
     }
 }
 
-/// The whole chunks of what came.
+/// Returns the data of the complete chunks received so far.
 fn unchunked(mut rest: &[u8]) -> Vec<u8> {
     let mut body = Vec::new();
     while let Some(line) = rest.windows(2).position(|window| window == b"\r\n") {
@@ -281,7 +282,7 @@ fn unchunked(mut rest: &[u8]) -> Vec<u8> {
     body
 }
 
-/// What a client can read of a stream that has not ended.
+/// Decompresses as much as possible of an unfinished stream.
 fn so_far(coding: &str, bytes: &[u8]) -> String {
     let mut text = Vec::new();
     let mut chunk = [0; 64];

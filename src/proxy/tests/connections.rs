@@ -1,4 +1,4 @@
-//! Connections on both sides: kept, repeated, timed out, drained.
+//! Tests the reuse, retry, timeout and draining of client and backend connections.
 
 use std::io::Write;
 use std::sync::mpsc::channel;
@@ -12,22 +12,22 @@ const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 
 #[test]
 pub(super) fn connections_are_kept_on_both_sides() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
     let mut client = gateway.connect();
     for _ in 0..20 {
         client.send(GET);
-        assert_eq!(status(&client.answer()), 200);
+        assert_eq!(status(&client.response()), 200);
     }
     assert_eq!((backend.seen().len(), backend.connections()), (20, 1));
-    // Pipelined requests are answered in order.
+    // Pipelined requests get their responses in order.
     client.send(&GET.repeat(3));
     for _ in 0..3 {
-        assert_eq!(status(&client.answer()), 200);
+        assert_eq!(status(&client.response()), 200);
     }
 }
 
-/// A backend whose first connection answers once and closes when the second request comes.
+/// Starts a backend whose first connection responds once and closes on the second request.
 fn closes_on_second_request() -> Backend {
     let served = Mutex::new(0);
     Backend::with(move |connection, _, stream| {
@@ -41,7 +41,7 @@ fn closes_on_second_request() -> Backend {
 }
 
 #[test]
-pub(super) fn a_stale_connection_is_repeated_where_that_is_safe() {
+pub(super) fn a_request_on_a_stale_connection_is_retried_if_that_is_safe() {
     for (request, expected) in [
         (GET, 200),
         ("DELETE / HTTP/1.1\r\nHost: a\r\n\r\n", 200),
@@ -58,9 +58,9 @@ pub(super) fn a_stale_connection_is_repeated_where_that_is_safe() {
         let gateway = Gateway::to(&backend);
         let mut client = gateway.connect();
         client.send(GET);
-        assert_eq!(status(&client.answer()), 200);
+        assert_eq!(status(&client.response()), 200);
         client.send(request);
-        assert_eq!(status(&client.answer()), expected, "{request}");
+        assert_eq!(status(&client.response()), expected, "{request}");
         assert_eq!(
             backend.seen().len(),
             if expected == 200 { 3 } else { 2 },
@@ -70,8 +70,8 @@ pub(super) fn a_stale_connection_is_repeated_where_that_is_safe() {
 }
 
 #[test]
-pub(super) fn a_backend_that_closes_after_each_answer_loses_no_idempotent_request() {
-    // It promises to keep the connection, and the request may be on its way when it closes.
+pub(super) fn a_backend_that_closes_after_each_response_loses_no_idempotent_request() {
+    // The backend does not announce the close, so the next request may already be in flight.
     let backend = Backend::with(|_, _, stream| {
         let _ = stream.write_all(OK.as_bytes());
         false
@@ -81,7 +81,7 @@ pub(super) fn a_backend_that_closes_after_each_answer_loses_no_idempotent_reques
     for _ in 0..100 {
         clients.iter_mut().for_each(|client| client.send(GET));
         for client in &mut clients {
-            assert_eq!(status(&client.answer()), 200);
+            assert_eq!(status(&client.response()), 200);
         }
     }
     let whole = backend.seen().iter().filter(|seen| seen.is_whole).count();
@@ -89,8 +89,8 @@ pub(super) fn a_backend_that_closes_after_each_answer_loses_no_idempotent_reques
 }
 
 #[test]
-pub(super) fn a_head_that_trickles_is_cut() {
-    let backend = Backend::answering(OK);
+pub(super) fn slow_request_headers_time_out() {
+    let backend = Backend::responding(OK);
     let header_read_timeout = Duration::from_millis(300);
     let gateway = Gateway::with(
         ListenerOptions {
@@ -102,7 +102,7 @@ pub(super) fn a_head_that_trickles_is_cut() {
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\n");
     let started = Instant::now();
-    assert_eq!(status(&client.answer()), 408);
+    assert_eq!(status(&client.response()), 408);
     assert!(client.is_closed());
     assert!(started.elapsed() < Duration::from_secs(5));
     assert_eq!(
@@ -116,8 +116,8 @@ pub(super) fn a_head_that_trickles_is_cut() {
 }
 
 #[test]
-fn a_head_that_trickles_behind_a_request_is_cut_too() {
-    let backend = Backend::answering(OK);
+fn slow_headers_of_a_pipelined_request_time_out() {
+    let backend = Backend::responding(OK);
     let header_read_timeout = Duration::from_millis(300);
     let gateway = Gateway::with(
         ListenerOptions {
@@ -146,42 +146,42 @@ fn a_head_that_trickles_behind_a_request_is_cut_too() {
         client.send(&format!(
             "POST / HTTP/1.1\r\nHost: a\r\n{rest}GET / HTTP/1.1\r\nHos"
         ));
-        assert_eq!(status(&client.answer()), 200);
-        assert_eq!(status(&client.answer()), 408);
+        assert_eq!(status(&client.response()), 200);
+        assert_eq!(status(&client.response()), 408);
         assert!(client.is_closed());
         assert_eq!(cut(), number as u64 + 1, "{body:?}");
     }
-    // The next one in time.
+    // A pipelined request that completes in time is served.
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\nGET / HTTP/1.1\r\nHos");
-    assert_eq!(status(&client.answer()), 200);
+    assert_eq!(status(&client.response()), 200);
     client.send("t: a\r\n\r\n");
-    assert_eq!(status(&client.answer()), 200);
+    assert_eq!(status(&client.response()), 200);
     assert_eq!(cut(), 3);
 }
 
 #[test]
-pub(super) fn a_connection_that_was_at_rest_serves_on() {
-    let backend = Backend::answering(OK);
+pub(super) fn a_resting_connection_serves_further_requests() {
+    let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
     let mut resting = gateway.connect();
     let mut waking = gateway.connect();
-    // One has sent the beginning of its next request already.
+    // One client has already sent the beginning of its next request.
     for (client, more) in [(&mut resting, ""), (&mut waking, "GE")] {
         client.send(&format!(
             "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc{more}"
         ));
-        assert_eq!(status(&client.answer()), 200);
+        assert_eq!(status(&client.response()), 200);
     }
     wait_for("a rest", || gateway.metrics.connections_rested.get() == 1);
     for _ in 0..2 {
         resting.send(GET);
-        assert_eq!(status(&resting.answer()), 200);
+        assert_eq!(status(&resting.response()), 200);
     }
     waking.send("T / HTTP/1.1\r\nHost: a\r\n\r\n");
-    assert_eq!(status(&waking.answer()), 200);
+    assert_eq!(status(&waking.response()), 200);
     assert_eq!(gateway.metrics.downstream_connections.get(), 2);
-    // Both rest now, and end in peace.
+    // Both connections are resting now, and close cleanly.
     wait_for("their rest", || {
         gateway.metrics.connections_rested.get() >= 3
     });
@@ -194,29 +194,30 @@ pub(super) fn a_connection_that_was_at_rest_serves_on() {
 }
 
 #[test]
-pub(super) fn a_client_that_does_not_read_keeps_its_answer_however_long_that_takes() {
-    // More than the sockets take, so that the last of it waits in the gateway for longer than a connection is idle before it rests.
+pub(super) fn a_client_that_reads_late_still_gets_its_whole_response() {
+    // The body exceeds the socket buffers, so its end waits in the gateway for longer than it takes
+    // an idle connection to rest.
     let large = format!(
         "HTTP/1.1 200 OK\r\nContent-Length: 16000000\r\n\r\n{}",
         "x".repeat(16_000_000)
     );
-    let gateway = Gateway::to(&Backend::answering(&large));
+    let gateway = Gateway::to(&Backend::responding(&large));
     let mut slow = gateway.connect();
     let mut other = gateway.connect();
     slow.send(GET);
     other.send("GET /other HTTP/1.1\r\nHost: a\r\n\r\n");
-    assert!(other.answer().ends_with("xxxx"));
+    assert!(other.response().ends_with("xxxx"));
     wait_for("a rest of the other", || {
         gateway.metrics.connections_rested.get() == 1
     });
-    assert!(slow.answer().ends_with("xxxx"));
+    assert!(slow.response().ends_with("xxxx"));
     slow.send(GET);
-    assert!(slow.answer().ends_with("xxxx"));
+    assert!(slow.response().ends_with("xxxx"));
 }
 
 #[test]
 pub(super) fn an_idle_connection_is_closed() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let idle_timeout = Duration::from_millis(200);
     let gateway = Gateway::with(
         ListenerOptions {
@@ -227,7 +228,7 @@ pub(super) fn an_idle_connection_is_closed() {
     );
     let mut client = gateway.connect();
     client.send(GET);
-    assert_eq!(status(&client.answer()), 200);
+    assert_eq!(status(&client.response()), 200);
     assert!(client.is_closed());
     wait_for("the gauge to fall", || {
         gateway.metrics.downstream_connections.get() == 0
@@ -235,28 +236,28 @@ pub(super) fn an_idle_connection_is_closed() {
 }
 
 #[test]
-fn as_many_connections_to_an_endpoint_are_kept_as_were_needed_at_once() {
-    const AT_ONCE: usize = 70;
-    // All are under way at once, or none is answered.
-    let all_came = Barrier::new(AT_ONCE);
+fn the_pool_keeps_as_many_connections_as_were_used_concurrently() {
+    const CONCURRENCY: usize = 70;
+    // The backend responds only when all requests are in flight.
+    let all_came = Barrier::new(CONCURRENCY);
     let backend = Backend::with(move |_, _, stream| {
         all_came.wait();
         stream.write_all(OK.as_bytes()).is_ok()
     });
     let gateway = Gateway::to(&backend);
-    let mut clients: Vec<_> = (0..AT_ONCE).map(|_| gateway.connect()).collect();
+    let mut clients: Vec<_> = (0..CONCURRENCY).map(|_| gateway.connect()).collect();
     for _ in 0..3 {
         clients.iter_mut().for_each(|client| client.send(GET));
         for client in &mut clients {
-            assert_eq!(status(&client.answer()), 200);
+            assert_eq!(status(&client.response()), 200);
         }
-        assert_eq!(backend.connections(), AT_ONCE);
+        assert_eq!(backend.connections(), CONCURRENCY);
     }
 }
 
 #[test]
 fn connections_over_the_limit_wait_their_turn() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let gateway = Gateway::with(
         ListenerOptions {
             connections_max: 1,
@@ -266,27 +267,27 @@ fn connections_over_the_limit_wait_their_turn() {
     );
     let mut first = gateway.connect();
     first.send(GET);
-    assert_eq!(status(&first.answer()), 200);
+    assert_eq!(status(&first.response()), 200);
     let mut second = gateway.connect();
     second.send(GET);
     second
         .stream
         .set_read_timeout(Some(Duration::from_millis(300)))
         .unwrap();
-    assert_eq!(second.answer(), "", "served beside the first");
+    assert_eq!(second.response(), "", "served beside the first");
     assert_eq!(gateway.metrics.connections_held_back.get(), 1);
     second
         .stream
         .set_read_timeout(Some(Duration::from_secs(10)))
         .unwrap();
     drop(first);
-    assert_eq!(status(&second.answer()), 200);
+    assert_eq!(status(&second.response()), 200);
 }
 
 #[test]
-fn a_drain_serves_everybody_who_is_connected() {
+fn a_drain_serves_all_connected_clients() {
     for _ in 0..10 {
-        let mut gateway = Gateway::to(&Backend::answering(OK));
+        let mut gateway = Gateway::to(&Backend::responding(OK));
         let handle = gateway.handle.take().unwrap();
         let mut clients: Vec<_> = (0..50).map(|_| gateway.connect()).collect();
         let draining = std::thread::spawn(move || {
@@ -298,14 +299,14 @@ fn a_drain_serves_everybody_who_is_connected() {
         });
         for client in &mut clients {
             client.send(GET);
-            assert_eq!(status(&client.answer()), 200);
+            assert_eq!(status(&client.response()), 200);
         }
         draining.join().unwrap();
     }
 }
 
 #[test]
-fn a_drain_finishes_what_is_under_way() {
+fn a_drain_finishes_requests_in_flight() {
     let (go, wait) = channel::<()>();
     let wait = Mutex::new(wait);
     let backend = Backend::with(move |_, seen, stream| {
@@ -318,7 +319,7 @@ fn a_drain_finishes_what_is_under_way() {
     let mut busy = gateway.connect();
     let mut idle = gateway.connect();
     idle.send(GET);
-    assert_eq!(status(&idle.answer()), 200);
+    assert_eq!(status(&idle.response()), 200);
     busy.send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n");
     wait_for("the slow request upstream", || backend.seen().len() == 2);
     let handle = gateway.handle.take().unwrap();
@@ -332,26 +333,26 @@ fn a_drain_finishes_what_is_under_way() {
     wait_for("the listener to close", || {
         std::net::TcpStream::connect(gateway.address).is_err()
     });
-    // A request that comes within the grace is still answered, and told that it is the last.
+    // A request within the grace period is still served, with `Connection: close`.
     idle.send(GET);
-    let answer = idle.answer();
+    let response = idle.response();
     assert_eq!(
-        (status(&answer), field(&answer, "connection")),
+        (status(&response), field(&response, "connection")),
         (200, Some("close"))
     );
     assert!(idle.is_closed());
     assert!(!draining.is_finished());
     go.send(()).unwrap();
-    let answer = busy.answer();
+    let response = busy.response();
     assert_eq!(
-        (status(&answer), field(&answer, "connection")),
+        (status(&response), field(&response, "connection")),
         (200, Some("close"))
     );
     draining.join().unwrap();
 }
 
 #[test]
-pub(super) fn a_drain_gives_up_in_time() {
+pub(super) fn a_drain_ends_at_its_timeout() {
     let backend = Backend::with(|_, _, _| {
         std::thread::park_timeout(Duration::from_secs(8));
         false
@@ -380,7 +381,7 @@ pub(super) fn a_drain_gives_up_in_time() {
 
 #[test]
 fn a_listener_behind_a_load_balancer_knows_the_client() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let gateway = Gateway::with(
         ListenerOptions {
             proxy_protocol: true,
@@ -388,21 +389,21 @@ fn a_listener_behind_a_load_balancer_knows_the_client() {
         },
         &backend,
     );
-    let answer =
-        gateway.ask("PROXY TCP4 203.0.113.7 10.0.0.2 80 443\r\nGET / HTTP/1.1\r\nHost: a\r\n\r\n");
-    assert_eq!(status(&answer), 200, "{answer}");
+    let response = gateway
+        .request("PROXY TCP4 203.0.113.7 10.0.0.2 80 443\r\nGET / HTTP/1.1\r\nHost: a\r\n\r\n");
+    assert_eq!(status(&response), 200, "{response}");
     assert_eq!(
         field(&backend.seen()[0].bytes, "x-forwarded-for"),
         Some("203.0.113.7")
     );
-    // Who leaves it out is not answered at all.
+    // A client that omits the PROXY header gets no response.
     assert_eq!(gateway.get("/"), "");
     assert_eq!(backend.seen().len(), 1);
 }
 
 #[test]
-pub(super) fn one_address_has_no_more_connections_than_it_may() {
-    let backend = Backend::answering(OK);
+pub(super) fn connections_per_address_are_limited() {
+    let backend = Backend::responding(OK);
     let options = ListenerOptions {
         connections_per_address_max: Some(2),
         ..ListenerOptions::default()
@@ -412,7 +413,7 @@ pub(super) fn one_address_has_no_more_connections_than_it_may() {
     let mut held: Vec<_> = (0..2).map(|_| gateway.connect()).collect();
     for client in &mut held {
         client.send(request);
-        assert_eq!(status(&client.answer()), 200);
+        assert_eq!(status(&client.response()), 200);
     }
     assert_eq!(gateway.get("/"), "");
     assert_eq!(

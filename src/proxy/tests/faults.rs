@@ -1,4 +1,4 @@
-//! Answers that the gateway makes of its own.
+//! Tests the error responses that the gateway generates itself.
 
 use std::io::Write;
 use std::net::TcpListener;
@@ -12,8 +12,8 @@ use crate::model::Kind::{Route, Service};
 use crate::proxy::ListenerOptions;
 use crate::proxy::exchange::min_revision::PARKED_MAX;
 
-/// An address where nobody listens.
-fn nobody() -> std::net::SocketAddr {
+/// Returns a local address on which nothing listens.
+fn unused_address() -> std::net::SocketAddr {
     TcpListener::bind("127.0.0.1:0")
         .unwrap()
         .local_addr()
@@ -21,9 +21,9 @@ fn nobody() -> std::net::SocketAddr {
 }
 
 #[test]
-pub(super) fn every_fault_says_what_failed() {
-    let garbage = Backend::answering("nonsense\r\n\r\n");
-    let wide = Backend::answering(&format!(
+pub(super) fn every_error_response_names_its_cause() {
+    let garbage = Backend::responding("nonsense\r\n\r\n");
+    let wide = Backend::responding(&format!(
         "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n{}\r\n",
         "X: y\r\n".repeat(100)
     ));
@@ -32,7 +32,7 @@ pub(super) fn every_fault_says_what_failed() {
         stream.write_all(b"HTTP/1.1 200 OK\r\nConten").unwrap();
         false
     });
-    let unasked = Backend::answering(
+    let unasked = Backend::responding(
         "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n",
     );
     let slow = Backend::with(|_, _, _| {
@@ -51,7 +51,7 @@ pub(super) fn every_fault_says_what_failed() {
     ]});
     let documents = [
         (Service, "none", json!({"endpoints": []})),
-        (Service, "refused", service(&[nobody()])),
+        (Service, "refused", service(&[unused_address()])),
         (Service, "garbage", service(&[garbage.address])),
         (Service, "wide", service(&[wide.address])),
         (Service, "silent", service(&[silent.address])),
@@ -141,21 +141,21 @@ pub(super) fn every_fault_says_what_failed() {
         ),
     ];
     for (path, code, error, detail) in table {
-        let answer = gateway.get(path);
-        assert_eq!(status(&answer), code, "{path}: {answer}");
+        let response = gateway.get(path);
+        assert_eq!(status(&response), code, "{path}: {response}");
         let expected = format!("raftgate; error={error}; details=\"{detail}\"");
         assert_eq!(
-            field(&answer, "proxy-status"),
+            field(&response, "proxy-status"),
             Some(expected.as_str()),
             "{path}"
         );
         assert_eq!(
-            field(&answer, "content-type"),
+            field(&response, "content-type"),
             Some("application/problem+json"),
             "{path}"
         );
         let problem: serde_json::Value =
-            serde_json::from_str(answer.split("\r\n\r\n").nth(1).unwrap()).unwrap();
+            serde_json::from_str(response.split("\r\n\r\n").nth(1).unwrap()).unwrap();
         assert_eq!(
             (problem["status"].as_u64(), problem["detail"].as_str()),
             (Some(code.into()), Some(detail))
@@ -184,7 +184,7 @@ pub(super) fn every_fault_says_what_failed() {
 }
 
 #[test]
-fn a_rule_timeout_cuts_an_answer_that_trickles() {
+fn a_rule_timeout_aborts_a_slow_response() {
     let backend = Backend::with(|_, _, stream| {
         let sent = stream
             .write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n")
@@ -199,15 +199,15 @@ fn a_rule_timeout_cuts_an_answer_that_trickles() {
         (Route, "r", rules),
     ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);
-    let answer = gateway.get("/");
+    let response = gateway.get("/");
     assert!(
-        answer.starts_with("HTTP/1.1 200 OK") && !answer.contains("\r\n0\r\n"),
-        "{answer}"
+        response.starts_with("HTTP/1.1 200 OK") && !response.contains("\r\n0\r\n"),
+        "{response}"
     );
 }
 
 #[test]
-pub(super) fn an_exchange_that_stands_still_is_answered_with_504() {
+pub(super) fn a_stalled_exchange_gets_504() {
     let backend = Backend::with(|_, _, _| {
         std::thread::park_timeout(Duration::from_secs(5));
         false
@@ -224,10 +224,10 @@ pub(super) fn an_exchange_that_stands_still_is_answered_with_504() {
 }
 
 #[test]
-fn another_endpoint_takes_over_where_one_refuses() {
-    let backend = Backend::answering(OK);
+fn another_endpoint_takes_over_if_one_refuses() {
+    let backend = Backend::responding(OK);
     let documents = [
-        (Service, "s", service(&[nobody(), backend.address])),
+        (Service, "s", service(&[unused_address(), backend.address])),
         (Route, "r", route_to("s")),
     ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);
@@ -237,13 +237,13 @@ fn another_endpoint_takes_over_where_one_refuses() {
 }
 
 #[test]
-fn answers_before_the_match_carry_the_live_revision() {
+fn responses_before_routing_carry_the_live_revision() {
     let options = ListenerOptions {
         min_revision: true,
         debug_headers: true,
         ..ListenerOptions::default()
     };
-    let gateway = Gateway::with(options, &Backend::answering(OK));
+    let gateway = Gateway::with(options, &Backend::responding(OK));
     let table = [
         ("GET / HTTP/1.1\r\n\r\n", 400),
         ("GET foo HTTP/1.1\r\nHost: a\r\n\r\n", 400),
@@ -264,9 +264,9 @@ fn answers_before_the_match_carry_the_live_revision() {
         ),
     ];
     for (request, code) in table {
-        let answer = gateway.ask(request);
+        let response = gateway.request(request);
         assert_eq!(
-            (status(&answer), field(&answer, "raftgate-revision")),
+            (status(&response), field(&response, "raftgate-revision")),
             (code, Some("1")),
             "{request:?}"
         );
@@ -274,8 +274,8 @@ fn answers_before_the_match_carry_the_live_revision() {
 }
 
 #[test]
-fn a_least_revision_is_waited_for() {
-    let backend = Backend::answering(OK);
+fn a_request_waits_for_its_minimum_revision() {
+    let backend = Backend::responding(OK);
     let options = ListenerOptions {
         min_revision: true,
         debug_headers: true,
@@ -287,15 +287,15 @@ fn a_least_revision_is_waited_for() {
             "GET / HTTP/1.1\r\nHost: a\r\nRaftgate-Min-Revision: {least}\r\nRaftgate-Timeout: {timeout}\r\n\r\n"
         )
     };
-    assert_eq!(status(&gateway.ask(&ask("1", "1s"))), 200);
-    assert_eq!(status(&gateway.ask(&ask("2", "50ms"))), 503);
-    assert_eq!(status(&gateway.ask(&ask("x", "1s"))), 400);
+    assert_eq!(status(&gateway.request(&ask("1", "1s"))), 200);
+    assert_eq!(status(&gateway.request(&ask("2", "50ms"))), 503);
+    assert_eq!(status(&gateway.request(&ask("x", "1s"))), 400);
     let mut parked = gateway.connect();
     parked.send(&ask("2", "30s"));
     gateway.put(&[(Route, "other", route_to("s"))]);
-    let answer = parked.answer();
+    let response = parked.response();
     assert_eq!(
-        (status(&answer), field(&answer, "raftgate-revision")),
+        (status(&response), field(&response, "raftgate-revision")),
         (200, Some("2"))
     );
     assert!(
@@ -307,8 +307,8 @@ fn a_least_revision_is_waited_for() {
 }
 
 #[test]
-fn no_more_requests_wait_for_a_revision_than_there_are_places() {
-    let backend = Backend::answering(OK);
+fn the_number_of_requests_waiting_for_a_revision_is_limited() {
+    let backend = Backend::responding(OK);
     let options = ListenerOptions {
         min_revision: true,
         ..ListenerOptions::default()
@@ -326,10 +326,10 @@ fn no_more_requests_wait_for_a_revision_than_there_are_places() {
     wait_for("all places to be taken", || {
         gateway.metrics.requests_active.get() == PARKED_MAX as i64
     });
-    // One more is refused, though it would wait for longer than its client here does.
-    let refused = gateway.ask(&ask("30s"));
+    // One more request is refused immediately. If it waited, the client's read would time out.
+    let refused = gateway.request(&ask("30s"));
     assert_eq!(status(&refused), 503, "{refused}");
-    // A client that goes away leaves its place.
+    // A client that disconnects frees its place.
     drop(parked.pop());
     wait_for("a place", || {
         gateway.metrics.requests_active.get() == PARKED_MAX as i64 - 1
@@ -341,13 +341,13 @@ fn no_more_requests_wait_for_a_revision_than_there_are_places() {
     });
     gateway.put(&[(Route, "other", route_to("s"))]);
     for client in parked.iter_mut().chain([&mut late]) {
-        assert_eq!(status(&client.answer()), 200);
+        assert_eq!(status(&client.response()), 200);
     }
 }
 
 #[test]
 pub(super) fn a_client_that_stalls_is_not_the_services_fault() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let rules =
         json!({"rules": [{"backendRefs": [{"name": "s"}], "timeouts": {"request": "300ms"}}]});
     let documents = [
@@ -355,14 +355,14 @@ pub(super) fn a_client_that_stalls_is_not_the_services_fault() {
         (Route, "r", rules),
     ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);
-    let answer = gateway.ask("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\npart");
-    assert_eq!(status(&answer), 504);
+    let response = gateway.request("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\npart");
+    assert_eq!(status(&response), 504);
     assert!(
-        answer.contains("\"detail\":\"the request did not complete within timeouts.request\""),
-        "{answer}"
+        response.contains("\"detail\":\"the request did not complete within timeouts.request\""),
+        "{response}"
     );
 
-    // Without a time of the rule's own, it is the client's.
+    // Without a timeout in the rule, the stall is reported as the client's error.
     let stream_idle_timeout = Duration::from_millis(300);
     let gateway = Gateway::with(
         ListenerOptions {
@@ -373,15 +373,15 @@ pub(super) fn a_client_that_stalls_is_not_the_services_fault() {
     );
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\npart");
-    let answer = client.answer();
+    let response = client.response();
     assert_eq!(
-        (status(&answer), field(&answer, "connection")),
+        (status(&response), field(&response, "connection")),
         (408, Some("close")),
-        "{answer}"
+        "{response}"
     );
     assert!(
-        answer.contains("error=http_request_error") && client.is_closed(),
-        "{answer}"
+        response.contains("error=http_request_error") && client.is_closed(),
+        "{response}"
     );
     let mut wire = Wire::open(gateway.address);
     let fields = [
@@ -392,7 +392,7 @@ pub(super) fn a_client_that_stalls_is_not_the_services_fault() {
     ];
     wire.send(&[head(1, false, &fields), frame(DATA, 0, 1, b"part")].concat());
     assert_eq!(wire.outcome(1), Outcome::Status(408));
-    // The others of its connection go on.
+    // The other streams of the connection continue.
     wire.send(&get(3, "/"));
     assert_eq!(wire.outcome(3), Outcome::Status(200));
 }

@@ -1,4 +1,5 @@
-//! HTTP/2 written and read frame by frame (RFC 9113 4.1), with literals of HPACK alone (RFC 7541 6.2.2): what no library would send.
+//! Writes and reads raw HTTP/2 frames (RFC 9113 4.1), to send input that no library would. Headers
+//! are encoded only as HPACK literals (RFC 7541 6.2.2).
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -15,9 +16,9 @@ pub(super) const GOAWAY: u8 = 7;
 pub(super) const WINDOW_UPDATE: u8 = 8;
 pub(super) const CONTINUATION: u8 = 9;
 
-/// END_STREAM of DATA and HEADERS.
+/// The `END_STREAM` flag of DATA and HEADERS.
 pub(super) const END: u8 = 1;
-/// Of SETTINGS and PING.
+/// The `ACK` flag of SETTINGS and PING.
 pub(super) const ACK: u8 = 1;
 pub(super) const END_HEADERS: u8 = 4;
 pub(super) const PADDED: u8 = 8;
@@ -25,10 +26,10 @@ pub(super) const PRIORITISED: u8 = 32;
 
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// How long a frame may take to come.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// The timeout for reading or writing a frame.
+const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// One frame.
+/// Encodes one frame.
 pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
     let mut bytes = vec![length[1], length[2], length[3], kind, flags];
@@ -37,7 +38,7 @@ pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8>
     bytes
 }
 
-/// A header block of literals without indexing.
+/// Encodes a header block of literals without indexing.
 pub(super) fn block(fields: &[(&str, &str)]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (name, value) in fields {
@@ -48,7 +49,7 @@ pub(super) fn block(fields: &[(&str, &str)]) -> Vec<u8> {
     bytes
 }
 
-/// A string literal without Huffman's code (RFC 7541 5.2).
+/// Encodes a string literal without Huffman coding (RFC 7541 5.2).
 pub(super) fn string(bytes: &mut Vec<u8>, text: &str) {
     let mut rest = text.len();
     if rest < 127 {
@@ -65,7 +66,7 @@ pub(super) fn string(bytes: &mut Vec<u8>, text: &str) {
     bytes.extend_from_slice(text.as_bytes());
 }
 
-/// HEADERS with all of the block in one frame.
+/// Encodes a HEADERS frame that contains the whole block.
 pub(super) fn head(stream: u32, is_end: bool, fields: &[(&str, &str)]) -> Vec<u8> {
     frame(
         HEADERS,
@@ -75,7 +76,7 @@ pub(super) fn head(stream: u32, is_end: bool, fields: &[(&str, &str)]) -> Vec<u8
     )
 }
 
-/// A GET that is as it should be.
+/// Encodes a valid GET request.
 pub(super) fn get(stream: u32, path: &str) -> Vec<u8> {
     let fields = [
         (":method", "GET"),
@@ -87,7 +88,7 @@ pub(super) fn get(stream: u32, path: &str) -> Vec<u8> {
     head(stream, true, &fields)
 }
 
-/// A frame that came.
+/// A received frame.
 #[derive(Debug, Clone)]
 pub(super) struct Frame {
     pub(super) kind: u8,
@@ -97,16 +98,17 @@ pub(super) struct Frame {
 }
 
 impl Frame {
-    /// The number at `at`: an error's code, above all.
+    /// Returns the 32-bit number at offset `at` of the payload, usually an error code.
     pub(super) fn number(&self, at: usize) -> u32 {
         self.payload.get(at..at + 4).map_or(u32::MAX, |bytes| {
             u32::from_be_bytes(bytes.try_into().unwrap())
         })
     }
 
-    /// The status of an answer's head, which h2 writes first: by its index in the static table, or as a literal of that index.
+    /// Decodes the status of a response. h2 writes it first, as a static table index or as a
+    /// literal with an indexed name.
     pub(super) fn status(&self) -> u16 {
-        // A change of the table's size may stand before it.
+        // A dynamic table size update may precede the status.
         let start = self
             .payload
             .iter()
@@ -121,7 +123,7 @@ impl Frame {
             0x8d => 404,
             0x8e => 500,
             0x48 | 0x08 | 0x18 if block[1] & 0x80 != 0 => {
-                // Digits in Huffman's code: 0-2 in five bits, 3-9 in six.
+                // The Huffman codes of the digits 0-2 have five bits, and those of 3-9 have six.
                 let bits: String = block[2..2 + usize::from(block[1] & 0x7f)]
                     .iter()
                     .map(|byte| format!("{byte:08b}"))
@@ -164,33 +166,34 @@ pub(super) struct Wire {
 }
 
 impl Wire {
-    /// After the preface and empty SETTINGS.
+    /// Connects, and sends the preface and empty SETTINGS.
     pub(super) fn open(address: SocketAddr) -> Wire {
         let mut wire = Wire::bare(address);
         wire.send(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat());
         wire
     }
 
-    /// With nothing sent.
+    /// Connects without sending anything.
     pub(super) fn bare(address: SocketAddr) -> Wire {
         Wire::connect(address).unwrap()
     }
 
-    /// The same, where there may be no connection to be had.
+    /// Connects without sending anything, and returns an error instead of panicking.
     pub(super) fn connect(address: SocketAddr) -> std::io::Result<Wire> {
         let stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
         stream.set_nodelay(true)?;
         Ok(Wire { stream })
     }
 
-    /// Whether it could be sent: a gateway that has refused already may have closed.
+    /// Sends `bytes`. Returns false if that fails, because the gateway may have closed the
+    /// connection.
     pub(super) fn send(&mut self, bytes: &[u8]) -> bool {
         self.stream.write_all(bytes).is_ok()
     }
 
-    /// The next frame; `None` at the end, or where none comes in time.
+    /// Reads the next frame. Returns `None` if the connection ends or the read times out.
     pub(super) fn frame(&mut self) -> Option<Frame> {
         let mut head = [0; 9];
         self.stream.read_exact(&mut head).ok()?;
@@ -206,12 +209,12 @@ impl Wire {
         })
     }
 
-    /// What becomes of `stream`.
+    /// Reads frames until `stream` ends, and returns its outcome.
     pub(super) fn outcome(&mut self, stream: u32) -> Outcome {
         let mut status = 0;
         while let Some(frame) = self.frame() {
             match frame.kind {
-                // GOAWAY without an error is for what comes later.
+                // A GOAWAY without an error affects only later streams.
                 GOAWAY if frame.number(4) != 0 => return Outcome::GoAway(frame.number(4)),
                 RST_STREAM if frame.stream == stream && status == 0 => {
                     return Outcome::Reset(frame.number(0));
@@ -231,15 +234,15 @@ impl Wire {
     }
 }
 
-/// How a stream ended.
+/// The way in which a stream ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// It was answered.
+    /// The stream got a response with this status.
     Status(u16),
-    /// It was reset with this code.
+    /// The stream was reset with this code.
     Reset(u32),
     /// The connection ended with this code.
     GoAway(u32),
-    /// The connection ended without a word, or nothing came.
+    /// The connection ended without a GOAWAY, or the read timed out.
     Nothing,
 }

@@ -1,18 +1,25 @@
-//! Malformed, ambiguous and unusual requests of HTTP/1.1, as readable cases: `framing.script`.
+//! Tests malformed, ambiguous and unusual HTTP/1.1 requests. The cases are in `framing.script`:
 //!
 //! ```text
-//! # why
-//! bytes that are sent           lines are joined without their ends: `\r`, `\n`, `\t`, `\0`, `\\`, `\xHH` stand for themselves,
-//!                               `{TEXT*COUNT}` for a repetition
+//! # reason for the case
+//! bytes to send
 //! ---
-//! STATUS [STATUS ...] [WORD]    the answers. The word is what a refusal is counted under, `exchange` where a request was refused once
-//!                               its framing was sound, or `close` where the connection ends after the answer
-//! bytes that the backend got    all of them, but for the fields that the gateway adds to every request
+//! STATUS [STATUS ...] [WORD]
+//! bytes that the backend receives
 //! ```
 //!
-//! Blocks are separated by empty lines. Each case runs alone, byte by byte, and between two sound requests in one write: the first of
-//! those must be answered and reach the backend whatever follows, the second only where the connection goes on. What the backend got is the
-//! verdict. With `RAFTGATE_REWRITE_SCRIPTS` set what is found is written into the script instead, for the difference to be read.
+//! Lines of bytes are joined without their line ends. `\r`, `\n`, `\t`, `\0`, `\\` and `\xHH` are
+//! escapes, and `{TEXT*COUNT}` repeats a text. The backend's bytes omit the headers that the
+//! gateway adds to every request.
+//!
+//! The statuses are those of the responses. `WORD` is the metric label of a refusal, `exchange` if
+//! a correctly framed request was refused, or `close` if the connection ends after the response.
+//!
+//! Empty lines separate the cases. Each case runs alone, byte by byte, and between two valid
+//! requests in one write. The first of those must always succeed and reach the backend, and the
+//! second only if the connection stays open. The bytes that the backend receives decide the result.
+//! If `RAFTGATE_REWRITE_SCRIPTS` is set, the actual results are written into the script, so that
+//! the diff can be reviewed.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -27,16 +34,17 @@ const REWRITE_VARIABLE: &str = "RAFTGATE_REWRITE_SCRIPTS";
 const SCRIPT: &str = include_str!("framing.script");
 const BEFORE: &[u8] = b"GET /before HTTP/1.1\r\nHost: before\r\n\r\n";
 const AFTER: &[u8] = b"GET /after HTTP/1.1\r\nHost: after\r\n\r\n";
-/// How long an answer may take that is expected.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// Longer inputs may be read in several pieces, so that a body of theirs may have begun to pass.
+/// The timeout for an expected response.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// A longer input may be read in several pieces, so part of its body may be forwarded before an
+/// error is found.
 const PIECE_BYTES_MAX: usize = 4096;
 /// Longer inputs are not sent byte by byte.
 const SINGLE_BYTES_MAX: usize = 700;
 
 #[test]
-pub(super) fn the_backend_gets_what_is_sound_and_nothing_else() {
-    // Over TLS the scheme of a target is the other one.
+pub(super) fn the_backend_gets_only_valid_requests() {
+    // Over TLS, swap `http` and `https` in absolute targets.
     let mut script = SCRIPT.to_owned();
     if is_over_tls() {
         for (from, to) in [
@@ -60,7 +68,7 @@ pub(super) fn the_backend_gets_what_is_sound_and_nothing_else() {
     assert_eq!(
         run.begun().len(),
         0,
-        "of what is there as a whole nothing may begin to pass"
+        "no part of a malformed request that arrived in one piece may be forwarded"
     );
     let large = blocks
         .iter()
@@ -101,18 +109,18 @@ pub(super) fn the_backend_gets_what_is_sound_and_nothing_else() {
         "the script lost cases: {refused} refusals of {}",
         blocks.len()
     );
-    // The library itself found nothing to refuse.
+    // All refusals came from the gateway's own checks, none from hyper.
     assert_eq!(run.refusals("library"), 0);
 }
 
-/// What came of a case.
+/// The result of a case.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Outcome {
-    /// The answers.
+    /// The statuses of the responses.
     statuses: Vec<u16>,
-    /// The word after them.
+    /// The `WORD` after the statuses in the script.
     word: String,
-    /// What the backend got, message after message.
+    /// The requests that the backend received, concatenated.
     bytes: Vec<u8>,
 }
 
@@ -123,7 +131,7 @@ impl Outcome {
 }
 
 struct Block {
-    /// Comments and input as they stand.
+    /// The comments and input as written in the script.
     text: String,
     input: Vec<u8>,
     expected: Outcome,
@@ -175,7 +183,7 @@ impl Block {
     }
 }
 
-/// What [`bytes`] turns back.
+/// Escapes bytes for the script. This is the inverse of [`bytes`].
 fn escaped(bytes: &[u8]) -> String {
     let mut text = String::new();
     for run in bytes.chunk_by(|a, b| a == b) {
@@ -193,7 +201,7 @@ fn escaped(bytes: &[u8]) -> String {
     text
 }
 
-/// The bytes that a text of the script stands for.
+/// Decodes the escapes and repetitions in a text of the script.
 fn bytes(text: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut rest = text;
@@ -254,7 +262,7 @@ impl Run {
         }
     }
 
-    /// Runs a case alone and between two; gives what came of it alone.
+    /// Runs a case alone and between two valid requests. Returns the result of the first run.
     fn case(&mut self, block: &Block) -> Outcome {
         let expected = &block.expected;
         let count = expected.statuses.len();
@@ -294,7 +302,7 @@ impl Run {
         if block.input.len() <= SINGLE_BYTES_MAX {
             let singles: Vec<&[u8]> = block.input.chunks(1).collect();
             let mut single = self.run(&singles, block.expected.statuses.len());
-            // What comes in pieces may pass in pieces.
+            // A body that arrives in pieces may be forwarded in different chunks.
             single.bytes = joined(&single.bytes);
             let expected = Outcome {
                 bytes: joined(&block.expected.bytes),
@@ -318,29 +326,29 @@ impl Run {
         }
     }
 
-    /// Sends `pieces`, each in a write of its own, and sees what comes of it; `count` answers are waited for.
+    /// Sends each piece in a separate write, waits for `count` responses and returns the result.
     fn run(&self, pieces: &[&[u8]], count: usize) -> Outcome {
         let refusals = Reasons::of(self);
         let mut client = self.gateway.connect();
         for piece in pieces {
-            // A gateway that has refused already may have closed.
+            // The gateway may already have refused the request and closed the connection.
             let _ = client.stream.write_all(piece);
         }
-        let answers = read_answers(&mut client.stream, count);
-        let word = self.word(&answers, refusals);
-        // What the backend was sent before this one it has been sent by now.
+        let responses = read_responses(&mut client.stream, count);
+        let word = self.word(&responses, refusals);
+        // Once this request is served, the backend has received all earlier ones.
         self.gateway.get("/last");
         let mut messages = std::mem::take(&mut self.got.lock().unwrap().messages);
         let last = messages.pop().unwrap_or_default();
         assert!(last.starts_with(b"GET /last "), "{}", last.escape_ascii());
         Outcome {
-            statuses: answers.iter().map(|answer| answer.0).collect(),
+            statuses: responses.iter().map(|response| response.0).collect(),
             word,
             bytes: messages.concat(),
         }
     }
 
-    /// The beginnings of messages that broke off.
+    /// Returns the incomplete requests that the backend received.
     fn begun(&self) -> Vec<String> {
         self.got
             .lock()
@@ -359,9 +367,10 @@ impl Run {
             .get()
     }
 
-    /// Why the connection ended, if the gateway ended it. Every refusal explains itself.
-    fn word(&self, answers: &[(u16, String)], before: Reasons) -> String {
-        let Some((status, last)) = answers.last() else {
+    /// Returns the reason why the gateway closed the connection, if it did. Also checks that a
+    /// refusal has an explanation.
+    fn word(&self, responses: &[(u16, String)], before: Reasons) -> String {
+        let Some((status, last)) = responses.last() else {
             return "silence".into();
         };
         let counted = Reasons::of(self).since(&before);
@@ -431,29 +440,29 @@ impl Reasons {
     }
 }
 
-/// Reads answers until the gateway closes or `count` came, then ends the connection and reads what else there is. Interim ones are not
-/// given.
-fn read_answers(stream: &mut TcpStream, count: usize) -> Vec<(u16, String)> {
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+/// Reads responses until the gateway closes or `count` have arrived, then half-closes the
+/// connection and reads the rest. Interim responses are skipped.
+fn read_responses(stream: &mut TcpStream, count: usize) -> Vec<(u16, String)> {
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut buffer = Vec::new();
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     let mut chunk = [0; 4096];
     loop {
-        while let Some(answer) = take_answer(&mut buffer) {
-            answers.extend(Some(answer).filter(|(status, _)| *status >= 200));
+        while let Some(response) = take_response(&mut buffer) {
+            responses.extend(Some(response).filter(|(status, _)| *status >= 200));
         }
-        if answers.len() >= count {
+        if responses.len() >= count {
             let _ = stream.shutdown(Shutdown::Write);
         }
         match stream.read(&mut chunk) {
             Ok(count) if count > 0 => buffer.extend_from_slice(&chunk[..count]),
-            _ => return answers,
+            _ => return responses,
         }
     }
 }
 
-/// The first answer of `buffer`, if it is there as a whole: its status and all of it.
-fn take_answer(buffer: &mut Vec<u8>) -> Option<(u16, String)> {
+/// Removes the first response from `buffer` if it is complete, and returns its status and text.
+fn take_response(buffer: &mut Vec<u8>) -> Option<(u16, String)> {
     let head = find(buffer, b"\r\n\r\n")? + 4;
     let text = String::from_utf8_lossy(&buffer[..head]).into_owned();
     let length: usize = field(&text, "content-length").map_or(0, |length| length.parse().unwrap());
@@ -468,16 +477,17 @@ fn find(bytes: &[u8], part: &[u8]) -> Option<usize> {
     bytes.windows(part.len()).position(|window| window == part)
 }
 
-/// What the backend got.
+/// The requests that the backend received.
 #[derive(Debug, Default)]
 struct Got {
-    /// Whole messages, without the fields that the gateway adds.
+    /// Complete requests, without the headers that the gateway adds.
     messages: Vec<Vec<u8>>,
-    /// Those that broke off.
+    /// Incomplete requests.
     begun: Vec<Vec<u8>>,
 }
 
-/// A connection of the backend: records what comes, by the plainest reading of HTTP, and answers each message.
+/// Serves one backend connection. Records each request with a minimal HTTP parser and responds to
+/// it.
 fn record(mut stream: TcpStream, got: &Mutex<Got>) {
     let mut buffer = Vec::new();
     let mut chunk = [0; 4096];
@@ -530,7 +540,7 @@ fn message_end(buffer: &[u8]) -> Option<usize> {
     }
 }
 
-/// Messages with all chunks of a body made one.
+/// Merges the chunks of each message's body into one.
 fn joined(bytes: &[u8]) -> Vec<u8> {
     let mut left = bytes;
     let mut all = Vec::new();
@@ -563,7 +573,7 @@ fn joined(bytes: &[u8]) -> Vec<u8> {
     all
 }
 
-/// A message without the lines that the gateway adds, each of which must be as it should.
+/// Checks and removes the headers that the gateway adds to a request.
 fn without_added(message: &[u8]) -> Vec<u8> {
     let head = find(message, b"\r\n\r\n").unwrap();
     let host = field(&String::from_utf8_lossy(message), "host")
@@ -578,7 +588,7 @@ fn without_added(message: &[u8]) -> Vec<u8> {
             Some(("x-forwarded-proto", protocol)) => {
                 assert!(["http", "https"].contains(&protocol), "{protocol}")
             }
-            Some(("x-forwarded-host", told)) => assert_eq!(told, host),
+            Some(("x-forwarded-host", actual)) => assert_eq!(actual, host),
             Some(("via", via)) => assert!(["1.0 raftgate", "1.1 raftgate"].contains(&via), "{via}"),
             _ => left.extend_from_slice(line),
         }

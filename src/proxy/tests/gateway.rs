@@ -1,4 +1,4 @@
-//! A gateway, its clients and its backends, for the tests.
+//! A test gateway with raw clients and backends.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -19,21 +19,21 @@ use crate::observe::{AccessLog, Metrics, RequestSinks};
 use crate::proxy::{BoundListener, ListenerOptions, Proxy, ProxyHandle, ProxyOptions, bind};
 use crate::table::Live;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a backend answers where a test does not care.
+/// The default response of a test backend.
 pub(super) const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 
-/// Waits for `condition`, and fails with `what` if it never holds.
-pub(super) fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+/// Waits until `condition` is true. Panics with `description` on timeout.
+pub(super) fn wait_for(description: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < deadline, "{what} did not happen");
+        assert!(Instant::now() < deadline, "{description} did not happen");
         std::thread::sleep(Duration::from_millis(1));
     }
 }
 
-/// Puts documents into a State as one transaction.
+/// Writes documents to `state` in one transaction.
 pub(super) fn put(state: &mut State, documents: &[(Kind, &str, Value)]) {
     let operations = documents.iter().map(|(kind, name, spec)| Operation::Put {
         key: ResourceKey::new(*kind, Name::new(name).unwrap()),
@@ -53,7 +53,7 @@ pub(super) fn put(state: &mut State, documents: &[(Kind, &str, Value)]) {
     assert!(state.revision() > before, "the documents changed nothing");
 }
 
-/// A service with these endpoints.
+/// Builds a service spec with these endpoints.
 pub(super) fn service(addresses: &[SocketAddr]) -> Value {
     let endpoints: Vec<Value> = addresses
         .iter()
@@ -62,7 +62,7 @@ pub(super) fn service(addresses: &[SocketAddr]) -> Value {
     json!({"endpoints": endpoints})
 }
 
-/// A route with one rule that sends everything to `service`.
+/// Builds a route with one rule that sends everything to `service`.
 pub(super) fn route_to(service: &str) -> Value {
     json!({"rules": [{"backendRefs": [{"name": service}]}]})
 }
@@ -73,7 +73,7 @@ pub(super) struct Gateway {
     pub(super) metrics: Metrics,
     pub(super) address: SocketAddr,
     pub(super) handle: Option<ProxyHandle>,
-    /// Speaks TLS for clients that do not, where the test runs over TLS.
+    /// Adds TLS for plain-text clients if the test runs over TLS.
     _relay: Option<Relay>,
 }
 
@@ -82,7 +82,7 @@ impl Gateway {
         Gateway::logging(options, documents, None)
     }
 
-    /// Several listeners of one address.
+    /// Starts a gateway with several listeners on one address.
     pub(super) fn shared(
         first: ListenerOptions,
         others: Vec<ListenerOptions>,
@@ -98,7 +98,7 @@ impl Gateway {
         documents: &[(Kind, &str, Value)],
         access_log: Option<AccessLog>,
     ) -> Gateway {
-        Gateway::telling(
+        Gateway::with_sinks(
             options,
             documents,
             RequestSinks {
@@ -108,7 +108,7 @@ impl Gateway {
         )
     }
 
-    pub(super) fn telling(
+    pub(super) fn with_sinks(
         options: ListenerOptions,
         documents: &[(Kind, &str, Value)],
         sinks: RequestSinks,
@@ -120,7 +120,7 @@ impl Gateway {
         )
     }
 
-    /// By as many workers as it was bound for.
+    /// Starts a gateway with one worker for each socket of `bound`.
     pub(super) fn serving(
         mut bound: BoundListener,
         documents: &[(Kind, &str, Value)],
@@ -167,7 +167,7 @@ impl Gateway {
         gateway
     }
 
-    /// With one route for everything to `backend`.
+    /// Starts a gateway that routes every request to `backend`.
     pub(super) fn to(backend: &Backend) -> Gateway {
         Gateway::with(ListenerOptions::default(), backend)
     }
@@ -191,23 +191,23 @@ impl Gateway {
         connect(self.address)
     }
 
-    /// Sends `request` on a connection of its own and gives all of the answer.
-    pub(super) fn ask(&self, request: &str) -> String {
+    /// Sends `request` on a new connection and returns the whole response.
+    pub(super) fn request(&self, request: &str) -> String {
         let mut client = self.connect();
         client.send(request);
-        client.answer()
+        client.response()
     }
 
-    /// A GET of `target` at host `a.example`.
+    /// Sends a GET for `target` to host `a.example`.
     pub(super) fn get(&self, target: &str) -> String {
-        self.ask(&format!("GET {target} HTTP/1.1\r\nHost: a.example\r\n\r\n"))
+        self.request(&format!("GET {target} HTTP/1.1\r\nHost: a.example\r\n\r\n"))
     }
 }
 
-/// A raw connection to a gateway at this address.
+/// Opens a raw connection to the gateway at `address`.
 pub(super) fn connect(address: SocketAddr) -> Client {
     let stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.set_nodelay(true).unwrap();
     Client {
         stream,
@@ -223,44 +223,44 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn send(&mut self, bytes: &str) {
-        // A gateway that has refused already may have closed: then the answer tells.
+        // The gateway may already have refused the request and closed. The response shows that.
         let _ = self.stream.write_all(bytes.as_bytes());
     }
 
-    /// One answer by its framing; what came so far, if the connection ends.
-    pub(super) fn answer(&mut self) -> String {
+    /// Reads one response. Returns a partial response if the connection ends.
+    pub(super) fn response(&mut self) -> String {
         read_message(&mut self.stream, &mut self.buffer).0
     }
 
-    /// The interim answers that come, and the final one.
-    pub(super) fn answers(&mut self) -> (String, String) {
+    /// Reads the interim responses and the final response.
+    pub(super) fn responses(&mut self) -> (String, String) {
         let mut interim = String::new();
         loop {
-            match self.answer() {
-                answer if (100..200).contains(&status(&answer)) => interim.push_str(&answer),
-                answer => return (interim, answer),
+            match self.response() {
+                response if (100..200).contains(&status(&response)) => interim.push_str(&response),
+                response => return (interim, response),
             }
         }
     }
 
-    /// What came and was not given yet.
+    /// Takes the bytes that were received but not yet returned.
     pub(super) fn rest(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.buffer)
     }
 
-    /// Reads until `text` came.
+    /// Reads up to and including `text`.
     pub(super) fn until(&mut self, text: &str) -> String {
         read_until(&mut self.stream, &mut self.buffer, text)
     }
 
-    /// Whether the other side closes, with nothing more.
+    /// Returns true if the gateway closes the connection without sending more data.
     pub(super) fn is_closed(&mut self) -> bool {
         matches!(self.stream.read(&mut [0; 1]), Ok(0))
             || self.stream.take_error().is_ok_and(|e| e.is_some())
     }
 }
 
-/// Reads until `text` stands in what came; gives everything up to and with it.
+/// Reads up to and including `text`, or until the connection ends.
 pub(super) fn read_until(stream: &mut impl Read, buffer: &mut Vec<u8>, text: &str) -> String {
     let mut chunk = [0; 4096];
     loop {
@@ -277,7 +277,7 @@ pub(super) fn read_until(stream: &mut impl Read, buffer: &mut Vec<u8>, text: &st
     }
 }
 
-/// One message as it stands on the wire, and whether it came to its end.
+/// Reads one raw message. Also returns whether it is complete.
 pub(super) fn read_message(stream: &mut impl Read, buffer: &mut Vec<u8>) -> (String, bool) {
     let head = read_until(stream, buffer, "\r\n\r\n");
     let lower = head.to_ascii_lowercase();
@@ -309,14 +309,14 @@ pub(super) fn read_message(stream: &mut impl Read, buffer: &mut Vec<u8>) -> (Str
     (head + &String::from_utf8_lossy(&body), is_whole)
 }
 
-/// What a backend saw.
+/// A request that a backend received.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Seen {
-    /// Which of its connections, from 0.
+    /// The index of the connection, starting at 0.
     pub(super) connection: usize,
     /// The exact bytes.
     pub(super) bytes: String,
-    /// Whether the message came to its end.
+    /// True if the request is complete.
     pub(super) is_whole: bool,
 }
 
@@ -328,21 +328,23 @@ pub(super) struct Backend {
 }
 
 impl Backend {
-    /// Answers every request with the same bytes, over connections that stay open.
-    pub(super) fn answering(answer: &str) -> Backend {
-        let answer = answer.to_owned();
-        Backend::with(move |_, _, stream| stream.write_all(answer.as_bytes()).is_ok())
+    /// Starts a backend that sends the same response to every request and keeps its connections
+    /// open.
+    pub(super) fn responding(response: &str) -> Backend {
+        let response = response.to_owned();
+        Backend::with(move |_, _, stream| stream.write_all(response.as_bytes()).is_ok())
     }
 
-    /// The same at a socket that listens already.
-    pub(super) fn at(listener: TcpListener, answer: &str) -> Backend {
-        let answer = answer.to_owned();
+    /// Starts a backend with a fixed response on an existing listener.
+    pub(super) fn at(listener: TcpListener, response: &str) -> Backend {
+        let response = response.to_owned();
         Backend::on(listener, move |_, _, stream| {
-            stream.write_all(answer.as_bytes()).is_ok()
+            stream.write_all(response.as_bytes()).is_ok()
         })
     }
 
-    /// `respond` gets the connection's number, the request, and the socket; the connection closes where it gives false.
+    /// Starts a backend that calls `respond` with the connection index, the request and the socket.
+    /// The connection closes if `respond` returns false.
     pub(super) fn with(
         respond: impl Fn(usize, &Seen, &mut TcpStream) -> bool + Send + Sync + 'static,
     ) -> Backend {
@@ -380,13 +382,13 @@ impl Backend {
         }
     }
 
-    /// Reads a head, asks for the body of three bytes that follows it, and answers once it is there. A byte that comes unasked is a failure.
-    /// Tells what it has, in order.
-    pub(super) fn asking(told: Sender<&'static str>) -> Backend {
+    /// Starts a backend that reads the headers, sends `100 Continue`, reads a three-byte body and
+    /// responds. It fails if the body arrives early, and reports each step on `events`.
+    pub(super) fn asking(events: Sender<&'static str>) -> Backend {
         Backend::raw(move |mut stream| {
             let head = read_until(&mut stream, &mut Vec::new(), "\r\n\r\n");
             assert_eq!(field(&head, "expect"), Some("100-continue"), "{head}");
-            told.send("backend has the head").unwrap();
+            events.send("backend has the head").unwrap();
             stream
                 .set_read_timeout(Some(Duration::from_millis(100)))
                 .unwrap();
@@ -399,12 +401,12 @@ impl Backend {
             let mut body = [0; 3];
             stream.read_exact(&mut body).unwrap();
             assert_eq!(&body, b"abc");
-            told.send("backend has the body").unwrap();
+            events.send("backend has the body").unwrap();
             stream.write_all(OK.as_bytes()).unwrap();
         })
     }
 
-    /// Hands each accepted connection to `serve` as it is.
+    /// Starts a backend that passes each accepted connection to `serve`.
     pub(super) fn raw(serve: impl Fn(TcpStream) + Send + Sync + 'static) -> Backend {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let (address, connections) = accept(listener, move |_, stream| serve(stream));
@@ -438,7 +440,8 @@ fn accept(
     spawn_acceptor(listener, Arc::new(serve))
 }
 
-/// Not generic, or the code that starts threads is compiled for each test.
+/// Spawns the accept loop. It is not generic, so that the thread code is not compiled once per
+/// test.
 fn spawn_acceptor(
     listener: TcpListener,
     serve: Arc<dyn Fn(usize, TcpStream) + Send + Sync>,
@@ -449,7 +452,7 @@ fn spawn_acceptor(
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let Ok(stream) = stream else { return };
-            stream.set_read_timeout(Some(PATIENCE)).unwrap();
+            stream.set_read_timeout(Some(TIMEOUT)).unwrap();
             let serve = Arc::clone(&serve);
             let index = count.fetch_add(1, Ordering::SeqCst);
             std::thread::spawn(move || serve(index, stream));
@@ -458,16 +461,16 @@ fn spawn_acceptor(
     (address, connections)
 }
 
-/// The status of a raw answer.
-pub(super) fn status(answer: &str) -> u16 {
-    answer
+/// Returns the status of a raw response.
+pub(super) fn status(response: &str) -> u16 {
+    response
         .split(' ')
         .nth(1)
         .and_then(|code| code.parse().ok())
         .unwrap_or(0)
 }
 
-/// The first value of a field of a raw message.
+/// Returns the first value of a header in a raw message.
 pub(super) fn field<'a>(message: &'a str, name: &str) -> Option<&'a str> {
     let head = message.split("\r\n\r\n").next()?;
     head.lines().find_map(|line| {

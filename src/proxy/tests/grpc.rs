@@ -1,4 +1,4 @@
-//! What gRPC clients are told.
+//! Tests the errors that gRPC clients receive.
 
 use std::net::TcpListener;
 use std::time::Duration;
@@ -12,24 +12,24 @@ use crate::proxy::ListenerOptions;
 
 fn call(gateway: &Gateway, host: &str, path: &str, content_type: &str) -> String {
     let fields = format!("Host: {host}\r\nContent-Type: {content_type}\r\nContent-Length: 0\r\n");
-    gateway.ask(&format!("POST {path} HTTP/1.1\r\n{fields}\r\n"))
+    gateway.request(&format!("POST {path} HTTP/1.1\r\n{fields}\r\n"))
 }
 
-/// Code and message of an answer without a body, whose status is 200.
-fn outcome(answer: &str) -> (&str, &str) {
+/// Returns the gRPC status and message of a 200 response without a body.
+fn outcome(response: &str) -> (&str, &str) {
     assert_eq!(
-        (status(answer), field(answer, "content-type")),
+        (status(response), field(response, "content-type")),
         (200, Some("application/grpc")),
-        "{answer}"
+        "{response}"
     );
-    assert!(answer.ends_with("\r\n\r\n"), "a body in {answer}");
+    assert!(response.ends_with("\r\n\r\n"), "a body in {response}");
     assert!(
-        field(answer, "proxy-status").is_some() && field(answer, "x-request-id").is_some(),
-        "{answer}"
+        field(response, "proxy-status").is_some() && field(response, "x-request-id").is_some(),
+        "{response}"
     );
     (
-        field(answer, "grpc-status").unwrap(),
-        field(answer, "grpc-message").unwrap(),
+        field(response, "grpc-status").unwrap(),
+        field(response, "grpc-message").unwrap(),
     )
 }
 
@@ -38,8 +38,8 @@ fn grpc_route(host: &str, service: &str, backends: &Value) -> Value {
 }
 
 #[test]
-fn a_grpc_route_is_answered_with_codes_of_grpc() {
-    let backend = Backend::answering(OK);
+fn errors_of_a_grpc_route_use_grpc_codes() {
+    let backend = Backend::responding(OK);
     let to = |name: &str| json!([{"name": name}]);
     let documents = [
         (Service, "http", service(&[backend.address])),
@@ -78,8 +78,8 @@ fn a_grpc_route_is_answered_with_codes_of_grpc() {
     ];
     for (path, code, message) in table {
         for content_type in ["application/grpc", "application/grpc+proto"] {
-            let answer = call(&gateway, "a.example", path, content_type);
-            assert_eq!(outcome(&answer), (code, message), "{path}");
+            let response = call(&gateway, "a.example", path, content_type);
+            assert_eq!(outcome(&response), (code, message), "{path}");
         }
     }
     assert_eq!(
@@ -88,16 +88,17 @@ fn a_grpc_route_is_answered_with_codes_of_grpc() {
         "a call reached a backend that cannot speak gRPC"
     );
 
-    // A request that is none of gRPC is no concern of these routes, and is told in HTTP's form.
+    // gRPC routes do not match other requests, which get a plain HTTP error.
     for content_type in ["application/json", "application/grpc-web"] {
-        let answer = call(&gateway, "a.example", "/a.Http/M", content_type);
+        let response = call(&gateway, "a.example", "/a.Http/M", content_type);
         assert_eq!(
-            (status(&answer), field(&answer, "grpc-status")),
+            (status(&response), field(&response, "grpc-status")),
             (404, None),
-            "{answer}"
+            "{response}"
         );
     }
-    // One of gRPC is told in gRPC's form wherever nobody has the host, and goes where only HTTP routes have it.
+    // A gRPC request gets a gRPC error if no route has its host, and is forwarded if only HTTP
+    // routes have it.
     assert_eq!(
         outcome(&call(
             &gateway,
@@ -117,18 +118,18 @@ fn a_grpc_route_is_answered_with_codes_of_grpc() {
         200
     );
     assert_eq!(backend.seen().len(), 1);
-    // And what was hardly a request.
-    let answer = gateway.ask("POST /a.Http/M HTTP/1.1\r\nHost: a.example\r\nHost: b\r\nContent-Type: application/grpc\r\n\r\n");
+    // A malformed request gets a plain HTTP error.
+    let response = gateway.request("POST /a.Http/M HTTP/1.1\r\nHost: a.example\r\nHost: b\r\nContent-Type: application/grpc\r\n\r\n");
     assert_eq!(
-        (status(&answer), field(&answer, "grpc-status")),
+        (status(&response), field(&response, "grpc-status")),
         (400, None),
-        "{answer}"
+        "{response}"
     );
 }
 
 #[test]
-fn routes_of_one_name_are_told_apart_by_kind() {
-    let backend = Backend::answering(OK);
+fn routes_with_the_same_name_are_distinguished_by_kind() {
+    let backend = Backend::responding(OK);
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("access.log");
     let (log, _writer) = AccessLog::open(Some(&path), Metrics::new().access_log_dropped).unwrap();
@@ -175,12 +176,12 @@ fn routes_of_one_name_are_told_apart_by_kind() {
     let lines = lines
         .lines()
         .map(|line| serde_json::from_str::<Value>(line).unwrap());
-    // What a gRPC method was is in the path: the template behind it is not the operator's.
-    let told: Vec<Value> = lines
+    // No captures are logged for a gRPC method, because its path template is internal.
+    let actual: Vec<Value> = lines
         .map(|line| json!([line["kind"], line["route"], line["captures"]]))
         .collect();
     assert_eq!(
-        told,
+        actual,
         [
             json!(["GRPCRoute", "same", null]),
             json!(["Route", "same", null]),
@@ -190,12 +191,12 @@ fn routes_of_one_name_are_told_apart_by_kind() {
 }
 
 #[test]
-fn a_call_that_an_http_route_answers_is_told_in_grpc_too() {
+fn errors_of_an_http_route_use_grpc_codes_for_grpc_calls() {
     let slow = Backend::with(|_, _, _| {
         std::thread::park_timeout(Duration::from_secs(2));
         false
     });
-    let nobody = TcpListener::bind("127.0.0.1:0")
+    let unused_address = TcpListener::bind("127.0.0.1:0")
         .unwrap()
         .local_addr()
         .unwrap();
@@ -208,7 +209,7 @@ fn a_call_that_an_http_route_answers_is_told_in_grpc_too() {
     let documents = [
         (Service, "slow", service(&[slow.address])),
         (Service, "none", json!({"endpoints": []})),
-        (Service, "refused", service(&[nobody])),
+        (Service, "refused", service(&[unused_address])),
         (Route, "slow", timed),
         (Route, "none", none),
         (Route, "refused", refused),
@@ -228,16 +229,16 @@ fn a_call_that_an_http_route_answers_is_told_in_grpc_too() {
         ),
     ];
     for (host, code, message) in table {
-        let answer = call(&gateway, host, "/s/M", "application/grpc");
-        assert_eq!(outcome(&answer), (code, message), "{host}");
-        let answer = call(&gateway, host, "/s/M", "application/json");
+        let response = call(&gateway, host, "/s/M", "application/grpc");
+        assert_eq!(outcome(&response), (code, message), "{host}");
+        let response = call(&gateway, host, "/s/M", "application/json");
         assert!(
-            status(&answer) >= 500 && field(&answer, "grpc-status").is_none(),
-            "{host}: {answer}"
+            status(&response) >= 500 && field(&response, "grpc-status").is_none(),
+            "{host}: {response}"
         );
     }
     let large = "POST /s/M HTTP/1.1\r\nHost: none.example\r\nContent-Type: application/grpc\r\nContent-Length: 11\r\n\r\n12345678901";
-    let answer = gateway.ask(large);
-    assert_eq!(outcome(&answer).0, "8");
-    assert_eq!(field(&answer, "connection"), Some("close"));
+    let response = gateway.request(large);
+    assert_eq!(outcome(&response).0, "8");
+    assert_eq!(field(&response, "connection"), Some("close"));
 }

@@ -1,4 +1,4 @@
-//! Calls of a real gRPC client to a real gRPC server, through the gateway.
+//! Tests calls from a real gRPC client to a real gRPC server through the gateway.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -25,7 +25,7 @@ use super::gateway::Gateway;
 use crate::model::Kind::{GrpcRoute, Service};
 use crate::proxy::ListenerOptions;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const LARGE: usize = 4 << 20;
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -43,17 +43,17 @@ fn text(value: impl Into<Bytes>) -> Text {
     }
 }
 
-/// What the server counts.
+/// The server's counters.
 #[derive(Debug, Default)]
 struct Counts {
-    /// Calls that were given up before they were done.
+    /// The number of calls that were cancelled before they finished.
     cancelled: AtomicUsize,
-    /// Messages of the endless stream.
+    /// The number of messages produced by the endless stream.
     streamed: AtomicUsize,
     connections: AtomicUsize,
 }
 
-/// Counts a call as cancelled where it is dropped before its end.
+/// Counts a call as cancelled when it is dropped.
 struct UntilDone<'a>(&'a Counts);
 
 impl Drop for UntilDone<'_> {
@@ -121,12 +121,12 @@ async fn streaming(request: Request<tonic::Streaming<Text>>) -> Result<Response<
     Ok(Response::new(Box::pin(request.into_inner())))
 }
 
-type Answer = http::Response<tonic::body::Body>;
+type GrpcResponse = http::Response<tonic::body::Body>;
 
 async fn serve(
     request: http::Request<Incoming>,
     counts: Arc<Counts>,
-) -> Result<Answer, std::convert::Infallible> {
+) -> Result<GrpcResponse, std::convert::Infallible> {
     let mut grpc = tonic::server::Grpc::new(Codec::default()).max_decoding_message_size(2 * LARGE);
     Ok(match request.uri().path() {
         "/t.Echo/Unary" => {
@@ -152,7 +152,7 @@ async fn serve(
     })
 }
 
-/// Starts the server in the present runtime.
+/// Starts the server on the current runtime.
 async fn start() -> (SocketAddr, Arc<Counts>) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -225,10 +225,10 @@ fn through_gateway<F: Future<Output = ()>>(
             (GrpcRoute, "gone", route("t.Gone", "gone")),
             (GrpcRoute, "empty", route("t.Empty", "empty")),
         ];
-        // Lives until the test is over, whether the test asks it something or not.
+        // Keep the gateway alive until the test ends, even if the test drops its handle.
         let gateway = Rc::new(Gateway::start(ListenerOptions::default(), &documents));
         let client = client(&gateway).await;
-        tokio::time::timeout(PATIENCE, test(Rc::clone(&gateway), client, counts)).await.expect("it hangs");
+        tokio::time::timeout(TIMEOUT, test(Rc::clone(&gateway), client, counts)).await.expect("it hangs");
     });
 }
 
@@ -253,10 +253,10 @@ pub(super) fn unary_calls_carry_metadata_both_ways() {
         request
             .metadata_mut()
             .insert_bin("x-asked-bin", MetadataValue::from_bytes(b"\0\xff"));
-        let answer = call(&mut client, UNARY, request).await.unwrap();
-        assert_eq!(answer.metadata().get("x-answered").unwrap(), "7");
+        let response = call(&mut client, UNARY, request).await.unwrap();
+        assert_eq!(response.metadata().get("x-answered").unwrap(), "7");
         assert_eq!(
-            answer
+            response
                 .metadata()
                 .get_bin("x-answered-bin")
                 .unwrap()
@@ -264,7 +264,7 @@ pub(super) fn unary_calls_carry_metadata_both_ways() {
                 .unwrap(),
             &b"\0\xff"[..]
         );
-        assert_eq!(answer.into_inner(), text("hello"));
+        assert_eq!(response.into_inner(), text("hello"));
     });
 }
 
@@ -302,10 +302,10 @@ let (shadow, shadowed) = start().await;
 pub(super) fn messages_may_be_large() {
     through_gateway(|_gateway, mut client, _| async move {
         let large: Vec<u8> = (0..LARGE).map(|at| (at % 251) as u8).collect();
-        let answer = call(&mut client, UNARY, Request::new(text(large.clone())))
+        let response = call(&mut client, UNARY, Request::new(text(large.clone())))
             .await
             .unwrap();
-        assert!(answer.into_inner().value == large, "the message changed");
+        assert!(response.into_inner().value == large, "the message changed");
     });
 }
 
@@ -316,10 +316,10 @@ pub(super) fn a_hundred_calls_share_a_connection() {
         for number in 0..100_u8 {
             let mut client = client.clone();
             calls.spawn(async move {
-                let answer = call(&mut client, UNARY, Request::new(text(vec![number; 1000])))
+                let response = call(&mut client, UNARY, Request::new(text(vec![number; 1000])))
                     .await
                     .unwrap();
-                assert_eq!(answer.into_inner(), text(vec![number; 1000]));
+                assert_eq!(response.into_inner(), text(vec![number; 1000]));
             });
         }
         assert_eq!(calls.join_all().await.len(), 100);
@@ -328,14 +328,14 @@ pub(super) fn a_hundred_calls_share_a_connection() {
 }
 
 #[test]
-pub(super) fn streams_flow_each_way_and_both_at_once() {
+pub(super) fn streams_flow_in_each_direction_and_in_both() {
     through_gateway(|_gateway, mut client, _| async move {
         let path = PathAndQuery::from_static("/t.Echo/ServerStreaming");
-        let answer = client
+        let response = client
             .server_streaming(Request::new(text("ten")), path, Codec::default())
             .await
             .unwrap();
-        let all: Vec<Text> = answer.into_inner().map(Result::unwrap).collect().await;
+        let all: Vec<Text> = response.into_inner().map(Result::unwrap).collect().await;
         assert_eq!(
             all,
             (0..10_u8)
@@ -346,18 +346,18 @@ pub(super) fn streams_flow_each_way_and_both_at_once() {
         client.ready().await.unwrap();
         let path = PathAndQuery::from_static("/t.Echo/ClientStreaming");
         let sent = tokio_stream::iter(["a", "b", "c"].map(text));
-        let answer = client
+        let response = client
             .client_streaming(Request::new(sent), path, Codec::default())
             .await
             .unwrap();
-        assert_eq!(answer.into_inner(), text("abc"));
+        assert_eq!(response.into_inner(), text("abc"));
 
-        // Each is answered before the next is sent.
+        // Each message is echoed before the next is sent.
         client.ready().await.unwrap();
         let (send, sent) = mpsc::channel(1);
         let path = PathAndQuery::from_static("/t.Echo/Streaming");
         send.send(text("0")).await.unwrap();
-        let answer = client
+        let response = client
             .streaming(
                 Request::new(ReceiverStream::new(sent)),
                 path,
@@ -365,17 +365,17 @@ pub(super) fn streams_flow_each_way_and_both_at_once() {
             )
             .await
             .unwrap();
-        let mut answers = answer.into_inner();
+        let mut responses = response.into_inner();
         for number in 1..20 {
             assert_eq!(
-                answers.message().await.unwrap(),
+                responses.message().await.unwrap(),
                 Some(text((number - 1).to_string()))
             );
             send.send(text(number.to_string())).await.unwrap();
         }
         drop(send);
-        assert_eq!(answers.message().await.unwrap(), Some(text("19")));
-        assert_eq!(answers.message().await.unwrap(), None);
+        assert_eq!(responses.message().await.unwrap(), Some(text("19")));
+        assert_eq!(responses.message().await.unwrap(), None);
     });
 }
 
@@ -385,9 +385,9 @@ pub(super) fn errors_arrive_with_their_details() {
         let error = call(&mut client, UNARY, Request::new(text("fail")))
             .await
             .unwrap_err();
-        let told = (error.code(), error.message(), error.details());
+        let actual = (error.code(), error.message(), error.details());
         assert_eq!(
-            told,
+            actual,
             (
                 Code::FailedPrecondition,
                 "not \u{e9} 100%",
@@ -423,7 +423,7 @@ pub(super) fn errors_arrive_with_their_details() {
 #[test]
 pub(super) fn a_deadline_ends_the_call_at_the_gateway() {
     through_gateway(|gateway, _client, counts| async move {
-        // By hand, for tonic's client has a clock of its own for the field.
+        // Build the call by hand, because tonic's client would enforce `grpc-timeout` itself.
         let stream = tokio::net::TcpStream::connect(gateway.address)
             .await
             .unwrap();
@@ -440,21 +440,21 @@ pub(super) fn a_deadline_ends_the_call_at_the_gateway() {
             .header("grpc-timeout", "200m")
             .body(http_body_util::Full::new(bytes::Bytes::from(message)))
             .unwrap();
-        let answer = sender.send_request(request).await.unwrap();
-        let told = |name: &str| {
-            answer
+        let response = sender.send_request(request).await.unwrap();
+        let header = |name: &str| {
+            response
                 .headers()
                 .get(name)
                 .map(|value| value.to_str().unwrap().to_owned())
         };
         assert_eq!(
-            (answer.status().as_u16(), told("grpc-status").as_deref()),
+            (response.status().as_u16(), header("grpc-status").as_deref()),
             (200, Some("4")),
-            "{answer:?}"
+            "{response:?}"
         );
         assert!(
-            told("proxy-status").is_some(),
-            "not of the gateway: {answer:?}"
+            header("proxy-status").is_some(),
+            "not of the gateway: {response:?}"
         );
         until("the end of the backend's call", || {
             counts.cancelled.load(Ordering::SeqCst) == 1
@@ -496,21 +496,22 @@ pub(super) fn the_backend_sees_that_the_client_cancels() {
 pub(super) fn an_endless_stream_waits_for_its_reader() {
     through_gateway(|gateway, mut client, counts| async move {
         let path = PathAndQuery::from_static("/t.Echo/ServerStreaming");
-        let answer = client
+        let response = client
             .server_streaming(Request::new(text("endless")), path, Codec::default())
             .await
             .unwrap();
-        let mut answers = answer.into_inner();
-        answers.message().await.unwrap().unwrap();
+        let mut responses = response.into_inner();
+        responses.message().await.unwrap().unwrap();
         let streamed = || counts.streamed.load(Ordering::SeqCst);
         let mut waiting = 0;
         while waiting != streamed() {
             waiting = streamed();
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
-        // The windows and buffers of client, gateway and server: each is some hundred KiB at most, but for the server's own (hyper: 400 KiB).
+        // Only the windows and buffers of the client, gateway and server may fill. Each is at most
+        // a few hundred KiB (400 KiB in hyper's server).
         assert!(waiting * 16 * 1024 <= 8 << 20, "{waiting} messages wait");
-        drop(answers);
+        drop(responses);
         until("the end of the exchange", || {
             gateway.metrics.requests_active.get() == 0
         })

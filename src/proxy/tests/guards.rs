@@ -21,7 +21,7 @@ fn last_request(backend: &Backend) -> String {
 
 #[test]
 fn an_ambiguous_path_gets_400_and_other_paths_stay_as_written() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let rules = [rule("/", json!([])), rule("/admin", policy("login", true))];
     let documents = [
         (Service, "s", service(&[backend.address])),
@@ -39,7 +39,7 @@ fn an_ambiguous_path_gets_400_and_other_paths_stay_as_written() {
     assert_eq!(status(&gateway.get("/admin//X;y")), 401);
     assert!(backend.seen().is_empty());
     let request = "GET //Shop;v=1/ HTTP/1.1\r\nHost: a\r\nX-Original-URL: /admin\r\nX_Rewrite_URL: /admin\r\n\r\n";
-    assert_eq!(status(&gateway.ask(request)), 200);
+    assert_eq!(status(&gateway.request(request)), 200);
     let seen = last_request(&backend);
     assert!(
         seen.starts_with("GET //Shop;v=1/ ") && !seen.contains("admin"),
@@ -49,8 +49,8 @@ fn an_ambiguous_path_gets_400_and_other_paths_stay_as_written() {
 
 #[test]
 fn an_authorization_service_gets_the_request_that_was_routed() {
-    let auth = Backend::answering(OK);
-    let backend = Backend::answering(OK);
+    let auth = Backend::responding(OK);
+    let backend = Backend::responding(OK);
     let documents = [
         (Service, "s", service(&[backend.address])),
         (Service, "auth", service(&[auth.address])),
@@ -80,11 +80,11 @@ fn an_authorization_service_gets_the_request_that_was_routed() {
     let request = format!(
         "POST /x?y HTTP/1.1\r\nHost: admin.test\r\nX-Forwarded-Proto: https\r\n{forged}\r\n"
     );
-    assert_eq!(status(&gateway.ask(&request)), 200);
-    let asked = last_request(&auth);
-    assert!(!asked.contains("public"), "{asked}");
+    assert_eq!(status(&gateway.request(&request)), 200);
+    let auth_request = last_request(&auth);
+    assert!(!auth_request.contains("public"), "{auth_request}");
     let described = ["method", "proto", "host", "uri"]
-        .map(|part| field(&asked, &format!("x-forwarded-{part}")).unwrap());
+        .map(|part| field(&auth_request, &format!("x-forwarded-{part}")).unwrap());
     assert_eq!(described, ["POST", "https", "admin.test", "/x?y"]);
     assert_eq!(
         field(&last_request(&backend), "x-http-method-override"),
@@ -95,8 +95,8 @@ fn an_authorization_service_gets_the_request_that_was_routed() {
 #[test]
 fn identity_headers_are_removed_on_every_way_to_the_service() {
     let auth =
-        Backend::answering("HTTP/1.1 200 OK\r\nRemote-User: ada\r\nContent-Length: 0\r\n\r\n");
-    let backend = Backend::answering(OK);
+        Backend::responding("HTTP/1.1 200 OK\r\nRemote-User: ada\r\nContent-Length: 0\r\n\r\n");
+    let backend = Backend::responding(OK);
     let mut gateway = asking(
         &auth,
         &backend,
@@ -117,7 +117,7 @@ fn identity_headers_are_removed_on_every_way_to_the_service() {
     ] {
         let forged = "Remote-User: root\r\nRemote_User: root\r\nAuthorization: Bearer own\r\n";
         assert_eq!(
-            status(&gateway.ask(&format!("GET {path} HTTP/1.1\r\nHost: a\r\n{forged}\r\n"))),
+            status(&gateway.request(&format!("GET {path} HTTP/1.1\r\nHost: a\r\n{forged}\r\n"))),
             200
         );
         let seen = last_request(&backend);
@@ -132,24 +132,27 @@ fn identity_headers_are_removed_on_every_way_to_the_service() {
 
 #[test]
 fn an_authorization_service_sees_the_headers_that_it_replaces() {
-    let auth = Backend::answering(
+    let auth = Backend::responding(
         "HTTP/1.1 200 OK\r\nAuthorization: Bearer inner\r\nContent-Length: 0\r\n\r\n",
     );
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let gateway = asking(
         &auth,
         &backend,
         json!({"http": {"allowedResponseHeaders": ["Authorization", "X-Token"]}}),
     );
     assert_eq!(
-        status(&gateway.ask(
+        status(&gateway.request(
             "GET / HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer outer\r\nX-Token: outer\r\n\r\n"
         )),
         200
     );
-    let asked = last_request(&auth);
+    let auth_request = last_request(&auth);
     assert_eq!(
-        (field(&asked, "authorization"), field(&asked, "x-token")),
+        (
+            field(&auth_request, "authorization"),
+            field(&auth_request, "x-token")
+        ),
         (Some("Bearer outer"), Some("outer"))
     );
     let seen = last_request(&backend);
@@ -161,7 +164,7 @@ fn an_authorization_service_sees_the_headers_that_it_replaces() {
 
 #[test]
 fn a_preflight_finds_the_rule_of_the_request_that_it_announces() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let with = |path: &str, mut conditions: Value, filters: Value| {
         conditions["path"] = json!({"value": path});
         json!({"matches": [conditions], "filters": filters, "backendRefs": [{"name": "s"}]})
@@ -209,7 +212,7 @@ fn a_preflight_finds_the_rule_of_the_request_that_it_announces() {
         let announced = format!(
             "Access-Control-Request-Method: {method}\r\nAccess-Control-Request-Headers: {headers}\r\n"
         );
-        let response = gateway.ask(&format!(
+        let response = gateway.request(&format!(
             "OPTIONS {path} HTTP/1.1\r\nHost: a\r\nOrigin: https://app.test\r\n{announced}\r\n"
         ));
         assert_eq!(status(&response), expected, "{path} {method} {headers}");

@@ -1,4 +1,4 @@
-//! Endpoints that fail requests or checks, and come back.
+//! Tests endpoints that fail requests or checks, and then recover.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ fn gateway(backends: &[&Backend], health_check: Value) -> Gateway {
     )
 }
 
-/// Requests of clients, without checks.
+/// Returns the client requests that `backend` received, without health checks.
 fn requests(backend: &Backend) -> Vec<Seen> {
     backend
         .seen()
@@ -36,7 +36,7 @@ fn requests(backend: &Backend) -> Vec<Seen> {
         .collect()
 }
 
-/// A backend that answers checks with this status, and everything else with 200.
+/// Starts a backend that returns the status in `health` for checks, and 200 otherwise.
 fn checked(health: &Arc<AtomicU16>) -> Backend {
     let health = Arc::clone(health);
     Backend::with(move |_, seen, stream| {
@@ -52,15 +52,15 @@ fn checked(health: &Arc<AtomicU16>) -> Backend {
 }
 
 #[test]
-fn an_endpoint_that_closes_connections_is_ejected_after_five_errors_and_comes_back() {
+fn an_endpoint_that_closes_connections_is_ejected_after_five_errors_and_recovers() {
     let is_broken = Arc::new(AtomicBool::new(true));
     let broken = Arc::clone(&is_broken);
     let flaky = Backend::with(move |_, _, stream| {
         !broken.load(Ordering::SeqCst) && stream.write_all(OK.as_bytes()).is_ok()
     });
-    let good = Backend::answering(OK);
+    let good = Backend::responding(OK);
     let lasting = gateway(&[&flaky, &good], json!({"passive": {"ejectFor": "5m"}}));
-    let statuses: Vec<u16> = (0..40).map(|_| status(&lasting.ask(POST))).collect();
+    let statuses: Vec<u16> = (0..40).map(|_| status(&lasting.request(POST))).collect();
     assert_eq!(
         statuses.iter().filter(|status| **status == 502).count(),
         5,
@@ -70,12 +70,14 @@ fn an_endpoint_that_closes_connections_is_ejected_after_five_errors_and_comes_ba
 
     let brief = gateway(&[&flaky, &good], json!({"passive": {"ejectFor": "300ms"}}));
     assert_eq!(
-        (0..10).filter(|_| status(&brief.ask(POST)) == 502).count(),
+        (0..10)
+            .filter(|_| status(&brief.request(POST)) == 502)
+            .count(),
         5
     );
     is_broken.store(false, Ordering::SeqCst);
     wait_for("the endpoint gets requests again", || {
-        brief.ask(POST);
+        brief.request(POST);
         requests(&flaky).len() > 11
     });
 }
@@ -87,20 +89,20 @@ fn statuses_eject_only_if_the_service_says_so_and_never_the_last_endpoint() {
         (json!({}), 20),
         (json!({"passive": {"consecutiveErrors": 3}}), 3),
     ] {
-        let busy = Backend::answering(BUSY);
-        let good = Backend::answering(OK);
+        let busy = Backend::responding(BUSY);
+        let good = Backend::responding(OK);
         let gateway = gateway(&[&busy, &good], policy);
         let failed = (0..40)
-            .filter(|_| status(&gateway.ask(POST)) == 503)
+            .filter(|_| status(&gateway.request(POST)) == 503)
             .count();
         assert_eq!(failed, expected);
     }
-    let busy = [Backend::answering(BUSY), Backend::answering(BUSY)];
+    let busy = [Backend::responding(BUSY), Backend::responding(BUSY)];
     let gateway = gateway(
         &[&busy[0], &busy[1]],
         json!({"passive": {"consecutiveErrors": 1, "maxEjectedPercent": 100}}),
     );
-    (0..10).for_each(|_| assert_eq!(status(&gateway.ask(POST)), 503));
+    (0..10).for_each(|_| assert_eq!(status(&gateway.request(POST)), 503));
     assert_eq!(requests(&busy[0]).len() + requests(&busy[1]).len(), 10);
 }
 
@@ -111,24 +113,24 @@ fn endpoints_that_fail_their_checks_get_no_requests() {
     let active =
         json!({"path": "/healthz", "interval": "100ms", "unhealthyAfter": 1, "healthyAfter": 1});
     let mut gateway = gateway(&[&backends[0], &backends[1]], json!({"active": active}));
-    let answered_by = |gateway: &Gateway| {
+    let served_by = |gateway: &Gateway| {
         let before = backends.each_ref().map(|backend| requests(backend).len());
         let statuses: Vec<u16> = (0..8).map(|_| status(&gateway.get("/"))).collect();
         let after = backends.each_ref().map(|backend| requests(backend).len());
         (statuses, [after[0] - before[0], after[1] - before[1]])
     };
     wait_for("only the healthy one gets requests", || {
-        answered_by(&gateway) == (vec![200; 8], [8, 0])
+        served_by(&gateway) == (vec![200; 8], [8, 0])
     });
     health[1].store(200, Ordering::SeqCst);
     wait_for("both get requests", || {
-        answered_by(&gateway) == (vec![200; 8], [4, 4])
+        served_by(&gateway) == (vec![200; 8], [4, 4])
     });
     health
         .iter()
         .for_each(|health| health.store(503, Ordering::SeqCst));
     wait_for("none gets requests", || {
-        answered_by(&gateway) == (vec![503; 8], [0, 0])
+        served_by(&gateway) == (vec![503; 8], [0, 0])
     });
     assert!(
         gateway
@@ -136,26 +138,26 @@ fn endpoints_that_fail_their_checks_get_no_requests() {
             .contains("service s has no healthy endpoint")
     );
 
-    // Health stays when the service changes in other fields.
+    // Health survives changes to other fields of the service.
     let mut spec = service(&backends.each_ref().map(|backend| backend.address));
     spec["healthCheck"] = json!({"active": active});
     spec["connectTimeout"] = json!("2s");
     gateway.put(&[(Service, "s", spec.clone())]);
-    assert_eq!(answered_by(&gateway), (vec![503; 8], [0, 0]));
-    // Too few are healthy to believe it.
+    assert_eq!(served_by(&gateway), (vec![503; 8], [0, 0]));
+    // Below the panic threshold, unhealthy endpoints get requests too.
     spec["healthCheck"]["panicPercent"] = json!(50);
     gateway.put(&[(Service, "s", spec.clone())]);
-    assert_eq!(answered_by(&gateway), (vec![200; 8], [4, 4]));
-    // Without checks nobody is unhealthy.
+    assert_eq!(served_by(&gateway), (vec![200; 8], [4, 4]));
+    // Without checks no endpoint is unhealthy.
     spec["healthCheck"] = json!({});
     gateway.put(&[(Service, "s", spec)]);
     wait_for("both get requests", || {
-        answered_by(&gateway) == (vec![200; 8], [4, 4])
+        served_by(&gateway) == (vec![200; 8], [4, 4])
     });
 }
 
 #[test]
-fn a_grpc_server_says_whether_it_serves() {
+fn a_grpc_check_follows_the_serving_status() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let (reporter, health_service) = tonic_health::server::health_reporter();
     let set = |status| runtime.block_on(reporter.set_service_status("orders", status));
@@ -203,14 +205,14 @@ fn the_statuses_that_eject_are_configurable() {
         (json!([]), 503, 20),
     ] {
         let failing =
-            Backend::answering(&format!("HTTP/1.1 {code} X\r\nContent-Length: 0\r\n\r\n"));
+            Backend::responding(&format!("HTTP/1.1 {code} X\r\nContent-Length: 0\r\n\r\n"));
         let gateway = gateway(
-            &[&failing, &Backend::answering(OK)],
+            &[&failing, &Backend::responding(OK)],
             json!({"passive": {"statuses": statuses}}),
         );
         assert_eq!(
             (0..40)
-                .filter(|_| status(&gateway.ask(POST)) == code)
+                .filter(|_| status(&gateway.request(POST)) == code)
                 .count(),
             expected,
             "{statuses}"
@@ -220,7 +222,7 @@ fn the_statuses_that_eject_are_configurable() {
 
 #[test]
 fn an_http_check_sends_its_headers() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let headers = [
         ("authorization", "Bearer t"),
         ("user-agent", "probe"),

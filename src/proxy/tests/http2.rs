@@ -1,4 +1,4 @@
-//! HTTP/2 on either side, by hyper's client and server.
+//! Tests HTTP/2 on both sides of the gateway, with hyper's client and server.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -16,10 +16,7 @@ use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc};
 
-use super::frames::{
-    ACK, DATA, END, END_HEADERS, GOAWAY, HEADERS, Outcome, PING, RST_STREAM, Wire, block, frame,
-    get as get_head, head,
-};
+use super::frames::{DATA, END, END_HEADERS, HEADERS, Outcome, Wire, block, frame, head};
 use super::gateway::{
     Backend, Gateway, OK, field, read_until, route_to, service, status, wait_for,
 };
@@ -29,7 +26,7 @@ use crate::proxy::ListenerOptions;
 
 pub(super) type Sent = BoxBody<Bytes, Infallible>;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -37,7 +34,7 @@ pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
         .build()
         .unwrap();
     runtime.block_on(async {
-        tokio::time::timeout(PATIENCE, future)
+        tokio::time::timeout(TIMEOUT, future)
             .await
             .expect("it hangs")
     })
@@ -64,39 +61,39 @@ pub(super) fn get(path: &str) -> Request<Sent> {
         .unwrap()
 }
 
-/// A service whose endpoints speak HTTP/2.
+/// Builds a service spec whose endpoints speak HTTP/2.
 pub(super) fn h2c(addresses: &[SocketAddr]) -> serde_json::Value {
     let mut spec = service(addresses);
     spec["protocol"] = json!("h2c");
     spec
 }
 
-/// There is nothing whose length it could be (RFC 9110 8.6): a client of HTTP/2 takes such an answer for malformed.
+/// A 204 response must not have a length (RFC 9110 8.6). An HTTP/2 client treats one as malformed.
 #[test]
-fn an_answer_without_content_says_no_length() {
-    let backend = Backend::answering("HTTP/1.1 204 No Content\r\nContent-Length: 4\r\n\r\n");
+fn a_204_response_has_no_content_length() {
+    let backend = Backend::responding("HTTP/1.1 204 No Content\r\nContent-Length: 4\r\n\r\n");
     let gateway = Gateway::to(&backend);
     block_on(async {
-        let answer = connect(gateway.address)
+        let response = connect(gateway.address)
             .await
             .send_request(get("/"))
             .await
             .unwrap();
         assert_eq!(
-            (answer.status(), answer.headers().get("content-length")),
+            (response.status(), response.headers().get("content-length")),
             (StatusCode::NO_CONTENT, None)
         );
-        assert_eq!(answer.into_body().collect().await.unwrap().to_bytes(), "");
+        assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "");
     });
-    let answer = gateway.get("/");
+    let response = gateway.get("/");
     assert_eq!(
-        (status(&answer), field(&answer, "content-length")),
+        (status(&response), field(&response, "content-length")),
         (204, None),
-        "{answer}"
+        "{response}"
     );
 }
 
-/// What a backend saw of a request, once it was through.
+/// A complete request that a backend received.
 #[derive(Debug)]
 struct Seen {
     head: http::request::Parts,
@@ -104,7 +101,7 @@ struct Seen {
     trailers: Option<HeaderMap>,
 }
 
-/// A backend that speaks HTTP/2 and answers with the body that it got, and trailers.
+/// An HTTP/2 backend that echoes the request body and adds trailers.
 pub(super) struct Echo {
     pub(super) address: SocketAddr,
     seen: Arc<Mutex<Vec<Seen>>>,
@@ -186,7 +183,7 @@ async fn echo(
 }
 
 #[test]
-pub(super) fn many_streams_of_one_connection_are_answered() {
+pub(super) fn many_streams_of_one_connection_are_served() {
     let backend = Backend::with(|_, request, stream| {
         use std::io::Write;
         let path = request.bytes.split(' ').nth(1).unwrap();
@@ -206,23 +203,26 @@ pub(super) fn many_streams_of_one_connection_are_answered() {
     );
     block_on(async {
         let sender = connect(gateway.address).await;
-        let mut asked = tokio::task::JoinSet::new();
+        let mut pending = tokio::task::JoinSet::new();
         for number in 0..300 {
             let mut sender = sender.clone();
-            asked.spawn(async move {
+            pending.spawn(async move {
                 let path = format!("/{number}");
-                let answer = sender.send_request(get(&path)).await.unwrap();
-                let told = (
-                    answer.status(),
-                    answer.version(),
-                    answer.headers().get("connection").cloned(),
+                let response = sender.send_request(get(&path)).await.unwrap();
+                let actual = (
+                    response.status(),
+                    response.version(),
+                    response.headers().get("connection").cloned(),
                 );
-                assert_eq!(told, (StatusCode::OK, Version::HTTP_2, None));
-                assert!(answer.headers().contains_key("raftgate-revision"));
-                assert_eq!(answer.into_body().collect().await.unwrap().to_bytes(), path);
+                assert_eq!(actual, (StatusCode::OK, Version::HTTP_2, None));
+                assert!(response.headers().contains_key("raftgate-revision"));
+                assert_eq!(
+                    response.into_body().collect().await.unwrap().to_bytes(),
+                    path
+                );
             });
         }
-        assert_eq!(asked.join_all().await.len(), 300);
+        assert_eq!(pending.join_all().await.len(), 300);
     });
     wait_for("the end of the connection", || {
         gateway.metrics.downstream_connections.get() == 0
@@ -233,8 +233,8 @@ pub(super) fn many_streams_of_one_connection_are_answered() {
 }
 
 #[test]
-fn a_backend_of_http1_gets_what_http2_said() {
-    let backend = Backend::answering(OK);
+fn an_http2_request_is_translated_for_an_http1_backend() {
+    let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
     block_on(async {
         let mut sender = connect(gateway.address).await;
@@ -272,8 +272,8 @@ fn a_backend_of_http1_gets_what_http2_said() {
 }
 
 #[test]
-pub(super) fn refusals_are_told_over_http2_too() {
-    let backend = Backend::answering(OK);
+pub(super) fn requests_are_refused_over_http2_too() {
+    let backend = Backend::responding(OK);
     let documents = [
         (Service, "s", service(&[backend.address])),
         (
@@ -324,28 +324,28 @@ pub(super) fn refusals_are_told_over_http2_too() {
     block_on(async {
         let mut sender = connect(gateway.address).await;
         for (request, expected) in table {
-            let asked = format!(
+            let label = format!(
                 "{} {} {:?}",
                 request.method(),
                 request.uri(),
                 request.headers()
             );
-            let answer = sender.send_request(request).await.unwrap();
-            assert_eq!(answer.status(), expected, "{asked}");
+            let response = sender.send_request(request).await.unwrap();
+            assert_eq!(response.status(), expected, "{label}");
             if expected != 200 {
                 assert_eq!(
-                    answer.headers()["content-type"],
+                    response.headers()["content-type"],
                     "application/problem+json",
-                    "{asked}"
+                    "{label}"
                 );
-                assert!(answer.headers().contains_key("proxy-status"), "{asked}");
+                assert!(response.headers().contains_key("proxy-status"), "{label}");
             }
         }
     });
     assert_eq!(backend.seen().len(), 4);
 }
 
-/// A POST whose client waits to be asked for its three bytes.
+/// The headers of a POST whose client waits for `100 Continue` before sending three bytes.
 pub(super) const EXPECTANT: [(&str, &str); 6] = [
     (":method", "POST"),
     (":scheme", "http"),
@@ -355,7 +355,7 @@ pub(super) const EXPECTANT: [(&str, &str); 6] = [
     ("content-length", "3"),
 ];
 
-/// The status of the next head, and whether it is all of the answer.
+/// Returns the status of the next HEADERS frame, and whether it ends the stream.
 pub(super) fn next_head(wire: &mut Wire) -> (u16, bool) {
     loop {
         let frame = wire.frame().expect("no head came");
@@ -366,14 +366,14 @@ pub(super) fn next_head(wire: &mut Wire) -> (u16, bool) {
 }
 
 #[test]
-pub(super) fn a_client_is_asked_for_its_body_once_the_backend_asks() {
-    let (told, events) = std::sync::mpsc::channel();
-    let backend = Backend::asking(told.clone());
+pub(super) fn a_client_gets_100_continue_when_the_backend_sends_it() {
+    let (reporter, events) = std::sync::mpsc::channel();
+    let backend = Backend::asking(reporter.clone());
     let gateway = Gateway::to(&backend);
     let mut wire = Wire::open(gateway.address);
     wire.send(&head(1, false, &EXPECTANT));
     assert_eq!(next_head(&mut wire), (100, false));
-    told.send("client is asked").unwrap();
+    reporter.send("client is asked").unwrap();
     wire.send(&frame(DATA, END, 1, b"abc"));
     assert_eq!(next_head(&mut wire), (200, false));
     assert_eq!(
@@ -387,9 +387,9 @@ pub(super) fn a_client_is_asked_for_its_body_once_the_backend_asks() {
 }
 
 #[test]
-fn a_client_is_asked_for_its_body_where_the_backend_says_nothing_and_not_where_it_answers() {
+fn a_client_gets_100_continue_if_the_backend_is_silent_but_not_if_it_responds() {
     let echo = Echo::start();
-    let silent = Backend::answering(OK);
+    let silent = Backend::responding(OK);
     let refusing = Backend::raw(|mut stream| {
         read_until(&mut stream, &mut Vec::new(), "\r\n\r\n");
         std::io::Write::write_all(
@@ -421,7 +421,7 @@ fn a_client_is_asked_for_its_body_where_the_backend_says_nothing_and_not_where_i
 }
 
 #[test]
-fn the_gateways_own_answer_to_head_has_no_body() {
+fn the_gateways_own_response_to_head_has_no_body() {
     let gateway = Gateway::start(ListenerOptions::default(), &[]);
     let mut wire = Wire::open(gateway.address);
     let fields = [
@@ -444,14 +444,14 @@ pub(super) fn a_service_may_speak_http2() {
             (Route, "r", route_to("s")),
         ],
     );
-    // From HTTP/1.1: the length, the fields and the trailers are carried over.
-    let answer = gateway.ask(
+    // From an HTTP/1.1 client, the length, headers and trailers are carried over.
+    let response = gateway.request(
         "POST /x?y=1 HTTP/1.1\r\nHost: A.example:81\r\nTE: trailers\r\nConnection: TE, keep-alive\r\nContent-Length: 5\r\n\r\nhello",
     );
-    assert_eq!(status(&answer), 200, "{answer}");
+    assert_eq!(status(&response), 200, "{response}");
     assert!(
-        answer.contains("\r\n5\r\nhello\r\n0\r\nx-sum: 7\r\n"),
-        "{answer}"
+        response.contains("\r\n5\r\nhello\r\n0\r\nx-sum: 7\r\n"),
+        "{response}"
     );
     let seen = backend.last();
     let target = format!("{}://A.example:81/x?y=1", tls_front::scheme());
@@ -468,19 +468,19 @@ pub(super) fn a_service_may_speak_http2() {
         (None, &HeaderValue::from_static("trailers"))
     );
 
-    // From HTTP/2, both ways, one connection for all.
+    // With HTTP/2 on both sides, all requests share one connection.
     block_on(async {
         let sender = connect(gateway.address).await;
-        let mut asked = tokio::task::JoinSet::new();
+        let mut pending = tokio::task::JoinSet::new();
         for number in 0..50 {
             let mut sender = sender.clone();
-            asked.spawn(async move {
+            pending.spawn(async move {
                 let sent = vec![number; 100_000];
                 let request = Request::post("http://a.example/")
                     .version(Version::HTTP_2)
                     .body(body(sent.clone()))
                     .unwrap();
-                let answer = sender
+                let response = sender
                     .send_request(request)
                     .await
                     .unwrap()
@@ -488,17 +488,17 @@ pub(super) fn a_service_may_speak_http2() {
                     .collect()
                     .await
                     .unwrap();
-                assert_eq!(answer.trailers().unwrap()["x-sum"], "7");
-                assert_eq!(answer.to_bytes(), sent);
+                assert_eq!(response.trailers().unwrap()["x-sum"], "7");
+                assert_eq!(response.to_bytes(), sent);
             });
         }
-        assert_eq!(asked.join_all().await.len(), 50);
+        assert_eq!(pending.join_all().await.len(), 50);
     });
     assert_eq!(*backend.connections.lock().unwrap(), 1);
 }
 
 #[test]
-fn of_a_requests_trailers_those_pass_that_are_announced() {
+fn only_announced_request_trailers_are_forwarded() {
     let backend = Echo::start();
     let gateway = Gateway::start(
         ListenerOptions::default(),
@@ -535,19 +535,20 @@ fn of_a_requests_trailers_those_pass_that_are_announced() {
             .collect::<Vec<String>>()
     };
     assert_eq!(names(), ["x-t"]);
-    // What concerns a connection, or is the gateway's to say, is none, though the client announces it; h2 would not send the first.
+    // Hop-by-hop and gateway-controlled headers are dropped even if announced as trailers. h2 would
+    // refuse to send the first.
     for (name, content_type) in [
         ("Keep-Alive", "text/plain"),
         ("X-Forwarded-For", "text/plain"),
         ("X-Forwarded-Client-Cert", "application/grpc"),
     ] {
-        let answer = gateway.ask(&format!(
+        let response = gateway.request(&format!(
             "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: {content_type}\r\nTransfer-Encoding: chunked\r\nTrailer: {name}\r\n\r\n3\r\nabc\r\n0\r\n{name}: forged\r\n\r\n"
         ));
         assert_eq!(
-            (status(&answer), names()),
+            (status(&response), names()),
             (200, vec![]),
-            "{name}: {answer}"
+            "{name}: {response}"
         );
     }
 }
@@ -564,7 +565,7 @@ pub(super) fn a_connection_that_ended_is_replaced() {
     );
     assert_eq!(status(&gateway.get("/")), 200);
     let address = backend.address;
-    // Its connections end, and its port is free for another.
+    // This closes the backend's connections and frees its port.
     drop(backend.runtime);
     assert_eq!(status(&gateway.get("/")), 502);
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -629,12 +630,12 @@ pub(super) fn streams_past_the_limit_of_the_backend_get_another_connection() {
     );
     block_on(async {
         let sender = connect(gateway.address).await;
-        // The settings of the first connection are known once something was answered.
+        // After one response, the settings of the first connection are known.
         sender.clone().send_request(get("/")).await.unwrap();
-        let mut asked = tokio::task::JoinSet::new();
+        let mut pending = tokio::task::JoinSet::new();
         for _ in 0..5 {
             let mut sender = sender.clone();
-            asked.spawn(async move { sender.send_request(get("/held")).await.unwrap().status() });
+            pending.spawn(async move { sender.send_request(get("/held")).await.unwrap().status() });
         }
         let mut held = Vec::new();
         for _ in 0..5 {
@@ -645,226 +646,7 @@ pub(super) fn streams_past_the_limit_of_the_backend_get_another_connection() {
         for _ in 0..5 {
             release.notify_one();
         }
-        let answers = asked.join_all().await;
-        assert!(answers.len() == 5 && answers.iter().all(|status| *status == StatusCode::OK));
+        let responses = pending.join_all().await;
+        assert!(responses.len() == 5 && responses.iter().all(|status| *status == StatusCode::OK));
     });
-}
-
-#[test]
-pub(super) fn a_stream_that_is_reset_resets_the_request_to_the_backend() {
-    let backend = Backend::raw(|stream| {
-        // Reads until the gateway gives up, and answers nothing.
-        let mut stream = stream;
-        std::io::copy(&mut stream, &mut std::io::sink()).ok();
-    });
-    let gateway = Gateway::to(&backend);
-    block_on(async {
-        let mut sender = connect(gateway.address).await;
-        let asked = tokio::time::timeout(Duration::from_millis(200), sender.send_request(get("/")));
-        assert!(asked.await.is_err(), "there is nobody to answer");
-        while gateway.metrics.requests_active.get() > 0 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    });
-}
-
-#[test]
-pub(super) fn a_stream_that_stands_still_is_told_and_the_others_go_on() {
-    let echo = Echo::start();
-    let backend = Backend::answering(OK);
-    let documents = [
-        (Service, "s", service(&[backend.address])),
-        (Service, "stuck", h2c(&[echo.address])),
-        (Route, "r", route_to("s")),
-        (
-            Route,
-            "never",
-            json!({"rules": [{"matches": [{"path": {"type": "PathPrefix", "value": "/never"}}], "backendRefs": [{"name": "stuck"}]}]}),
-        ),
-    ];
-    let options = ListenerOptions {
-        stream_idle_timeout: Duration::from_millis(300),
-        ..ListenerOptions::default()
-    };
-    let gateway = Gateway::start(options, &documents);
-    block_on(async {
-        let sender = connect(gateway.address).await;
-        let mut stuck = sender.clone();
-        let waiting =
-            tokio::spawn(async move { stuck.send_request(get("/never")).await.unwrap().status() });
-        let mut others = sender.clone();
-        while !waiting.is_finished() {
-            assert_eq!(
-                others.send_request(get("/")).await.unwrap().status(),
-                StatusCode::OK
-            );
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        assert_eq!(waiting.await.unwrap(), StatusCode::GATEWAY_TIMEOUT);
-    });
-}
-
-#[test]
-pub(super) fn an_idle_connection_is_told_to_go() {
-    let backend = Backend::answering(OK);
-    let gateway = Gateway::with(
-        ListenerOptions {
-            idle_timeout: Duration::from_millis(300),
-            ..ListenerOptions::default()
-        },
-        &backend,
-    );
-    block_on(async {
-        let mut sender = connect(gateway.address).await;
-        assert_eq!(
-            sender.send_request(get("/")).await.unwrap().status(),
-            StatusCode::OK
-        );
-        while !sender.is_closed() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    });
-}
-
-#[test]
-pub(super) fn a_drain_answers_what_is_under_way_and_takes_nothing_else() {
-    let backend = Backend::answering(OK);
-    let release = Arc::new(std::sync::Barrier::new(2));
-    let hold = Arc::clone(&release);
-    let slow = Backend::with(move |_, _, stream| {
-        hold.wait();
-        std::io::Write::write_all(stream, OK.as_bytes()).is_ok()
-    });
-    let exact = json!({"rules": [{"matches": [{"path": {"type": "Exact", "value": "/slow"}}], "backendRefs": [{"name": "slow"}]}]});
-    let documents = [
-        (Service, "s", service(&[backend.address])),
-        (Service, "slow", service(&[slow.address])),
-        (Route, "r", route_to("s")),
-        (Route, "x", exact),
-    ];
-    let mut gateway = Gateway::start(ListenerOptions::default(), &documents);
-    block_on(async {
-        let mut sender = connect(gateway.address).await;
-        let mut asking = sender.clone();
-        let asked =
-            tokio::spawn(async move { asking.send_request(get("/slow")).await.unwrap().status() });
-        while slow.seen().is_empty() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-        let draining = tokio::spawn(gateway.handle.take().unwrap().drain());
-        while sender.send_request(get("/")).await.is_ok() {}
-        tokio::task::spawn_blocking(move || release.wait())
-            .await
-            .unwrap();
-        assert_eq!(asked.await.unwrap(), StatusCode::OK);
-        draining.await.unwrap();
-    });
-}
-
-/// Some clients answer a PING before they send the requests that they have queued, which are not to be lost for that.
-#[test]
-fn a_drain_takes_what_was_on_its_way() {
-    let mut gateway = Gateway::to(&Backend::answering(OK));
-    let mut wire = Wire::open(gateway.address);
-    wire.send(&get_head(1, "/"));
-    assert_eq!(next_head(&mut wire).0, 200);
-    let handle = gateway.handle.take().unwrap();
-    let draining = std::thread::spawn(move || block_on(handle.drain()));
-    let told = std::iter::from_fn(|| wire.frame())
-        .find(|frame| frame.kind == GOAWAY)
-        .unwrap();
-    assert_eq!((told.number(0), told.number(4)), (0x7fff_ffff, 0));
-    wire.stream
-        .set_read_timeout(Some(Duration::from_millis(200)))
-        .unwrap();
-    while let Some(frame) = wire.frame() {
-        assert!(!matches!(frame.kind, PING | GOAWAY), "{frame:?}");
-    }
-    wire.stream
-        .set_read_timeout(Some(Duration::from_secs(3)))
-        .unwrap();
-    wire.send(&get_head(3, "/"));
-    assert_eq!(next_head(&mut wire).0, 200);
-    // Then it is told which was the last.
-    let mut last = 0;
-    while let Some(came) = wire.frame() {
-        match came.kind {
-            PING if came.flags & ACK == 0 => drop(wire.send(&frame(PING, ACK, 0, &came.payload))),
-            GOAWAY => last = came.number(0),
-            _ => {}
-        }
-    }
-    assert_eq!(last, 3);
-    draining.join().unwrap();
-}
-
-/// Clients that send all of a request before they read lose an answer behind which the stream is reset.
-#[test]
-fn an_early_answer_waits_for_the_rest_of_its_request() {
-    let gateway = Gateway::to(&Backend::answering(OK));
-    let mut wire = Wire::open(gateway.address);
-    let post = [
-        (":method", "POST"),
-        (":scheme", "http"),
-        (":path", "/"),
-        (":authority", "a@b"),
-    ];
-    // The second goes on for a while, and the first never.
-    wire.send(&[head(1, false, &post), head(3, false, &post)].concat());
-    assert_eq!(
-        [next_head(&mut wire), next_head(&mut wire)],
-        [(400, false); 2]
-    );
-    for _ in 0..100 {
-        wire.send(&frame(DATA, 0, 3, &[7; 4096]));
-        std::thread::sleep(Duration::from_millis(1));
-    }
-    wire.send(&frame(DATA, END, 3, b""));
-    let reset = std::iter::from_fn(|| wire.frame())
-        .find(|frame| frame.kind == RST_STREAM)
-        .unwrap();
-    assert_eq!((reset.stream, reset.number(0)), (1, 0));
-    wire.send(&get_head(5, "/"));
-    assert_eq!(next_head(&mut wire).0, 200);
-}
-
-#[test]
-fn the_preface_may_come_in_pieces_and_http2_may_be_off() {
-    let backend = Backend::answering(OK);
-    let gateway = Gateway::to(&backend);
-    // What begins like it and is none is HTTP/1.1's to judge.
-    let mut client = gateway.connect();
-    client.send("PR");
-    client.send("OPFIND / HTTP/1.1\r\nHost: a\r\n\r\n");
-    assert_eq!(status(&client.answer()), 200);
-    let mut client = gateway.connect();
-    for piece in [
-        "PRI * HT",
-        "TP/2.0\r\n\r\nSM\r",
-        "\n\r\n",
-        "\0\0\0\u{4}\0\0\0\0\0",
-    ] {
-        client.send(piece);
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    let mut frame = [0; 9];
-    std::io::Read::read_exact(&mut client.stream, &mut frame).unwrap();
-    assert_eq!(
-        frame[3], 4,
-        "the answer to a preface begins with SETTINGS: {frame:?}"
-    );
-
-    let off = Gateway::with(
-        ListenerOptions {
-            http2: false,
-            ..ListenerOptions::default()
-        },
-        &backend,
-    );
-    let answer = off.ask("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
-    assert_eq!(
-        (answer.starts_with('\0'), backend.seen().len()),
-        (false, 1),
-        "{answer}"
-    );
 }

@@ -1,4 +1,5 @@
-//! Floods and stalls over HTTP/2, each bounded in count and time: the connection ends or costs no more, and others are served meanwhile.
+//! Tests HTTP/2 floods and stalls, each limited in count and time. The connection must end or stop
+//! costing resources, while other clients are still served.
 
 use std::time::{Duration, Instant};
 
@@ -16,13 +17,13 @@ const POST: [(&str, &str); 4] = [
     (":authority", "a.example"),
 ];
 
-/// Streams that a client opens, by number.
+/// Returns the ID of the client's stream with the given index.
 fn stream(number: u32) -> u32 {
     2 * number + 1
 }
 
-/// Sends until the gateway ends the connection, at most `count` times, with another client served every hundred times. Gives how often
-/// it was sent, and the code of GOAWAY where one came.
+/// Sends up to `count` times until the gateway closes the connection, and checks every 100 times
+/// that another client is served. Returns the number of sends and the GOAWAY error code, if any.
 fn flood(
     gateway: &Gateway,
     wire: &mut Wire,
@@ -36,7 +37,7 @@ fn flood(
             assert_eq!(status(&gateway.get("/other")), 200, "another client waits");
         }
     }
-    // What a reset of the socket swallows cannot be read; the end can.
+    // A TCP reset may discard the GOAWAY, so it is optional.
     let mut code = None;
     let deadline = Instant::now() + Duration::from_secs(4);
     while let Some(frame) = wire.frame().filter(|_| Instant::now() < deadline) {
@@ -57,7 +58,7 @@ fn ends(gateway: &Gateway) {
 }
 
 #[test]
-pub(super) fn what_is_refused_by_a_limit_is_counted() {
+pub(super) fn requests_refused_by_a_limit_are_counted() {
     let backend = Backend::raw(|mut stream| drop(std::io::copy(&mut stream, &mut std::io::sink())));
     let gateway = Gateway::with(
         ListenerOptions {
@@ -99,7 +100,7 @@ pub(super) fn what_is_refused_by_a_limit_is_counted() {
     wire.send(&get_with(1, "x", &"y".repeat(5000)));
     assert_eq!(wire.outcome(1), Outcome::Status(431));
     assert_eq!((refused("head_size"), answered("431")), (1, true));
-    // Far over the listener's bound the library answers.
+    // Far above the listener's limit, h2 responds by itself.
     let mut other = Wire::open(gateway.address);
     other.send(&get_with(1, "x", &"y".repeat(9000)));
     assert_eq!(
@@ -134,10 +135,10 @@ pub(super) fn what_is_refused_by_a_limit_is_counted() {
 
 #[test]
 pub(super) fn rapid_resets_end_the_connection() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
     let mut wire = Wire::open(gateway.address);
-    // In one write each ten, so that they are read before any is served.
+    // Send ten per write, so that they are read before any is served.
     let (_, code) = flood(&gateway, &mut wire, 500, |turn| {
         let streams = (turn * 10..turn * 10 + 10).map(stream);
         streams
@@ -174,7 +175,7 @@ pub(super) fn rapid_resets_end_the_connection() {
 
 #[test]
 fn resets_for_the_clients_own_errors_end_the_connection() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
     let mut wire = Wire::open(gateway.address);
     let (_, code) = flood(&gateway, &mut wire, 2000, |number| {
@@ -200,17 +201,17 @@ fn resets_for_the_clients_own_errors_end_the_connection() {
     assert!(reached < 2000, "{reached} requests reached the backend");
 }
 
-/// Each costs a backend its work and a connection, though few are open at a time.
+/// Each request costs the backend work and a connection, although few are open at a time.
 #[test]
-fn requests_that_are_given_up_once_they_are_under_way_end_the_connection() {
+fn cancelling_many_requests_in_flight_ends_the_connection() {
     let backend = Backend::raw(|mut stream| drop(std::io::copy(&mut stream, &mut std::io::sink())));
-    // On a busy machine the gateway reads some requests together with their resets. These count for another bound, which may be reached first:
-    // then they need more time.
-    let judged = [2, 4, 8, 16, 32].into_iter().any(|pause| {
+    // On a busy machine the gateway reads some requests together with their resets. Those count
+    // towards another limit, which may be reached first, so retry with longer pauses.
+    let is_confirmed = [2, 4, 8, 16, 32].into_iter().any(|pause| {
         let gateway = Gateway::to(&backend);
         let mut wire = Wire::open(gateway.address);
-        let asked = give_up(&mut wire, Duration::from_millis(pause));
-        assert!(asked < 1000, "{asked} requests");
+        let sent = give_up(&mut wire, Duration::from_millis(pause));
+        assert!(sent < 1000, "{sent} requests");
         wait_for("its count", || {
             gateway
                 .metrics
@@ -219,22 +220,22 @@ fn requests_that_are_given_up_once_they_are_under_way_end_the_connection() {
                 .get()
                 == 1
         });
-        let is_meant = asked >= 100 && gateway.metrics.requests_given_up.get() >= 100;
+        let hit_expected_limit = sent >= 100 && gateway.metrics.requests_given_up.get() >= 100;
         drop(wire);
         ends(&gateway);
-        is_meant
+        hit_expected_limit
     });
     assert!(
-        judged,
+        is_confirmed,
         "the connection ended for requests that were never under way"
     );
 }
 
-/// Sends requests and takes each back after `pause`, until the connection ends; gives their number.
+/// Sends requests and resets each after `pause`, until the connection ends. Returns their number.
 fn give_up(wire: &mut Wire, pause: Duration) -> u32 {
-    let mut asked = 0;
-    while asked < 4000 {
-        let streams = (asked..asked + 4).map(stream);
+    let mut sent = 0;
+    while sent < 4000 {
+        let streams = (sent..sent + 4).map(stream);
         let (begin, end): (Vec<_>, Vec<_>) = streams
             .map(|stream| {
                 (
@@ -250,15 +251,16 @@ fn give_up(wire: &mut Wire, pause: Duration) -> u32 {
         if !wire.send(&end.concat()) {
             break;
         }
-        asked += 4;
+        sent += 4;
     }
-    asked
+    sent
 }
 
-/// What is asked for and made to be reset in one go is known to be over once it is looked at: no backend is asked for the most of it.
+/// A stream that is opened and made to fail in the same write is already closed when it is
+/// processed, so most never reach a backend.
 #[test]
-fn streams_that_are_over_when_they_come_are_not_begun() {
-    let backend = Backend::answering(OK);
+fn streams_that_are_closed_on_arrival_are_not_forwarded() {
+    let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
     let mut wire = Wire::open(gateway.address);
     let overflow = 0x7fff_ffff_u32.to_be_bytes();
@@ -272,7 +274,7 @@ fn streams_that_are_over_when_they_come_are_not_begun() {
     });
     wire.send(&bytes.collect::<Vec<u8>>());
     assert_eq!(wire.outcome(stream(99)), Outcome::Reset(3));
-    // The connection itself is good.
+    // The connection itself still works.
     wire.send(&get(stream(100), "/after"));
     assert_eq!(wire.outcome(stream(100)), Outcome::Status(200));
     let opened = backend.connections();
@@ -280,8 +282,8 @@ fn streams_that_are_over_when_they_come_are_not_begun() {
 }
 
 #[test]
-fn a_block_without_end_ends_the_connection() {
-    let backend = Backend::answering(OK);
+fn an_endless_header_block_ends_the_connection() {
+    let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
     let mut wire = Wire::open(gateway.address);
     wire.send(&frame(HEADERS, END, 1, &block(&POST)));
@@ -300,7 +302,7 @@ fn a_block_without_end_ends_the_connection() {
     );
 }
 
-/// The kinds of frames that carry nothing.
+/// Returns one example of each kind of frame that carries no request data.
 fn empty_frames() -> [(&'static str, Vec<u8>); 7] {
     [
         ("PING", frame(PING, 0, 0, &[7; 8])),
@@ -316,9 +318,9 @@ fn empty_frames() -> [(&'static str, Vec<u8>); 7] {
 #[test]
 pub(super) fn frames_that_carry_nothing_end_the_connection() {
     for (name, bytes) in empty_frames() {
-        // Of what is read, and of what is not.
+        // Test with a client that reads the replies, and with one that does not.
         for is_read in [true, false] {
-            let backend = Backend::answering(OK);
+            let backend = Backend::responding(OK);
             let gateway = Gateway::to(&backend);
             let mut wire = Wire::open(gateway.address);
             wire.send(&get(1, "/"));
@@ -329,7 +331,7 @@ pub(super) fn frames_that_carry_nothing_end_the_connection() {
             while sent < 2000 && code.is_none() && wire.send(&many) {
                 sent += 1;
                 if is_read && sent % 10 == 0 {
-                    // What comes before it are all answers to what was sent.
+                    // Any frames before this response are replies to the flood.
                     wire.send(&get(stream(sent), "/flood"));
                     while let Some(frame) = wire.frame() {
                         code = (frame.kind == GOAWAY).then(|| frame.number(4)).or(code);
@@ -339,7 +341,7 @@ pub(super) fn frames_that_carry_nothing_end_the_connection() {
                     }
                 }
             }
-            // A reset of the socket may swallow it.
+            // A TCP reset may discard the GOAWAY.
             assert!(matches!(code, Some(11) | None), "{name}: {code:?}");
             let ended = || {
                 gateway
@@ -349,7 +351,7 @@ pub(super) fn frames_that_carry_nothing_end_the_connection() {
                     .get()
             };
             wait_for(name, || ended() == 1);
-            // 10,000, ten for each request, and what was under way.
+            // The limit is 10,000 frames plus ten per request, and some more are in flight.
             assert!(!is_read || sent < 2000, "{name}: {sent} times 100");
             drop(wire);
             ends(&gateway);
@@ -358,12 +360,12 @@ pub(super) fn frames_that_carry_nothing_end_the_connection() {
     }
 }
 
-/// A client that asks once with every few of them is none that floods.
+/// A client that sends a request after every few such frames is not flooding.
 #[test]
 #[ignore = "large input: .ci/run runs it"]
-fn frames_that_carry_nothing_pass_beside_others() {
+fn frames_that_carry_nothing_are_allowed_between_requests() {
     for (name, bytes) in empty_frames() {
-        let backend = Backend::answering(OK);
+        let backend = Backend::responding(OK);
         let gateway = Gateway::to(&backend);
         let mut wire = Wire::open(gateway.address);
         wire.send(&get(1, "/"));
@@ -381,7 +383,7 @@ fn frames_that_carry_nothing_pass_beside_others() {
 
 #[test]
 fn a_connection_of_pings_alone_does_not_live_past_its_idle_time() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let idle_timeout = Duration::from_millis(500);
     let gateway = Gateway::with(
         ListenerOptions {
@@ -392,14 +394,14 @@ fn a_connection_of_pings_alone_does_not_live_past_its_idle_time() {
     );
     let mut wire = Wire::open(gateway.address);
     let started = Instant::now();
-    let mut is_told = false;
+    let mut got_goaway = false;
     while wire.send(&frame(PING, 0, 0, &[7; 8])) {
         let Some(frame) = wire.frame() else { break };
-        is_told |= frame.kind == GOAWAY;
+        got_goaway |= frame.kind == GOAWAY;
         assert!(started.elapsed() < 6 * idle_timeout, "it lives");
         std::thread::sleep(Duration::from_millis(10));
     }
-    assert!(is_told && started.elapsed() >= idle_timeout);
+    assert!(got_goaway && started.elapsed() >= idle_timeout);
     ends(&gateway);
 }
 
@@ -432,19 +434,19 @@ fn empty_data_costs_no_more_than_its_stream() {
 }
 
 #[test]
-pub(super) fn streams_without_a_window_are_ended_and_their_backends_let_go() {
+pub(super) fn streams_without_a_window_time_out_and_release_their_backends() {
     let large = format!(
         "HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\n{}",
         "x".repeat(1_000_000)
     );
-    let backend = Backend::answering(&large);
+    let backend = Backend::responding(&large);
     let options = ListenerOptions {
         stream_idle_timeout: Duration::from_millis(500),
         ..ListenerOptions::default()
     };
     let gateway = Gateway::with(options, &backend);
     let mut wire = Wire::bare(gateway.address);
-    // No window for any stream.
+    // Set the initial window of all streams to zero.
     wire.send(&[PREFACE, &frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0])].concat());
     for number in 0..128 {
         wire.send(&get(stream(number), "/stalled"));
@@ -453,7 +455,7 @@ pub(super) fn streams_without_a_window_are_ended_and_their_backends_let_go() {
     wait_for("the end of the exchanges", || {
         gateway.metrics.requests_active.get() == 0
     });
-    // The connection itself is as good as before.
+    // The connection itself still works.
     wire.send(&head(
         1001,
         true,
@@ -471,7 +473,7 @@ fn streams_past_the_limit_are_refused() {
     });
     let gateway = Gateway::to(&backend);
     let mut wire = Wire::open(gateway.address);
-    // The limit binds once the gateway's settings are acknowledged.
+    // The limit applies once the gateway's settings are acknowledged.
     wire.send(&frame(SETTINGS, END, 0, &[]));
     for number in 0..129 {
         wire.send(&frame(
@@ -486,8 +488,8 @@ fn streams_past_the_limit_are_refused() {
 }
 
 #[test]
-pub(super) fn bodies_that_end_after_their_answers_cost_no_connection() {
-    let gateway = Gateway::to(&Backend::answering(OK));
+pub(super) fn bodies_that_end_after_their_responses_do_not_end_the_connection() {
+    let gateway = Gateway::to(&Backend::responding(OK));
     let mut wire = Wire::open(gateway.address);
     for wave in 0..4 {
         let streams: Vec<u32> = (wave * 100..(wave + 1) * 100).map(stream).collect();
@@ -506,7 +508,7 @@ pub(super) fn bodies_that_end_after_their_answers_cost_no_connection() {
             answered += usize::from(found.kind == HEADERS);
         }
         if wave < 2 {
-            // As over a path that is slow.
+            // Simulate a slow network path.
             std::thread::sleep(Duration::from_millis(1200));
         }
         wire.send(

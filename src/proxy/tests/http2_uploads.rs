@@ -1,4 +1,4 @@
-//! What backends say over HTTP/2 while a request is still under way, frame by frame.
+//! Tests raw HTTP/2 responses that a backend sends while the request is still being uploaded.
 
 use std::collections::HashSet;
 use std::net::TcpStream;
@@ -13,7 +13,7 @@ use super::gateway::{Backend, Gateway, status};
 use super::http2::{EXPECTANT, h2c, next_head};
 use super::http2_backends::{begin, gateway_to};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 const POST: [(&str, &str); 4] = [
     (":method", "POST"),
@@ -22,7 +22,7 @@ const POST: [(&str, &str); 4] = [
     (":authority", "a.example"),
 ];
 
-/// A gateway before a backend that serves each connection like this.
+/// Starts a gateway in front of a backend that runs `serve` on each connection.
 fn gateway(serve: impl Fn(Wire) + Send + Sync + 'static) -> Gateway {
     let serve = Arc::new(serve);
     let backend = Backend::raw(move |stream: TcpStream| {
@@ -33,7 +33,7 @@ fn gateway(serve: impl Fn(Wire) + Send + Sync + 'static) -> Gateway {
     gateway_to(h2c(&[backend.address]))
 }
 
-/// The next frame of a stream that is of one of these kinds.
+/// Returns the next frame whose type is in `kinds`.
 fn next(wire: &mut Wire, kinds: &[u8]) -> Option<super::frames::Frame> {
     loop {
         let frame = wire.frame()?;
@@ -43,11 +43,12 @@ fn next(wire: &mut Wire, kinds: &[u8]) -> Option<super::frames::Frame> {
     }
 }
 
-/// Asks for the body once it made sure that none comes unasked, and answers once it has it. Tells what it has, in order.
-fn asking(told: Sender<&'static str>) -> Gateway {
+/// Starts a gateway whose backend checks that no body arrives early, sends `100 Continue`, reads
+/// the body and responds. The backend reports each step on the channel.
+fn asking(reporter: Sender<&'static str>) -> Gateway {
     gateway(move |mut wire| {
-        let asked = next(&mut wire, &[HEADERS]).unwrap();
-        told.send("backend has the head").unwrap();
+        let request = next(&mut wire, &[HEADERS]).unwrap();
+        reporter.send("backend has the head").unwrap();
         wire.stream
             .set_read_timeout(Some(Duration::from_millis(100)))
             .unwrap();
@@ -55,9 +56,9 @@ fn asking(told: Sender<&'static str>) -> Gateway {
             next(&mut wire, &[DATA]).is_none(),
             "a byte of the body came unasked"
         );
-        wire.stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        told.send("backend asks").unwrap();
-        wire.send(&head(asked.stream, false, &[(":status", "100")]));
+        wire.stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        reporter.send("backend asks").unwrap();
+        wire.send(&head(request.stream, false, &[(":status", "100")]));
         let mut body = Vec::new();
         while let Some(data) = next(&mut wire, &[DATA]) {
             body.extend_from_slice(&data.payload);
@@ -66,14 +67,15 @@ fn asking(told: Sender<&'static str>) -> Gateway {
             }
         }
         assert_eq!(body, b"abc");
-        told.send("backend has the body").unwrap();
-        wire.send(&head(asked.stream, true, &[(":status", "200")]));
+        reporter.send("backend has the body").unwrap();
+        wire.send(&head(request.stream, true, &[(":status", "200")]));
     })
 }
 
-/// How long the gateway waits for a backend that does not ask. Who is asked before that is asked by the backend.
+/// The gateway's own timeout for `100 Continue`. If the client gets one sooner, it came from the
+/// backend.
 const OWN_WAIT: Duration = Duration::from_secs(1);
-/// Tries, of which one at least is not held up by the machine.
+/// The number of attempts, so that at least one is not delayed by a busy machine.
 const TRIES: usize = 5;
 const IN_ORDER: [&str; 4] = [
     "backend has the head",
@@ -83,10 +85,10 @@ const IN_ORDER: [&str; 4] = [
 ];
 
 #[test]
-fn a_backend_asks_over_http2_for_the_body_of_a_client() {
+fn an_http2_backends_100_continue_reaches_an_http1_client() {
     let is_asked_in_time = |_| {
-        let (told, events) = channel();
-        let gateway = asking(told.clone());
+        let (reporter, events) = channel();
+        let gateway = asking(reporter.clone());
         let mut client = gateway.connect();
         let begun = Instant::now();
         client.send(
@@ -94,9 +96,9 @@ fn a_backend_asks_over_http2_for_the_body_of_a_client() {
         );
         assert!(client.until("\r\n\r\n").starts_with("HTTP/1.1 100"));
         let is_in_time = begun.elapsed() < OWN_WAIT;
-        told.send("client is asked").unwrap();
+        reporter.send("client is asked").unwrap();
         client.send("abc");
-        assert_eq!(status(&client.answer()), 200);
+        assert_eq!(status(&client.response()), 200);
         assert_eq!(events.try_iter().collect::<Vec<_>>(), IN_ORDER);
         is_in_time
     };
@@ -104,16 +106,16 @@ fn a_backend_asks_over_http2_for_the_body_of_a_client() {
 }
 
 #[test]
-fn a_backend_asks_over_http2_for_the_body_of_a_client_that_speaks_it_too() {
+fn an_http2_backends_100_continue_reaches_an_http2_client() {
     let is_asked_in_time = |_| {
-        let (told, events) = channel();
-        let gateway = asking(told.clone());
+        let (reporter, events) = channel();
+        let gateway = asking(reporter.clone());
         let mut wire = Wire::open(gateway.address);
         let begun = Instant::now();
         wire.send(&head(1, false, &EXPECTANT));
         assert_eq!(next_head(&mut wire), (100, false));
         let is_in_time = begun.elapsed() < OWN_WAIT;
-        told.send("client is asked").unwrap();
+        reporter.send("client is asked").unwrap();
         wire.send(&frame(DATA, END, 1, b"abc"));
         assert_eq!(next_head(&mut wire), (200, true));
         assert_eq!(events.try_iter().collect::<Vec<_>>(), IN_ORDER);
@@ -124,31 +126,31 @@ fn a_backend_asks_over_http2_for_the_body_of_a_client_that_speaks_it_too() {
 
 #[test]
 fn a_backend_refuses_over_http2_before_the_body_and_goes_on() {
-    let (told, events) = channel();
+    let (reporter, events) = channel();
     let gateway = gateway(move |mut wire| {
-        while let Some(asked) = next(&mut wire, &[HEADERS, DATA, RST_STREAM]) {
-            let code = match asked.kind {
-                HEADERS if asked.flags & END != 0 => "200",
+        while let Some(request) = next(&mut wire, &[HEADERS, DATA, RST_STREAM]) {
+            let code = match request.kind {
+                HEADERS if request.flags & END != 0 => "200",
                 HEADERS => "401",
                 _ => {
-                    told.send((asked.kind, asked.payload)).unwrap();
+                    reporter.send((request.kind, request.payload)).unwrap();
                     continue;
                 }
             };
-            wire.send(&head(asked.stream, true, &[(":status", code)]));
+            wire.send(&head(request.stream, true, &[(":status", code)]));
         }
     });
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n");
-    // Never asked: the answer is the first that comes.
-    assert_eq!(status(&client.answer()), 401);
+    // The client gets no `100 Continue`, only the final response.
+    assert_eq!(status(&client.response()), 401);
     let mut wire = Wire::open(gateway.address);
     wire.send(&head(1, false, &EXPECTANT));
     assert_eq!(next_head(&mut wire), (401, true));
-    // Nothing of the bodies went out, and both streams are over.
+    // No body data was sent, and both streams were reset.
     let cancelled = (RST_STREAM, vec![0, 0, 0, 8]);
     for _ in 0..2 {
-        assert_eq!(events.recv_timeout(PATIENCE).unwrap(), cancelled);
+        assert_eq!(events.recv_timeout(TIMEOUT).unwrap(), cancelled);
     }
     wire.send(&get(3, "/"));
     assert_eq!(next_head(&mut wire), (200, true));
@@ -163,38 +165,38 @@ fn a_backend_refuses_over_http2_before_the_body_and_goes_on() {
 }
 
 #[test]
-fn a_whole_answer_ends_what_is_still_sent() {
-    let (told, events) = channel();
+fn a_complete_response_cancels_the_upload() {
+    let (reporter, events) = channel();
     let gateway = gateway(move |mut wire| {
-        while let Some(came) = next(&mut wire, &[HEADERS, DATA, RST_STREAM]) {
-            if came.kind == DATA {
-                wire.send(&head(came.stream, true, &[(":status", "200")]));
+        while let Some(received) = next(&mut wire, &[HEADERS, DATA, RST_STREAM]) {
+            if received.kind == DATA {
+                wire.send(&head(received.stream, true, &[(":status", "200")]));
             }
-            told.send((came.kind, came.payload)).unwrap();
+            reporter.send((received.kind, received.payload)).unwrap();
         }
     });
     let mut wire = Wire::open(gateway.address);
     wire.send(&[head(1, false, &POST), frame(DATA, 0, 1, b"part")].concat());
     assert_eq!(next_head(&mut wire), (200, true));
-    assert_eq!(events.recv_timeout(PATIENCE).unwrap().0, HEADERS);
+    assert_eq!(events.recv_timeout(TIMEOUT).unwrap().0, HEADERS);
     assert_eq!(
-        events.recv_timeout(PATIENCE).unwrap(),
+        events.recv_timeout(TIMEOUT).unwrap(),
         (DATA, b"part".to_vec())
     );
     assert_eq!(
-        events.recv_timeout(PATIENCE).unwrap(),
+        events.recv_timeout(TIMEOUT).unwrap(),
         (RST_STREAM, vec![0, 0, 0, 8])
     );
 }
 
 #[test]
-fn an_early_answer_with_content_waits_for_the_rest_of_its_request() {
+fn an_early_response_with_a_body_waits_for_the_rest_of_its_request() {
     let gateway = gateway(|mut wire| {
-        while let Some(asked) = next(&mut wire, &[HEADERS]) {
+        while let Some(request) = next(&mut wire, &[HEADERS]) {
             wire.send(
                 &[
-                    head(asked.stream, false, &[(":status", "404")]),
-                    frame(DATA, END, asked.stream, b"no"),
+                    head(request.stream, false, &[(":status", "404")]),
+                    frame(DATA, END, request.stream, b"no"),
                 ]
                 .concat(),
             );
@@ -217,29 +219,29 @@ fn an_early_answer_with_content_waits_for_the_rest_of_its_request() {
 }
 
 #[test]
-fn what_a_backend_refuses_of_a_request_is_taken_from_a_client_that_reads_nothing_yet() {
+fn a_refused_upload_is_drained_from_a_client_that_does_not_read_yet() {
     let gateway = gateway(move |mut wire| {
-        while let Some(asked) = next(&mut wire, &[HEADERS]) {
-            let answer = [
-                head(asked.stream, false, &[(":status", "413")]),
-                frame(DATA, END, asked.stream, &[7; 9000]),
+        while let Some(request) = next(&mut wire, &[HEADERS]) {
+            let response = [
+                head(request.stream, false, &[(":status", "413")]),
+                frame(DATA, END, request.stream, &[7; 9000]),
             ];
             wire.send(
                 &[
-                    &answer.concat()[..],
-                    &frame(RST_STREAM, 0, asked.stream, &[0; 4]),
+                    &response.concat()[..],
+                    &frame(RST_STREAM, 0, request.stream, &[0; 4]),
                 ]
                 .concat(),
             );
         }
     });
     let mut wire = Wire::bare(gateway.address);
-    // A window of nothing for each answer.
+    // Set the initial window of all responses to zero.
     wire.send(&[PREFACE, &frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0])].concat());
     wire.send(&head(1, false, &POST));
     assert_eq!(next_head(&mut wire), (413, false));
     wire.send(&frame(SETTINGS, ACK, 0, &[]));
-    // Three times what the first window allows.
+    // Send three times the initial window.
     let mut window = 65_535;
     for _ in 0..12 {
         while window < 16_000 {
@@ -260,36 +262,36 @@ fn what_a_backend_refuses_of_a_request_is_taken_from_a_client_that_reads_nothing
 }
 
 #[test]
-fn a_client_that_reads_nothing_yet_can_send_on() {
-    let (told, events) = channel();
+fn a_client_that_does_not_read_yet_can_keep_sending() {
+    let (reporter, events) = channel();
     let gateway = gateway(move |mut wire| {
-        while let Some(came) = next(&mut wire, &[HEADERS, DATA]) {
-            if came.kind == HEADERS {
+        while let Some(received) = next(&mut wire, &[HEADERS, DATA]) {
+            if received.kind == HEADERS {
                 wire.send(
                     &[
-                        head(came.stream, false, &[(":status", "200")]),
-                        frame(DATA, 0, came.stream, &[7; 9000]),
+                        head(received.stream, false, &[(":status", "200")]),
+                        frame(DATA, 0, received.stream, &[7; 9000]),
                     ]
                     .concat(),
                 );
                 continue;
             }
-            let is_last = came.flags & END != 0;
-            told.send(came.payload).unwrap();
+            let is_last = received.flags & END != 0;
+            reporter.send(received.payload).unwrap();
             if is_last {
-                wire.send(&frame(DATA, END, came.stream, b"!"));
+                wire.send(&frame(DATA, END, received.stream, b"!"));
             }
         }
     });
     let mut wire = Wire::bare(gateway.address);
-    // A window of nothing for each answer.
+    // Set the initial window of all responses to zero.
     wire.send(&[PREFACE, &frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0])].concat());
     wire.send(&head(1, false, &POST));
     assert_eq!(next_head(&mut wire), (200, false));
     wire.send(&frame(SETTINGS, ACK, 0, &[]));
     for part in [&b"one"[..], b"two"] {
         wire.send(&frame(DATA, 0, 1, part));
-        assert_eq!(events.recv_timeout(PATIENCE).unwrap(), part);
+        assert_eq!(events.recv_timeout(TIMEOUT).unwrap(), part);
     }
     wire.send(
         &[
@@ -298,58 +300,59 @@ fn a_client_that_reads_nothing_yet_can_send_on() {
         ]
         .concat(),
     );
-    assert_eq!(events.recv_timeout(PATIENCE).unwrap(), b"end");
-    let mut answer = 0;
+    assert_eq!(events.recv_timeout(TIMEOUT).unwrap(), b"end");
+    let mut response = 0;
     while let Some(data) = next(&mut wire, &[DATA]) {
-        answer += data.payload.len();
+        response += data.payload.len();
         if data.flags & END != 0 {
             break;
         }
     }
-    assert_eq!(answer, 9001);
+    assert_eq!(response, 9001);
 }
 
 #[test]
 fn a_client_that_gives_up_resets_the_backends_stream() {
-    let (told, events) = channel();
+    let (reporter, events) = channel();
     let gateway = gateway(move |mut wire| {
-        while let Some(came) = next(&mut wire, &[DATA, RST_STREAM]) {
-            told.send((came.kind, came.payload)).unwrap();
+        while let Some(received) = next(&mut wire, &[DATA, RST_STREAM]) {
+            reporter.send((received.kind, received.payload)).unwrap();
         }
     });
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\npart");
     assert_eq!(
-        events.recv_timeout(PATIENCE).unwrap(),
+        events.recv_timeout(TIMEOUT).unwrap(),
         (DATA, b"part".to_vec())
     );
     drop(client);
     assert_eq!(
-        events.recv_timeout(PATIENCE).unwrap(),
+        events.recv_timeout(TIMEOUT).unwrap(),
         (RST_STREAM, vec![0, 0, 0, 8])
     );
 }
 
 #[test]
-fn answers_that_nobody_reads_leave_room_for_others() {
+fn unread_responses_leave_room_for_others() {
     const STALLED: u32 = 100;
-    // Each answer is as long as the windows allow, and has no end.
+    // Each response fills its window and never ends.
     let gateway = gateway(|mut wire| {
         let mut room = 65_535;
-        while let Some(came) = next(&mut wire, &[HEADERS, WINDOW_UPDATE]) {
-            match came.kind {
-                HEADERS => wire.send(&head(came.stream, false, &[(":status", "200")])),
-                _ if came.stream == 0 => {
-                    room += came.number(0);
+        while let Some(received) = next(&mut wire, &[HEADERS, WINDOW_UPDATE]) {
+            match received.kind {
+                HEADERS => wire.send(&head(received.stream, false, &[(":status", "200")])),
+                _ if received.stream == 0 => {
+                    room += received.number(0);
                     continue;
                 }
                 _ => continue,
             };
-            // The first piece is taken and waits for the client, the others are not taken.
+            // The gateway reads the first piece, which then waits for the client. It does not read
+            // the others.
             for piece in [1, 16_384, 16_384, 16_384, 16_383] {
                 if room >= piece {
                     room -= piece;
-                    wire.send(&frame(DATA, 0, came.stream, &vec![7; piece as usize]));
+                    wire.send(&frame(DATA, 0, received.stream, &vec![7; piece as usize]));
                 }
             }
         }
@@ -377,15 +380,15 @@ fn answers_that_nobody_reads_leave_room_for_others() {
 }
 
 #[test]
-fn what_comes_for_clients_that_left_ends_no_connection() {
-    // The head, and the rest once the stream is given up.
+fn late_frames_for_cancelled_streams_end_no_connection() {
+    // The backend sends the headers first, and data only after the stream is reset.
     let gateway = gateway(|mut wire| {
         let mut given_up = HashSet::new();
-        while let Some(came) = next(&mut wire, &[HEADERS, RST_STREAM]) {
-            if came.kind == HEADERS {
-                wire.send(&head(came.stream, false, &[(":status", "200")]));
-            } else if given_up.insert(came.stream) {
-                wire.send(&frame(DATA, 0, came.stream, b"late").repeat(10));
+        while let Some(received) = next(&mut wire, &[HEADERS, RST_STREAM]) {
+            if received.kind == HEADERS {
+                wire.send(&head(received.stream, false, &[(":status", "200")]));
+            } else if given_up.insert(received.stream) {
+                wire.send(&frame(DATA, 0, received.stream, b"late").repeat(10));
             }
         }
     });
@@ -409,31 +412,31 @@ fn what_comes_for_clients_that_left_ends_no_connection() {
 #[test]
 fn small_frames_that_wait_for_a_backend_end_no_connection() {
     const FRAMES: usize = 6_000;
-    let (told, events) = channel();
+    let (reporter, events) = channel();
     let gateway = gateway(move |mut wire| {
-        // A window of nothing for each request, until the other one is answered.
+        // Keep the window of all requests at zero until the other request gets its response.
         wire.send(&frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]));
         let mut count = 0;
         let mut answered = 0;
-        while let Some(came) = next(&mut wire, &[HEADERS, DATA]) {
-            count += if came.kind == DATA {
-                came.payload.len()
+        while let Some(received) = next(&mut wire, &[HEADERS, DATA]) {
+            count += if received.kind == DATA {
+                received.payload.len()
             } else {
                 0
             };
-            if came.flags & END != 0 {
+            if received.flags & END != 0 {
                 answered += 1;
-                wire.send(&head(came.stream, true, &[(":status", "200")]));
-                told.send(count).unwrap();
+                wire.send(&head(received.stream, true, &[(":status", "200")]));
+                reporter.send(count).unwrap();
                 if answered == 2 {
                     wire.send(&frame(SETTINGS, 0, 0, &[0, 4, 0, 1, 0, 0]));
                 }
             }
         }
     });
-    // The backend's settings are there before the request.
+    // Make sure that the backend's settings arrive before the upload.
     assert_eq!(status(&gateway.get("/")), 200);
-    assert_eq!(events.recv_timeout(PATIENCE).unwrap(), 0);
+    assert_eq!(events.recv_timeout(TIMEOUT).unwrap(), 0);
     let mut wire = Wire::open(gateway.address);
     wire.send(
         &[
@@ -444,21 +447,21 @@ fn small_frames_that_wait_for_a_backend_end_no_connection() {
     );
     wire.send(&get(3, "/"));
     assert_eq!(next_head(&mut wire), (200, true));
-    assert_eq!(events.recv_timeout(PATIENCE).unwrap(), 0);
+    assert_eq!(events.recv_timeout(TIMEOUT).unwrap(), 0);
     wire.send(&frame(DATA, END, 1, b"last"));
     assert_eq!(next_head(&mut wire), (200, true));
-    assert_eq!(events.recv_timeout(PATIENCE).unwrap(), 5 * FRAMES + 4);
+    assert_eq!(events.recv_timeout(TIMEOUT).unwrap(), 5 * FRAMES + 4);
 }
 
 #[test]
 fn small_frames_that_wait_for_clients_end_no_connection() {
     const STALLED: u32 = 20;
     let gateway = gateway(|mut wire| {
-        while let Some(came) = next(&mut wire, &[HEADERS]) {
+        while let Some(received) = next(&mut wire, &[HEADERS]) {
             wire.send(
                 &[
-                    head(came.stream, false, &[(":status", "200")]),
-                    frame(DATA, 0, came.stream, b"small").repeat(3_000),
+                    head(received.stream, false, &[(":status", "200")]),
+                    frame(DATA, 0, received.stream, b"small").repeat(3_000),
                 ]
                 .concat(),
             );

@@ -1,4 +1,4 @@
-//! Requests that cannot be understood in one way only: what counts is how many reach a backend, not the status alone.
+//! Tests ambiguous and invalid requests. They check how many reach a backend, not only the status.
 
 use std::io::Write;
 
@@ -65,22 +65,22 @@ fn bad_requests_never_reach_a_backend() {
         (&many, 431),
         (&wide, 431),
     ];
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
     for (request, expected) in table {
-        let answer = gateway.ask(request);
+        let response = gateway.request(request);
         assert_eq!(
-            status(&answer),
+            status(&response),
             expected,
-            "{:?}: {answer}",
+            "{:?}: {response}",
             &request[..request.len().min(90)]
         );
     }
     assert_eq!(backend.seen(), []);
-    // The table itself is not what refuses everything.
+    // Confirm that the gateway does not simply refuse everything.
     assert_eq!(status(&gateway.get("/")), 200);
     assert_eq!(
-        status(&gateway.ask("OPTIONS * HTTP/1.1\r\nHost: a\r\n\r\n")),
+        status(&gateway.request("OPTIONS * HTTP/1.1\r\nHost: a\r\n\r\n")),
         200
     );
     let seen = backend.seen();
@@ -92,15 +92,15 @@ fn bad_requests_never_reach_a_backend() {
 }
 
 #[test]
-fn methods_that_no_registry_lists_reach_the_backend_once() {
-    // Only the first request of a connection is answered: the second meets a connection that closes.
+fn unregistered_methods_are_forwarded_and_never_retried() {
+    // The backend closes the connection instead of responding to `/lost`.
     let backend = Backend::with(|_, seen, stream| {
         !seen.bytes.contains("/lost") && stream.write_all(OK.as_bytes()).is_ok()
     });
     let gateway = Gateway::to(&backend);
     for method in ["PURGE", "BAN", "LIST", "NOTIFY", "M-SEARCH"] {
         assert_eq!(
-            status(&gateway.ask(&format!("{method} /x HTTP/1.1\r\nHost: a\r\n\r\n"))),
+            status(&gateway.request(&format!("{method} /x HTTP/1.1\r\nHost: a\r\n\r\n"))),
             200,
             "{method}"
         );
@@ -114,9 +114,9 @@ fn methods_that_no_registry_lists_reach_the_backend_once() {
             "{method}"
         );
     }
-    // Whether it took effect is not known, and a second time may not be the same as once.
+    // The request may have taken effect and may not be idempotent, so it is not retried.
     assert_eq!(
-        status(&gateway.ask("PURGE /lost HTTP/1.1\r\nHost: a\r\n\r\n")),
+        status(&gateway.request("PURGE /lost HTTP/1.1\r\nHost: a\r\n\r\n")),
         502
     );
     assert_eq!(
@@ -136,7 +136,7 @@ fn methods_that_no_registry_lists_reach_the_backend_once() {
 
 #[test]
 fn a_kept_escaped_slash_is_one_element() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let escaped_slashes = crate::model::path::EscapedSlashes::Keep;
     let gateway = Gateway::with(
         ListenerOptions {
@@ -154,8 +154,8 @@ fn a_kept_escaped_slash_is_one_element() {
 }
 
 #[test]
-fn a_rules_own_limit_of_a_body_counts_instead_of_the_listeners() {
-    let backend = Backend::answering(OK);
+fn a_rules_body_limit_overrides_the_listeners() {
+    let backend = Backend::responding(OK);
     let rule = |path: &str, limits: Value| json!({"matches": [{"path": {"value": path}}], "backendRefs": [{"name": "s"}], "limits": limits});
     let rules = [
         rule("/small", json!({"maxRequestBody": 2})),
@@ -183,7 +183,7 @@ fn a_rules_own_limit_of_a_body_counts_instead_of_the_listeners() {
         let body = "x".repeat(bytes);
         let known =
             format!("POST {path} HTTP/1.1\r\nHost: a\r\nContent-Length: {bytes}\r\n\r\n{body}");
-        assert_eq!(status(&gateway.ask(&known)), expected, "{path} {bytes}");
+        assert_eq!(status(&gateway.request(&known)), expected, "{path} {bytes}");
         let chunk = if bytes == 0 {
             String::new()
         } else {
@@ -193,7 +193,7 @@ fn a_rules_own_limit_of_a_body_counts_instead_of_the_listeners() {
             "POST {path} HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n{chunk}0\r\n\r\n"
         );
         assert_eq!(
-            status(&gateway.ask(&chunked)),
+            status(&gateway.request(&chunked)),
             expected,
             "{path} {bytes} in chunks"
         );
@@ -202,7 +202,7 @@ fn a_rules_own_limit_of_a_body_counts_instead_of_the_listeners() {
 
 #[test]
 fn bodies_over_the_limit_are_refused() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let gateway = Gateway::with(
         ListenerOptions {
             body_bytes_max: Some(4),
@@ -211,12 +211,12 @@ fn bodies_over_the_limit_are_refused() {
         &backend,
     );
     let fits = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nabcd";
-    assert_eq!(status(&gateway.ask(fits)), 200);
+    assert_eq!(status(&gateway.request(fits)), 200);
     let known = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nabcde";
-    assert_eq!(status(&gateway.ask(known)), 413);
+    assert_eq!(status(&gateway.request(known)), 413);
     assert_eq!(backend.seen().len(), 1);
     let chunked = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n";
-    assert_eq!(status(&gateway.ask(chunked)), 413);
+    assert_eq!(status(&gateway.request(chunked)), 413);
     assert_eq!(
         gateway
             .metrics

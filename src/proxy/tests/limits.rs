@@ -1,4 +1,4 @@
-//! Services with limits and breakers.
+//! Tests services with limits and circuit breakers.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -36,13 +36,14 @@ fn gateway(backends: &[&Backend], fields: Value) -> Gateway {
     )
 }
 
-/// A backend that answers a request to `/slow` once it is told to.
+/// Starts a backend that delays its response to `/slow` until the returned sender is signalled.
 fn slow() -> (Backend, Sender<()>) {
-    let (go, told) = channel();
-    let told = std::sync::Mutex::new(told);
+    let (go, released) = channel();
+    let released = std::sync::Mutex::new(released);
     let backend = Backend::with(move |_, seen, stream| {
         if seen.bytes.starts_with("GET /slow") {
-            told.lock()
+            released
+                .lock()
                 .unwrap()
                 .recv_timeout(Duration::from_secs(10))
                 .unwrap();
@@ -68,12 +69,15 @@ fn requests_over_the_limit_wait_or_are_refused() {
         let mut second = gateway.connect();
         second.send(GET);
         if expected == 503 {
-            let answer = second.answer();
+            let response = second.response();
             assert!(
-                status(&answer) == 503 && answer.contains("as many requests in progress"),
-                "{answer}"
+                status(&response) == 503 && response.contains("as many requests in progress"),
+                "{response}"
             );
-            assert!(answer.to_lowercase().contains("retry-after"), "{answer}");
+            assert!(
+                response.to_lowercase().contains("retry-after"),
+                "{response}"
+            );
             assert!(
                 gateway
                     .metrics
@@ -82,25 +86,25 @@ fn requests_over_the_limit_wait_or_are_refused() {
             );
         }
         go.send(()).unwrap();
-        assert_eq!(status(&first.answer()), 200);
+        assert_eq!(status(&first.response()), 200);
         if expected == 200 {
-            assert_eq!(status(&second.answer()), 200);
+            assert_eq!(status(&second.response()), 200);
         }
-        assert_eq!(status(&gateway.ask(GET)), 200);
+        assert_eq!(status(&gateway.request(GET)), 200);
     }
 }
 
 #[test]
 fn idle_connections_make_room_for_others_and_busy_ones_do_not() {
     let (backend, go) = slow();
-    let other = Backend::answering(OK);
+    let other = Backend::responding(OK);
     let gateway = gateway(
         &[&backend, &other],
         json!({"limits": {"maxConnections": 1}, "connectTimeout": "500ms"}),
     );
-    // They take turns, and each turn needs the place of the other's idle connection.
+    // The endpoints alternate, so each request must close the other endpoint's idle connection.
     for _ in 0..4 {
-        assert_eq!(status(&gateway.ask(GET)), 200);
+        assert_eq!(status(&gateway.request(GET)), 200);
     }
     assert_eq!((backend.seen().len(), other.seen().len()), (2, 2));
     let mut busy = gateway.connect();
@@ -113,18 +117,18 @@ fn idle_connections_make_room_for_others_and_busy_ones_do_not() {
             .iter()
             .any(|seen| seen.bytes.starts_with("GET /slow"))
     });
-    let answer = gateway.ask(GET);
+    let response = gateway.request(GET);
     assert!(
-        status(&answer) == 503 && answer.contains("maxConnections"),
-        "{answer}"
+        status(&response) == 503 && response.contains("maxConnections"),
+        "{response}"
     );
     go.send(()).unwrap();
-    assert_eq!(status(&busy.answer()), 200);
-    assert_eq!(status(&gateway.ask(GET)), 200);
+    assert_eq!(status(&busy.response()), 200);
+    assert_eq!(status(&gateway.request(GET)), 200);
 }
 
 #[test]
-fn a_breaker_spares_a_service_that_fails_and_lets_it_come_back() {
+fn a_breaker_opens_for_a_failing_service_and_closes_when_it_recovers() {
     let code = Arc::new(AtomicU16::new(500));
     let current = Arc::clone(&code);
     let backend = Backend::with(move |_, _, stream| {
@@ -137,32 +141,32 @@ fn a_breaker_spares_a_service_that_fails_and_lets_it_come_back() {
         &[&backend],
         json!({"breaker": {"minRequests": 10, "openFor": "300ms", "probes": 2}}),
     );
-    let statuses: Vec<u16> = (0..20).map(|_| status(&gateway.ask(GET))).collect();
+    let statuses: Vec<u16> = (0..20).map(|_| status(&gateway.request(GET))).collect();
     assert_eq!(
         (statuses[..10].to_vec(), statuses[10..].to_vec()),
         (vec![500; 10], vec![503; 10])
     );
     assert!(
         gateway
-            .ask(GET)
+            .request(GET)
             .contains("the breaker of service s is open")
     );
     assert_eq!(backend.seen().len(), 10);
     code.store(200, Ordering::SeqCst);
     wait_for("the service gets requests again", || {
-        status(&gateway.ask(GET)) == 200
+        status(&gateway.request(GET)) == 200
     });
-    assert!((0..20).all(|_| status(&gateway.ask(GET)) == 200));
+    assert!((0..20).all(|_| status(&gateway.request(GET)) == 200));
 }
 
 #[test]
 fn retries_stay_within_their_budget() {
-    let backend = Backend::answering("HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n");
+    let backend = Backend::responding("HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n");
     let gateway = gateway(&[&backend], json!({"limits": {"retryBudgetPercent": 20}}));
     let mut client = gateway.connect();
     for _ in 0..150 {
         client.send(GET);
-        assert_eq!(status(&client.answer()), 503);
+        assert_eq!(status(&client.response()), 503);
     }
     assert_eq!(
         backend.seen().len(),

@@ -1,4 +1,5 @@
-//! Listeners that change while the proxy runs, and connections that are spread over its workers.
+//! Tests listeners that change while the proxy runs, and the distribution of connections over
+//! workers.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -21,21 +22,21 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
         .block_on(future)
 }
 
-/// `debug_headers` shows by which options a request is answered.
-fn telling() -> ListenerOptions {
+/// Returns options with `debug_headers`, which reveal which options served a request.
+fn debug_options() -> ListenerOptions {
     ListenerOptions {
         debug_headers: true,
         ..ListenerOptions::default()
     }
 }
 
-fn tells(answer: &str) -> bool {
-    field(answer, "raftgate-revision").is_some()
+fn has_debug_header(response: &str) -> bool {
+    field(response, "raftgate-revision").is_some()
 }
 
 #[test]
 pub(super) fn connections_are_spread_over_the_workers() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let bound = bind(
         ListenerOptions::default(),
         "127.0.0.1:0".parse().unwrap(),
@@ -67,8 +68,8 @@ pub(super) fn connections_are_spread_over_the_workers() {
 }
 
 #[test]
-fn the_bound_of_connections_is_that_of_all_workers_together() {
-    let backend = Backend::answering(OK);
+fn the_connection_limit_applies_across_all_workers() {
+    let backend = Backend::responding(OK);
     let options = ListenerOptions {
         connections_max: 10,
         ..ListenerOptions::default()
@@ -87,10 +88,10 @@ fn the_bound_of_connections_is_that_of_all_workers_together() {
     let mut open = Vec::new();
     for _ in 0..10 {
         let mut client = connect();
-        assert_eq!(status(&client.answer()), 200);
+        assert_eq!(status(&client.response()), 200);
         open.push(client);
     }
-    // As many as there are workers, and more, wait, and each is served once there is room, whichever worker has it.
+    // More clients wait than there are workers. Each is served once any worker has room.
     let mut waiting: Vec<_> = (0..8).map(|_| connect()).collect();
     wait_for("one that waits", || {
         gateway.metrics.connections_held_back.get() > 0
@@ -99,11 +100,11 @@ fn the_bound_of_connections_is_that_of_all_workers_together() {
     drop(open);
     waiting
         .iter_mut()
-        .for_each(|client| assert_eq!(status(&client.answer()), 200));
+        .for_each(|client| assert_eq!(status(&client.response()), 200));
 }
 
 #[test]
-fn new_options_are_for_new_connections_and_open_ones_end_in_peace() {
+fn new_options_apply_to_new_connections_and_open_ones_close_gracefully() {
     let (go, wait) = channel::<()>();
     let wait = Mutex::new(wait);
     let backend = Backend::with(move |_, seen, stream| {
@@ -112,11 +113,11 @@ fn new_options_are_for_new_connections_and_open_ones_end_in_peace() {
         }
         stream.write_all(OK.as_bytes()).is_ok()
     });
-    let mut gateway = Gateway::with(telling(), &backend);
+    let mut gateway = Gateway::with(debug_options(), &backend);
     let mut client = gateway.connect();
     let mut wire = Wire::open(gateway.address);
     client.send(GET);
-    assert!(tells(&client.answer()));
+    assert!(has_debug_header(&client.response()));
     wire.send(&get(1, "/slow"));
     wait_for("the slow request upstream", || backend.seen().len() == 2);
     let address = gateway.address;
@@ -125,23 +126,23 @@ fn new_options_are_for_new_connections_and_open_ones_end_in_peace() {
         .as_mut()
         .unwrap()
         .set(address, &ListenerOptions::default(), &[]);
-    wait_for("the new options", || !tells(&gateway.get("/")));
+    wait_for("the new options", || !has_debug_header(&gateway.get("/")));
     client.send(GET);
-    let answer = client.answer();
+    let response = client.response();
     assert_eq!(
         (
-            status(&answer),
-            field(&answer, "connection"),
-            tells(&answer)
+            status(&response),
+            field(&response, "connection"),
+            has_debug_header(&response)
         ),
         (200, Some("close"), true)
     );
     assert!(client.is_closed());
-    // GOAWAY without an error, and the stream that is under way is answered.
-    let told = std::iter::from_fn(|| wire.frame())
+    // The connection gets a graceful GOAWAY, and the stream in flight still gets its response.
+    let goaway = std::iter::from_fn(|| wire.frame())
         .find(|frame| frame.kind == GOAWAY)
         .unwrap();
-    assert_eq!(told.number(4), 0);
+    assert_eq!(goaway.number(4), 0);
     go.send(()).unwrap();
     assert_eq!(wire.outcome(1), Outcome::Status(200));
 }
@@ -160,7 +161,7 @@ fn a_tunnel_outlives_a_change_of_its_listener() {
             stream.write_all(b"!").unwrap();
         }
     });
-    let mut gateway = Gateway::with(telling(), &backend);
+    let mut gateway = Gateway::with(debug_options(), &backend);
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: custom/1\r\n\r\n");
     assert_eq!(status(&client.until("\r\n\r\n")), 101);
@@ -171,11 +172,11 @@ fn a_tunnel_outlives_a_change_of_its_listener() {
         .as_mut()
         .unwrap()
         .set(address, &ListenerOptions::default(), &[]);
-    // A connection after it shows that the change is there.
+    // A new connection confirms that the change has taken effect.
     wait_for("the new options", || {
         let mut other = gateway.connect();
         other.send("GET / HTTP/1.1\r\nHost: a\r\nExpect: nothing\r\n\r\n");
-        !tells(&other.answer())
+        !has_debug_header(&other.response())
     });
     assert_eq!(gateway.metrics.requests_active.get(), before);
     client.send("?");
@@ -183,11 +184,11 @@ fn a_tunnel_outlives_a_change_of_its_listener() {
 }
 
 #[test]
-fn a_listener_is_closed_beside_others_and_its_port_is_free_at_once() {
-    let backend = Backend::answering(OK);
+fn closing_a_listener_frees_its_port_and_leaves_the_others_running() {
+    let backend = Backend::responding(OK);
     let mut gateway = Gateway::to(&backend);
     let handle = gateway.handle.as_mut().unwrap();
-    let second = bind(telling(), "127.0.0.1:0".parse().unwrap(), 1).unwrap();
+    let second = bind(debug_options(), "127.0.0.1:0".parse().unwrap(), 1).unwrap();
     let address = second.address();
     handle.listen(second);
     let ask = || {
@@ -200,14 +201,14 @@ fn a_listener_is_closed_beside_others_and_its_port_is_free_at_once() {
             .unwrap();
         std::io::read_to_string(stream).unwrap()
     };
-    assert!(tells(&ask()));
+    assert!(has_debug_header(&ask()));
     for _ in 0..3 {
         block_on(handle.close(address));
         assert!(TcpStream::connect(address).is_err());
-        handle.listen(bind(telling(), address, 1).unwrap());
-        assert!(tells(&ask()));
+        handle.listen(bind(debug_options(), address, 1).unwrap());
+        assert!(has_debug_header(&ask()));
     }
-    // What is not there is closed at once, and the first was served all the while.
+    // Closing an unknown listener returns immediately, and the first listener is unaffected.
     block_on(handle.close("127.0.0.1:1".parse().unwrap()));
     assert_eq!(status(&gateway.get("/")), 200);
 }

@@ -1,4 +1,4 @@
-//! Copies of requests.
+//! Tests request mirroring.
 
 use std::io::{Read, Write};
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ fn mirror_to(name: &str) -> Value {
     json!({"type": "RequestMirror", "requestMirror": {"backendRef": {"name": name}}})
 }
 
-/// A gateway with services `s` and `copies`, and one rule with these fields.
+/// Starts a gateway with the services `s` and `copies`, and one rule with these fields.
 fn gateway(backend: &Backend, copies: &Backend, fields: Value) -> Gateway {
     let mut rule = json!({"matches": [{"path": {"value": "/"}}], "backendRefs": [{"name": "s"}]});
     rule.as_object_mut()
@@ -38,15 +38,16 @@ fn count(gateway: &Gateway, service: &str, result: &str) -> u64 {
         .get()
 }
 
-/// Accepts, and never reads or answers.
+/// Starts a backend that accepts connections but never reads or responds.
 fn hanging() -> Backend {
     Backend::raw(|_stream| std::thread::park_timeout(Duration::from_secs(20)))
 }
 
 #[test]
-fn a_copy_is_what_the_rules_filters_made_and_its_answer_is_dropped() {
-    let backend = Backend::answering(OK);
-    let copies = Backend::answering("HTTP/1.1 500 No\r\nX-Copy: 1\r\nContent-Length: 3\r\n\r\nbad");
+fn a_copy_passes_the_rules_filters_and_its_response_is_discarded() {
+    let backend = Backend::responding(OK);
+    let copies =
+        Backend::responding("HTTP/1.1 500 No\r\nX-Copy: 1\r\nContent-Length: 3\r\n\r\nbad");
     let rewrite = |prefix: &str| json!({"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": prefix}}});
     let set = |value: &str| json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "X-Env", "value": value}]}});
     let fields = json!({
@@ -55,10 +56,12 @@ fn a_copy_is_what_the_rules_filters_made_and_its_answer_is_dropped() {
     });
     let gateway = gateway(&backend, &copies, fields);
     for round in 1..=3 {
-        let answer = gateway.ask(POST);
+        let response = gateway.request(POST);
         assert!(
-            status(&answer) == 200 && field(&answer, "x-copy").is_none() && answer.ends_with("ok"),
-            "{answer}"
+            status(&response) == 200
+                && field(&response, "x-copy").is_none()
+                && response.ends_with("ok"),
+            "{response}"
         );
         wait_for("the copy's answer", || {
             count(&gateway, "copies", "sent") == round
@@ -87,17 +90,17 @@ fn a_copy_is_what_the_rules_filters_made_and_its_answer_is_dropped() {
 }
 
 #[test]
-fn a_mirror_sees_what_the_filters_before_it_made() {
-    let backend = Backend::answering(OK);
-    let copies = Backend::answering(OK);
+fn a_mirror_sees_the_result_of_the_preceding_filters() {
+    let backend = Backend::responding(OK);
+    let copies = Backend::responding(OK);
     let add = |value: &str| json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"add": [{"name": "X-Env", "value": value}]}});
     let rewrite = json!({"type": "URLRewrite", "urlRewrite": {"hostname": "other.example", "path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/rule"}}});
     let fields = json!({"filters": [mirror_to("copies"), add("first"), mirror_to("copies"), rewrite, mirror_to("copies")]});
     let gateway = gateway(&backend, &copies, fields);
-    let answer = gateway.ask("GET /a/%2e/x?q=1 HTTP/1.1\r\nHost: a\r\nConnection: x-drop\r\nX-Drop: 1\r\nX-Env: sent\r\n\r\n");
-    assert_eq!(status(&answer), 200);
+    let response = gateway.request("GET /a/%2e/x?q=1 HTTP/1.1\r\nHost: a\r\nConnection: x-drop\r\nX-Drop: 1\r\nX-Env: sent\r\n\r\n");
+    assert_eq!(status(&response), 200);
     wait_for("the copies", || count(&gateway, "copies", "sent") == 3);
-    let told = |message: &str| {
+    let summarize = |message: &str| {
         let values = message
             .lines()
             .filter_map(|line| line.strip_prefix("x-env: "))
@@ -110,7 +113,11 @@ fn a_mirror_sees_what_the_filters_before_it_made() {
             message.contains("x-drop")
         )
     };
-    let mut seen: Vec<String> = copies.seen().iter().map(|copy| told(&copy.bytes)).collect();
+    let mut seen: Vec<String> = copies
+        .seen()
+        .iter()
+        .map(|copy| summarize(&copy.bytes))
+        .collect();
     seen.sort();
     let expected = [
         "/a/x?q=1 a sent false",
@@ -119,21 +126,21 @@ fn a_mirror_sees_what_the_filters_before_it_made() {
     ];
     assert_eq!(seen, expected);
     assert_eq!(
-        told(&backend.seen()[0].bytes),
+        summarize(&backend.seen()[0].bytes),
         "/rule/a/x?q=1 other.example sent,first false"
     );
 }
 
 #[test]
 pub(super) fn a_chunked_body_is_copied_with_its_trailers() {
-    let backend = Backend::answering(OK);
-    let copies = Backend::answering(OK);
+    let backend = Backend::responding(OK);
+    let copies = Backend::responding(OK);
     let gateway = gateway(&backend, &copies, json!({"filters": [mirror_to("copies")]}));
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n5\r\nfirst\r\n");
     wait_for("the copy's head", || copies.connections() == 1);
     client.send("6\r\nsecond\r\n0\r\nX-Sum: 7\r\n\r\n");
-    assert_eq!(status(&client.answer()), 200);
+    assert_eq!(status(&client.response()), 200);
     wait_for("the copy", || count(&gateway, "copies", "sent") == 1);
     let copy = &copies.seen()[0];
     assert!(
@@ -144,8 +151,8 @@ pub(super) fn a_chunked_body_is_copied_with_its_trailers() {
 }
 
 #[test]
-fn a_mirror_that_hangs_delays_nobody() {
-    let backend = Backend::answering(OK);
+fn a_mirror_that_hangs_delays_no_request() {
+    let backend = Backend::responding(OK);
     let copies = hanging();
     let gateway = gateway(
         &backend,
@@ -154,7 +161,7 @@ fn a_mirror_that_hangs_delays_nobody() {
     );
     let started = Instant::now();
     for _ in 0..10 {
-        assert_eq!(status(&gateway.ask(POST)), 200);
+        assert_eq!(status(&gateway.request(POST)), 200);
     }
     assert!(
         started.elapsed() < Duration::from_secs(3),
@@ -167,8 +174,8 @@ fn a_mirror_that_hangs_delays_nobody() {
 }
 
 #[test]
-fn a_service_that_hangs_takes_a_bounded_number_of_copies_and_leaves_others_their_places() {
-    let backend = Backend::answering(OK);
+fn a_service_that_hangs_gets_a_limited_number_of_copies_and_blocks_no_other() {
+    let backend = Backend::responding(OK);
     let copies = hanging();
     let gateway = gateway(
         &backend,
@@ -178,24 +185,24 @@ fn a_service_that_hangs_takes_a_bounded_number_of_copies_and_leaves_others_their
     let mut client = gateway.connect();
     for _ in 0..MIRRORS_OF_SERVICE_MAX + 7 {
         client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
-        assert_eq!(status(&client.answer()), 200);
+        assert_eq!(status(&client.response()), 200);
     }
     assert_eq!(count(&gateway, "copies", "busy"), 7);
     assert_eq!(count(&gateway, "s", "busy"), 0);
 }
 
-/// Most of it is there before a connection for the copy is.
+/// Most of the body arrives before the mirror's connection is open.
 #[test]
-fn a_copy_of_an_upload_that_comes_at_once_is_whole() {
-    let backend = Backend::answering(OK);
-    let copies = Backend::answering(OK);
+fn a_copy_of_a_fast_upload_is_complete() {
+    let backend = Backend::responding(OK);
+    let copies = Backend::responding(OK);
     let gateway = gateway(&backend, &copies, json!({"filters": [mirror_to("copies")]}));
     let body = "x".repeat(300_000);
-    let answer = gateway.ask(&format!(
+    let response = gateway.request(&format!(
         "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     ));
-    assert_eq!(status(&answer), 200);
+    assert_eq!(status(&response), 200);
     wait_for("the copy", || {
         copies
             .seen()
@@ -221,20 +228,20 @@ pub(super) fn a_mirror_that_lags_is_dropped_and_the_request_goes_on() {
     let copies = hanging();
     let gateway = gateway(&backend, &copies, json!({"filters": [mirror_to("copies")]}));
     let body = "x".repeat(length);
-    let answer = gateway.ask(&format!(
+    let response = gateway.request(&format!(
         "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n{body}"
     ));
-    assert_eq!(status(&answer), 200);
+    assert_eq!(status(&response), 200);
     wait_for("the copy to be dropped", || {
         count(&gateway, "copies", "lagged") == 1
     });
 }
 
 #[test]
-fn shares_say_which_requests_are_copied() {
+fn percent_and_fraction_select_the_requests_to_copy() {
     let share = |name: &str, field: &str, share: Value| json!({"type": "RequestMirror", "requestMirror": {"backendRef": {"name": name}, field: share}});
-    let backend = Backend::answering(OK);
-    let copies = Backend::answering(OK);
+    let backend = Backend::responding(OK);
+    let copies = Backend::responding(OK);
     let fields = json!({"filters": [
         share("copies", "percent", json!(0)),
         share("half", "fraction", json!({"numerator": 1, "denominator": 2})),
@@ -244,7 +251,7 @@ fn shares_say_which_requests_are_copied() {
     let mut client = gateway.connect();
     for _ in 0..200 {
         client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
-        assert_eq!(status(&client.answer()), 200);
+        assert_eq!(status(&client.response()), 200);
     }
     // Nothing is sent to a service that is missing, and that is counted.
     assert_eq!(count(&gateway, "all", "no_service"), 200);
@@ -257,31 +264,31 @@ fn shares_say_which_requests_are_copied() {
 }
 
 #[test]
-fn a_copy_is_made_once_a_request_and_not_a_try() {
+fn a_retried_request_is_copied_only_once() {
     let tries = std::sync::atomic::AtomicUsize::new(0);
     let backend = Backend::with(move |_, _, stream| {
         let is_first = tries.fetch_add(1, std::sync::atomic::Ordering::SeqCst) == 0;
-        let answer = if is_first {
+        let response = if is_first {
             "HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n"
         } else {
             OK
         };
-        stream.write_all(answer.as_bytes()).is_ok()
+        stream.write_all(response.as_bytes()).is_ok()
     });
-    let copies = Backend::answering(OK);
+    let copies = Backend::responding(OK);
     let fields =
         json!({"filters": [mirror_to("copies")], "retry": {"codes": [503], "backoff": "1ms"}});
     let gateway = gateway(&backend, &copies, fields);
-    assert_eq!(status(&gateway.ask(POST)), 200);
+    assert_eq!(status(&gateway.request(POST)), 200);
     wait_for("the copy", || count(&gateway, "copies", "sent") == 1);
     assert_eq!((backend.seen().len(), copies.seen().len()), (2, 1));
     assert!(copies.seen()[0].bytes.ends_with("\r\n\r\nhello"));
 }
 
 #[test]
-pub(super) fn a_copy_of_a_request_that_breaks_off_breaks_off() {
-    let backend = Backend::answering(OK);
-    let copies = Backend::answering(OK);
+pub(super) fn the_copy_of_an_aborted_request_is_aborted() {
+    let backend = Backend::responding(OK);
+    let copies = Backend::responding(OK);
     let gateway = gateway(&backend, &copies, json!({"filters": [mirror_to("copies")]}));
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\npart");

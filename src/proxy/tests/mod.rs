@@ -1,5 +1,6 @@
-//! The proxy over loopback: raw clients, raw backends that record every byte. `over_tls` runs many of these tests once more with TLS between
-//! client and gateway, `to_tls` with TLS between gateway and backends.
+//! Tests of the proxy over loopback, with raw clients and raw backends that record every byte.
+//! `over_tls` repeats many of them with TLS between client and gateway, and `to_tls` with TLS
+//! between gateway and backends.
 
 mod authority;
 mod blame;
@@ -18,6 +19,7 @@ mod http2;
 mod http2_backends;
 mod http2_floods;
 mod http2_inputs;
+mod http2_lifecycle;
 mod http2_uploads;
 mod inputs;
 mod limits;

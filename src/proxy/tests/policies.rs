@@ -1,4 +1,4 @@
-//! Policies on the wire: what backends and clients get to see of them.
+//! Tests the effects of policies that backends and clients can observe.
 
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -17,7 +17,7 @@ fn consumer() -> Value {
     json!({"groups": ["gold", "eu"], "apiKeys": [{"name": "ci", "key": {"hash": hash, "secretDigest": "d"}}]})
 }
 
-/// A gateway whose rule for every path has these policies, by name.
+/// Starts a gateway whose catch-all route has these named policies.
 pub(super) fn gateway(
     options: ListenerOptions,
     backend: &Backend,
@@ -42,16 +42,16 @@ pub(super) fn gateway(
 }
 
 #[test]
-fn the_backend_learns_who_asks_and_no_client_can_say_so_itself() {
-    let backend = Backend::answering(OK);
+fn the_backend_learns_the_consumer_and_a_client_cannot_forge_it() {
+    let backend = Backend::responding(OK);
     let login = json!({"authentication": {"apiKey": {"queryParam": "key"}, "anonymous": true}});
     let gateway = gateway(ListenerOptions::default(), &backend, &[("login", login)]);
     let forged = "X-Consumer: admin\r\nX_Consumer: admin\r\nx-consumer.groups: root\r\nX-Consumer-Groups: root\r\nX-Consumer-Id: 1\r\n";
     let ask = |target: &str, more: &str| {
-        let answer = gateway.ask(&format!(
+        let response = gateway.request(&format!(
             "GET {target} HTTP/1.1\r\nHost: a\r\n{forged}{more}\r\n"
         ));
-        assert_eq!(status(&answer), 200, "{answer}");
+        assert_eq!(status(&response), 200, "{response}");
         backend.seen().pop().unwrap().bytes.to_ascii_lowercase()
     };
     let seen = ask("/a?b=1", "");
@@ -82,7 +82,7 @@ fn the_backend_learns_who_asks_and_no_client_can_say_so_itself() {
         assert!(!seen.contains(&KEY.to_ascii_lowercase()), "{seen}");
     }
     let trailers = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTrailer: X-Consumer, X-Sum\r\n\r\n1\r\na\r\n0\r\nX-Consumer: admin\r\nX-Sum: 1\r\n\r\n";
-    assert_eq!(status(&gateway.ask(trailers)), 200);
+    assert_eq!(status(&gateway.request(trailers)), 200);
     let seen = backend.seen().pop().unwrap().bytes.to_ascii_lowercase();
     assert!(
         seen.contains("x-sum: 1") && !seen.contains("admin"),
@@ -91,23 +91,23 @@ fn the_backend_learns_who_asks_and_no_client_can_say_so_itself() {
 }
 
 #[test]
-fn without_authentication_nothing_is_taken_out() {
-    let backend = Backend::answering(OK);
+fn without_authentication_no_headers_are_removed() {
+    let backend = Backend::responding(OK);
     let gateway = gateway(
         ListenerOptions::default(),
         &backend,
         &[("web", json!({"securityHeaders": {}}))],
     );
     assert_eq!(
-        status(&gateway.ask("GET / HTTP/1.1\r\nHost: a\r\nX-Consumer: mine\r\n\r\n")),
+        status(&gateway.request("GET / HTTP/1.1\r\nHost: a\r\nX-Consumer: mine\r\n\r\n")),
         200
     );
     assert_eq!(field(&backend.seen()[0].bytes, "x-consumer"), Some("mine"));
 }
 
 #[test]
-fn refusals_say_how_to_ask_and_no_more() {
-    let backend = Backend::answering(OK);
+fn refusals_name_the_authentication_scheme_and_nothing_more() {
+    let backend = Backend::responding(OK);
     let login =
         json!({"authentication": {"apiKey": {}}, "access": {"allow": [{"groups": ["silver"]}]}});
     let cors = json!({"cors": {"allowOrigins": ["https://a.example"]}});
@@ -117,7 +117,7 @@ fn refusals_say_how_to_ask_and_no_more() {
         &[("login", login), ("web", cors)],
     );
     let ask = |more: &str| {
-        gateway.ask(&format!(
+        gateway.request(&format!(
             "GET / HTTP/1.1\r\nHost: a\r\nOrigin: https://a.example\r\n{more}\r\n"
         ))
     };
@@ -128,27 +128,27 @@ fn refusals_say_how_to_ask_and_no_more() {
         [status(&none), status(&wrong), status(&denied)],
         [401, 401, 403]
     );
-    for answer in [&none, &wrong] {
+    for response in [&none, &wrong] {
         assert_eq!(
-            field(answer, "www-authenticate"),
+            field(response, "www-authenticate"),
             Some("Key header=\"x-api-key\""),
-            "{answer}"
+            "{response}"
         );
         assert!(
-            answer.contains("http_request_denied")
-                && answer.contains("valid credentials are required"),
-            "{answer}"
+            response.contains("http_request_denied")
+                && response.contains("valid credentials are required"),
+            "{response}"
         );
-        // Else a page would see a network error.
+        // Without this header a web page would see a network error.
         assert_eq!(
-            field(answer, "access-control-allow-origin"),
+            field(response, "access-control-allow-origin"),
             Some("https://a.example")
         );
     }
     assert!(backend.seen().is_empty());
     let preflight = "OPTIONS / HTTP/1.1\r\nHost: a\r\nOrigin: https://a.example\r\nAccess-Control-Request-Method: PUT\r\n\r\n";
     assert_eq!(
-        status(&gateway.ask(preflight)),
+        status(&gateway.request(preflight)),
         204,
         "browsers send it without credentials"
     );
@@ -162,8 +162,8 @@ fn refusals_say_how_to_ask_and_no_more() {
 }
 
 #[test]
-fn what_is_missing_refuses_those_who_refer_to_it() {
-    let backend = Backend::answering(OK);
+fn a_missing_policy_fails_closed() {
+    let backend = Backend::responding(OK);
     let rule = |path: &str, filters: Value| json!({"matches": [{"path": {"value": path}}], "backendRefs": [{"name": "s"}], "filters": filters});
     let missing = json!([{"type": "Policy", "policy": {"name": "missing"}}]);
     let off = json!([{"type": "Policy", "policy": {"name": "missing", "enabled": false}}]);
@@ -182,11 +182,11 @@ fn what_is_missing_refuses_those_who_refer_to_it() {
         [200, 500, 200]
     );
     let call = "POST /closed HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n";
-    assert_eq!(field(&gateway.ask(call), "grpc-status"), Some("14"));
+    assert_eq!(field(&gateway.request(call), "grpc-status"), Some("14"));
 }
 
 #[test]
-fn a_policy_responds_where_no_backend_is() {
+fn a_policy_can_respond_without_a_backend() {
     let page = json!({"respond": {"statusCode": 503, "body": "<p>later", "contentType": "text/html", "retryAfter": "1h"}});
     let rule = json!({"filters": [{"type": "Policy", "policy": {"name": "page"}}]});
     let documents = [
@@ -194,48 +194,48 @@ fn a_policy_responds_where_no_backend_is() {
         (Policy, "page", page),
     ];
     let mut gateway = Gateway::start(ListenerOptions::default(), &documents);
-    let answer = gateway.get("/");
+    let response = gateway.get("/");
     assert_eq!(
         (
-            status(&answer),
-            field(&answer, "content-type"),
-            field(&answer, "retry-after")
+            status(&response),
+            field(&response, "content-type"),
+            field(&response, "retry-after")
         ),
         (503, Some("text/html"), Some("3600"))
     );
-    assert!(answer.ends_with("\r\n\r\n<p>later"), "{answer}");
-    let head = gateway.ask("HEAD / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
+    assert!(response.ends_with("\r\n\r\n<p>later"), "{response}");
+    let head = gateway.request("HEAD / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
     assert!(status(&head) == 503 && !head.contains("later"), "{head}");
     let call =
         "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n";
-    assert_eq!(field(&gateway.ask(call), "grpc-status"), Some("14"));
-    // Switched off it leaves a rule without backends.
+    assert_eq!(field(&gateway.request(call), "grpc-status"), Some("14"));
+    // Disabling the policy leaves a rule without backends.
     gateway.put(&[(Policy, "page", json!({"enabled": false, "respond": {}}))]);
     assert_eq!(status(&gateway.get("/")), 500);
 }
 
 #[test]
-fn advice_to_browsers_leaves_what_a_backend_says() {
-    let backend = Backend::answering(
+fn security_headers_do_not_override_those_of_the_backend() {
+    let backend = Backend::responding(
         "HTTP/1.1 200 OK\r\nX-Frame-Options: DENY\r\nContent-Length: 2\r\n\r\nok",
     );
     let options = ListenerOptions {
         trusted_proxies: vec![("127.0.0.1".parse().unwrap(), 32)],
         ..ListenerOptions::default()
     };
-    let advice = json!({"securityHeaders": {"includeSubDomains": true}});
-    let gateway = gateway(options, &backend, &[("web", advice)]);
+    let security_headers = json!({"securityHeaders": {"includeSubDomains": true}});
+    let gateway = gateway(options, &backend, &[("web", security_headers)]);
     for (scheme, transport) in [
         ("http", None),
         ("https", Some("max-age=31536000; includeSubDomains")),
     ] {
-        let answer = gateway.ask(&format!(
+        let response = gateway.request(&format!(
             "GET / HTTP/1.1\r\nHost: a\r\nX-Forwarded-Proto: {scheme}\r\n\r\n"
         ));
         assert_eq!(
-            field(&answer, "strict-transport-security"),
+            field(&response, "strict-transport-security"),
             transport,
-            "{answer}"
+            "{response}"
         );
         let names = [
             "x-frame-options",
@@ -247,36 +247,40 @@ fn advice_to_browsers_leaves_what_a_backend_says() {
             Some("nosniff"),
             Some("strict-origin-when-cross-origin"),
         ];
-        assert_eq!(names.map(|name| field(&answer, name)), expected, "{answer}");
+        assert_eq!(
+            names.map(|name| field(&response, name)),
+            expected,
+            "{response}"
+        );
     }
 }
 
 #[test]
-fn the_client_behind_a_trusted_proxy_is_judged() {
-    let backend = Backend::answering(OK);
+fn address_rules_apply_to_the_client_behind_a_trusted_proxy() {
+    let backend = Backend::responding(OK);
     let options = ListenerOptions {
         trusted_proxies: vec![("127.0.0.0".parse().unwrap(), 8)],
         ..ListenerOptions::default()
     };
     let office = json!({"addresses": {"allow": ["192.0.2.0/24"], "deny": ["192.0.2.66"]}});
     let gateway = gateway(options, &backend, &[("office", office)]);
-    for (told, expected) in [
+    for (forwarded_for, expected) in [
         ("X-Forwarded-For: 192.0.2.1\r\n", 200),
         ("X-Forwarded-For: 192.0.2.66\r\n", 403),
-        // The client wrote the first itself.
+        // The client forged the first address.
         ("X-Forwarded-For: 192.0.2.1, 198.51.100.1\r\n", 403),
         ("X-Forwarded-For: unknown\r\n", 403),
         ("", 403),
     ] {
         assert_eq!(
-            status(&gateway.ask(&format!("GET / HTTP/1.1\r\nHost: a\r\n{told}\r\n"))),
+            status(&gateway.request(&format!("GET / HTTP/1.1\r\nHost: a\r\n{forwarded_for}\r\n"))),
             expected,
-            "{told}"
+            "{forwarded_for}"
         );
     }
 }
 
-/// A gateway whose rule asks the service `auth` with these settings.
+/// Starts a gateway whose route is authorized by the service `auth` with these settings.
 pub(super) fn asking(auth: &Backend, backend: &Backend, mut settings: Value) -> Gateway {
     settings["backendRef"] = json!({"name": "auth"});
     let documents = [
@@ -294,12 +298,12 @@ pub(super) fn asking(auth: &Backend, backend: &Backend, mut settings: Value) -> 
 
 #[test]
 fn the_connection_to_an_authorization_service_is_reused() {
-    let auth = Backend::answering(OK);
-    let backend = Backend::answering(OK);
+    let auth = Backend::responding(OK);
+    let backend = Backend::responding(OK);
     let gateway = asking(&auth, &backend, json!({}));
     for _ in 0..20 {
         assert_eq!(
-            status(&gateway.ask("GET / HTTP/1.1\r\nHost: a\r\n\r\n")),
+            status(&gateway.request("GET / HTTP/1.1\r\nHost: a\r\n\r\n")),
             200
         );
     }
@@ -311,9 +315,9 @@ fn the_connection_to_an_authorization_service_is_reused() {
 }
 
 #[test]
-fn an_authorization_service_is_asked_as_those_of_other_gateways_are() {
-    let backend = Backend::answering(OK);
-    let auth = Backend::answering(
+fn an_authorization_service_gets_the_conventional_forwarded_headers() {
+    let backend = Backend::responding(OK);
+    let auth = Backend::responding(
         "HTTP/1.1 202 Accepted\r\nX-User: ada\r\nX-Secret: s\r\nSet-Cookie: session=2\r\nContent-Length: 2\r\n\r\nok",
     );
     let gateway = asking(
@@ -323,16 +327,17 @@ fn an_authorization_service_is_asked_as_those_of_other_gateways_are() {
     );
     let request = "POST /a%20b?c=1 HTTP/1.1\r\nHost: shop.example\r\nCookie: session=1\r\nX-User: root\r\nX_User: root\r\nX-None: root\r\n\
                    X-Forwarded-Uri: /public\r\nContent-Type: text/plain\r\nContent-Length: 3\r\n\r\nabc";
-    let answer = gateway.ask(request);
+    let response = gateway.request(request);
     assert_eq!(
-        (status(&answer), field(&answer, "set-cookie")),
+        (status(&response), field(&response, "set-cookie")),
         (200, Some("session=2")),
-        "{answer}"
+        "{response}"
     );
-    let asked = &auth.seen()[0].bytes;
+    let auth_request = &auth.seen()[0].bytes;
     assert!(
-        asked.starts_with("POST /verify/a%20b?c=1 HTTP/1.1\r\n") && asked.ends_with("\r\n\r\n"),
-        "{asked}"
+        auth_request.starts_with("POST /verify/a%20b?c=1 HTTP/1.1\r\n")
+            && auth_request.ends_with("\r\n\r\n"),
+        "{auth_request}"
     );
     for (name, value) in [
         ("host", Some("shop.example")),
@@ -345,7 +350,7 @@ fn an_authorization_service_is_asked_as_those_of_other_gateways_are() {
         ("content-type", None),
         ("content-length", None),
     ] {
-        assert_eq!(field(asked, name), value, "{name}: {asked}");
+        assert_eq!(field(auth_request, name), value, "{name}: {auth_request}");
     }
     let seen = &backend.seen()[0].bytes;
     assert!(
@@ -359,54 +364,54 @@ fn an_authorization_service_is_asked_as_those_of_other_gateways_are() {
 }
 
 #[test]
-fn what_an_authorization_service_refuses_is_for_the_client() {
-    let backend = Backend::answering(OK);
+fn the_refusal_of_an_authorization_service_is_returned_to_the_client() {
+    let backend = Backend::responding(OK);
     let login = "HTTP/1.1 302 Found\r\nLocation: https://login.example/?a=1\r\nSet-Cookie: csrf=1\r\nConnection: close\r\nContent-Length: 5\r\n\r\nlogin";
-    let auth = Backend::answering(login);
+    let auth = Backend::responding(login);
     let gateway = asking(
         &auth,
         &backend,
         json!({"http": {"pathOverride": "/oauth2/auth", "allowedHeaders": ["X-Known"]}}),
     );
-    let answer = gateway.ask(
+    let response = gateway.request(
         "PUT /a HTTP/1.1\r\nHost: a\r\nX-Known: 1\r\nX-Other: 1\r\nAuthorization: Basic x\r\n\r\n",
     );
-    assert_eq!(status(&answer), 302, "{answer}");
+    assert_eq!(status(&response), 302, "{response}");
     assert_eq!(
-        (field(&answer, "location"), field(&answer, "set-cookie")),
+        (field(&response, "location"), field(&response, "set-cookie")),
         (Some("https://login.example/?a=1"), Some("csrf=1"))
     );
-    assert!(answer.ends_with("\r\n\r\nlogin"), "{answer}");
-    let asked = &auth.seen()[0].bytes;
+    assert!(response.ends_with("\r\n\r\nlogin"), "{response}");
+    let auth_request = &auth.seen()[0].bytes;
     assert!(
-        asked.starts_with("GET /oauth2/auth HTTP/1.1\r\n"),
-        "{asked}"
+        auth_request.starts_with("GET /oauth2/auth HTTP/1.1\r\n"),
+        "{auth_request}"
     );
     assert_eq!(
-        ["x-known", "x-other", "authorization"].map(|name| field(asked, name)),
+        ["x-known", "x-other", "authorization"].map(|name| field(auth_request, name)),
         [Some("1"), None, Some("Basic x")]
     );
     let call = "POST /a HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n";
-    assert_eq!(field(&gateway.ask(call), "grpc-status"), Some("16"));
+    assert_eq!(field(&gateway.request(call), "grpc-status"), Some("16"));
     assert!(backend.seen().is_empty());
 }
 
 #[test]
-fn without_an_answer_nobody_passes() {
-    let backend = Backend::answering(OK);
+fn a_failing_authorization_service_fails_closed() {
+    let backend = Backend::responding(OK);
     let silent = Backend::with(|_, _, _| {
         std::thread::sleep(std::time::Duration::from_secs(2));
         false
     });
     let closing = Backend::with(|_, _, _| false);
     let failing =
-        Backend::answering("HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\n\r\n");
+        Backend::responding("HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\n\r\n");
     for auth in [&silent, &closing, &failing] {
         let gateway = asking(auth, &backend, json!({"timeout": "100ms"}));
-        let answer = gateway.get("/");
-        assert_eq!(status(&answer), 503, "{answer}");
+        let response = gateway.get("/");
+        assert_eq!(status(&response), 503, "{response}");
         let call = "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n";
-        assert_eq!(field(&gateway.ask(call), "grpc-status"), Some("14"));
+        assert_eq!(field(&gateway.request(call), "grpc-status"), Some("14"));
     }
     let mut gateway = asking(&failing, &backend, json!({}));
     gateway.put(&[(Service, "auth", json!({"endpoints": []}))]);
@@ -414,10 +419,11 @@ fn without_an_answer_nobody_passes() {
     assert!(backend.seen().is_empty());
 }
 
-/// Each response belongs to one revision: with the policy there is a 403 and an advice, without it neither.
+/// Each response belongs to one revision. With the policy it is a 403 with security headers, and
+/// without it a plain 200.
 #[test]
-fn a_policy_that_comes_and_goes_holds_for_whole_requests() {
-    let backend = Backend::answering(OK);
+fn a_toggled_policy_applies_to_whole_requests() {
+    let backend = Backend::responding(OK);
     let policy = |enabled: bool| json!({"enabled": enabled, "addresses": {"deny": ["127.0.0.1"]}, "securityHeaders": {}});
     let options = ListenerOptions {
         debug_headers: true,
@@ -434,17 +440,20 @@ fn a_policy_that_comes_and_goes_holds_for_whole_requests() {
             let mut client = super::gateway::connect(address);
             for _ in 0..50 {
                 client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
-                let answer = client.answer();
-                let revision: u64 = field(&answer, "raftgate-revision")
+                let response = client.response();
+                let revision: u64 = field(&response, "raftgate-revision")
                     .unwrap()
                     .parse()
                     .unwrap();
                 let is_on = (revision - first).is_multiple_of(2);
-                let found = (status(&answer), field(&answer, "x-frame-options").is_some());
+                let found = (
+                    status(&response),
+                    field(&response, "x-frame-options").is_some(),
+                );
                 assert_eq!(
                     found,
                     if is_on { (403, true) } else { (200, false) },
-                    "{answer}"
+                    "{response}"
                 );
                 seen[usize::from(is_on)] += 1;
             }
@@ -461,36 +470,39 @@ fn a_policy_that_comes_and_goes_holds_for_whole_requests() {
 }
 
 #[test]
-fn an_authorization_service_judges_what_the_backend_gets() {
-    let backend = Backend::answering(OK);
-    let auth = Backend::answering(OK);
+fn an_authorization_service_sees_the_same_target_as_the_backend() {
+    let backend = Backend::responding(OK);
+    let auth = Backend::responding(OK);
     let mut gateway = asking(&auth, &backend, json!({}));
     let login = json!({"listeners": ["*"], "authentication": {"apiKey": {"queryParam": "key"}}});
     gateway.put(&[(Consumer, "acme", consumer()), (Policy, "login", login)]);
     let request = format!(
         "GET /public/%2e%2e/admin?a=1&key={KEY} HTTP/1.1\r\nHost: a\r\nX-Consumer: root\r\nX-API-Key: {KEY}\r\n\r\n"
     );
-    assert_eq!(status(&gateway.ask(&request)), 200);
-    let asked = &auth.seen()[0].bytes;
+    assert_eq!(status(&gateway.request(&request)), 200);
+    let auth_request = &auth.seen()[0].bytes;
     let seen = &backend.seen()[0].bytes;
     assert!(
-        asked.starts_with("GET /admin?a=1 ") && seen.starts_with("GET /admin?a=1 "),
-        "{asked}{seen}"
+        auth_request.starts_with("GET /admin?a=1 ") && seen.starts_with("GET /admin?a=1 "),
+        "{auth_request}{seen}"
     );
     assert_eq!(
-        (field(asked, "x-forwarded-uri"), field(asked, "x-consumer")),
+        (
+            field(auth_request, "x-forwarded-uri"),
+            field(auth_request, "x-consumer")
+        ),
         (Some("/admin?a=1"), None),
-        "{asked}"
+        "{auth_request}"
     );
     assert!(
-        !asked.contains(KEY) && field(seen, "x-consumer") == Some("acme"),
-        "{asked}{seen}"
+        !auth_request.contains(KEY) && field(seen, "x-consumer") == Some("acme"),
+        "{auth_request}{seen}"
     );
 }
 
 #[test]
-fn what_is_nearer_to_the_rule_shapes_responses() {
-    let backend = Backend::answering(OK);
+fn the_policy_closest_to_the_rule_shapes_the_response() {
+    let backend = Backend::responding(OK);
     let cors = |origin: &str| json!({"allowOrigins": [origin], "allowMethods": ["PUT"]});
     let of_listener = json!({"listeners": ["*"], "cors": cors("https://listener.example")});
     let mut services = service(&[backend.address]);
@@ -518,11 +530,12 @@ fn what_is_nearer_to_the_rule_shapes_responses() {
             "GET / HTTP/1.1\r\n",
             "OPTIONS / HTTP/1.1\r\nAccess-Control-Request-Method: PUT\r\n",
         ] {
-            let answer = gateway.ask(&format!("{request}Host: a\r\nOrigin: {origin}\r\n\r\n"));
+            let response =
+                gateway.request(&format!("{request}Host: a\r\nOrigin: {origin}\r\n\r\n"));
             assert_eq!(
-                field(&answer, "access-control-allow-origin"),
+                field(&response, "access-control-allow-origin"),
                 allowed,
-                "{request}{answer}"
+                "{request}{response}"
             );
         }
     }
@@ -530,7 +543,7 @@ fn what_is_nearer_to_the_rule_shapes_responses() {
 
 #[test]
 fn exempt_addresses_get_past_a_maintenance_page() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     for (network, expected) in [("127.0.0.0/8", 200), ("192.0.2.0/24", 503)] {
         let page = json!({"respond": {"exemptAddresses": [network]}});
         assert_eq!(
@@ -542,9 +555,9 @@ fn exempt_addresses_get_past_a_maintenance_page() {
 
 #[test]
 fn an_authorization_service_has_health_and_a_breaker() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let closing = Backend::with(|_, _, _| false);
-    let auth = Backend::answering(
+    let auth = Backend::responding(
         "HTTP/1.1 200 OK\r\nX-Role: a\r\nX-Role: b\r\nContent-Length: 0\r\n\r\n",
     );
     let mut gateway = asking(
@@ -566,7 +579,7 @@ fn an_authorization_service_has_health_and_a_breaker() {
     );
 
     let failing =
-        Backend::answering("HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\n\r\n");
+        Backend::responding("HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\n\r\n");
     gateway.put(&[(
         Service,
         "auth",

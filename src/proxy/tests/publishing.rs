@@ -1,4 +1,4 @@
-//! From State to answers.
+//! Tests how a `State` is published as the table that serves requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -94,14 +94,15 @@ fn a_state_that_changes_no_more_is_still_published() {
     let (begin, gate) = oneshot::channel();
     let live = Arc::new(Live::new());
     let _publisher = Publisher::start(followed, gate, Arc::clone(&live), Metrics::new()).unwrap();
-    // Long enough for the publisher to notice, which it does before it looks at the gate.
+    // Give the publisher time to notice the closed channel, which it does before it checks the
+    // gate.
     std::thread::sleep(Duration::from_millis(50));
     begin.send(()).unwrap();
     wait_for("the first table", || live.load().revision == Revision(1));
 }
 
 #[test]
-fn what_changes_before_the_gate_opens_is_in_the_first_table() {
+fn changes_before_the_gate_opens_are_in_the_first_table() {
     let mut state = State::default();
     put(
         &mut state,
@@ -144,7 +145,7 @@ fn what_changes_before_the_gate_opens_is_in_the_first_table() {
     assert_eq!(table.check(&state, None, usize::MAX), Ok(None));
 }
 
-/// The clock stands still as long as anybody has work.
+/// The paused clock advances only when all tasks are idle.
 #[tokio::test(start_paused = true)]
 async fn only_the_change_after_a_burst_waits() {
     let mut state = State::default();
@@ -193,7 +194,7 @@ async fn only_the_change_after_a_burst_waits() {
 }
 
 #[test]
-fn a_table_that_is_not_what_it_was_made_of_raises_the_alarm_and_is_built_anew() {
+fn a_diverged_table_raises_the_alarm_and_is_rebuilt() {
     let mut state = State::default();
     put(
         &mut state,
@@ -212,7 +213,7 @@ fn a_table_that_is_not_what_it_was_made_of_raises_the_alarm_and_is_built_anew() 
         live.load().revision == state.revision()
     });
     assert_eq!((live.divergence(), live.load().counts().routes), (None, 1));
-    // The same revision, with less in it.
+    // Build a table with the same revision but without the route.
     let mut other = State::default();
     put(&mut other, &[(Service, "s", json!({"endpoints": []}))]);
     let mut wrong = Snapshot::build(&other);
@@ -236,7 +237,7 @@ fn a_table_that_is_not_what_it_was_made_of_raises_the_alarm_and_is_built_anew() 
 }
 
 #[test]
-fn the_expiry_of_each_certificate_is_told_while_it_is_served() {
+fn the_expiry_of_each_served_certificate_is_exported() {
     let keyring = Arc::new(Keyring::of_bytes(&[1]));
     let certificate = |name: &str, year: i32| {
         let key = rcgen::KeyPair::generate().unwrap();
@@ -284,7 +285,7 @@ fn the_expiry_of_each_certificate_is_told_while_it_is_served() {
                 "certificate=\"b\"} 1009843200",
             ]
     });
-    // Renewed, and no longer to be opened.
+    // `a` is renewed, and `b` can no longer be decrypted.
     put(
         &mut state,
         &[
@@ -299,16 +300,16 @@ fn the_expiry_of_each_certificate_is_told_while_it_is_served() {
     assert_eq!(live.load().counts().not_compiled, 1);
 }
 
-/// Every revision n sends requests to a service that carries n, through a filter that carries n: an answer whose three parts
-/// disagree was made by parts of two tables.
+/// Revision n routes to a service named after n, with filters that set headers to n. If the three
+/// numbers in a response differ, two tables were mixed.
 #[test]
 fn no_request_is_served_by_parts_of_two_tables() {
     let backend = Backend::with(|_, seen, stream| {
         let echo = field(&seen.bytes, "x-revision")
             .unwrap_or("none")
             .to_owned();
-        let answer = format!("HTTP/1.1 200 OK\r\nX-Echo: {echo}\r\nContent-Length: 0\r\n\r\n");
-        std::io::Write::write_all(stream, answer.as_bytes()).is_ok()
+        let response = format!("HTTP/1.1 200 OK\r\nX-Echo: {echo}\r\nContent-Length: 0\r\n\r\n");
+        std::io::Write::write_all(stream, response.as_bytes()).is_ok()
     });
     let address = backend.address;
     let documents = |revision: u64| {
@@ -330,7 +331,7 @@ fn no_request_is_served_by_parts_of_two_tables() {
         &[(Service, &name, first_service), (Route, "r", first_route)],
     );
     let done = Arc::new(AtomicBool::new(false));
-    let asking: Vec<_> = (0..2)
+    let clients: Vec<_> = (0..2)
         .map(|_| {
             let mut client = gateway.connect();
             let done = Arc::clone(&done);
@@ -338,11 +339,11 @@ fn no_request_is_served_by_parts_of_two_tables() {
                 let mut count = 0_u32;
                 while !done.load(Ordering::SeqCst) {
                     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
-                    let answer = client.answer();
-                    assert_eq!(status(&answer), 200, "{answer}");
-                    let revision = field(&answer, "raftgate-revision");
-                    assert_eq!(field(&answer, "x-echo"), revision, "{answer}");
-                    assert_eq!(field(&answer, "x-answer"), revision, "{answer}");
+                    let response = client.response();
+                    assert_eq!(status(&response), 200, "{response}");
+                    let revision = field(&response, "raftgate-revision");
+                    assert_eq!(field(&response, "x-echo"), revision, "{response}");
+                    assert_eq!(field(&response, "x-answer"), revision, "{response}");
                     count += 1;
                 }
                 count
@@ -357,7 +358,7 @@ fn no_request_is_served_by_parts_of_two_tables() {
         gateway.metrics.requests_active.get() >= 0 && backend.seen().len() > 300
     });
     done.store(true, Ordering::SeqCst);
-    for thread in asking {
+    for thread in clients {
         assert!(thread.join().unwrap() > 0);
     }
 }

@@ -1,4 +1,5 @@
-//! Rate limits of one node: who shares a bucket, and what clients see.
+//! Tests the rate limits of one node: which requests share a bucket, and the responses that clients
+//! get.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -14,18 +15,18 @@ fn limit(requests: u32, by: &[&str]) -> Value {
     json!({"rateLimit": {"requests": requests, "per": "24h", "by": by}})
 }
 
-/// `request` is `HOST/PATH`, and after a space one header.
+/// Sends a GET. `request` is `HOST/PATH`, optionally followed by a space and one header.
 fn send(gateway: &Gateway, request: &str) -> String {
     let (url, header) = request.split_once(' ').unwrap_or((request, "Accept: */*"));
     let (host, path) = url.split_once('/').unwrap();
-    gateway.ask(&format!(
+    gateway.request(&format!(
         "GET /{path} HTTP/1.1\r\nHost: {host}\r\n{header}\r\n\r\n"
     ))
 }
 
 #[test]
 fn each_key_has_its_own_bucket() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     // The first two requests share a bucket, the third has another.
     for (by, requests) in [
         (
@@ -81,7 +82,7 @@ fn each_key_has_its_own_bucket() {
 
 #[test]
 fn a_consumer_has_the_highest_quota_of_its_groups() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let mut policy = limit(1, &["consumer"]);
     policy["authentication"] = json!({"apiKey": {}, "anonymous": true});
     policy["rateLimit"]["groups"] =
@@ -106,7 +107,7 @@ fn a_consumer_has_the_highest_quota_of_its_groups() {
 
 #[test]
 fn tokens_with_one_claim_share_a_bucket() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let key = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
     let mut policy = limit(1, &["claim:/org/id"]);
     let keys = json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(key.public_key())}]});
@@ -123,7 +124,7 @@ fn tokens_with_one_claim_share_a_bucket() {
 
 #[test]
 fn guessing_is_limited_before_credentials_are_checked() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let policies = [
         ("login", json!({"authentication": {"apiKey": {}}})),
         ("limit", limit(1, &["address"])),
@@ -136,8 +137,8 @@ fn guessing_is_limited_before_credentials_are_checked() {
 }
 
 #[test]
-fn only_other_numbers_give_new_buckets() {
-    let backend = Backend::answering(OK);
+fn buckets_are_reset_only_when_the_limit_changes() {
+    let backend = Backend::responding(OK);
     let mut policy = limit(1, &[]);
     let mut gateway = gateway(
         ListenerOptions::default(),
@@ -153,7 +154,7 @@ fn only_other_numbers_give_new_buckets() {
     assert_eq!([0, 1].map(|_| status(&gateway.get("/"))), [200, 429]);
 }
 
-/// One parameter of each item of a header, as a parser of RFC 9651 reads it.
+/// Returns one parameter of each item in a structured header (RFC 9651).
 fn parameter(response: &str, header: &str, key: &str) -> Vec<(String, i64)> {
     let list: sfv::List = sfv::Parser::new(field(response, header).unwrap())
         .parse()
@@ -177,8 +178,8 @@ fn parameter(response: &str, header: &str, key: &str) -> Vec<(String, i64)> {
 }
 
 #[test]
-fn responses_say_what_is_left_and_when_to_come_back() {
-    let backend = Backend::answering(OK);
+fn responses_report_the_remaining_quota_and_the_retry_time() {
+    let backend = Backend::responding(OK);
     let gateway = gateway(
         ListenerOptions::default(),
         &backend,
@@ -216,6 +217,6 @@ fn responses_say_what_is_left_and_when_to_come_back() {
     );
     let call =
         "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n";
-    assert_eq!(field(&gateway.ask(call), "grpc-status"), Some("8"));
+    assert_eq!(field(&gateway.request(call), "grpc-status"), Some("8"));
     assert_eq!(backend.seen().len(), 1);
 }

@@ -1,4 +1,4 @@
-//! Clients that are never idle and never done.
+//! Tests clients that transfer data too slowly without ever being idle.
 
 use std::io::{ErrorKind, Read, Write};
 use std::sync::Mutex;
@@ -11,8 +11,8 @@ use super::frames::{
 use super::gateway::{Backend, Gateway, OK, field, status, wait_for};
 use crate::proxy::ListenerOptions;
 
-/// At least 100 KiB a second, a third of a second behind at most.
-fn hurried() -> ListenerOptions {
+/// Returns options that require 100 KiB/s and allow a client to fall 300 ms behind.
+fn rate_options() -> ListenerOptions {
     let body_rate_window = Duration::from_millis(300);
     ListenerOptions {
         body_rate_min: Some(100 * 1024),
@@ -21,7 +21,7 @@ fn hurried() -> ListenerOptions {
     }
 }
 
-/// A backend that takes all of a request that never ends, and says when its connection ended.
+/// Starts a backend that reads forever, and signals when its connection ends.
 fn takes_all() -> (Backend, std::sync::mpsc::Receiver<()>) {
     let (end, ended) = channel();
     let end = Mutex::new(end);
@@ -33,9 +33,9 @@ fn takes_all() -> (Backend, std::sync::mpsc::Receiver<()>) {
 }
 
 #[test]
-fn a_body_that_trickles_is_given_up_and_its_backend_let_go() {
+fn a_slow_upload_is_aborted_and_its_backend_released() {
     let (backend, ended) = takes_all();
-    let gateway = Gateway::with(hurried(), &backend);
+    let gateway = Gateway::with(rate_options(), &backend);
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\n");
     client
@@ -43,25 +43,25 @@ fn a_body_that_trickles_is_given_up_and_its_backend_let_go() {
         .set_read_timeout(Some(Duration::from_millis(10)))
         .unwrap();
     let deadline = Instant::now() + Duration::from_secs(10);
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     loop {
         assert!(Instant::now() < deadline, "the client may go on for ever");
         let _ = client.stream.write_all(b"x");
-        match client.stream.read_to_end(&mut answer) {
+        match client.stream.read_to_end(&mut response) {
             Ok(_) => break,
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}
             Err(_) => break,
         }
     }
-    let answer = String::from_utf8(answer).unwrap();
+    let response = String::from_utf8(response).unwrap();
     assert_eq!(
-        (status(&answer), field(&answer, "connection")),
+        (status(&response), field(&response, "connection")),
         (408, Some("close")),
-        "{answer}"
+        "{response}"
     );
     assert!(
-        answer.contains("the request's body did not come in time"),
-        "{answer}"
+        response.contains("the request's body did not come in time"),
+        "{response}"
     );
     ended.recv_timeout(Duration::from_secs(10)).unwrap();
     assert_eq!(gateway.metrics.slow_clients.get(), 1);
@@ -71,9 +71,9 @@ fn a_body_that_trickles_is_given_up_and_its_backend_let_go() {
 }
 
 #[test]
-fn a_stream_that_trickles_is_given_up_and_the_others_go_on() {
+fn a_slow_stream_is_aborted_and_other_streams_continue() {
     let (backend, ended) = takes_all();
-    let gateway = Gateway::with(hurried(), &backend);
+    let gateway = Gateway::with(rate_options(), &backend);
     let mut wire = Wire::open(gateway.address);
     let post = [
         (":method", "POST"),
@@ -98,7 +98,7 @@ fn a_stream_that_trickles_is_given_up_and_the_others_go_on() {
     });
 }
 
-/// A backend whose answer does not end.
+/// Starts a backend that sends an endless response, and signals when its connection ends.
 fn endless() -> (Backend, std::sync::mpsc::Receiver<()>) {
     let (end, ended) = channel();
     let end = Mutex::new(end);
@@ -112,9 +112,9 @@ fn endless() -> (Backend, std::sync::mpsc::Receiver<()>) {
 }
 
 #[test]
-fn a_reader_that_trickles_is_given_up_and_its_backend_let_go() {
+fn a_slow_reader_is_aborted_and_its_backend_released() {
     let (backend, ended) = endless();
-    let gateway = Gateway::with(hurried(), &backend);
+    let gateway = Gateway::with(rate_options(), &backend);
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
     let deadline = Instant::now() + Duration::from_secs(20);
@@ -130,16 +130,17 @@ fn a_reader_that_trickles_is_given_up_and_its_backend_let_go() {
 }
 
 #[test]
-fn a_reader_that_is_steady_and_fast_enough_is_let_be() {
+fn a_steady_reader_above_the_minimum_rate_is_not_aborted() {
     let (backend, _ended) = endless();
     let options = ListenerOptions {
         body_rate_min: Some(1024 * 1024),
-        ..hurried()
+        ..rate_options()
     };
     let gateway = Gateway::with(options, &backend);
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
-    // Three times as fast as asked, for as long as the system's buffers could hide it.
+    // Read at three times the minimum rate, for as long as the kernel's buffers could hide the
+    // progress.
     let begun = Instant::now();
     let mut piece = vec![0; 32 * 1024];
     for count in 1..=400 {
@@ -151,9 +152,9 @@ fn a_reader_that_is_steady_and_fast_enough_is_let_be() {
 }
 
 #[test]
-fn a_stream_that_is_opened_byte_by_byte_is_given_up() {
+fn a_stream_whose_window_opens_byte_by_byte_is_aborted() {
     let (backend, ended) = endless();
-    let gateway = Gateway::with(hurried(), &backend);
+    let gateway = Gateway::with(rate_options(), &backend);
     let mut wire = Wire::bare(gateway.address);
     // No window at first, then a byte at a time.
     wire.send(&[PREFACE, &frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0])].concat());
@@ -169,7 +170,7 @@ fn a_stream_that_is_opened_byte_by_byte_is_given_up() {
 }
 
 #[test]
-fn who_waits_for_the_backend_owes_nothing() {
+fn waiting_for_the_backend_does_not_count_against_the_client() {
     let (go, wait) = channel::<()>();
     let wait = Mutex::new(wait);
     let backend = Backend::with(move |_, seen, stream| {
@@ -182,14 +183,14 @@ fn who_waits_for_the_backend_owes_nothing() {
         }
         stream.write_all(OK.as_bytes()).is_ok()
     });
-    let gateway = Gateway::with(hurried(), &backend);
+    let gateway = Gateway::with(rate_options(), &backend);
     let mut events = gateway.connect();
     let mut slow = gateway.connect();
     events.send("GET /events HTTP/1.1\r\nHost: a\r\n\r\n");
     assert!(events.until("first").ends_with("first"));
-    // Another client shows how long that is.
+    // Once a second, slow client has timed out, the first has waited long enough.
     slow.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\npart");
-    assert_eq!(status(&slow.answer()), 408);
+    assert_eq!(status(&slow.response()), 408);
     assert_eq!(gateway.metrics.slow_clients.get(), 1);
     go.send(()).unwrap();
     assert!(
@@ -197,13 +198,13 @@ fn who_waits_for_the_backend_owes_nothing() {
             .until("0\r\n\r\n")
             .ends_with("6\r\nsecond\r\n0\r\n\r\n")
     );
-    // The connection goes on, also after a body in time.
+    // The connection stays usable, also after a timely upload.
     events.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbody");
-    assert_eq!(status(&events.answer()), 200);
+    assert_eq!(status(&events.response()), 200);
 }
 
 #[test]
-fn who_takes_nothing_of_an_answer_is_let_go_once_it_stood_still() {
+fn a_client_that_reads_nothing_is_closed_after_the_idle_timeout() {
     let (backend, ended) = endless();
     let limit = Duration::from_secs(4);
     let gateway = Gateway::with(
@@ -217,7 +218,7 @@ fn who_takes_nothing_of_an_answer_is_let_go_once_it_stood_still() {
     let begun = Instant::now();
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
     ended.recv_timeout(Duration::from_secs(20)).unwrap();
-    // Not only when it stood still for a second time.
+    // The connection closes after one timeout period, not two.
     assert!(
         (limit..2 * limit).contains(&begun.elapsed()),
         "{:?}",

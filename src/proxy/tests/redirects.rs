@@ -1,4 +1,5 @@
-//! Where redirects point behind a load balancer: to the URL that the client used, and not to what this process sees of it.
+//! Tests that redirects behind a load balancer point to the URL that the client used, not the one
+//! that the gateway sees.
 
 use serde_json::{Value, json};
 
@@ -48,7 +49,7 @@ fn a_redirect_keeps_scheme_and_port_of_the_client() {
             "http://[2001:db8::1]:8080/new",
             "http://[2001:db8::1]:8080/new",
         ),
-        // A balancer that ends TLS.
+        // A load balancer that terminates TLS.
         (
             "Host: shop.test\r\nX-Forwarded-Proto: https\r\n",
             "https://shop.test/new",
@@ -64,7 +65,7 @@ fn a_redirect_keeps_scheme_and_port_of_the_client() {
             "https://shop.test:8443/new",
             "http://shop.test/new",
         ),
-        // One that asks for a name of its own.
+        // A load balancer that replaces `Host` with the gateway's address.
         (
             "Host: 10.0.0.7:28181\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Host: shop.test\r\n",
             "https://shop.test/new",
@@ -78,9 +79,9 @@ fn a_redirect_keeps_scheme_and_port_of_the_client() {
     ];
     for (fields, trusted, other) in table {
         for (gateway, expected) in [(&trusting, trusted), (&strict, other)] {
-            let answer = gateway.ask(&format!("GET /old HTTP/1.1\r\n{fields}\r\n"));
+            let response = gateway.request(&format!("GET /old HTTP/1.1\r\n{fields}\r\n"));
             assert_eq!(
-                (status(&answer), field(&answer, "location")),
+                (status(&response), field(&response, "location")),
                 (302, Some(expected)),
                 "{fields}"
             );
@@ -89,7 +90,7 @@ fn a_redirect_keeps_scheme_and_port_of_the_client() {
 }
 
 #[test]
-fn what_the_redirect_names_counts_before_what_the_client_used() {
+fn the_redirects_own_fields_override_the_clients_url() {
     let request = "GET /old HTTP/1.1\r\nHost: shop.test:28181\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Port: 8443\r\n\r\n";
     for (redirect, expected) in [
         (json!({"scheme": "http"}), "http://shop.test/old"),
@@ -98,7 +99,7 @@ fn what_the_redirect_names_counts_before_what_the_client_used() {
         (json!({"hostname": "new.test"}), "https://new.test:8443/old"),
     ] {
         assert_eq!(
-            field(&gateway(true, &redirect).ask(request), "location"),
+            field(&gateway(true, &redirect).request(request), "location"),
             Some(expected),
             "{redirect}"
         );

@@ -1,4 +1,5 @@
-//! How a connection ends when what comes over it is refused: in order, with an answer that arrives, and in bounded time.
+//! Tests how a connection ends after a refused request: responses stay in order, the refusal
+//! arrives, and the time is bounded.
 
 use std::io::{Read, Write};
 use std::sync::Mutex;
@@ -18,7 +19,7 @@ const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 const BAD: &str = "GET / HTTP/1.1\r\nHost: a\r\nX : y\r\n\r\n";
 
 #[test]
-pub(super) fn a_refusal_waits_for_the_answers_before_it() {
+pub(super) fn a_refusal_waits_for_the_responses_before_it() {
     let (go, wait) = channel::<()>();
     let wait = Mutex::new(wait);
     let backend = Backend::with(move |_, seen, stream| {
@@ -32,7 +33,7 @@ pub(super) fn a_refusal_waits_for_the_answers_before_it() {
         stream.write_all(OK.as_bytes()).is_ok()
     });
     let gateway = Gateway::to(&backend);
-    // The flaw comes in the same write, in the next, and in the second half of a head.
+    // The malformed request arrives in the same write, in the next one, or split over two.
     let slow = "GET /slow HTTP/1.1\r\nHost: a\r\n\r\n";
     for pieces in [
         &[&(slow.to_owned() + BAD)[..]][..],
@@ -58,7 +59,7 @@ pub(super) fn a_refusal_waits_for_the_answers_before_it() {
             .unwrap();
         go.send(()).unwrap();
         assert_eq!(client.until("ow"), "ow");
-        let refusal = client.answer();
+        let refusal = client.response();
         assert_eq!(
             (status(&refusal), field(&refusal, "connection")),
             (400, Some("close")),
@@ -78,8 +79,8 @@ pub(super) fn a_refusal_waits_for_the_answers_before_it() {
 }
 
 #[test]
-pub(super) fn an_answer_arrives_though_the_client_is_still_sending() {
-    let backend = Backend::answering(OK);
+pub(super) fn a_refusal_arrives_although_the_client_is_still_sending() {
+    let backend = Backend::responding(OK);
     let gateway = Gateway::with(
         ListenerOptions {
             body_bytes_max: Some(4),
@@ -91,19 +92,20 @@ pub(super) fn an_answer_arrives_though_the_client_is_still_sending() {
     for (begin, expected) in [(too_large, 413), (BAD, 400)] {
         let mut client = gateway.connect();
         client.send(begin);
-        // The answer is on the client's side, unread, when the rest is sent: a reset would take it away.
+        // The client has not read the response when it sends the rest, so a TCP reset would discard
+        // it.
         wait_for("the answer", || {
             client.stream.peek(&mut [0; 64]).unwrap() == 64
         });
         for _ in 0..50 {
             client.stream.write_all(&[b'x'; 4000]).unwrap();
         }
-        let answer = client.answer();
-        assert_eq!(status(&answer), expected, "{answer}");
+        let response = client.response();
+        assert_eq!(status(&response), expected, "{response}");
         assert_eq!(
-            field(&answer, "content-type"),
+            field(&response, "content-type"),
             Some("application/problem+json"),
-            "{answer}"
+            "{response}"
         );
         assert!(client.is_closed());
     }
@@ -111,13 +113,13 @@ pub(super) fn an_answer_arrives_though_the_client_is_still_sending() {
 }
 
 #[test]
-pub(super) fn nobody_is_waited_for_for_ever() {
-    let backend = Backend::answering(OK);
+pub(super) fn lingering_after_a_refusal_is_bounded() {
+    let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
-    // One sends nothing more and keeps its end open, one sends without an end.
+    // One client goes silent without closing, and the other never stops sending.
     let mut silent = gateway.connect();
     silent.send(BAD);
-    assert_eq!(status(&silent.answer()), 400);
+    assert_eq!(status(&silent.response()), 400);
     let mut endless = gateway.connect();
     endless.send(BAD);
     let sent = (0..100_000)
@@ -130,7 +132,7 @@ pub(super) fn nobody_is_waited_for_for_ever() {
 }
 
 #[test]
-pub(super) fn a_flaw_within_a_body_breaks_it_off() {
+pub(super) fn a_framing_error_within_a_body_aborts_it() {
     let (end, ended) = channel();
     let end = Mutex::new(end);
     let backend = Backend::raw(move |mut stream| {
@@ -153,11 +155,11 @@ pub(super) fn a_flaw_within_a_body_breaks_it_off() {
             == 1
     });
     client.send("3\nabc\r\n0\r\n\r\nGET /smuggled HTTP/1.1\r\nHost: a\r\n\r\n");
-    let answer = client.answer();
+    let response = client.response();
     assert_eq!(
-        (status(&answer), field(&answer, "connection")),
+        (status(&response), field(&response, "connection")),
         (400, Some("close")),
-        "{answer}"
+        "{response}"
     );
     assert!(client.is_closed());
     let got = ended.recv_timeout(Duration::from_secs(10)).unwrap();
@@ -180,7 +182,7 @@ pub(super) fn a_flaw_within_a_body_breaks_it_off() {
 
 #[test]
 pub(super) fn a_refusal_is_counted_and_logged() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("access.log");
     let (log, _writer) = AccessLog::open(Some(&path), Metrics::new().access_log_dropped).unwrap();
@@ -193,10 +195,14 @@ pub(super) fn a_refusal_is_counted_and_logged() {
         ..ListenerOptions::default()
     };
     let gateway = Gateway::logging(options, &documents, Some(log));
-    let answer = gateway.ask("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n");
-    assert_eq!(field(&answer, "raftgate-revision"), Some("1"), "{answer}");
+    let response = gateway.request("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n");
+    assert_eq!(
+        field(&response, "raftgate-revision"),
+        Some("1"),
+        "{response}"
+    );
     let problem: serde_json::Value =
-        serde_json::from_str(answer.split("\r\n\r\n").nth(1).unwrap()).unwrap();
+        serde_json::from_str(response.split("\r\n\r\n").nth(1).unwrap()).unwrap();
     let detail = "both Content-Length and Transfer-Encoding are present";
     assert_eq!(
         problem,
@@ -207,7 +213,7 @@ pub(super) fn a_refusal_is_counted_and_logged() {
     let mut line: serde_json::Value = serde_json::from_str(&read()).unwrap();
     assert!(line.as_object_mut().unwrap().remove("time").is_some());
     let expected = json!({
-        "requestId": field(&answer, "x-request-id").unwrap(), "traceId": null, "client": "127.0.0.1", "method": "", "host": "", "path": "",
+        "requestId": field(&response, "x-request-id").unwrap(), "traceId": null, "client": "127.0.0.1", "method": "", "host": "", "path": "",
         "kind": "", "route": "", "revision": 1, "service": "", "endpoint": "", "status": 400, "bytes": problem.to_string().len() + 1, "duration": 0.0,
         "attempts": 0, "error": "http_request_error", "errorDetail": detail, "peer": "127.0.0.1"
     });
@@ -237,13 +243,13 @@ pub(super) fn a_refusal_is_counted_and_logged() {
 }
 
 #[test]
-pub(super) fn what_follows_the_last_request_is_nobodys_concern() {
-    let backend = Backend::answering(OK);
+pub(super) fn input_after_the_last_request_is_ignored() {
+    let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
     let mut client = gateway.connect();
     client.send(&GET.replace("\r\n\r\n", "\r\nConnection: close\r\n\r\n"));
     client.send(BAD);
-    assert_eq!(status(&client.answer()), 200);
+    assert_eq!(status(&client.response()), 200);
     let mut rest = Vec::new();
     assert_eq!(read_until(&mut client.stream, &mut rest, "never"), "");
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Requests that are sent again.
+//! Tests the retrying of requests.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -17,7 +17,7 @@ use crate::proxy::{ListenerOptions, bind};
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 const BUSY: &str = "HTTP/1.1 503 Busy\r\nContent-Length: 4\r\n\r\nbusy";
 
-/// A gateway whose one rule has these timeouts and this stanza.
+/// Starts a gateway whose only rule has these `timeouts` and `retry` settings.
 fn gateway(backend: &Backend, timeouts: Value, retry: Value) -> Gateway {
     let rules =
         json!({"rules": [{"backendRefs": [{"name": "s"}], "timeouts": timeouts, "retry": retry}]});
@@ -30,14 +30,15 @@ fn gateway(backend: &Backend, timeouts: Value, retry: Value) -> Gateway {
     )
 }
 
-/// A backend that gives these answers in turn, and the last one from then on. An empty one closes the connection.
-fn in_turn(answers: &'static [&'static str]) -> Backend {
+/// Starts a backend that sends these responses in order and then repeats the last. An empty
+/// response closes the connection.
+fn in_turn(responses: &'static [&'static str]) -> Backend {
     let count = Mutex::new(0);
     Backend::with(move |_, _, stream| {
         let mut count = count.lock().unwrap();
-        let answer = answers[(*count).min(answers.len() - 1)];
+        let response = responses[(*count).min(responses.len() - 1)];
         *count += 1;
-        !answer.is_empty() && stream.write_all(answer.as_bytes()).is_ok()
+        !response.is_empty() && stream.write_all(response.as_bytes()).is_ok()
     })
 }
 
@@ -56,7 +57,7 @@ pub(super) fn a_code_is_retried_whatever_the_method_and_others_are_not() {
             json!({}),
             json!({"codes": [503], "attempts": 2, "backoff": "1ms"}),
         );
-        assert_eq!(status(&gateway.ask(request)), 200, "{request}");
+        assert_eq!(status(&gateway.request(request)), 200, "{request}");
         let seen: Vec<Seen> = backend
             .seen()
             .into_iter()
@@ -73,21 +74,24 @@ pub(super) fn a_code_is_retried_whatever_the_method_and_others_are_not() {
     }
     let backend = in_turn(&["HTTP/1.1 500 No\r\nContent-Length: 0\r\n\r\n", OK]);
     let gateway = gateway(&backend, json!({}), json!({"codes": [503]}));
-    assert_eq!((status(&gateway.ask(GET)), backend.seen().len()), (500, 1));
+    assert_eq!(
+        (status(&gateway.request(GET)), backend.seen().len()),
+        (500, 1)
+    );
 }
 
 #[test]
-fn the_last_answer_stands_once_attempts_are_used_up() {
+fn the_last_response_is_returned_once_attempts_are_used_up() {
     let backend = in_turn(&[BUSY]);
     let gateway = gateway(
         &backend,
         json!({}),
         json!({"codes": [503], "attempts": 3, "backoff": "0s"}),
     );
-    let answer = gateway.ask(GET);
+    let response = gateway.request(GET);
     assert!(
-        status(&answer) == 503 && answer.ends_with("busy"),
-        "{answer}"
+        status(&response) == 503 && response.ends_with("busy"),
+        "{response}"
     );
     assert_eq!(backend.seen().len(), 4, "one try and three re-tries");
 }
@@ -114,20 +118,20 @@ pub(super) fn a_connection_that_breaks_is_retried_for_idempotent_methods_alone()
             json!({}),
             json!({"codes": [503], "attempts": 1, "backoff": "1ms"}),
         );
-        // Nothing but connections that were closed: with retries that is unavailability.
+        // If a rule has retries and every connection was closed, the status is 503.
         let expected = if expected == 502 { 503 } else { expected };
         assert_eq!(
-            (status(&gateway.ask(request)), backend.seen().len()),
+            (status(&gateway.request(request)), backend.seen().len()),
             (expected, tries),
             "{request}"
         );
     }
-    // Without a stanza as well, once.
+    // Without a `retry` setting, an idempotent request is still retried once.
     for (request, expected, tries) in cases {
         let backend = in_turn(&["", OK]);
         assert_eq!(
             (
-                status(&Gateway::to(&backend).ask(request)),
+                status(&Gateway::to(&backend).request(request)),
                 backend.seen().len()
             ),
             (expected, tries),
@@ -137,7 +141,7 @@ pub(super) fn a_connection_that_breaks_is_retried_for_idempotent_methods_alone()
     let backend = in_turn(&["", "", OK]);
     assert_eq!(
         (
-            status(&Gateway::to(&backend).ask(GET)),
+            status(&Gateway::to(&backend).request(GET)),
             backend.seen().len()
         ),
         (502, 2)
@@ -146,13 +150,13 @@ pub(super) fn a_connection_that_breaks_is_retried_for_idempotent_methods_alone()
 
 #[test]
 fn an_endpoint_that_refuses_costs_the_others_no_connections() {
-    let backend = Backend::answering(OK);
-    let nobody = std::net::TcpListener::bind("127.0.0.1:0")
+    let backend = Backend::responding(OK);
+    let unused_address = std::net::TcpListener::bind("127.0.0.1:0")
         .unwrap()
         .local_addr()
         .unwrap();
     let documents = [
-        (Service, "s", service(&[nobody, backend.address])),
+        (Service, "s", service(&[unused_address, backend.address])),
         (Route, "r", route_to("s")),
     ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);
@@ -162,7 +166,7 @@ fn an_endpoint_that_refuses_costs_the_others_no_connections() {
     assert_eq!(backend.connections(), 1);
 }
 
-/// An address where connections are refused.
+/// Returns an address that refuses connections.
 fn refusing() -> SocketAddr {
     TcpListener::bind("127.0.0.1:0")
         .unwrap()
@@ -170,8 +174,8 @@ fn refusing() -> SocketAddr {
         .unwrap()
 }
 
-/// An address where the system drops every attempt to connect, as that of a host without power does: the queue of connections that nobody
-/// accepts is full.
+/// An address that drops all connection attempts, like a host without power, because its accept
+/// queue is full.
 struct Silent {
     address: SocketAddr,
     queued: Vec<TcpStream>,
@@ -195,8 +199,8 @@ impl Silent {
         }
     }
 
-    /// The host has power again.
-    fn answering(self) -> Backend {
+    /// Starts accepting connections, as if the host had recovered.
+    fn responding(self) -> Backend {
         drop(self.queued);
         self.listener.listen(128).unwrap();
         Backend::at(self.listener.into(), OK)
@@ -204,20 +208,20 @@ impl Silent {
 }
 
 #[test]
-fn what_was_not_sent_goes_to_every_other_endpoint() {
-    let backend = Backend::answering(OK);
+fn an_unsent_request_is_tried_on_every_other_endpoint() {
+    let backend = Backend::responding(OK);
     let post = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello";
     for number in 0..8 {
         let spec = service(&[refusing(), refusing(), backend.address, refusing()]);
-        // Each gateway begins with another endpoint, and knows nothing of the others.
+        // Each new gateway starts at a random endpoint, without any health state.
         let gateway = Gateway::start(
             ListenerOptions::default(),
             &[(Service, "s", spec), (Route, "r", route_to("s"))],
         );
-        assert_eq!(status(&gateway.ask(post)), 200, "{number}");
+        assert_eq!(status(&gateway.request(post)), 200, "{number}");
         assert_eq!(
             (0..12)
-                .filter(|_| status(&gateway.ask(post)) != 200)
+                .filter(|_| status(&gateway.request(post)) != 200)
                 .count(),
             0,
             "{number}"
@@ -227,11 +231,11 @@ fn what_was_not_sent_goes_to_every_other_endpoint() {
 }
 
 #[test]
-fn a_silent_endpoint_is_left_out_by_all_workers_and_found_again() {
+fn a_silent_endpoint_is_skipped_by_all_workers_until_it_recovers() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("access.log");
     let (log, _writer) = AccessLog::open(Some(&path), Metrics::new().access_log_dropped).unwrap();
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let silent = Silent::new();
     let mut spec = service(&[silent.address, backend.address]);
     spec["connectTimeout"] = json!("300ms");
@@ -251,7 +255,7 @@ fn a_silent_endpoint_is_left_out_by_all_workers_and_found_again() {
         sinks,
     );
     let attempts = |count: usize| -> Vec<u64> {
-        (0..count).for_each(|_| assert_eq!(status(&gateway.ask(GET)), 200));
+        (0..count).for_each(|_| assert_eq!(status(&gateway.request(GET)), 200));
         let read = || std::fs::read_to_string(&path).unwrap();
         wait_for("the lines", || read().matches('\n').count() >= count);
         let lines: Vec<Value> = read()
@@ -269,10 +273,11 @@ fn a_silent_endpoint_is_left_out_by_all_workers_and_found_again() {
             .map(|line| line["attempts"].as_u64().unwrap())
             .collect()
     };
-    // Each worker begins at a random endpoint; the first request that meets the silent one goes to the other.
+    // Each worker starts at a random endpoint. Repeat until a request hits the silent one and is
+    // retried.
     while attempts(1) == [1] {}
     assert_eq!(attempts(30), [1; 30], "both workers know");
-    let back = silent.answering();
+    let back = silent.responding();
     wait_for("a probe finds that it is back", || {
         assert_eq!(attempts(1), [1]);
         !back.seen().is_empty()
@@ -280,7 +285,7 @@ fn a_silent_endpoint_is_left_out_by_all_workers_and_found_again() {
 }
 
 #[test]
-fn what_cannot_be_reached_is_unavailable_if_the_rule_has_retries() {
+fn an_unreachable_service_gets_503_if_the_rule_has_retries() {
     let closing = in_turn(&[""]);
     let retry = json!({"codes": [503], "attempts": 1, "backoff": "1ms"});
     for (address, retry, expected) in [
@@ -298,13 +303,13 @@ fn what_cannot_be_reached_is_unavailable_if_the_rule_has_retries() {
             ListenerOptions::default(),
             &[(Service, "s", service(&[address])), (Route, "r", rules)],
         );
-        assert_eq!(status(&gateway.ask(GET)), expected, "{retry}");
+        assert_eq!(status(&gateway.request(GET)), expected, "{retry}");
     }
 }
 
 #[test]
-fn what_cannot_be_sent_again_is_not_trusted_to_an_idle_connection() {
-    let backend = Backend::answering(OK);
+fn a_request_that_cannot_be_replayed_does_not_use_an_idle_connection() {
+    let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
     let body = "x".repeat(70_000);
     let long = "x".repeat(1_100_000);
@@ -328,28 +333,28 @@ fn what_cannot_be_sent_again_is_not_trusted_to_an_idle_connection() {
         (GET.to_owned(), 3),
     ] {
         assert_eq!(
-            (status(&gateway.ask(&request)), backend.connections()),
+            (status(&gateway.request(&request)), backend.connections()),
             (200, connections)
         );
     }
 }
 
 #[test]
-fn a_connection_that_ends_after_an_interim_answer_is_retried_too() {
+fn a_connection_that_ends_after_an_interim_response_is_retried_too() {
     let backend = Backend::with(|connection, _, stream| {
-        let answer = if connection == 0 {
+        let response = if connection == 0 {
             "HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\n"
         } else {
             OK
         };
-        stream.write_all(answer.as_bytes()).is_ok() && connection > 0
+        stream.write_all(response.as_bytes()).is_ok() && connection > 0
     });
     let gateway = Gateway::to(&backend);
     let mut client = gateway.connect();
     client.send("PUT /a HTTP/1.1\r\nHost: a\r\nX: y\r\nContent-Length: 3\r\n\r\nabc");
-    let (interim, answer) = client.answers();
+    let (interim, response) = client.responses();
     assert_eq!(
-        (&*interim, status(&answer)),
+        (&*interim, status(&response)),
         ("HTTP/1.1 103 Early Hints\r\nlink: a\r\n\r\n", 200)
     );
     let seen = backend.seen();
@@ -378,22 +383,26 @@ fn a_try_that_takes_too_long_is_retried_for_idempotent_methods_alone() {
             json!({"backendRequest": "200ms"}),
             json!({"backoff": "1ms"}),
         );
-        assert_eq!(status(&gateway.ask(request)), expected, "{request}");
+        assert_eq!(status(&gateway.request(request)), expected, "{request}");
     }
 }
 
 #[test]
-fn waits_keep_to_the_backoff_and_to_the_requests_deadline() {
+fn retry_delays_respect_the_backoff_and_the_requests_deadline() {
     let backend = in_turn(&[BUSY, BUSY, OK]);
     let retry = json!({"codes": [503], "attempts": 2, "backoff": "100ms"});
     let started = Instant::now();
-    assert_eq!(status(&gateway(&backend, json!({}), retry).ask(GET)), 200);
+    assert_eq!(
+        status(&gateway(&backend, json!({}), retry).request(GET)),
+        200
+    );
     assert!(
         started.elapsed() >= Duration::from_millis(200),
         "{:?}",
         started.elapsed()
     );
-    // A wait that would go on after the deadline is a timeout at once (Gateway API, `timeouts.request`).
+    // A backoff that would outlast the deadline times out immediately (Gateway API,
+    // `timeouts.request`).
     let backend = in_turn(&[BUSY]);
     let started = Instant::now();
     let gateway = gateway(
@@ -401,7 +410,10 @@ fn waits_keep_to_the_backoff_and_to_the_requests_deadline() {
         json!({"request": "5s"}),
         json!({"codes": [503], "attempts": 9, "backoff": "30s"}),
     );
-    assert_eq!((status(&gateway.ask(GET)), backend.seen().len()), (504, 1));
+    assert_eq!(
+        (status(&gateway.request(GET)), backend.seen().len()),
+        (504, 1)
+    );
     assert!(
         started.elapsed() < Duration::from_secs(5),
         "{:?}",
@@ -422,7 +434,7 @@ fn tries_end_with_the_requests_deadline() {
         json!({"attempts": 100, "backoff": "1ms"}),
     );
     let started = Instant::now();
-    assert_eq!(status(&gateway.ask(GET)), 504);
+    assert_eq!(status(&gateway.request(GET)), 504);
     assert!(
         started.elapsed() < Duration::from_secs(2),
         "{:?}",
@@ -437,7 +449,7 @@ fn tries_end_with_the_requests_deadline() {
 
 #[test]
 fn a_body_is_replayed_up_to_64_kib() {
-    let answer = |length: usize, head: &str, chunk: bool| {
+    let run = |length: usize, head: &str, chunk: bool| {
         let backend = in_turn(&[BUSY, OK]);
         let gateway = gateway(
             &backend,
@@ -450,7 +462,7 @@ fn a_body_is_replayed_up_to_64_kib() {
         } else {
             body
         };
-        let code = status(&gateway.ask(&format!(
+        let code = status(&gateway.request(&format!(
             "POST / HTTP/1.1\r\nHost: a\r\n{head}\r\n\r\n{body}"
         )));
         let lengths: Vec<usize> = backend
@@ -462,26 +474,26 @@ fn a_body_is_replayed_up_to_64_kib() {
     };
     let limit = 64 * 1024;
     assert_eq!(
-        answer(limit, &format!("Content-Length: {limit}"), false),
+        run(limit, &format!("Content-Length: {limit}"), false),
         (200, vec![limit, limit])
     );
     assert_eq!(
-        answer(limit, "Transfer-Encoding: chunked", true),
+        run(limit, "Transfer-Encoding: chunked", true),
         (200, vec![limit, limit])
     );
     let more = limit + 1;
     assert_eq!(
-        answer(more, &format!("Content-Length: {more}"), false),
+        run(more, &format!("Content-Length: {more}"), false),
         (503, vec![more])
     );
     assert_eq!(
-        answer(more, "Transfer-Encoding: chunked", true),
+        run(more, "Transfer-Encoding: chunked", true),
         (503, vec![more])
     );
 }
 
 #[test]
-fn a_body_that_has_not_begun_is_whole_whatever_its_length() {
+fn an_unstarted_body_can_be_retried_whatever_its_length() {
     let backend = Backend::raw({
         let count = Mutex::new(0);
         move |mut stream| {
@@ -505,14 +517,14 @@ fn a_body_that_has_not_begun_is_whole_whatever_its_length() {
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 70003\r\n\r\n");
     wait_for("the second try", || backend.connections() == 2);
     client.send(&format!("{}end", "x".repeat(70_000)));
-    assert_eq!(status(&client.answer()), 200);
+    assert_eq!(status(&client.response()), 200);
 }
 
 #[test]
-pub(super) fn a_body_that_has_only_begun_goes_on_with_the_next_try() {
-    let (tell, told) = channel();
-    let count = Mutex::new((0, tell));
-    // The first connection is answered before the body is through, and closes.
+pub(super) fn a_partly_sent_body_continues_on_the_next_try() {
+    let (retried, has_retried) = channel();
+    let count = Mutex::new((0, retried));
+    // The first connection gets a response before the body is complete, and then closes.
     let backend = Backend::raw(move |mut stream| {
         let mut count = count.lock().unwrap();
         count.0 += 1;
@@ -533,9 +545,9 @@ pub(super) fn a_body_that_has_only_begun_goes_on_with_the_next_try() {
     );
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n");
-    told.recv_timeout(Duration::from_secs(10)).unwrap();
+    has_retried.recv_timeout(Duration::from_secs(10)).unwrap();
     client.send("6\r\nsecond\r\n0\r\n\r\n");
-    assert_eq!(status(&client.answer()), 200);
+    assert_eq!(status(&client.response()), 200);
 }
 
 #[test]
@@ -550,7 +562,7 @@ fn the_access_log_counts_the_tries() {
         (Route, "r", rules),
     ];
     let gateway = Gateway::logging(ListenerOptions::default(), &documents, Some(log));
-    assert_eq!(status(&gateway.ask(GET)), 200);
+    assert_eq!(status(&gateway.request(GET)), 200);
     let read = || std::fs::read_to_string(&path).unwrap();
     wait_for("the line", || read().ends_with('\n'));
     let line: Value = serde_json::from_str(&read()).unwrap();
@@ -561,10 +573,11 @@ fn the_access_log_counts_the_tries() {
 }
 
 #[test]
-fn each_backend_is_given_time_to_ask_for_a_body() {
-    // The first takes most of the second that the gateway waits, and refuses; the one after it has one of its own.
+fn each_try_has_its_own_timeout_for_100_continue() {
+    // The first try uses most of the gateway's one-second wait and then fails. The second try gets
+    // a full second again.
     let tries = Mutex::new(0);
-    let (told, came_unasked) = channel();
+    let (reporter, arrived_early) = channel();
     let backend = Backend::raw(move |mut stream| {
         let head = read_until(&mut stream, &mut Vec::new(), "\r\n\r\n");
         if head.is_empty() {
@@ -583,7 +596,7 @@ fn each_backend_is_given_time_to_ask_for_a_body() {
         stream
             .set_read_timeout(Some(Duration::from_millis(500)))
             .unwrap();
-        told.send(stream.read(&mut [0; 1]).is_ok()).unwrap();
+        reporter.send(stream.read(&mut [0; 1]).is_ok()).unwrap();
         stream.write_all(OK.as_bytes()).unwrap();
     });
     let gateway = gateway(
@@ -593,14 +606,14 @@ fn each_backend_is_given_time_to_ask_for_a_body() {
     );
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n");
-    assert_eq!(status(&client.answer()), 200, "the client was asked");
-    assert!(!came_unasked.recv_timeout(Duration::from_secs(10)).unwrap());
+    assert_eq!(status(&client.response()), 200, "the client was asked");
+    assert!(!arrived_early.recv_timeout(Duration::from_secs(10)).unwrap());
 }
 
 #[test]
-fn a_retry_takes_nobodys_turn() {
-    let busy = Backend::answering(BUSY);
-    let good = Backend::answering(OK);
+fn a_retry_does_not_use_a_round_robin_turn() {
+    let busy = Backend::responding(BUSY);
+    let good = Backend::responding(OK);
     let rules = json!({"rules": [{"backendRefs": [{"name": "s"}], "retry": {"codes": [503], "backoff": "0s"}}]});
     let documents = [
         (Service, "s", service(&[busy.address, good.address])),

@@ -1,4 +1,4 @@
-//! What reaches backends, and what redirects say.
+//! Tests the requests that reach backends, and the targets of redirects.
 
 use std::io::Write as _;
 
@@ -12,12 +12,12 @@ use crate::proxy::ListenerOptions;
 
 #[test]
 fn the_backend_gets_exactly_these_bytes() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
     let request = "GET http://B.example:81/a/%2e%2e/%7Eb?q=%2e HTTP/1.1\r\nHost: other\r\nConnection: x-drop, authorization\r\n\
         X-Drop: 1\r\nAuthorization: keep\r\nX-Forwarded-For: 9.9.9.9\r\nUpgrade: h2c\r\nHTTP2-Settings: x\r\nTE: trailers\r\n\
         Raftgate-Secret: 1\r\nVia: 1.0 forged\r\nX-Request-Id: id1\r\nTraceparent: 00-ab-cd-01\r\n\r\n";
-    assert_eq!(status(&gateway.ask(request)), 200);
+    assert_eq!(status(&gateway.request(request)), 200);
     let mut lines: Vec<String> = backend.seen()[0].bytes.lines().map(str::to_owned).collect();
     assert_eq!(lines.remove(0), "GET /~b?q=%2e HTTP/1.1");
     lines.retain(|line| !line.is_empty());
@@ -38,7 +38,7 @@ fn the_backend_gets_exactly_these_bytes() {
 }
 
 #[test]
-fn each_request_is_counted_by_what_became_of_it() {
+fn each_request_is_counted_by_its_outcome() {
     let backend = Backend::with(|_, request, stream| {
         let code = if request.bytes.contains("/missing") {
             "404 Not Found"
@@ -54,7 +54,7 @@ fn each_request_is_counted_by_what_became_of_it() {
         for target in ["/", "/missing", "/", "/"] {
             gateway.get(target);
         }
-        gateway.ask("POST / HTTP/1.1\r\nHost: a.example\r\nContent-Length: 0\r\n\r\n");
+        gateway.request("POST / HTTP/1.1\r\nHost: a.example\r\nContent-Length: 0\r\n\r\n");
     };
     let check = |gateway: &Gateway, service: &str| {
         for (method, code, count) in [("GET", 200, 3), ("GET", 404, 1), ("POST", 200, 1)] {
@@ -67,7 +67,7 @@ fn each_request_is_counted_by_what_became_of_it() {
     };
     ask(&gateway);
     check(&gateway, "s");
-    // The rule sends to another service from now on, and what was counted stays.
+    // After the rule switches to another service, the earlier counts remain.
     gateway.put(&[
         (Service, "t", service(&[backend.address])),
         (Route, "r", route_to("t")),
@@ -78,11 +78,11 @@ fn each_request_is_counted_by_what_became_of_it() {
 }
 
 #[test]
-fn options_and_trace_go_as_far_as_they_may() {
-    let backend = Backend::answering(OK);
+fn options_and_trace_respect_max_forwards() {
+    let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
     let ask = |method: &str, left: &str| {
-        gateway.ask(&format!(
+        gateway.request(&format!(
             "{method} / HTTP/1.1\r\nHost: a\r\nMax-Forwards: {left}\r\n\r\n"
         ))
     };
@@ -91,7 +91,7 @@ fn options_and_trace_go_as_far_as_they_may() {
         ("TRACE", "0", 501, None),
         ("OPTIONS", "3", 200, Some("2")),
         ("TRACE", "1", 200, Some("0")),
-        // It binds no other method, and what is no number binds nobody.
+        // `Max-Forwards` is ignored for other methods, and if it is not a number.
         ("GET", "0", 200, Some("0")),
         ("OPTIONS", "few", 200, Some("few")),
     ];
@@ -99,16 +99,16 @@ fn options_and_trace_go_as_far_as_they_may() {
         let before = backend.seen().len();
         assert_eq!(status(&ask(method, left)), code, "{method} {left}");
         let seen = backend.seen();
-        let told = seen
+        let forwarded = seen
             .get(before)
             .and_then(|seen| field(&seen.bytes, "max-forwards"));
-        assert_eq!(told, sent_on, "{method} {left}");
+        assert_eq!(forwarded, sent_on, "{method} {left}");
     }
 }
 
 #[test]
 fn a_trusted_proxy_is_believed() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let trusted_proxies = vec![("127.0.0.0".parse().unwrap(), 8)];
     let gateway = Gateway::with(
         ListenerOptions {
@@ -117,7 +117,7 @@ fn a_trusted_proxy_is_believed() {
         },
         &backend,
     );
-    gateway.ask(
+    gateway.request(
         "GET / HTTP/1.1\r\nHost: a\r\nX-Forwarded-For: 9.9.9.9\r\nX-Forwarded-Proto: https\r\n\r\n",
     );
     let seen = &backend.seen()[0].bytes;
@@ -128,10 +128,11 @@ fn a_trusted_proxy_is_believed() {
     assert_eq!(field(seen, "x-forwarded-proto"), Some("https"));
 }
 
-/// A gateway that sends what matches `header` to one backend, and all else to another; both.
+/// Starts a gateway that routes requests matching `header` to the first returned backend, and all
+/// others to the second.
 fn choosing(options: ListenerOptions, header: serde_json::Value) -> (Gateway, Backend, Backend) {
-    let chosen = Backend::answering(OK);
-    let other = Backend::answering(OK);
+    let chosen = Backend::responding(OK);
+    let other = Backend::responding(OK);
     let rules = json!({"rules": [
         {"matches": [{"headers": [header]}], "backendRefs": [{"name": "chosen"}]},
         {"backendRefs": [{"name": "other"}]},
@@ -145,7 +146,7 @@ fn choosing(options: ListenerOptions, header: serde_json::Value) -> (Gateway, Ba
 }
 
 #[test]
-fn rules_match_on_what_is_true_of_a_client_and_not_on_what_it_says() {
+fn rules_match_the_real_forwarded_values_and_not_the_clients_claims() {
     let truth = [
         ("x-forwarded-for", "127.0.0.1"),
         ("x-forwarded-proto", "http"),
@@ -164,7 +165,7 @@ fn rules_match_on_what_is_true_of_a_client_and_not_on_what_it_says() {
         let header = json!({"name": name, "value": value});
         let (gateway, chosen, other) = choosing(ListenerOptions::default(), header.clone());
         let request = format!("GET / HTTP/1.1\r\nHost: a.example\r\n{name}: {value}\r\n\r\n");
-        gateway.ask(&request);
+        gateway.request(&request);
         gateway.get("/");
         let counts = (chosen.seen().len(), other.seen().len());
         assert_eq!(
@@ -172,7 +173,8 @@ fn rules_match_on_what_is_true_of_a_client_and_not_on_what_it_says() {
             if is_true { (2, 0) } else { (0, 2) },
             "{name}: {value}"
         );
-        // What a trusted proxy says is true; of a list that it began, the whole.
+        // A trusted proxy's values are believed. `X-Forwarded-For` is skipped, because rules match
+        // the whole list.
         if !is_true && name != "x-forwarded-for" {
             let trusted_proxies = vec![("127.0.0.0".parse().unwrap(), 8)];
             let (gateway, chosen, _) = choosing(
@@ -182,7 +184,7 @@ fn rules_match_on_what_is_true_of_a_client_and_not_on_what_it_says() {
                 },
                 header,
             );
-            gateway.ask(&request);
+            gateway.request(&request);
             assert_eq!(chosen.seen().len(), 1, "{name}: {value}");
         }
     }
@@ -195,12 +197,12 @@ fn a_host_is_matched_as_it_is_forwarded_and_cookies_as_one_line() {
         json!({"name": "host", "value": "a.example"}),
     );
     gateway.get("/");
-    gateway.ask("GET http://a.example/ HTTP/1.1\r\nHost: evil\r\n\r\n");
+    gateway.request("GET http://a.example/ HTTP/1.1\r\nHost: evil\r\n\r\n");
     let mut wire = Wire::open(gateway.address);
     wire.send(&frames::get(1, "/"));
     assert_eq!(wire.outcome(1), Outcome::Status(200));
     assert_eq!((chosen.seen().len(), other.seen().len()), (3, 0));
-    gateway.ask("GET http://evil/ HTTP/1.1\r\nHost: a.example\r\n\r\n");
+    gateway.request("GET http://evil/ HTTP/1.1\r\nHost: a.example\r\n\r\n");
     assert_eq!((chosen.seen().len(), other.seen().len()), (3, 1));
 
     let header =
@@ -231,8 +233,8 @@ fn a_host_is_matched_as_it_is_forwarded_and_cookies_as_one_line() {
 }
 
 #[test]
-fn the_whole_server_has_no_path_that_filters_could_change() {
-    let backend = Backend::answering(OK);
+fn filters_do_not_change_the_asterisk_target() {
+    let backend = Backend::responding(OK);
     let prefix = json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": "/xyz"});
     let redirects = [
         (json!({"scheme": "https"}), "https://a.example/"),
@@ -248,8 +250,8 @@ fn the_whole_server_has_no_path_that_filters_could_change() {
             "filters": [{"type": "RequestRedirect", "requestRedirect": redirect}],
         }]});
         let gateway = Gateway::start(ListenerOptions::default(), &[(Route, "r", rules)]);
-        let answer = gateway.ask("OPTIONS * HTTP/1.1\r\nHost: a.example\r\n\r\n");
-        assert_eq!(field(&answer, "location"), Some(location), "{redirect}");
+        let response = gateway.request("OPTIONS * HTTP/1.1\r\nHost: a.example\r\n\r\n");
+        assert_eq!(field(&response, "location"), Some(location), "{redirect}");
     }
     let rules = json!({"rules": [{
         "matches": [{"path": {"value": "/"}}],
@@ -261,7 +263,7 @@ fn the_whole_server_has_no_path_that_filters_could_change() {
         (Route, "r", rules),
     ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);
-    gateway.ask("OPTIONS * HTTP/1.1\r\nHost: a.example\r\n\r\n");
+    gateway.request("OPTIONS * HTTP/1.1\r\nHost: a.example\r\n\r\n");
     assert!(
         backend.seen()[0]
             .bytes
@@ -272,28 +274,28 @@ fn the_whole_server_has_no_path_that_filters_could_change() {
 }
 
 #[test]
-fn an_answer_loses_what_belongs_to_one_connection() {
-    let backend = Backend::answering(
+fn hop_by_hop_headers_are_removed_from_a_response() {
+    let backend = Backend::responding(
         "HTTP/1.1 201 Made\r\nConnection: x-drop\r\nX-Drop: 1\r\nKeep-Alive: timeout=5\r\nRaftgate-Revision: 99\r\nVia: 1.1 inner\r\nX-Keep: 1\r\n\
          Set-Cookie: a\r\nSet-Cookie: b\r\nContent-Length: 2\r\n\r\nok",
     );
-    let answer = Gateway::to(&backend).get("/");
-    assert_eq!(status(&answer), 201);
+    let response = Gateway::to(&backend).get("/");
+    assert_eq!(status(&response), 201);
     for absent in ["connection", "x-drop", "keep-alive", "raftgate-revision"] {
-        assert_eq!(field(&answer, absent), None, "{absent} in {answer}");
+        assert_eq!(field(&response, absent), None, "{absent} in {response}");
     }
-    assert_eq!(field(&answer, "x-keep"), Some("1"));
-    assert_eq!(field(&answer, "via"), Some("1.1 inner, 1.1 raftgate"));
+    assert_eq!(field(&response, "x-keep"), Some("1"));
+    assert_eq!(field(&response, "via"), Some("1.1 inner, 1.1 raftgate"));
     assert!(
-        answer.contains("set-cookie: a\r\nset-cookie: b\r\n"),
-        "{answer}"
+        response.contains("set-cookie: a\r\nset-cookie: b\r\n"),
+        "{response}"
     );
-    assert!(answer.ends_with("\r\n\r\nok"), "{answer}");
+    assert!(response.ends_with("\r\n\r\nok"), "{response}");
 }
 
 #[test]
-fn filters_change_requests_and_answers() {
-    let backend = Backend::answering(OK);
+fn filters_change_requests_and_responses() {
+    let backend = Backend::responding(OK);
     let rule = json!({
         "matches": [{"path": {"type": "PathTemplate", "value": "/users/{id}"}}],
         "filters": [
@@ -309,9 +311,9 @@ fn filters_change_requests_and_answers() {
         (Route, "r", json!({"rules": [rule]})),
     ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);
-    let answer = gateway.get("/users/7%20a?x=1");
+    let response = gateway.get("/users/7%20a?x=1");
     assert_eq!(
-        (status(&answer), field(&answer, "x-answer")),
+        (status(&response), field(&response, "x-answer")),
         (200, Some("42"))
     );
     let seen = &backend.seen()[0].bytes;
@@ -328,8 +330,8 @@ fn filters_change_requests_and_answers() {
 
 #[test]
 fn a_backends_filters_run_after_the_rules_and_for_its_share_alone() {
-    let plain = Backend::answering(OK);
-    let changed = Backend::answering(OK);
+    let plain = Backend::responding(OK);
+    let changed = Backend::responding(OK);
     let set = |value: &str| json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "X-Env", "value": value}]}});
     let add = |value: &str| json!({"type": "ResponseHeaderModifier", "responseHeaderModifier": {"add": [{"name": "X-By", "value": value}]}});
     let rewrite = |hostname: &str, prefix: &str| {
@@ -348,17 +350,17 @@ fn a_backends_filters_run_after_the_rules_and_for_its_share_alone() {
         (Route, "r", json!({"rules": [rule]})),
     ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);
-    let answers: Vec<String> = (0..20).map(|_| gateway.get("/a/%7Ex?q=1")).collect();
+    let responses: Vec<String> = (0..20).map(|_| gateway.get("/a/%7Ex?q=1")).collect();
     let by = |text: &str| {
-        answers
+        responses
             .iter()
-            .filter(|answer| answer.contains(text))
+            .filter(|response| response.contains(text))
             .count()
     };
     assert_eq!(
         (by("x-by: rule\r\nx-by: share\r\n"), by("x-by: rule\r\n")),
         (changed.seen().len(), 20),
-        "{answers:?}"
+        "{responses:?}"
     );
     for (backend, line, env) in [
         (&plain, "GET /rule/~x?q=1 ", "rule"),
@@ -377,7 +379,7 @@ fn a_backends_filters_run_after_the_rules_and_for_its_share_alone() {
 }
 
 #[test]
-fn redirects_answer_at_once() {
+fn redirects_need_no_backend() {
     let redirect = json!({"scheme": "https", "statusCode": 301, "path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/new"}});
     let rule = json!({
         "matches": [{"path": {"type": "PathPrefix", "value": "/old"}}],
@@ -387,18 +389,18 @@ fn redirects_answer_at_once() {
         ListenerOptions::default(),
         &[(Route, "r", json!({"rules": [rule]}))],
     );
-    let answer = gateway.get("/old/x?q=1");
+    let response = gateway.get("/old/x?q=1");
     assert_eq!(
-        (status(&answer), field(&answer, "location")),
+        (status(&response), field(&response, "location")),
         (301, Some("https://a.example/new/x?q=1"))
     );
 }
 
 #[test]
 fn shares_follow_weights_and_endpoints_take_turns() {
-    let one = Backend::answering(OK);
-    let two = Backend::answering(OK);
-    let three = Backend::answering(OK);
+    let one = Backend::responding(OK);
+    let two = Backend::responding(OK);
+    let three = Backend::responding(OK);
     let rules = json!({"rules": [{"backendRefs": [{"name": "big", "weight": 3}, {"name": "small", "weight": 1}]}]});
     let documents = [
         (Service, "big", service(&[one.address, two.address])),
@@ -409,7 +411,7 @@ fn shares_follow_weights_and_endpoints_take_turns() {
     let mut client = gateway.connect();
     for _ in 0..400 {
         client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
-        assert_eq!(status(&client.answer()), 200);
+        assert_eq!(status(&client.response()), 200);
     }
     let counts = [one.seen().len(), two.seen().len(), three.seen().len()];
     assert_eq!(counts.iter().sum::<usize>(), 400);
@@ -423,8 +425,8 @@ fn shares_follow_weights_and_endpoints_take_turns() {
 
 #[test]
 fn a_changed_table_serves_the_next_request() {
-    let old = Backend::answering(OK);
-    let new = Backend::answering("HTTP/1.1 203 OK\r\nContent-Length: 0\r\n\r\n");
+    let old = Backend::responding(OK);
+    let new = Backend::responding("HTTP/1.1 203 OK\r\nContent-Length: 0\r\n\r\n");
     let options = ListenerOptions {
         debug_headers: true,
         ..ListenerOptions::default()
@@ -432,9 +434,9 @@ fn a_changed_table_serves_the_next_request() {
     let mut gateway = Gateway::with(options, &old);
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
-    let answer = client.answer();
+    let response = client.response();
     assert_eq!(
-        (status(&answer), field(&answer, "raftgate-revision")),
+        (status(&response), field(&response, "raftgate-revision")),
         (200, Some("1"))
     );
     gateway.put(&[
@@ -442,16 +444,16 @@ fn a_changed_table_serves_the_next_request() {
         (Route, "r", route_to("t")),
     ]);
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
-    let answer = client.answer();
+    let response = client.response();
     assert_eq!(
-        (status(&answer), field(&answer, "raftgate-revision")),
+        (status(&response), field(&response, "raftgate-revision")),
         (203, Some("2"))
     );
 }
 
 #[test]
-fn the_access_log_tells_a_request_from_end_to_end() {
-    let backend = Backend::answering(OK);
+fn the_access_log_describes_a_whole_request() {
+    let backend = Backend::responding(OK);
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("access.log");
     let (log, _writer) = AccessLog::open(Some(&path), Metrics::new().access_log_dropped).unwrap();
@@ -461,7 +463,7 @@ fn the_access_log_tells_a_request_from_end_to_end() {
         (Route, "r", rules),
     ];
     let gateway = Gateway::logging(ListenerOptions::default(), &documents, Some(log));
-    gateway.ask(
+    gateway.request(
         "GET /p?secret=1 HTTP/1.1\r\nHost: A.example\r\nX-Request-Id: id1\r\n\
         Traceparent: 00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01\r\n\r\n",
     );
@@ -481,8 +483,8 @@ fn the_access_log_tells_a_request_from_end_to_end() {
 }
 
 #[test]
-fn the_access_log_tells_what_a_template_took() {
-    let backend = Backend::answering(OK);
+fn the_access_log_includes_template_captures() {
+    let backend = Backend::responding(OK);
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("access.log");
     let (log, _writer) = AccessLog::open(Some(&path), Metrics::new().access_log_dropped).unwrap();
@@ -505,7 +507,8 @@ fn the_access_log_tells_what_a_template_took() {
             "/users/7/files/a/b".to_owned(),
             json!({"id": "7", "rest": "a/b"}),
         ),
-        // As it was matched: what JSON or a terminal would take amiss is escaped by then.
+        // Captures are logged as matched, when characters that could confuse JSON or a terminal are
+        // already escaped.
         (
             "/users/%7e%22%0a\"{}/files/a".to_owned(),
             json!({"id": "~%22%0A%22%7B%7D", "rest": "a"}),
@@ -533,7 +536,7 @@ fn the_access_log_tells_what_a_template_took() {
 }
 
 #[test]
-fn the_gateways_own_answers_are_called_as_the_log_calls_them() {
+fn the_gateways_own_responses_carry_the_logged_request_id() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("access.log");
     let (log, _writer) = AccessLog::open(Some(&path), Metrics::new().access_log_dropped).unwrap();
@@ -546,15 +549,15 @@ fn the_gateways_own_answers_are_called_as_the_log_calls_them() {
         "BREW /p HTTP/1.1\r\nHost: a\r\n\r\n",
     ];
     for (index, request) in requests.iter().enumerate() {
-        let answer = gateway.ask(request);
-        let id = field(&answer, "x-request-id").unwrap_or_default();
+        let response = gateway.request(request);
+        let id = field(&response, "x-request-id").unwrap_or_default();
         assert!(
             if index == 0 {
                 id == "id1"
             } else {
                 id.len() == 32
             },
-            "{request:?}: {answer}"
+            "{request:?}: {response}"
         );
         let read = || std::fs::read_to_string(&path).unwrap();
         wait_for("the line", || {
@@ -579,9 +582,9 @@ fn listeners_of_one_address_divide_its_hosts() {
         ..ListenerOptions::default()
     };
     let backends = [
-        Backend::answering(OK),
-        Backend::answering(OK),
-        Backend::answering(OK),
+        Backend::responding(OK),
+        Backend::responding(OK),
+        Backend::responding(OK),
     ];
     let route = |listeners: serde_json::Value, hostnames: serde_json::Value, service: &str| json!({"listeners": listeners, "hostnames": hostnames, "rules": [{"backendRefs": [{"name": service}]}]});
     let others = vec![listener("exact", Some("a.example.com"), true)];
@@ -598,7 +601,7 @@ fn listeners_of_one_address_divide_its_hosts() {
                 "exact",
                 route(json!(["exact"]), json!(["*.com"]), "s1"),
             ),
-            // Everywhere, but only for hosts that it shares with the listener.
+            // This route attaches to all listeners, but only for hosts that it shares with each.
             (
                 Route,
                 "other",
@@ -606,7 +609,7 @@ fn listeners_of_one_address_divide_its_hosts() {
             ),
         ],
     );
-    let ask = |host: &str| gateway.ask(&format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n"));
+    let ask = |host: &str| gateway.request(&format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n"));
     let counts = || {
         [
             backends[0].seen().len(),
@@ -619,21 +622,21 @@ fn listeners_of_one_address_divide_its_hosts() {
         ("A.Example.com:8080", 200, [0, 2, 0]),
         ("b.example.com", 200, [1, 2, 0]),
         ("x.example.com", 200, [1, 2, 1]),
-        // No listener takes them, whatever routes say.
+        // No listener accepts these hosts, regardless of the routes.
         ("example.org", 404, [1, 2, 1]),
         ("example.com", 404, [1, 2, 1]),
     ] {
-        let answer = ask(host);
+        let response = ask(host);
         assert_eq!(
-            (status(&answer), counts()),
+            (status(&response), counts()),
             (code, expected),
-            "{host}: {answer}"
+            "{host}: {response}"
         );
-        let has_revision = field(&answer, "raftgate-revision").is_some();
+        let has_revision = field(&response, "raftgate-revision").is_some();
         assert_eq!(
             has_revision,
             host.eq_ignore_ascii_case("a.example.com") || host.contains(":8080"),
-            "{host}: {answer}"
+            "{host}: {response}"
         );
     }
 }

@@ -1,22 +1,23 @@
-//! What filters do, as readable cases: `filters.script`.
+//! Tests filters with the cases in `filters.script`:
 //!
 //! ```text
-//! # why
-//! {a rule in JSON}              one or more lines: the rules of the table, sent to service `s` where they say nothing else
+//! # reason for the case
+//! {a rule in JSON}     one rule per line; the default backend is service `s`
 //!
-//! METHOD TARGET                 a request, at host a.example unless it has a Host
+//! METHOD TARGET        a request, to host a.example unless it has a Host header
 //! Name: value
 //! ---
 //! STATUS
-//! name: value                   a field of the answer, repeated ones joined with ", "; `{port}` stands for the listener's port, in requests too
-//! -name                         a field that the answer does not have
-//! > METHOD TARGET               what service `s` got; `t>` tells of service `t`
+//! name: value          a response header; repeated values are joined with ", "
+//! -name                a header that the response must not have
+//! > METHOD TARGET      the request that service `s` received; `t>` is for service `t`
 //! > name: value
 //! > -name
-//! > nothing                     that it got nothing
+//! > nothing            the service received no request
 //! ```
 //!
-//! Blocks are separated by empty lines; rules hold for the requests after them.
+//! Empty lines separate the blocks, and rules apply to the requests after them. In requests and
+//! expected lines, `{port}` is replaced by the listener's port.
 
 use std::fmt::Write as _;
 
@@ -26,8 +27,8 @@ use super::gateway::{Backend, Gateway, service, status, wait_for};
 use crate::model::Kind::{Route, Service};
 use crate::proxy::ListenerOptions;
 
-/// Sets of fields that only a backend can have sent.
-const ANSWER: &str = "HTTP/1.1 200 OK\r\nX-Powered-By: backend\r\nX-Twice: 1\r\nX-Twice: 2\r\nAccess-Control-Allow-Origin: https://backend.example\r\n\
+/// The backend's response, with headers that the gateway never sets to these values.
+const RESPONSE: &str = "HTTP/1.1 200 OK\r\nX-Powered-By: backend\r\nX-Twice: 1\r\nX-Twice: 2\r\nAccess-Control-Allow-Origin: https://backend.example\r\n\
     Content-Length: 0\r\n\r\n";
 
 #[test]
@@ -65,7 +66,7 @@ struct Table {
 
 impl Table {
     fn of(rules: &[&str]) -> Table {
-        let backends = ["s", "t"].map(|name| (name, Backend::answering(ANSWER)));
+        let backends = ["s", "t"].map(|name| (name, Backend::responding(RESPONSE)));
         let rules: Vec<Value> = rules.iter().map(|line| rule(line)).collect();
         let documents = [
             (Service, "s", service(&[backends[0].1.address])),
@@ -112,9 +113,11 @@ impl Run {
             .map(|(_, backend)| backend.seen().len())
             .collect();
         let port = table.gateway.address.port().to_string();
-        let answer = table.gateway.ask(&raw(request).replace("{port}", &port));
+        let response = table
+            .gateway
+            .request(&raw(request).replace("{port}", &port));
         let mut wrong = String::new();
-        if status(&answer).to_string() != expected[0] {
+        if status(&response).to_string() != expected[0] {
             let _ = write!(wrong, "\n  expected status {}", expected[0]);
         }
         for line in &expected[1..] {
@@ -129,15 +132,15 @@ impl Run {
                     ),
                     line.to_owned(),
                 ),
-                None => (answer.clone(), line),
+                None => (response.clone(), line),
             };
-            if !holds(&message, &line) {
+            if !matches_line(&message, &line) {
                 let _ = write!(wrong, "\n  expected {line:?} in\n{message}");
             }
         }
         if !wrong.is_empty() {
             self.failures.push(format!(
-                "{}{wrong}\n  the answer was {answer}",
+                "{}{wrong}\n  the answer was {response}",
                 request.join(" | ")
             ));
         }
@@ -155,7 +158,8 @@ fn raw(request: &[&str]) -> String {
     raw + "\r\n"
 }
 
-/// The one request that the service `name` got since; a mirrored one may still be on its way. Nothing where nothing is expected.
+/// Returns the requests that service `name` received since `before`. Waits for one unless none is
+/// expected, because a mirrored request may still be in flight.
 fn got(table: &Table, name: &str, before: &[usize], line: &str) -> String {
     let place = table
         .backends
@@ -172,7 +176,7 @@ fn got(table: &Table, name: &str, before: &[usize], line: &str) -> String {
         .collect()
 }
 
-fn holds(message: &str, line: &str) -> bool {
+fn matches_line(message: &str, line: &str) -> bool {
     if line == "nothing" {
         return message.is_empty();
     }

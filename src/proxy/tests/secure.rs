@@ -1,4 +1,4 @@
-//! TLS for the tests: what their authority issues, clients, and a relay that speaks TLS for clients that do not.
+//! TLS helpers for tests: certificates, clients, and a relay that adds TLS for plain-text clients.
 
 use std::cell::Cell;
 use std::fmt;
@@ -24,19 +24,19 @@ use super::gateway::read_message;
 use crate::config::ListenerTlsConfig;
 use crate::proxy::{BoundListener, ListenerOptions, Tls};
 
-/// What ALPN calls HTTP/2 and HTTP/1.1.
+/// The ALPN IDs of HTTP/2 and HTTP/1.1.
 pub(super) const HTTP2: &[u8] = b"h2";
 pub(super) const HTTP1: &[u8] = b"http/1.1";
 
 static AUTHORITY: LazyLock<Authority> = LazyLock::new(|| Authority::new("tests"));
 
-/// A server's certificate of the authority that [`client`] trusts.
+/// Issues a server certificate from the CA that [`client`] trusts.
 pub(super) fn issue(hosts: &[&str]) -> Issued {
     let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
     AUTHORITY.issue(&CertificateParams::new(hosts).unwrap())
 }
 
-/// The same for a key in PKCS#8.
+/// Issues a server certificate for an existing PKCS#8 key.
 pub(super) fn issue_for(key: &str, host: &str) -> Issued {
     AUTHORITY.issue_for(
         KeyPair::from_pem(key).unwrap(),
@@ -44,7 +44,7 @@ pub(super) fn issue_for(key: &str, host: &str) -> Issued {
     )
 }
 
-/// A listener that speaks TLS.
+/// Returns the options of a TLS listener.
 pub(super) fn listener(config: &ListenerTlsConfig) -> ListenerOptions {
     ListenerOptions {
         tls: Some(Tls::new(config, true).unwrap()),
@@ -54,12 +54,12 @@ pub(super) fn listener(config: &ListenerTlsConfig) -> ListenerOptions {
 
 // ---- clients
 
-/// A client that knows the authority and offers these protocols.
+/// Builds a client configuration that trusts the test CA and offers these protocols.
 pub(super) fn client(protocols: &[&[u8]]) -> ClientConfig {
     client_with(protocols, None, true)
 }
 
-/// One that may show a certificate, and may be of TLS 1.2 alone.
+/// Builds a client configuration with an optional certificate, optionally limited to TLS 1.2.
 pub(super) fn client_with(
     protocols: &[&[u8]],
     identity: Option<&Issued>,
@@ -89,7 +89,8 @@ pub(super) fn client_with(
     config
 }
 
-/// A client that takes any certificate: for tests of which it is.
+/// Builds a client configuration that accepts any certificate, to test which one the server
+/// presents.
 pub(super) fn credulous_client(protocols: &[&[u8]]) -> ClientConfig {
     let mut config = client(protocols);
     config
@@ -155,14 +156,14 @@ impl ServerCertVerifier for Credulous {
     }
 }
 
-/// A connection after its handshake.
+/// A TLS connection with a completed handshake.
 pub(super) struct Client {
     pub(super) stream: StreamOwned<ClientConnection, TcpStream>,
     buffer: Vec<u8>,
 }
 
 impl Client {
-    /// Shakes hands with the server as `name`; an IP address goes without SNI.
+    /// Performs the handshake with the server name `name`. An IP address sends no SNI.
     pub(super) fn open(
         stream: TcpStream,
         config: &Arc<ClientConfig>,
@@ -182,49 +183,50 @@ impl Client {
         })
     }
 
-    /// Sends a request and gives the answer, as far as it comes.
-    pub(super) fn ask(&mut self, request: &str) -> String {
-        // Where the server has ended the connection, the answer tells.
+    /// Sends a request and returns as much of the response as arrives.
+    pub(super) fn request(&mut self, request: &str) -> String {
+        // If the server has closed the connection, the response shows that.
         let _ = io::Write::write_all(&mut self.stream, request.as_bytes());
         read_message(&mut self.stream, &mut self.buffer).0
     }
 
-    /// A GET at `host`.
+    /// Sends a GET to `host`.
     pub(super) fn get(&mut self, host: &str) -> String {
-        self.ask(&format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n"))
+        self.request(&format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n"))
     }
 
-    /// The server's certificate.
+    /// Returns the server's certificate.
     pub(super) fn server(&self) -> &CertificateDer<'static> {
         &self.stream.conn.peer_certificates().unwrap()[0]
     }
 }
 
-// ---- tests that know nothing of TLS
+// ---- running plain-text tests over TLS
 
 thread_local! {
     static IS_OVER_TLS: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs a test whose gateways speak TLS.
+/// Runs a test with TLS enabled on its gateways.
 pub(super) fn over_tls(test: fn()) {
     IS_OVER_TLS.set(true);
     test();
 }
 
-/// Whether gateways of this thread speak TLS.
+/// Returns true if the gateways of this thread's test use TLS.
 pub(super) fn is_over_tls() -> bool {
     IS_OVER_TLS.get()
 }
 
-/// Makes listeners speak TLS.
+/// Enables TLS on all listeners of `bound`.
 pub(super) fn take_over(bound: &mut BoundListener) {
     for options in std::iter::once(&mut bound.options).chain(&mut bound.sharing) {
         options.tls = Some(Tls::new(&ListenerTlsConfig::default(), options.http2).unwrap());
     }
 }
 
-/// Takes connections in clear text and passes them on over TLS, with ALPN by their first bytes. It ends when it is dropped.
+/// A relay that forwards plain-text connections over TLS, choosing ALPN from their first bytes. It
+/// stops when dropped.
 pub(super) struct Relay {
     pub(super) address: SocketAddr,
     _stop: oneshot::Sender<()>,
@@ -244,7 +246,7 @@ impl Relay {
             let relaying = async {
                 let listener = tokio::net::TcpListener::from_std(listener).unwrap();
                 while let Ok((stream, _)) = listener.accept().await {
-                    // What becomes of it, the client sees.
+                    // Errors can be ignored here, because the client observes them.
                     tokio::spawn(async move { relay(stream, gateway).await.ok() });
                 }
             };

@@ -1,4 +1,4 @@
-//! CORS: preflights, and what answers say to pages of other origins.
+//! Tests CORS: preflights, and the headers on responses to other origins.
 
 use serde_json::{Value, json};
 
@@ -6,7 +6,8 @@ use super::gateway::{Backend, Gateway, OK, field, service, status};
 use crate::model::Kind::{Route, Service};
 use crate::proxy::ListenerOptions;
 
-/// A gateway whose rules at `/` and, for a service that is missing, at `/missing` have this filter.
+/// Starts a gateway with this CORS filter on two rules: `/`, and `/missing`, whose service does not
+/// exist.
 fn gateway(backend: &Backend, cors: Value) -> Gateway {
     let rule = |path: &str, service: &str| json!({"matches": [{"path": {"value": path}}], "filters": [{"type": "CORS", "cors": cors}], "backendRefs": [{"name": service}]});
     let documents = [
@@ -21,21 +22,21 @@ fn gateway(backend: &Backend, cors: Value) -> Gateway {
 }
 
 fn preflight(gateway: &Gateway, origin: &str) -> String {
-    gateway.ask(&format!(
+    gateway.request(&format!(
         "OPTIONS / HTTP/1.1\r\nHost: a\r\nOrigin: {origin}\r\nAccess-Control-Request-Method: PUT\r\n\
          Access-Control-Request-Headers: x-one,x-two\r\n\r\n"
     ))
 }
 
 fn actual(gateway: &Gateway, path: &str, origin: &str) -> String {
-    gateway.ask(&format!(
+    gateway.request(&format!(
         "GET {path} HTTP/1.1\r\nHost: a\r\nOrigin: {origin}\r\n\r\n"
     ))
 }
 
-/// The CORS fields of an answer, without their common prefix, and `vary`.
-fn fields(answer: &str) -> Vec<(String, String)> {
-    let lines = answer
+/// Returns the CORS headers of a response without their common prefix, and `vary`.
+fn fields(response: &str) -> Vec<(String, String)> {
+    let lines = response
         .split("\r\n\r\n")
         .next()
         .unwrap()
@@ -55,26 +56,26 @@ fn fields(answer: &str) -> Vec<(String, String)> {
 }
 
 #[track_caller]
-fn assert_fields(answer: &str, expected: &[(&str, &str)]) {
+fn assert_fields(response: &str, expected: &[(&str, &str)]) {
     let expected: Vec<_> = expected
         .iter()
         .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
         .collect();
-    assert_eq!(fields(answer), expected, "{answer}");
+    assert_eq!(fields(response), expected, "{response}");
 }
 
 #[test]
 fn a_preflight_is_answered_by_the_gateway() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let listed = json!({
         "allowOrigins": ["https://*.example.com", "http://localhost:3000"], "allowMethods": ["GET", "PUT"],
         "allowHeaders": ["X-One"], "exposeHeaders": ["X-Seen"], "maxAge": 60
     });
     let gateway = gateway(&backend, listed);
-    let answer = preflight(&gateway, "https://app.example.com");
-    assert_eq!(status(&answer), 204);
+    let response = preflight(&gateway, "https://app.example.com");
+    assert_eq!(status(&response), 204);
     assert_fields(
-        &answer,
+        &response,
         &[
             ("allow-headers", "x-one"),
             ("allow-methods", "GET, PUT"),
@@ -90,19 +91,19 @@ fn a_preflight_is_answered_by_the_gateway() {
         "null",
         "http://localhost",
     ] {
-        let answer = preflight(&gateway, denied);
-        assert_eq!(status(&answer), 204, "{denied}");
-        assert_fields(&answer, &[("vary", "Origin")]);
+        let response = preflight(&gateway, denied);
+        assert_eq!(status(&response), 204, "{denied}");
+        assert_fields(&response, &[("vary", "Origin")]);
     }
     assert!(backend.seen().is_empty(), "a preflight went on");
-    // Not a preflight: no method is asked for, or no origin is given.
+    // A request without a requested method or without an origin is not a preflight.
     for rest in [
         "Origin: https://app.example.com\r\n",
         "Access-Control-Request-Method: PUT\r\n",
         "",
     ] {
         assert_eq!(
-            status(&gateway.ask(&format!("OPTIONS / HTTP/1.1\r\nHost: a\r\n{rest}\r\n"))),
+            status(&gateway.request(&format!("OPTIONS / HTTP/1.1\r\nHost: a\r\n{rest}\r\n"))),
             200,
             "{rest}"
         );
@@ -111,8 +112,8 @@ fn a_preflight_is_answered_by_the_gateway() {
 }
 
 #[test]
-fn wildcards_stand_where_no_credentials_go() {
-    let backend = Backend::answering(OK);
+fn wildcards_are_sent_if_credentials_are_not_allowed() {
+    let backend = Backend::responding(OK);
     let all = json!({"allowOrigins": ["*"], "allowMethods": ["*"], "allowHeaders": ["*"], "exposeHeaders": ["*"]});
     let gateway = gateway(&backend, all);
     assert_fields(
@@ -133,8 +134,8 @@ fn wildcards_stand_where_no_credentials_go() {
 }
 
 #[test]
-fn with_credentials_the_fields_repeat_the_request() {
-    let backend = Backend::answering(
+fn with_credentials_the_headers_echo_the_request() {
+    let backend = Backend::responding(
         "HTTP/1.1 200 OK\r\nX-Seen: 1\r\nSet-Cookie: a\r\nContent-Length: 2\r\n\r\nok",
     );
     let all = json!({
@@ -162,12 +163,12 @@ fn with_credentials_the_fields_repeat_the_request() {
         ],
     );
     let two = "GET / HTTP/1.1\r\nHost: a\r\nOrigin: https://a.example\r\nOrigin: https://b.example\r\n\r\n";
-    assert_fields(&gateway.ask(two), &[("vary", "Origin")]);
+    assert_fields(&gateway.request(two), &[("vary", "Origin")]);
 }
 
 #[test]
-fn what_a_backend_says_is_replaced() {
-    let backend = Backend::answering(
+fn the_backends_cors_headers_are_replaced() {
+    let backend = Backend::responding(
         "HTTP/1.1 200 OK\r\nAccess-Control-Allow-Origin: *\r\nAccess-Control-Allow-Credentials: true\r\n\
          Access-Control-Expose-Headers: x-secret\r\nVary: Accept\r\nContent-Length: 2\r\n\r\nok",
     );
@@ -188,14 +189,14 @@ fn what_a_backend_says_is_replaced() {
         &actual(&gateway, "/", "https://b.example"),
         &[("vary", "Accept"), ("vary", "Origin")],
     );
-    // A cache must not give the answer to no origin to some origin.
+    // A cache must not serve the response to a request without `Origin` to one that has it.
     assert_fields(&gateway.get("/"), &[("vary", "Accept"), ("vary", "Origin")]);
 }
 
 #[test]
 fn a_vary_that_names_the_origin_stays_as_it_is() {
     for vary in ["*", "Accept, origin"] {
-        let backend = Backend::answering(&format!(
+        let backend = Backend::responding(&format!(
             "HTTP/1.1 200 OK\r\nVary: {vary}\r\nContent-Length: 2\r\n\r\nok"
         ));
         let gateway = gateway(&backend, json!({"allowOrigins": ["https://a.example"]}));
@@ -204,16 +205,16 @@ fn a_vary_that_names_the_origin_stays_as_it_is() {
 }
 
 #[test]
-fn the_gateways_own_answers_are_shared_too() {
+fn the_gateways_own_responses_get_cors_headers_too() {
     let gateway = gateway(
-        &Backend::answering(OK),
+        &Backend::responding(OK),
         json!({"allowOrigins": ["https://a.example"]}),
     );
-    let answer = actual(&gateway, "/missing", "https://a.example");
-    assert_eq!(status(&answer), 500);
+    let response = actual(&gateway, "/missing", "https://a.example");
+    assert_eq!(status(&response), 500);
     assert_fields(
-        &answer,
+        &response,
         &[("allow-origin", "https://a.example"), ("vary", "Origin")],
     );
-    assert!(field(&answer, "proxy-status").is_some());
+    assert!(field(&response, "proxy-status").is_some());
 }

@@ -1,4 +1,4 @@
-//! What a service shows of the gateway to its endpoints.
+//! Tests the client certificate that the gateway presents to a service's endpoints.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, mpsc};
@@ -15,16 +15,16 @@ use crate::proxy::ListenerOptions;
 
 const HTTP1: &[&str] = &["http/1.1"];
 
-/// A service before `front` that shows the certificate `gateway`.
+/// Builds a service whose endpoint is `front` and whose client certificate is named `gateway`.
 fn showing(front: &Front, protocol: &str, authority: &Authority) -> Value {
     let tls = json!({"hostname": NAME, "caCertificates": authority.pem(), "clientCertificate": "gateway"});
     front.service_with(protocol, tls)
 }
 
 #[test]
-fn a_certificate_is_shown_where_it_is_demanded() {
+fn the_certificate_is_presented_if_the_endpoint_requires_one() {
     let authority = Authority::another();
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let issued = authority.issue_as(NAME, |_| ());
     let shown = authority.issue_as(NAME, |_| ());
     let other = Authority::another().issue_as(NAME, |_| ());
@@ -48,30 +48,30 @@ fn a_certificate_is_shown_where_it_is_demanded() {
             &documents(document("gateway", &shown, false)),
         );
         for _ in 0..2 {
-            let answer = gateway.get("/");
-            assert_eq!(status(&answer), 200, "{versions:?}: {answer}");
+            let response = gateway.get("/");
+            assert_eq!(status(&response), 200, "{versions:?}: {response}");
         }
         assert_eq!(
             front.noted.last_client(),
             (Some(NAME.to_owned()), Some(shown.certificate.clone()))
         );
         assert_eq!(front.noted.counts(), (1, 0, 0));
-        // That of a CA which the endpoint does not trust.
+        // Present a certificate from a CA that the endpoint does not trust.
         let gateway = Gateway::start(
             ListenerOptions::default(),
             &documents(document("gateway", &other, false)),
         );
-        let answer = gateway.get("/");
-        let told = field(&answer, "proxy-status").unwrap_or_default();
+        let response = gateway.get("/");
+        let proxy_status = field(&response, "proxy-status").unwrap_or_default();
         assert!(
-            status(&answer) == 502 && told.contains("error=tls_alert_received"),
-            "{versions:?}: {answer}"
+            status(&response) == 502 && proxy_status.contains("error=tls_alert_received"),
+            "{versions:?}: {response}"
         );
     }
 }
 
 #[test]
-fn a_changed_certificate_drains_the_connections_of_before() {
+fn changing_the_certificate_drains_the_old_connections() {
     let (release, released) = mpsc::channel::<()>();
     let released = Mutex::new(released);
     let backend = Backend::with(move |_, request, stream| {
@@ -112,18 +112,19 @@ fn a_changed_certificate_drains_the_connections_of_before() {
         front.noted.last_client().1.as_ref(),
         Some(&second.certificate)
     );
-    // Two with the first certificate, of which the second could resume; none with the second could.
+    // Two handshakes used the first certificate, and one of them resumed. The one with the new
+    // certificate did not resume.
     assert_eq!(front.noted.counts(), (3, 1, 0));
     wait_for("the end of the idle connection", || {
         front.noted.open.load(Ordering::SeqCst) == 2
     });
     release.send(()).unwrap();
-    assert!(slow.answer().ends_with("ok"));
+    assert!(slow.response().ends_with("ok"));
     wait_for("the end of the busy connection", || {
         front.noted.open.load(Ordering::SeqCst) == 1
     });
 
-    // Another certificate is nothing to this service.
+    // A change to an unrelated certificate does not affect this service.
     gateway.put(&[(Certificate, "other", document("other", &first, false))]);
     assert_eq!(status(&gateway.get("/")), 200);
     assert_eq!(front.noted.counts().0, 3);
@@ -174,7 +175,7 @@ fn streams_end_over_the_connection_that_they_began_on() {
         Some(&certificates[1].certificate)
     );
     slow.send("llo");
-    assert!(slow.answer().contains("hello"));
+    assert!(slow.response().contains("hello"));
     wait_for("the end of the first connection", || open() == 1);
 
     gateway.put(&[(
@@ -192,7 +193,7 @@ fn streams_end_over_the_connection_that_they_began_on() {
 #[test]
 fn without_its_certificate_a_service_gets_no_request() {
     let authority = Authority::another();
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let front = Front::before(
         backend.address,
         &Terms::new(&authority.issue_as(NAME, |_| ()), HTTP1),
@@ -203,26 +204,30 @@ fn without_its_certificate_a_service_gets_no_request() {
     });
     let documents = [
         (Service, "s", showing(&front, "https", &authority)),
-        (Service, "plain", service(&[Backend::answering(OK).address])),
+        (
+            Service,
+            "plain",
+            service(&[Backend::responding(OK).address]),
+        ),
         (Route, "r", route_to("s")),
         (Route, "mirrored", mirrored),
     ];
     let mut gateway = Gateway::start(ListenerOptions::default(), &documents);
-    let answer = gateway.get("/");
-    let told = field(&answer, "proxy-status").unwrap_or_default();
+    let response = gateway.get("/");
+    let proxy_status = field(&response, "proxy-status").unwrap_or_default();
     assert!(
-        status(&answer) == 500 && told.contains("error=proxy_configuration_error"),
-        "{answer}"
+        status(&response) == 500 && proxy_status.contains("error=proxy_configuration_error"),
+        "{response}"
     );
     assert!(
-        told.contains("service s: its client certificate gateway does not exist"),
-        "{answer}"
+        proxy_status.contains("service s: its client certificate gateway does not exist"),
+        "{response}"
     );
     let call = "POST /t.Echo/Unary HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n";
-    let answer = gateway.ask(call);
-    assert_eq!(field(&answer, "grpc-status"), Some("14"), "{answer}");
+    let response = gateway.request(call);
+    assert_eq!(field(&response, "grpc-status"), Some("14"), "{response}");
     assert_eq!(
-        status(&gateway.ask("GET / HTTP/1.1\r\nHost: mirrored.example\r\n\r\n")),
+        status(&gateway.request("GET / HTTP/1.1\r\nHost: mirrored.example\r\n\r\n")),
         200
     );
     assert_eq!(

@@ -1,4 +1,5 @@
-//! Certificates of clients: who is let in, and what backends and rules are told.
+//! Tests client certificates: which clients are admitted, and the identity that backends and rules
+//! see.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::proxy::ListenerOptions;
 
 const DAY: i64 = 86_400;
 
-/// A listener that asks for certificates of this authority.
+/// Returns the options of a listener that requests client certificates from `authority`.
 pub(super) fn asking(authority: &Authority, client_auth: ClientAuth) -> ListenerOptions {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("ca.pem");
@@ -39,18 +40,19 @@ pub(super) fn gateway(options: ListenerOptions, backend: &Backend) -> Gateway {
     Gateway::start(options, &documents)
 }
 
-/// The status of a request with this certificate; 0: there was no answer. TLS 1.3 tells of a refusal only after the client's part is done.
+/// Returns the status of a request with this certificate, or 0 if there is no response. TLS 1.3
+/// reports a rejection only after the client has finished its handshake.
 fn ask(gateway: &Gateway, identity: Option<&Issued>, has_tls13: bool, fields: &str) -> u16 {
     let config = Arc::new(client_with(&[HTTP1], identity, has_tls13));
     let Ok(mut client) = Client::open(gateway.connect().stream, &config, "a.example") else {
         return 0;
     };
-    status(&client.ask(&format!(
+    status(&client.request(&format!(
         "GET / HTTP/1.1\r\nHost: a.example\r\n{fields}\r\n"
     )))
 }
 
-fn told(backend: &Backend) -> Option<String> {
+fn forwarded_certificate(backend: &Backend) -> Option<String> {
     field(
         &backend.seen().last().unwrap().bytes,
         "x-forwarded-client-cert",
@@ -72,7 +74,7 @@ const FORGED: &str = "X-Forwarded-Client-Cert: Hash=0;URI=spiffe://x/admin\r\nCo
 fn a_required_certificate_must_be_there_and_good() {
     let authority = Authority::new("clients");
     let other = Authority::new("others");
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let gateway = gateway(asking(&authority, ClientAuth::Require), &backend);
     let good = authority.client("web", "spiffe://x/web", DAY);
     let bad = [
@@ -95,7 +97,7 @@ fn a_required_certificate_must_be_there_and_good() {
         assert_eq!(backend.seen().len(), turn);
         assert_eq!(ask(&gateway, Some(&good), has_tls13, FORGED), 200);
         assert_eq!(
-            told(&backend),
+            forwarded_certificate(&backend),
             expected(&good, "Subject=\"CN=web\";URI=spiffe://x/web")
         );
     }
@@ -105,10 +107,10 @@ fn a_required_certificate_must_be_there_and_good() {
 fn a_requested_certificate_may_be_missing_but_not_bad() {
     let authority = Authority::new("clients");
     let other = Authority::new("others");
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let gateway = gateway(asking(&authority, ClientAuth::Request), &backend);
     assert_eq!(ask(&gateway, None, true, FORGED), 200);
-    assert_eq!(told(&backend), None);
+    assert_eq!(forwarded_certificate(&backend), None);
     assert_eq!(
         ask(
             &gateway,
@@ -121,20 +123,21 @@ fn a_requested_certificate_may_be_missing_but_not_bad() {
     let good = authority.client("web", "spiffe://x/web", DAY);
     assert_eq!(ask(&gateway, Some(&good), true, ""), 200);
     assert_eq!(
-        told(&backend),
+        forwarded_certificate(&backend),
         expected(&good, "Subject=\"CN=web\";URI=spiffe://x/web")
     );
 }
 
-/// The pattern of docs/tls.md for one URI: a name that holds the like of it does not match.
+/// The pattern from docs/tls.md for one URI. It does not match a name that merely contains that
+/// text.
 const PATTERN: &str =
     r#"Hash=[^;]*;Subject="[^"]*"(;(DNS|URI)=([^;"]*|"[^"]*"))*;URI=spiffe://x/admin(;.*)?"#;
 
 #[test]
-fn a_rule_may_match_on_who_the_client_is() {
+fn a_rule_may_match_on_the_clients_identity() {
     let authority = Authority::new("clients");
-    let admin = Backend::answering(OK);
-    let other = Backend::answering(OK);
+    let admin = Backend::responding(OK);
+    let other = Backend::responding(OK);
     let mut gateway = gateway(asking(&authority, ClientAuth::Request), &other);
     let by_certificate = json!({"rules": [{
         "matches": [{"headers": [{"type": "RegularExpression", "name": "X-Forwarded-Client-Cert", "value": PATTERN}]}],
@@ -145,22 +148,22 @@ fn a_rule_may_match_on_who_the_client_is() {
         (Route, "admin", by_certificate),
     ]);
     let counts = || (admin.seen().len(), other.seen().len());
-    let who = authority.client("ops", "spiffe://x/admin", DAY);
-    let somebody = authority.client("web", "spiffe://x/web", DAY);
+    let admin_client = authority.client("ops", "spiffe://x/admin", DAY);
+    let web_client = authority.client("web", "spiffe://x/web", DAY);
     let pretender = authority.client("web", "spiffe://x/web;URI=spiffe://x/admin;", DAY);
     for (identity, fields, expected) in [
-        (Some(&who), "", (1, 0)),
-        (Some(&somebody), "", (1, 1)),
+        (Some(&admin_client), "", (1, 0)),
+        (Some(&web_client), "", (1, 1)),
         (None, "", (1, 2)),
-        // What a client says of itself does not count, before the match already.
+        // A forged header is removed before routing.
         (None, FORGED, (1, 3)),
-        (Some(&somebody), FORGED, (1, 4)),
+        (Some(&web_client), FORGED, (1, 4)),
         (Some(&pretender), "", (1, 5)),
     ] {
         assert_eq!(ask(&gateway, identity, true, fields), 200);
         assert_eq!(counts(), expected, "{fields}");
     }
-    // Nor does it in clear text.
+    // It is also removed on a plain-text listener.
     let plain = Gateway::start(
         ListenerOptions::default(),
         &[
@@ -178,8 +181,8 @@ fn a_rule_may_match_on_who_the_client_is() {
         ],
     );
     assert_eq!(
-        status(&plain.ask(&format!("GET / HTTP/1.1\r\nHost: a\r\n{FORGED}\r\n"))),
+        status(&plain.request(&format!("GET / HTTP/1.1\r\nHost: a\r\n{FORGED}\r\n"))),
         200
     );
-    assert_eq!((counts(), told(&other)), ((1, 6), None));
+    assert_eq!((counts(), forwarded_certificate(&other)), ((1, 6), None));
 }

@@ -1,4 +1,4 @@
-//! TLS in front of the tests' backends: a server that ends TLS and passes the bytes on.
+//! A TLS terminator (a "front") that forwards bytes to a plain-text test backend.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -17,17 +17,17 @@ use tokio_rustls::server::TlsStream;
 use super::authority::{Authority, Issued};
 use crate::model::Kind;
 
-/// The name that the tests' certificates are for.
+/// The host name in the test certificates.
 pub(super) const NAME: &str = "orders.internal";
 
-/// How a front speaks.
+/// The TLS settings of a front.
 pub(super) struct Terms<'a> {
     pub(super) issued: &'a Issued,
     pub(super) alpn: &'a [&'a str],
     pub(super) versions: &'a [&'static SupportedProtocolVersion],
-    /// The CA of client certificates, where they are demanded.
+    /// The CA for client certificates, if they are required.
     pub(super) clients: Option<&'a Authority>,
-    /// Ends connections without saying so (no `close_notify`).
+    /// True if connections end without `close_notify`.
     pub(super) truncates: bool,
 }
 
@@ -73,20 +73,20 @@ impl<'a> Terms<'a> {
     }
 }
 
-/// What a front saw.
+/// The observations of a front.
 #[derive(Debug, Default)]
 pub(super) struct Noted {
-    /// Handshakes that came to their end.
+    /// The number of completed handshakes.
     pub(super) handshakes: AtomicUsize,
-    /// Those of them that went on with a session of before.
+    /// The number of completed handshakes that resumed a session.
     pub(super) resumed: AtomicUsize,
-    /// Handshakes that did not.
+    /// The number of failed handshakes.
     pub(super) failed: AtomicUsize,
-    /// Connections that the client ended without a word (`close_notify`).
+    /// The number of connections that the client ended without `close_notify`.
     pub(super) cut_off: AtomicUsize,
-    /// Connections that are open.
+    /// The number of open connections.
     pub(super) open: AtomicUsize,
-    /// Of each connection the SNI and the client's certificate.
+    /// The SNI and client certificate of each connection.
     pub(super) clients: Mutex<Vec<(Option<String>, Option<CertificateDer<'static>>)>>,
 }
 
@@ -106,7 +106,7 @@ impl Noted {
 }
 
 thread_local! {
-    /// The fronts of this thread's test, where all of its backends stand behind one.
+    /// The fronts of this thread's test, if it runs with TLS to its backends.
     static FRONTS: RefCell<Option<Fronts>> = const { RefCell::new(None) };
 }
 
@@ -116,7 +116,7 @@ struct Fronts {
     by_backend: HashMap<(String, &'static str), Front>,
 }
 
-/// Runs a test that knows nothing of it with TLS between the gateway and its backends.
+/// Runs a plain-text test with TLS between the gateway and its backends.
 pub(super) fn with_tls_to_backends(test: impl FnOnce()) {
     let authority = Authority::another();
     let issued = authority.issue_as(NAME, |_| ());
@@ -135,12 +135,12 @@ pub(super) fn with_tls_to_backends(test: impl FnOnce()) {
     assert!(handshakes > 0, "the test did not go over TLS");
 }
 
-/// What `:scheme` tells a backend in this thread's test.
+/// Returns the `:scheme` that backends receive in this thread's test.
 pub(super) fn scheme() -> &'static str {
     FRONTS.with_borrow(|fronts| if fronts.is_some() { "https" } else { "http" })
 }
 
-/// The documents, with fronts in place of endpoints where the test is to go over TLS.
+/// Returns the documents, with fronts in place of the endpoints if the test runs with TLS.
 pub(super) fn secured<'a>(documents: &[(Kind, &'a str, Value)]) -> Vec<(Kind, &'a str, Value)> {
     FRONTS.with_borrow_mut(|fronts| {
         let mut documents = documents.to_vec();
@@ -178,7 +178,7 @@ impl Fronts {
     }
 }
 
-/// A server that ends TLS before a backend in clear text. It ends with the process.
+/// A server that terminates TLS for a plain-text backend. It runs until the process exits.
 pub(super) struct Front {
     pub(super) address: SocketAddr,
     pub(super) noted: Arc<Noted>,
@@ -217,7 +217,7 @@ impl Front {
         front
     }
 
-    /// A service with this endpoint, which trusts `authority` to vouch for [`NAME`].
+    /// Builds a service with this front as its endpoint, which trusts `authority` for [`NAME`].
     pub(super) fn service(&self, protocol: &str, authority: &Authority) -> Value {
         self.service_with(
             protocol,
@@ -241,7 +241,8 @@ async fn serve(
         Ok(tls) => tls,
         Err((_, mut stream)) => {
             noted.failed.fetch_add(1, Ordering::SeqCst);
-            // The alert would be lost with a connection that is reset for what it did not read.
+            // Drain the input, because closing with unread data would reset the connection and lose
+            // the alert.
             stream.shutdown().await.ok();
             while stream
                 .read(&mut [0; 1024])
@@ -284,16 +285,16 @@ fn note(tls: &TlsStream<tokio::net::TcpStream>, noted: &Noted) {
         .push((session.server_name().map(str::to_owned), certificate));
 }
 
-/// Passes bytes until the backend ends, and says nothing of that end.
+/// Forwards bytes until the backend closes, and then omits `close_notify`.
 async fn cut_off(tls: &mut TlsStream<tokio::net::TcpStream>, plain: &mut tokio::net::TcpStream) {
     let (mut from_client, mut to_client) = tokio::io::split(tls);
     let (mut from_backend, mut to_backend) = plain.split();
-    let answer = async {
+    let response = async {
         copy(&mut from_backend, &mut to_client).await.ok();
         to_client.flush().await.ok();
     };
     tokio::select! {
-        () = answer => {}
+        () = response => {}
         _ = copy(&mut from_client, &mut to_backend) => {}
     }
 }

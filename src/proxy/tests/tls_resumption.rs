@@ -1,4 +1,4 @@
-//! Sessions that are resumed, and what they do not get around.
+//! Tests session resumption, and that it bypasses no check.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use crate::config::{ClientAuth, ListenerTlsConfig};
 use crate::model::Kind::{Certificate, Route, Service};
 use crate::proxy::ListenerOptions;
 
-/// How a handshake went, and the answer to a request after it: nothing, where the server refused.
+/// Returns the kind of handshake and the response to one request, which is empty if the server
+/// refused.
 fn ask(
     gateway: &Gateway,
     config: &Arc<ClientConfig>,
@@ -27,14 +28,14 @@ fn ask(
     let Ok(mut client) = Client::open(gateway.connect().stream, config, name) else {
         return (None, String::new());
     };
-    let answer = client.get(name);
-    (client.stream.conn.handshake_kind(), answer)
+    let response = client.get(name);
+    (client.stream.conn.handshake_kind(), response)
 }
 
 #[test]
 fn a_second_handshake_resumes() {
     let authority = Authority::new("clients");
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let gateway = gateway(asking(&authority, ClientAuth::Require), &backend);
     let identity = authority.client("web", "spiffe://x/web", 86_400);
     for has_tls13 in [true, false] {
@@ -44,19 +45,19 @@ fn a_second_handshake_resumes() {
             HandshakeKind::Resumed,
             HandshakeKind::Resumed,
         ] {
-            let (kind, answer) = ask(&gateway, &config, "a.example");
+            let (kind, response) = ask(&gateway, &config, "a.example");
             assert_eq!(
-                (kind, status(&answer)),
+                (kind, status(&response)),
                 (Some(expected), 200),
                 "TLS 1.3: {has_tls13}"
             );
         }
     }
-    // Who the client is stays known.
+    // The client's identity survives resumption.
     let seen = backend.seen();
-    let told = |index: usize| field(&seen[index].bytes, "x-forwarded-client-cert");
+    let identity_of = |index: usize| field(&seen[index].bytes, "x-forwarded-client-cert");
     assert!(
-        told(0).is_some() && (1..6).all(|index| told(index) == told(0)),
+        identity_of(0).is_some() && (1..6).all(|index| identity_of(index) == identity_of(0)),
         "{seen:?}"
     );
     assert_eq!(
@@ -70,8 +71,8 @@ fn a_second_handshake_resumes() {
 }
 
 #[test]
-fn without_tickets_every_handshake_is_whole() {
-    let backend = Backend::answering(OK);
+fn without_tickets_every_handshake_is_full() {
+    let backend = Backend::responding(OK);
     let options = secure::listener(&ListenerTlsConfig {
         session_tickets: false,
         ..ListenerTlsConfig::default()
@@ -80,9 +81,9 @@ fn without_tickets_every_handshake_is_whole() {
     for has_tls13 in [true, false] {
         let config = Arc::new(client_with(&[HTTP1], None, has_tls13));
         for _ in 0..3 {
-            let (kind, answer) = ask(&gateway, &config, "a.example");
+            let (kind, response) = ask(&gateway, &config, "a.example");
             assert_eq!(
-                (kind, status(&answer)),
+                (kind, status(&response)),
                 (Some(HandshakeKind::Full), 200),
                 "TLS 1.3: {has_tls13}"
             );
@@ -90,7 +91,7 @@ fn without_tickets_every_handshake_is_whole() {
     }
 }
 
-/// Shows what it got from any server to every other.
+/// A session store that offers any server's session to every other server.
 struct Careless(ClientSessionMemoryCache);
 
 impl Careless {
@@ -138,7 +139,7 @@ impl ClientSessionStore for Careless {
 #[test]
 fn a_ticket_of_one_listener_opens_no_other() {
     let authority = Authority::new("clients");
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let open = ListenerOptions {
         name: "open".into(),
         ..secure::listener(&ListenerTlsConfig::default())
@@ -164,10 +165,10 @@ fn a_ticket_of_one_listener_opens_no_other() {
             Resumption::store(Arc::new(Careless(ClientSessionMemoryCache::new(32))));
         let config = Arc::new(config);
         assert_eq!(status(&ask(&gateway, &config, "open.example").1), 200);
-        let (kind, answer) = ask(&gateway, &config, "closed.example");
+        let (kind, response) = ask(&gateway, &config, "closed.example");
         assert!(
-            kind != Some(HandshakeKind::Resumed) && answer.is_empty(),
-            "TLS 1.3: {has_tls13}: {kind:?} {answer}"
+            kind != Some(HandshakeKind::Resumed) && response.is_empty(),
+            "TLS 1.3: {has_tls13}: {kind:?} {response}"
         );
     }
     assert_eq!(backend.seen().len(), 2);
@@ -182,9 +183,9 @@ fn a_ticket_of_one_listener_opens_no_other() {
 }
 
 #[test]
-fn a_ticket_ends_with_the_certificate_that_it_was_given_for() {
+fn a_ticket_expires_with_its_client_certificate() {
     let authority = Authority::new("clients");
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let gateway = gateway(asking(&authority, ClientAuth::Require), &backend);
     let refused = || {
         gateway
@@ -193,7 +194,7 @@ fn a_ticket_ends_with_the_certificate_that_it_was_given_for() {
             .with_label_values(&["client_certificate"])
             .get()
     };
-    // Both certificates end at the same time, so that it is waited for once.
+    // Both certificates expire at the same time, so the test waits only once.
     let clients = [true, false].map(|has_tls13| {
         let config = Arc::new(client_with(
             &[HTTP1],
@@ -205,15 +206,15 @@ fn a_ticket_ends_with_the_certificate_that_it_was_given_for() {
     });
     let mut resumed = [0; 2];
     for (index, (has_tls13, config)) in clients.iter().enumerate() {
-        let (kind, answer) = ask(&gateway, config, "a.example");
+        let (kind, response) = ask(&gateway, config, "a.example");
         resumed[index] +=
-            usize::from(kind == Some(HandshakeKind::Resumed) && status(&answer) == 200);
+            usize::from(kind == Some(HandshakeKind::Resumed) && status(&response) == 200);
         assert!(resumed[index] > 0, "TLS 1.3: {has_tls13}");
     }
     for (_, config) in clients {
         let before = refused();
         wait_for("the end of the certificate", || {
-            // Seconds of handshakes without a pause would take a whole core.
+            // Pause, because seconds of back-to-back handshakes would use a whole core.
             std::thread::sleep(std::time::Duration::from_millis(50));
             ask(&gateway, &config, "a.example").1.is_empty()
         });

@@ -1,4 +1,4 @@
-//! Spans, as a collector gets them, and what backends are told of the trace.
+//! Tests the spans that a collector receives, and the trace context that backends receive.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ use crate::proxy::ListenerOptions;
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 const PARENT: &str = "00f067aa0ba902b7";
 
-/// What a collector got.
+/// A collector that records the export requests that it receives.
 #[derive(Debug, Clone, Default)]
 struct Collector(Arc<Mutex<Vec<ExportTraceServiceRequest>>>);
 
@@ -67,7 +67,7 @@ impl Collector {
         scopes.flat_map(|scope| scope.spans.clone()).collect()
     }
 
-    /// The only span, once it is there.
+    /// Waits for a span, checks that it is the only one, and returns it.
     fn span(&self) -> Span {
         wait_for("the span", || !self.spans().is_empty());
         let spans = self.spans();
@@ -100,7 +100,7 @@ fn traces(
     Traces::start(options, metrics).unwrap()
 }
 
-/// A gateway that makes traces, with a template, a redirect and a route to nobody.
+/// Starts a tracing gateway with a template rule and a rule whose service has no endpoints.
 fn gateway(backend: &Backend, traces: Traces) -> Gateway {
     let matches = |kind: &str, value: &str| json!([{"path": {"type": kind, "value": value}}]);
     let rules = json!({"rules": [
@@ -113,7 +113,7 @@ fn gateway(backend: &Backend, traces: Traces) -> Gateway {
         (Service, "nobody", nobody),
         (Route, "r", rules),
     ];
-    Gateway::telling(
+    Gateway::with_sinks(
         ListenerOptions::default(),
         &documents,
         RequestSinks {
@@ -145,17 +145,17 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn a_span_tells_a_request_with_what_its_template_took() {
+fn a_span_describes_a_request_with_its_template_captures() {
     let runtime = runtime();
     let (collector, address) = Collector::start(&runtime);
     let metrics = Metrics::new();
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let gateway = gateway(&backend, traces(&runtime, address, 0, &metrics).0);
     let before = SystemTime::now();
-    let answer = gateway.ask(&format!(
+    let response = gateway.request(&format!(
         "GET /users/42?secret=1 HTTP/1.1\r\nHost: A.example\r\nX-Request-Id: id1\r\nTraceparent: 00-{TRACE}-{PARENT}-01\r\nTracestate: a=b\r\n\r\n"
     ));
-    assert_eq!(status(&answer), 200);
+    assert_eq!(status(&response), 200);
     let span = collector.span();
     let own = hex(&span.span_id);
     assert_eq!(
@@ -236,15 +236,15 @@ fn a_span_tells_a_request_with_what_its_template_took() {
 }
 
 #[test]
-fn an_error_of_the_gateways_is_one_of_the_span() {
+fn a_gateway_error_marks_the_span_as_failed() {
     let runtime = runtime();
     let (collector, address) = Collector::start(&runtime);
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let gateway = gateway(
         &backend,
         traces(&runtime, address, 1_000_000, &Metrics::new()).0,
     );
-    let answer = gateway.get("/gone/1");
+    let response = gateway.get("/gone/1");
     let span = collector.span();
     assert_eq!(
         span.status.as_ref().map(|status| status.code()),
@@ -253,14 +253,15 @@ fn an_error_of_the_gateways_is_one_of_the_span() {
     let found = attributes(&span.attributes);
     assert_eq!(
         found["http.response.status_code"],
-        status(&answer).to_string()
+        status(&response).to_string()
     );
     assert!(
-        field(&answer, "proxy-status").is_some_and(|told| told.contains(&found["error.type"])),
-        "{answer} {found:?}"
+        field(&response, "proxy-status")
+            .is_some_and(|proxy_status| proxy_status.contains(&found["error.type"])),
+        "{response} {found:?}"
     );
     assert!(span.parent_span_id.is_empty(), "{span:?}");
-    // A client's own mistake is none.
+    // A client error does not mark the span as failed.
     assert_eq!(status(&gateway.get("/nowhere")), 404);
     wait_for("the other span", || collector.spans().len() == 2);
     let other = &collector.spans()[1];
@@ -278,26 +279,26 @@ fn an_error_of_the_gateways_is_one_of_the_span() {
 }
 
 #[test]
-fn who_began_a_trace_decides_whether_it_is_sampled() {
+fn the_sampling_decision_of_an_incoming_trace_is_respected() {
     let runtime = runtime();
     let (collector, address) = Collector::start(&runtime);
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let none = gateway(&backend, traces(&runtime, address, 0, &Metrics::new()).0);
     let unsampled = format!("00-{TRACE}-{PARENT}-00");
-    none.ask(&format!(
+    none.request(&format!(
         "GET /users/1 HTTP/1.1\r\nHost: a\r\nTraceparent: {unsampled}\r\nTracestate: a=b\r\n\r\n"
     ));
-    none.ask(
+    none.request(
         "GET /users/2 HTTP/1.1\r\nHost: a\r\nTraceparent: 00-ab-cd-01\r\nTracestate: a=b\r\n\r\n",
     );
     let all = gateway(
         &backend,
         traces(&runtime, address, 1_000_000, &Metrics::new()).0,
     );
-    all.ask(&format!(
+    all.request(&format!(
         "GET /users/3 HTTP/1.1\r\nHost: a\r\nTraceparent: {unsampled}\r\n\r\n"
     ));
-    all.ask("GET /users/4 HTTP/1.1\r\nHost: a\r\n\r\n");
+    all.request("GET /users/4 HTTP/1.1\r\nHost: a\r\n\r\n");
     let seen: Vec<_> = backend.seen().into_iter().map(|seen| seen.bytes).collect();
     assert_eq!(
         (
@@ -311,7 +312,7 @@ fn who_began_a_trace_decides_whether_it_is_sampled() {
     assert_eq!(
         field(&seen[1], "tracestate"),
         None,
-        "it belonged to a traceparent that was none"
+        "the tracestate of an invalid traceparent is dropped"
     );
     assert_eq!(field(&seen[2], "traceparent"), Some(&*unsampled));
     let span = collector.span();
@@ -352,18 +353,18 @@ fn a_part_of_the_traces_is_sampled_by_their_ids() {
 }
 
 #[test]
-fn a_collector_that_is_away_costs_spans_and_no_request() {
+fn an_unresponsive_collector_loses_spans_but_no_requests() {
     let runtime = runtime();
-    // Takes connections and never says a word.
+    // This listener accepts connections but never responds.
     let deaf = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let metrics = Metrics::new();
     let (traces, task) = traces(&runtime, deaf.local_addr().unwrap(), 1_000_000, &metrics);
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let gateway = gateway(&backend, traces);
     let mut client = gateway.connect();
     wait_for("an export that fails", || {
         client.send("GET /users/1 HTTP/1.1\r\nHost: a\r\n\r\n");
-        assert_eq!(status(&client.answer()), 200);
+        assert_eq!(status(&client.response()), 200);
         metrics.spans.with_label_values(&["failed"]).get() > 0
     });
     drop((client, gateway));
@@ -374,14 +375,14 @@ fn a_collector_that_is_away_costs_spans_and_no_request() {
 fn the_last_spans_are_sent_before_the_task_ends() {
     let runtime = runtime();
     let (collector, address) = Collector::start(&runtime);
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let (traces, task) = traces(&runtime, address, 1_000_000, &Metrics::new());
     let gateway = gateway(&backend, traces);
     let requests = 1_500;
     let mut client = gateway.connect();
     for _ in 0..requests {
         client.send("GET /users/1 HTTP/1.1\r\nHost: a\r\n\r\n");
-        client.answer();
+        client.response();
     }
     drop(client);
     drop(gateway);

@@ -1,4 +1,4 @@
-//! WebSockets and other protocols that follow HTTP.
+//! Tests WebSockets and other protocol upgrades.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -22,7 +22,7 @@ use super::gateway::{
 use crate::model::Kind::{Route, Service};
 use crate::proxy::ListenerOptions;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const HANDSHAKE: &str = "GET /chat HTTP/1.1\r\nHost: a.example\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
 const ACCEPT: &str = "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=";
 
@@ -32,7 +32,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
         .build()
         .unwrap();
     runtime.block_on(async {
-        tokio::time::timeout(PATIENCE, future)
+        tokio::time::timeout(TIMEOUT, future)
             .await
             .expect("it hangs")
     })
@@ -44,7 +44,7 @@ fn config() -> WebSocketConfig {
         .max_frame_size(Some(64 << 20))
 }
 
-/// A WebSocket server that answers each message with the same. It ends with the thread's listener.
+/// Starts a WebSocket server that echoes each message.
 fn echo_server() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
@@ -76,7 +76,7 @@ fn echo_server() -> SocketAddr {
     address
 }
 
-/// Text, fragments' worth of bytes, a ping, 4 MiB, and an end with a code: all of it comes back.
+/// Checks the round trip of text, a ping, a fragmented message, 4 MiB of data and a close frame.
 async fn converse<S>(mut socket: WebSocketStream<S>)
 where
     S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin,
@@ -138,12 +138,12 @@ pub(super) fn a_websocket_passes_and_outlives_the_table() {
     let mut gateway = gateway_to(echo_server(), ListenerOptions::default());
     block_on(async {
         let stream = TcpStream::connect(gateway.address).await.unwrap();
-        let (mut socket, answer) =
+        let (mut socket, response) =
             client_async_with_config("ws://a.example/chat", stream, Some(config()))
                 .await
                 .unwrap();
-        assert_eq!(answer.status(), 101);
-        // The route goes, and the conversation goes on.
+        assert_eq!(response.status(), 101);
+        // The WebSocket stays open after its route is removed.
         socket.send(Message::text("before")).await.unwrap();
         assert_eq!(
             socket.next().await.unwrap().unwrap(),
@@ -181,7 +181,7 @@ pub(super) fn a_websocket_passes_over_a_stream_of_http2() {
                 .body(Empty::<&[u8]>::new())
                 .unwrap()
         };
-        // The server's settings have to be there before CONNECT may carry a protocol.
+        // The server's settings must arrive before CONNECT may carry a protocol.
         let plain = Request::get("http://a.example/x")
             .version(Version::HTTP_2)
             .body(Empty::new())
@@ -195,15 +195,15 @@ pub(super) fn a_websocket_passes_over_a_stream_of_http2() {
                 .status(),
             501
         );
-        let mut answer = sender.send_request(connect("websocket")).await.unwrap();
+        let mut response = sender.send_request(connect("websocket")).await.unwrap();
         assert_eq!(
             (
-                answer.status().as_u16(),
-                answer.headers().get("sec-websocket-accept")
+                response.status().as_u16(),
+                response.headers().get("sec-websocket-accept")
             ),
             (200, None)
         );
-        let upgraded = TokioIo::new(hyper::upgrade::on(&mut answer).await.unwrap());
+        let upgraded = TokioIo::new(hyper::upgrade::on(&mut response).await.unwrap());
         converse(WebSocketStream::from_raw_socket(upgraded, Role::Client, Some(config())).await)
             .await;
     });
@@ -218,26 +218,26 @@ pub(super) fn a_tunnel_opens_only_after_the_right_101() {
         "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: {ACCEPT}\r\n\r\n"
     );
     let table = [
-        // Taken up: the client is told so, and bytes pass.
+        // The backend accepts, and the client gets the 101.
         (right.clone(), 101),
-        // A refusal is an answer as any other.
+        // A refusal is forwarded like any other response.
         (OK.to_owned(), 200),
         (
             "HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n".to_owned(),
             403,
         ),
-        // Another key's answer, another protocol, none at all.
+        // A wrong accept key, a different protocol, and no protocol.
         (right.replace("s3p", "S3P"), 502),
         (right.replace("Upgrade: websocket", "Upgrade: other"), 502),
         ("HTTP/1.1 101 Switching Protocols\r\n\r\n".to_owned(), 502),
     ];
-    for (answer, expected) in table {
-        let backend = Backend::answering(&answer);
+    for (response, expected) in table {
+        let backend = Backend::responding(&response);
         let gateway = Gateway::to(&backend);
         let mut client = gateway.connect();
         client.send(HANDSHAKE);
-        let told = client.until("\r\n\r\n");
-        assert_eq!(status(&told), expected, "{answer}: {told}");
+        let headers = client.until("\r\n\r\n");
+        assert_eq!(status(&headers), expected, "{response}: {headers}");
         let seen = backend.seen().remove(0).bytes;
         assert_eq!(
             (field(&seen, "upgrade"), field(&seen, "connection")),
@@ -245,13 +245,17 @@ pub(super) fn a_tunnel_opens_only_after_the_right_101() {
             "{seen}"
         );
         if expected == 101 {
-            assert_eq!(field(&told, "sec-websocket-accept"), Some(ACCEPT), "{told}");
-            assert_eq!(field(&told, "connection"), Some("upgrade"), "{told}");
+            assert_eq!(
+                field(&headers, "sec-websocket-accept"),
+                Some(ACCEPT),
+                "{headers}"
+            );
+            assert_eq!(field(&headers, "connection"), Some("upgrade"), "{headers}");
         }
     }
 }
 
-/// Extended CONNECT to a WebSocket (RFC 8441 4), with these fields after its own.
+/// Encodes an extended CONNECT for a WebSocket (RFC 8441 4) with additional headers.
 fn extended_connect(stream: u32, more: &[(&str, &str)]) -> Vec<u8> {
     let own = [
         (":method", "CONNECT"),
@@ -265,19 +269,19 @@ fn extended_connect(stream: u32, more: &[(&str, &str)]) -> Vec<u8> {
 }
 
 #[test]
-fn a_websocket_of_another_version_is_told_which_is_known() {
-    let backend = Backend::answering(OK);
+fn a_websocket_of_another_version_gets_the_supported_version() {
+    let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
-    let answer = gateway.ask(&HANDSHAKE.replace("Version: 13", "Version: 8"));
+    let response = gateway.request(&HANDSHAKE.replace("Version: 13", "Version: 8"));
     assert_eq!(
-        (status(&answer), field(&answer, "sec-websocket-version")),
+        (status(&response), field(&response, "sec-websocket-version")),
         (400, Some("13"))
     );
     assert_eq!(backend.seen(), []);
 }
 
 #[test]
-fn connect_is_not_told_of_a_tunnel_that_the_backend_did_not_open() {
+fn connect_does_not_succeed_unless_the_backend_opened_the_tunnel() {
     let table = [
         (OK, 502),
         (
@@ -296,26 +300,26 @@ fn connect_is_not_told_of_a_tunnel_that_the_backend_did_not_open() {
             500,
         ),
     ];
-    for (answer, expected) in table {
+    for (response, expected) in table {
         let backend = Backend::with(move |_, _, stream| {
-            stream.write_all(answer.as_bytes()).is_ok() && !answer.contains("until")
+            stream.write_all(response.as_bytes()).is_ok() && !response.contains("until")
         });
         let gateway = Gateway::to(&backend);
         let mut wire = Wire::open(gateway.address);
         wire.send(&extended_connect(1, &[]));
-        assert_eq!(wire.outcome(1), Outcome::Status(expected), "{answer}");
+        assert_eq!(wire.outcome(1), Outcome::Status(expected), "{response}");
         let failed = gateway
             .metrics
             .proxy_errors
             .with_label_values(&["http_upgrade_failed"])
             .get();
-        assert_eq!(failed, u64::from(expected == 502), "{answer}");
+        assert_eq!(failed, u64::from(expected == 502), "{response}");
     }
 }
 
 #[test]
-pub(super) fn bytes_that_came_before_the_101_reach_nobody() {
-    let (told, gets) = std::sync::mpsc::channel();
+pub(super) fn bytes_sent_before_the_101_are_not_forwarded() {
+    let (reporter, gets) = std::sync::mpsc::channel();
     let backend = Backend::raw(move |mut stream| {
         let mut bytes = Vec::new();
         let mut chunk = [0; 4096];
@@ -323,12 +327,13 @@ pub(super) fn bytes_that_came_before_the_101_reach_nobody() {
             let count = stream.read(&mut chunk).unwrap();
             bytes.extend_from_slice(&chunk[..count]);
         }
-        // Time for the early bytes to arrive.
+        // Give the early bytes time to arrive.
         std::thread::sleep(Duration::from_millis(100));
         write!(stream, "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: {ACCEPT}\r\n\r\n").unwrap();
         let mut rest = Vec::new();
         stream.read_to_end(&mut rest).ok();
-        told.send(String::from_utf8_lossy(&rest).into_owned())
+        reporter
+            .send(String::from_utf8_lossy(&rest).into_owned())
             .unwrap();
     });
     let gateway = Gateway::to(&backend);
@@ -336,7 +341,7 @@ pub(super) fn bytes_that_came_before_the_101_reach_nobody() {
     client.send(&format!(
         "{HANDSHAKE}GET /smuggled HTTP/1.1\r\nHost: a.example\r\n\r\n"
     ));
-    assert_eq!(status(&client.answer()), 400);
+    assert_eq!(status(&client.response()), 400);
     assert!(client.is_closed());
     assert_eq!(gets.recv_timeout(Duration::from_secs(10)).unwrap(), "");
 }
@@ -366,7 +371,7 @@ pub(super) fn other_protocols_pass_and_end_with_either_side() {
     client.send("ping");
     assert_eq!(client.until("ping"), "ping");
     assert!(client.is_closed());
-    // The client may say more, until it ends its side too.
+    // The client may keep sending until it closes its side too.
     drop(client);
     wait_for("the end of the exchange", || {
         gateway.metrics.requests_active.get() == 0
@@ -386,7 +391,7 @@ pub(super) fn a_silent_tunnel_ends() {
     assert!(client.is_closed());
 }
 
-/// The ways in which the content `{}` may come.
+/// The ways to send the body `{}`, as headers and encoded body.
 const CONTENTS: [(&str, &str); 4] = [
     ("Content-Length: 2\r\n", "{}"),
     (
@@ -400,7 +405,7 @@ const CONTENTS: [(&str, &str); 4] = [
     ),
 ];
 
-/// What Docker says to `POST /exec/ID/start`.
+/// Docker's response to `POST /exec/ID/start`.
 const UPGRADED: &str = "HTTP/1.1 101 UPGRADED\r\nContent-Type: application/vnd.docker.raw-stream\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n";
 
 fn exec(fields: &str) -> String {
@@ -409,7 +414,7 @@ fn exec(fields: &str) -> String {
     )
 }
 
-/// Sends back what comes, until nothing more does.
+/// Echoes the input until the stream ends.
 fn echo(stream: &mut std::net::TcpStream) {
     let mut chunk = [0; 64];
     while let Ok(count @ 1..) = stream.read(&mut chunk) {
@@ -419,18 +424,18 @@ fn echo(stream: &mut std::net::TcpStream) {
     }
 }
 
-/// The 101, which may come after 100.
+/// Reads the 101 response, skipping a preceding `100 Continue`.
 fn switched(client: &mut Client) -> String {
-    let told = client.until("\r\n\r\n");
-    if status(&told) == 100 {
+    let headers = client.until("\r\n\r\n");
+    if status(&headers) == 100 {
         client.until("\r\n\r\n")
     } else {
-        told
+        headers
     }
 }
 
 #[test]
-pub(super) fn an_upgrade_with_content_passes() {
+pub(super) fn an_upgrade_with_a_body_passes() {
     for (fields, content) in CONTENTS {
         let backend = Backend::with(|_, _, stream| {
             stream.write_all(UPGRADED.as_bytes()).unwrap();
@@ -441,14 +446,14 @@ pub(super) fn an_upgrade_with_content_passes() {
         let mut client = gateway.connect();
         client.send(&exec(fields));
         client.send(content);
-        let told = switched(&mut client);
+        let headers = switched(&mut client);
         assert_eq!(
-            (status(&told), field(&told, "upgrade")),
+            (status(&headers), field(&headers, "upgrade")),
             (101, Some("tcp")),
-            "{fields}{told}"
+            "{fields}{headers}"
         );
         assert_eq!(
-            field(&told, "content-type"),
+            field(&headers, "content-type"),
             Some("application/vnd.docker.raw-stream")
         );
         client.send("ls\n");
@@ -464,19 +469,19 @@ pub(super) fn an_upgrade_with_content_passes() {
 }
 
 #[test]
-pub(super) fn a_101_that_comes_before_the_content_is_told_after_it() {
+pub(super) fn a_101_that_precedes_the_body_is_forwarded_after_it() {
     for (fields, content) in CONTENTS {
-        let (told, gets) = std::sync::mpsc::channel();
+        let (reporter, gets) = std::sync::mpsc::channel();
         let backend = Backend::raw(move |mut stream| {
             let mut buffer = Vec::new();
             read_until(&mut stream, &mut buffer, "\r\n\r\n");
             stream
                 .write_all(format!("{UPGRADED}$ ").as_bytes())
                 .unwrap();
-            told.send(()).unwrap();
+            reporter.send(()).unwrap();
             let content = read_until(&mut stream, &mut buffer, "}");
             assert!(content.contains('{'), "{content}");
-            // The end of the chunks is the request's.
+            // The last chunk still belongs to the request.
             if content.contains("\r\n") {
                 read_until(&mut stream, &mut buffer, "\r\n0\r\n\r\n");
             }
@@ -486,7 +491,7 @@ pub(super) fn a_101_that_comes_before_the_content_is_told_after_it() {
         let gateway = Gateway::to(&backend);
         let mut client = gateway.connect();
         client.send(&exec(fields));
-        gets.recv_timeout(PATIENCE).unwrap();
+        gets.recv_timeout(TIMEOUT).unwrap();
         if !fields.contains("Expect") {
             client
                 .stream
@@ -496,7 +501,7 @@ pub(super) fn a_101_that_comes_before_the_content_is_told_after_it() {
                 client.stream.read(&mut [0]).is_err(),
                 "the client was told in the middle of its request"
             );
-            client.stream.set_read_timeout(Some(PATIENCE)).unwrap();
+            client.stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         }
         client.send(content);
         assert_eq!(status(&switched(&mut client)), 101, "{fields}");
@@ -506,17 +511,17 @@ pub(super) fn a_101_that_comes_before_the_content_is_told_after_it() {
 }
 
 #[test]
-pub(super) fn an_upgrade_with_content_that_is_refused_is_a_request_like_others() {
+pub(super) fn a_refused_upgrade_with_a_body_is_an_ordinary_request() {
     let refusal = "HTTP/1.1 409 Conflict\r\nContent-Length: 7\r\n\r\nstopped";
-    let backend = Backend::answering(refusal);
+    let backend = Backend::responding(refusal);
     let gateway = Gateway::to(&backend);
     let mut client = gateway.connect();
     for _ in 0..2 {
         client.send(&(exec(CONTENTS[0].0) + CONTENTS[0].1));
-        assert!(client.answer().ends_with("\r\n\r\nstopped"));
+        assert!(client.response().ends_with("\r\n\r\nstopped"));
     }
     assert_eq!((backend.seen().len(), backend.connections()), (2, 1));
-    // Before the content came: what is left of it must not become another request's.
+    // If the refusal precedes the body, the unsent body must not leak into another request.
     let backend = Backend::raw(move |mut stream| {
         let head = read_until(&mut stream, &mut Vec::new(), "\r\n\r\n");
         stream
@@ -529,25 +534,26 @@ pub(super) fn an_upgrade_with_content_that_is_refused_is_a_request_like_others()
                 .as_bytes(),
             )
             .unwrap();
-        // Until the gateway is done with it.
+        // Read until the gateway closes the connection.
         let _ = stream.read_to_end(&mut Vec::new());
     });
     let gateway = Gateway::to(&backend);
     let mut client = gateway.connect();
     client.send(&exec(CONTENTS[0].0));
-    assert!(client.answer().ends_with("\r\n\r\nstopped"));
+    assert!(client.response().ends_with("\r\n\r\nstopped"));
     assert!(client.is_closed());
     assert_eq!((status(&gateway.get("/")), backend.connections()), (200, 2));
 }
 
 #[test]
-pub(super) fn bytes_behind_the_content_reach_nobody_before_the_101() {
-    let (told, gets) = std::sync::mpsc::channel();
+pub(super) fn bytes_after_the_body_are_not_forwarded_before_the_101() {
+    let (reporter, gets) = std::sync::mpsc::channel();
     let backend = Backend::with(move |_, _, stream| {
         stream.write_all(UPGRADED.as_bytes()).unwrap();
         let mut rest = Vec::new();
         stream.read_to_end(&mut rest).ok();
-        told.send(String::from_utf8_lossy(&rest).into_owned())
+        reporter
+            .send(String::from_utf8_lossy(&rest).into_owned())
             .unwrap();
         false
     });
@@ -558,8 +564,8 @@ pub(super) fn bytes_behind_the_content_reach_nobody_before_the_101() {
             "{}{content}GET /smuggled HTTP/1.1\r\nHost: a.example\r\n\r\n",
             exec(fields)
         ));
-        assert_eq!(status(&client.answer()), 400);
+        assert_eq!(status(&client.response()), 400);
         assert!(client.is_closed());
-        assert_eq!(gets.recv_timeout(PATIENCE).unwrap(), "");
+        assert_eq!(gets.recv_timeout(TIMEOUT).unwrap(), "");
     }
 }

@@ -1,4 +1,6 @@
-//! What backends say over HTTP/2, frame by frame, and what of it reaches a client.
+//! Tests how raw HTTP/2 frames from a backend reach the client.
+
+mod grpc_and_trailers;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -21,22 +23,22 @@ use super::http2::{block_on, connect, get, h2c, next_head};
 use crate::model::Kind::{Route, Service};
 use crate::proxy::ListenerOptions;
 
-/// A backend that answers the request of each stream with these frames.
-pub(super) fn backend(answer: impl Fn(u32) -> Vec<u8> + Send + Sync + 'static) -> SocketAddr {
+/// Starts a backend that replies to each request with the frames built for its stream ID.
+pub(super) fn backend(response: impl Fn(u32) -> Vec<u8> + Send + Sync + 'static) -> SocketAddr {
     let backend = Backend::raw(move |stream| {
         let Some(mut wire) = begin(stream) else {
             return;
         };
         while let Some(found) = wire.frame() {
             if found.kind == HEADERS {
-                wire.send(&answer(found.stream));
+                wire.send(&response(found.stream));
             }
         }
     });
     backend.address
 }
 
-/// A connection of the gateway's, after its preface. `None` where it does not come.
+/// Reads the gateway's preface and exchanges settings. Returns `None` if no preface arrives.
 pub(super) fn begin(mut stream: TcpStream) -> Option<Wire> {
     stream.read_exact(&mut [0; PREFACE.len()]).ok()?;
     stream.set_nodelay(true).ok()?;
@@ -52,13 +54,13 @@ pub(super) fn gateway_to(backend: serde_json::Value) -> Gateway {
     )
 }
 
-/// HEADERS that end a stream after its body.
+/// Encodes trailers, which end the stream.
 pub(super) fn trailers(stream: u32, fields: &[(&str, &str)]) -> Vec<u8> {
     frame(HEADERS, END_HEADERS | END, stream, &block(fields))
 }
 
 #[test]
-fn what_a_backend_says_before_its_answer_is_not_taken_for_it() {
+fn interim_responses_are_not_mistaken_for_the_final_one() {
     for (hints, expected) in [(1, 200), (100, 200), (101, 502)] {
         let gateway = gateway_to(h2c(&[backend(move |stream| {
             let hint = head(
@@ -75,28 +77,28 @@ fn what_a_backend_says_before_its_answer_is_not_taken_for_it() {
         let last = (expected == 200).then_some("yes");
         let mut client = gateway.connect();
         client.send("GET / HTTP/1.1\r\nHost: a.example\r\n\r\n");
-        let (interim, answer) = client.answers();
+        let (interim, response) = client.responses();
         let expected_interim =
             "HTTP/1.1 103 Early Hints\r\nlink: </style.css>; rel=preload\r\n\r\n".repeat(hints);
         assert_eq!(interim, expected_interim);
         assert_eq!(
             (
-                status(&answer),
-                field(&answer, "x-last"),
-                field(&answer, "link")
+                status(&response),
+                field(&response, "x-last"),
+                field(&response, "link")
             ),
             (expected, last, None),
-            "{answer}"
+            "{response}"
         );
         block_on(async {
-            let answer = connect(gateway.address)
+            let response = connect(gateway.address)
                 .await
                 .send_request(get("/"))
                 .await
                 .unwrap();
-            let has = |name: &str| answer.headers().contains_key(name);
+            let has = |name: &str| response.headers().contains_key(name);
             assert_eq!(
-                (answer.status().as_u16(), has("x-last"), has("link")),
+                (response.status().as_u16(), has("x-last"), has("link")),
                 (expected, expected == 200, false)
             );
         });
@@ -122,7 +124,7 @@ fn what_a_backend_says_before_its_answer_is_not_taken_for_it() {
 }
 
 #[test]
-fn an_offer_of_another_protocol_is_passed_over_where_http2_is_spoken() {
+fn an_upgrade_offer_is_ignored_for_an_http2_backend() {
     let gateway = gateway_to(h2c(&[backend(|stream| {
         head(stream, true, &[(":status", "200")])
     })]));
@@ -130,7 +132,7 @@ fn an_offer_of_another_protocol_is_passed_over_where_http2_is_spoken() {
         let request = format!(
             "GET / HTTP/1.1\r\nHost: a.example\r\nConnection: Upgrade\r\nUpgrade: {protocol}\r\n{more}\r\n"
         );
-        status(&gateway.ask(&request))
+        status(&gateway.request(&request))
     };
     assert_eq!(ask("TLS/1.2", ""), 200);
     let handshake = "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
@@ -138,15 +140,15 @@ fn an_offer_of_another_protocol_is_passed_over_where_http2_is_spoken() {
 }
 
 #[test]
-fn a_request_with_an_offer_is_copied_as_any_other() {
-    let copies = Backend::answering(OK);
-    let of_http1 = Backend::answering(OK);
+fn a_request_with_an_upgrade_offer_is_mirrored_normally() {
+    let copies = Backend::responding(OK);
+    let of_http1 = Backend::responding(OK);
     let of_http2 = h2c(&[backend(|stream| head(stream, true, &[(":status", "200")]))]);
-    for answering in [of_http2, service(&[of_http1.address])] {
+    for responding in [of_http2, service(&[of_http1.address])] {
         let mirror =
             json!({"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "copies"}}});
         let documents = [
-            (Service, "s", answering),
+            (Service, "s", responding),
             (Service, "copies", service(&[copies.address])),
             (
                 Route,
@@ -156,17 +158,17 @@ fn a_request_with_an_offer_is_copied_as_any_other() {
         ];
         let gateway = Gateway::start(ListenerOptions::default(), &documents);
         let before = copies.seen().len();
-        let answer = gateway.ask(
+        let response = gateway.request(
             "GET / HTTP/1.1\r\nHost: a.example\r\nConnection: Upgrade\r\nUpgrade: TLS/1.2\r\n\r\n",
         );
-        assert_eq!(status(&answer), 200);
+        assert_eq!(status(&response), 200);
         wait_for("the copy", || copies.seen().len() > before);
         assert_eq!(field(&copies.seen()[before].bytes, "upgrade"), None);
     }
 }
 
 #[test]
-fn what_a_backend_did_nothing_with_is_sent_again_whatever_the_method() {
+fn an_unprocessed_request_is_retried_whatever_its_method() {
     const REFUSED: [u8; 4] = [0, 0, 0, 7];
     const CANCEL: [u8; 4] = [0, 0, 0, 8];
     type Frames = fn(u32) -> Vec<u8>;
@@ -176,14 +178,14 @@ fn what_a_backend_did_nothing_with_is_sent_again_whatever_the_method() {
             |stream| frame(RST_STREAM, 0, stream, &REFUSED),
             (200, 2),
         ),
-        // The last stream that it leaves is 0.
+        // This GOAWAY has a last stream ID of 0.
         ("left out", |_| frame(GOAWAY, 0, 0, &[0; 8]), (200, 2)),
         (
             "cancelled",
             |stream| frame(RST_STREAM, 0, stream, &CANCEL),
             (502, 1),
         ),
-        // A head tells that it was processed.
+        // Response headers prove that the request was processed.
         (
             "refused behind its head",
             |stream| {
@@ -196,14 +198,14 @@ fn what_a_backend_did_nothing_with_is_sent_again_whatever_the_method() {
             (502, 1),
         ),
     ];
-    // Of the longer one more than the first window is never sent.
+    // Only the first window of the longer body is ever sent.
     let bodies = [2, 3_000_000].map(|length| "x".repeat(length));
     for ((what, first, expected), body) in table
         .iter()
         .flat_map(|case| bodies.iter().map(move |body| (*case, body)))
     {
-        let asked = Arc::new(AtomicUsize::new(0));
-        let counted = Arc::clone(&asked);
+        let request_count = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&request_count);
         let gateway = gateway_to(h2c(&[backend(move |stream| {
             match counted.fetch_add(1, Ordering::SeqCst) {
                 0 => first(stream),
@@ -216,10 +218,13 @@ fn what_a_backend_did_nothing_with_is_sent_again_whatever_the_method() {
         );
         let mut client = gateway.connect();
         client.send(&head);
-        // All that the gateway takes of it.
+        // The gateway may not accept the whole body.
         let _ = client.stream.write_all(body.as_bytes());
         assert_eq!(
-            (status(&client.answer()), asked.load(Ordering::SeqCst)),
+            (
+                status(&client.response()),
+                request_count.load(Ordering::SeqCst)
+            ),
             expected,
             "{what}, {} bytes",
             body.len()
@@ -240,7 +245,7 @@ fn another_protocol_cannot_begin_over_http2() {
 }
 
 #[test]
-fn the_head_of_an_answer_that_breaks_off_at_once_reaches_the_client() {
+fn the_headers_of_a_response_that_fails_immediately_reach_the_client() {
     let gateway = gateway_to(h2c(&[backend(|stream| {
         [
             head(stream, false, &[(":status", "200"), ("x-head", "yes")]),
@@ -249,31 +254,31 @@ fn the_head_of_an_answer_that_breaks_off_at_once_reaches_the_client() {
         .concat()
     })]));
     for _ in 0..20 {
-        let answer = gateway.get("/");
+        let response = gateway.get("/");
         assert_eq!(
-            (status(&answer), field(&answer, "x-head")),
+            (status(&response), field(&response, "x-head")),
             (200, Some("yes")),
-            "{answer}"
+            "{response}"
         );
-        assert!(!answer.ends_with("0\r\n\r\n"), "made whole: {answer}");
+        assert!(!response.ends_with("0\r\n\r\n"), "made whole: {response}");
         block_on(async {
-            let answer = connect(gateway.address)
+            let response = connect(gateway.address)
                 .await
                 .send_request(get("/"))
                 .await
                 .unwrap();
-            assert_eq!(answer.status(), StatusCode::OK);
-            answer.into_body().collect().await.unwrap_err();
+            assert_eq!(response.status(), StatusCode::OK);
+            response.into_body().collect().await.unwrap_err();
         });
     }
 }
 
-/// Status of the head, a field's value, DATA after it.
-type Said = (&'static str, &'static str, &'static [u8]);
+/// A response: its status, the value of one header, and its body.
+type RawResponse = (&'static str, &'static str, &'static [u8]);
 
 #[test]
-fn a_malformed_answer_is_none() {
-    let table: [(Said, u16); 8] = [
+fn a_malformed_response_is_rejected() {
+    let table: [(RawResponse, u16); 8] = [
         (("200", "a b", b"ok"), 200),
         (("200", " a", b"ok"), 502),
         (("200", "a\t", b"ok"), 502),
@@ -284,8 +289,8 @@ fn a_malformed_answer_is_none() {
         (("304", "a", b""), 304),
     ];
     for ((code, value, content), expected) in table {
-        let asked = Arc::new(AtomicUsize::new(0));
-        let count = Arc::clone(&asked);
+        let request_count = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&request_count);
         let gateway = gateway_to(h2c(&[backend(move |stream| {
             count.fetch_add(1, Ordering::SeqCst);
             [
@@ -294,19 +299,20 @@ fn a_malformed_answer_is_none() {
             ]
             .concat()
         })]));
-        let answer = gateway.get("/");
+        let response = gateway.get("/");
         assert_eq!(
-            status(&answer),
+            status(&response),
             expected,
-            "{code} {value:?} {content:?}: {answer}"
+            "{code} {value:?} {content:?}: {response}"
         );
-        // For a line feed h2 ends the connection, and does not say for which of its requests.
+        // A line feed makes h2 close the connection without naming the stream, so the request is
+        // retried.
         let tries = if value.contains('\n') { 2 } else { 1 };
-        assert_eq!(asked.load(Ordering::SeqCst), tries, "{value:?}");
+        assert_eq!(request_count.load(Ordering::SeqCst), tries, "{value:?}");
         let begin = "raftgate; error=http_protocol_error; details=\"service s: ";
         let cause =
-            field(&answer, "proxy-status").map(|status| status.strip_prefix(begin).unwrap());
-        assert_eq!(cause.is_some(), expected == 502, "{answer}");
+            field(&response, "proxy-status").map(|status| status.strip_prefix(begin).unwrap());
+        assert_eq!(cause.is_some(), expected == 502, "{response}");
         assert_ne!(
             cause,
             Some("the response is not HTTP\""),
@@ -333,11 +339,12 @@ fn a_malformed_answer_is_none() {
 }
 
 #[test]
-fn one_malformed_answer_costs_no_other_request_its_own() {
-    // More than the connections that there may be to one endpoint.
+fn one_malformed_response_does_not_fail_other_requests() {
+    // This exceeds the maximum number of connections to one endpoint.
     const REQUESTS: usize = 100;
-    let asked = Arc::new(AtomicUsize::new(0));
-    // The last of them is answered in a way that h2 ends the connection for; then nobody is answered before all have come again.
+    let request_count = Arc::new(AtomicUsize::new(0));
+    // The response to the last request makes h2 close the connection. The backend then responds
+    // only after all requests were retried.
     let backend = Backend::raw(move |stream| {
         let mut wire = begin(stream).unwrap();
         let mut waiting = Vec::new();
@@ -347,12 +354,12 @@ fn one_malformed_answer_costs_no_other_request_its_own() {
         loop {
             match wire.stream.peek(&mut [0]) {
                 Ok(0) => return,
-                Err(_) if asked.load(Ordering::SeqCst) < 2 * REQUESTS => continue,
+                Err(_) if request_count.load(Ordering::SeqCst) < 2 * REQUESTS => continue,
                 Err(_) => {
-                    let answers = waiting
+                    let responses = waiting
                         .drain(..)
                         .flat_map(|stream| head(stream, true, &[(":status", "200")]));
-                    wire.send(&answers.collect::<Vec<u8>>());
+                    wire.send(&responses.collect::<Vec<u8>>());
                     continue;
                 }
                 Ok(_) => {}
@@ -360,7 +367,7 @@ fn one_malformed_answer_costs_no_other_request_its_own() {
             let Some(found) = wire.frame() else { return };
             if found.kind == HEADERS {
                 waiting.push(found.stream);
-                if asked.fetch_add(1, Ordering::SeqCst) + 1 == REQUESTS {
+                if request_count.fetch_add(1, Ordering::SeqCst) + 1 == REQUESTS {
                     wire.send(&head(
                         found.stream,
                         true,
@@ -379,12 +386,12 @@ fn one_malformed_answer_costs_no_other_request_its_own() {
             .flat_map(|stream| get_head(*stream, "/"))
             .collect::<Vec<u8>>(),
     );
-    let answers: Vec<_> = streams.iter().map(|_| next_head(&mut wire)).collect();
-    assert_eq!(answers, [(200, true); REQUESTS]);
+    let responses: Vec<_> = streams.iter().map(|_| next_head(&mut wire)).collect();
+    assert_eq!(responses, [(200, true); REQUESTS]);
 }
 
 #[test]
-fn an_answer_says_one_length_or_none() {
+fn a_response_has_at_most_one_content_length() {
     type Lengths = &'static [&'static str];
     let table: [(Lengths, u16); 6] = [
         (&[], 200),
@@ -404,22 +411,22 @@ fn an_answer_says_one_length_or_none() {
             ]
             .concat()
         })]));
-        let answer = gateway.get("/");
-        assert_eq!(status(&answer), expected, "{lengths:?}: {answer}");
+        let response = gateway.get("/");
+        assert_eq!(status(&response), expected, "{lengths:?}: {response}");
         assert_eq!(
-            answer.matches("content-length: ").count(),
+            response.matches("content-length: ").count(),
             usize::from(!lengths.is_empty() || expected != 200),
-            "{answer}"
+            "{response}"
         );
     }
 }
 
 #[test]
-fn an_answer_that_is_broken_off_without_an_error_is_not_whole() {
+fn a_response_cut_off_by_a_graceful_goaway_is_not_completed() {
     const GOAWAY: u8 = 7;
     let gateway = gateway_to(h2c(&[backend(|stream| {
         let head = head(stream, false, &[(":status", "200")]);
-        // Of streams up to 0, and so not of this one.
+        // The last stream ID of the GOAWAY is 0, which excludes this stream.
         [
             head,
             frame(DATA, 0, stream, b"part"),
@@ -443,7 +450,7 @@ fn an_answer_that_is_broken_off_without_an_error_is_not_whole() {
 }
 
 #[test]
-fn an_answer_with_a_name_that_is_none_is_refused() {
+fn a_response_with_an_invalid_header_name_is_rejected() {
     let gateway = gateway_to(h2c(&[backend(|stream| {
         head(stream, true, &[(":status", "200"), ("x\"y", "1")])
     })]));
@@ -451,7 +458,7 @@ fn an_answer_with_a_name_that_is_none_is_refused() {
 }
 
 #[test]
-fn malformed_trailers_break_the_answer_off() {
+fn malformed_trailers_abort_the_response() {
     let gateway = gateway_to(h2c(&[backend(|stream| {
         let head = head(stream, false, &[(":status", "200"), ("trailer", "x-t")]);
         [
@@ -463,26 +470,26 @@ fn malformed_trailers_break_the_answer_off() {
     })]));
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a\r\nTE: trailers\r\nConnection: TE\r\n\r\n");
-    let answer = client.until("never");
+    let response = client.until("never");
     assert!(
-        status(&answer) == 200 && !answer.contains("\r\n0\r\n"),
-        "{answer}"
+        status(&response) == 200 && !response.contains("\r\n0\r\n"),
+        "{response}"
     );
     block_on(async {
-        let answer = connect(gateway.address)
+        let response = connect(gateway.address)
             .await
             .send_request(get("/"))
             .await
             .unwrap();
         assert!(
-            answer.into_body().collect().await.is_err(),
+            response.into_body().collect().await.is_err(),
             "the answer came to its end"
         );
     });
 }
 
 #[test]
-fn an_answer_that_is_reset_is_whole_only_if_it_was() {
+fn a_reset_response_is_complete_only_if_it_ended_before_the_reset() {
     for (is_whole, code) in [(false, 0), (false, 8), (true, 0)] {
         let gateway = gateway_to(h2c(&[backend(move |stream| {
             let head = head(stream, false, &[(":status", "200")]);
@@ -497,15 +504,19 @@ fn an_answer_that_is_reset_is_whole_only_if_it_was() {
         })]));
         let mut client = gateway.connect();
         client.send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
-        let answer = client.until("never");
-        assert_eq!(answer.ends_with("0\r\n\r\n"), is_whole, "{code}: {answer}");
+        let response = client.until("never");
+        assert_eq!(
+            response.ends_with("0\r\n\r\n"),
+            is_whole,
+            "{code}: {response}"
+        );
         block_on(async {
-            let answer = connect(gateway.address)
+            let response = connect(gateway.address)
                 .await
                 .send_request(get("/"))
                 .await
                 .unwrap();
-            let body = answer.into_body().collect().await;
+            let body = response.into_body().collect().await;
             assert_eq!(
                 body.ok().map(|body| body.to_bytes()).as_deref(),
                 is_whole.then_some(&b"partial!"[..]),
@@ -515,130 +526,14 @@ fn an_answer_that_is_reset_is_whole_only_if_it_was() {
     }
 }
 
+/// Many clients share a backend connection, so one client's rapid resets must not count against all
+/// of them.
 #[test]
-fn the_trailers_of_grpc_reach_a_client_of_http1_that_takes_them() {
-    let gateway = gateway_to(h2c(&[backend(|stream| {
-        let head = head(
-            stream,
-            false,
-            &[(":status", "200"), ("content-type", "application/grpc")],
-        );
-        [
-            head,
-            frame(DATA, 0, stream, b"ok"),
-            trailers(
-                stream,
-                &[("grpc-status", "5"), ("grpc-message", "no"), ("x-un", "1")],
-            ),
-        ]
-        .concat()
-    })]));
-    let ask = |more: &str, end: &str| {
-        let mut client = gateway.connect();
-        client.send(&format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n{more}\r\n"));
-        client.until("\r\n0\r\n") + &client.until(end)
-    };
-    let answer = ask("TE: trailers\r\nConnection: TE\r\n", "\r\n\r\n");
-    assert!(
-        answer.contains("\r\ngrpc-status: 5\r\n") && answer.contains("\r\ngrpc-message: no\r\n"),
-        "{answer}"
-    );
-    assert_eq!(
-        field(&answer, "trailer"),
-        Some("grpc-status, grpc-message, grpc-status-details-bin")
-    );
-    let answer = ask("", "\r\n");
-    assert!(
-        !answer.contains("grpc-status") && answer.ends_with("\r\n0\r\n\r\n"),
-        "{answer}"
-    );
-}
-
-#[test]
-fn a_call_that_takes_too_long_after_its_answer_began_is_told_so() {
-    let backend = backend(|stream| {
-        let head = head(
-            stream,
-            false,
-            &[(":status", "200"), ("content-type", "application/grpc")],
-        );
-        [head, frame(DATA, 0, stream, b"\0\0\0\0\x01x")].concat()
-    });
-    let mut route = route_to("s");
-    route["rules"][0]["timeouts"] = serde_json::json!({"request": "300ms"});
-    let gateway = Gateway::start(
-        ListenerOptions::default(),
-        &[(Service, "s", h2c(&[backend])), (Route, "r", route)],
-    );
-    block_on(async {
-        let answer = connect(gateway.address)
-            .await
-            .send_request(get("/"))
-            .await
-            .unwrap();
-        let collected = answer.into_body().collect().await.unwrap();
-        let status = collected
-            .trailers()
-            .and_then(|trailers| trailers.get("grpc-status"))
-            .cloned();
-        assert_eq!(
-            (status.unwrap().to_str().unwrap(), &collected.to_bytes()[..]),
-            ("4", &b"\0\0\0\0\x01x"[..])
-        );
-    });
-    assert_eq!(
-        gateway
-            .metrics
-            .proxy_errors
-            .with_label_values(&["http_response_timeout"])
-            .get(),
-        1
-    );
-    // Over HTTP/1.1 trailers are not for everybody: without them it breaks off.
-    let mut client = gateway.connect();
-    client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
-    assert!(!client.until("never").ends_with("0\r\n\r\n"));
-    client = gateway.connect();
-    client.send("GET / HTTP/1.1\r\nHost: a\r\nTE: trailers\r\nConnection: TE\r\n\r\n");
-    let answer = client.until("\r\n0\r\n") + &client.until("\r\n\r\n");
-    assert!(answer.contains("\r\n0\r\ngrpc-status: 4\r\n"), "{answer}");
-}
-
-#[test]
-fn a_call_asks_for_trailers_whatever_its_client_takes() {
-    let (told, seen) = std::sync::mpsc::channel();
-    let inner = Backend::with(move |_, request, stream| {
-        told.send(field(&request.bytes, "te").map(str::to_owned))
-            .unwrap();
-        stream.write_all(OK.as_bytes()).is_ok()
-    });
-    // What the gateway says over HTTP/2 another one passes on over HTTP/1.1.
-    let behind = Gateway::to(&inner);
-    let gateway = gateway_to(h2c(&[behind.address]));
-    for (te, kind, expected) in [
-        ("", "application/grpc", Some("trailers")),
-        (
-            "TE: trailers, deflate\r\n",
-            "application/grpc+proto",
-            Some("trailers"),
-        ),
-        ("", "application/json", None),
-    ] {
-        let request = format!(
-            "POST /t.S/M HTTP/1.1\r\nHost: a\r\nContent-Type: {kind}\r\nContent-Length: 0\r\n{te}\r\n"
-        );
-        assert_eq!(status(&gateway.ask(&request)), 200);
-        assert_eq!(seen.recv().unwrap().as_deref(), expected, "{te:?} {kind}");
-    }
-}
-
-/// Many clients share a connection to a backend, and what one of them gives up at once must not count against all.
-#[test]
-fn a_client_that_gives_everything_up_ends_no_connection_to_a_backend_that_others_share() {
+fn rapid_resets_of_one_client_do_not_close_a_shared_backend_connection() {
     let slow = Backend::raw(|mut stream| {
         let head = read_until(&mut stream, &mut Vec::new(), "\r\n\r\n");
         if !head.contains("/slow") {
-            // It never answers.
+            // Never respond.
             let _ = stream.read(&mut [0; 1]);
             return;
         }
@@ -651,7 +546,8 @@ fn a_client_that_gives_everything_up_ends_no_connection_to_a_backend_that_others
             }
         }
     });
-    // Its server ends a connection over which 20 requests were taken back before it had looked at them.
+    // This gateway's server closes a connection on which 20 requests were reset before it processed
+    // them.
     let behind = Gateway::to(&slow);
     let gateway = gateway_to(h2c(&[behind.address]));
     let mut others: Vec<_> = (0..5).map(|_| gateway.connect()).collect();
@@ -659,7 +555,7 @@ fn a_client_that_gives_everything_up_ends_no_connection_to_a_backend_that_others
         .iter_mut()
         .for_each(|client| client.send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n"));
     let streams: Vec<u32> = (0..100).map(|number| 2 * number + 1).collect();
-    let asked: Vec<u8> = streams
+    let requests: Vec<u8> = streams
         .iter()
         .flat_map(|stream| get_head(*stream, "/silent"))
         .collect();
@@ -667,17 +563,18 @@ fn a_client_that_gives_everything_up_ends_no_connection_to_a_backend_that_others
         .iter()
         .flat_map(|stream| frame(RST_STREAM, 0, *stream, &[0, 0, 0, 8]))
         .collect();
-    // A thousand in all: of more than 1,024 that are given up within a second the rest is taken back at once.
+    // Send 1,000 in total. Beyond 1,024 cancellations per second, resets are forwarded without
+    // delay.
     for pause in 1..=10 {
         let mut wire = Wire::open(gateway.address);
-        wire.send(&asked);
+        wire.send(&requests);
         std::thread::sleep(Duration::from_millis(pause));
         wire.send(&taken_back);
         std::thread::sleep(Duration::from_millis(30));
     }
     for client in &mut others {
-        let answer = client.answer();
-        assert_eq!(answer.matches("1\r\nx\r\n").count(), 30, "{answer}");
+        let response = client.response();
+        assert_eq!(response.matches("1\r\nx\r\n").count(), 30, "{response}");
     }
     let ended = |gateway: &Gateway| {
         gateway
@@ -688,82 +585,4 @@ fn a_client_that_gives_everything_up_ends_no_connection_to_a_backend_that_others
     };
     assert_eq!(ended(&behind), 0);
     assert!(gateway.metrics.requests_given_up.get() > 0);
-}
-
-/// The names of the trailers that reach a client of HTTP/2.
-fn passed(gateway: &Gateway) -> Vec<String> {
-    block_on(async {
-        let answer = connect(gateway.address)
-            .await
-            .send_request(get("/"))
-            .await
-            .unwrap();
-        let collected = answer.into_body().collect().await.unwrap();
-        let names = |trailers: &HeaderMap| trailers.keys().map(ToString::to_string).collect();
-        let mut trailers: Vec<String> = collected.trailers().map(names).unwrap_or_default();
-        trailers.sort();
-        assert_eq!(collected.to_bytes(), "ok");
-        trailers
-    })
-}
-
-#[test]
-fn of_an_answers_trailers_those_pass_that_are_announced_or_of_grpc() {
-    type Heads = &'static [(&'static str, &'static str)];
-    const SENT: Heads = &[
-        ("x-t", "1"),
-        ("content-length", "5"),
-        ("x-un", "2"),
-        ("grpc-status", "0"),
-        ("grpc-status-details-bin", "AA"),
-    ];
-    let table: [(Heads, &[&str]); 3] = [
-        (
-            &[("trailer", "X-T, Content-Length")],
-            &["grpc-status", "grpc-status-details-bin", "x-t"],
-        ),
-        (
-            &[("content-type", "application/grpc+proto")],
-            &["grpc-status", "grpc-status-details-bin", "x-t", "x-un"],
-        ),
-        (
-            &[("content-type", "text/plain")],
-            &["grpc-status", "grpc-status-details-bin"],
-        ),
-    ];
-    for (fields, expected) in table {
-        let of_http2 = gateway_to(h2c(&[backend(move |stream| {
-            let head = head(stream, false, &[&[(":status", "200")], fields].concat());
-            [head, frame(DATA, 0, stream, b"ok"), trailers(stream, SENT)].concat()
-        })]));
-        assert_eq!(passed(&of_http2), expected, "{fields:?}");
-        let lines = |fields: Heads| {
-            fields
-                .iter()
-                .map(|(name, value)| format!("{name}: {value}\r\n"))
-                .collect::<String>()
-        };
-        let chunks = format!("2\r\nok\r\n0\r\n{}\r\n", lines(SENT));
-        let answer = format!(
-            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n{}\r\n{chunks}",
-            lines(fields)
-        );
-        let of_http1 = Backend::answering(&answer);
-        assert_eq!(
-            passed(&gateway_to(service(&[of_http1.address]))),
-            expected,
-            "{fields:?}"
-        );
-    }
-    // None is left: the answer ends all the same.
-    let bare = gateway_to(h2c(&[backend(|stream| {
-        let head = head(stream, false, &[(":status", "200")]);
-        [
-            head,
-            frame(DATA, 0, stream, b"ok"),
-            trailers(stream, &[("x-un", "1")]),
-        ]
-        .concat()
-    })]));
-    assert_eq!(passed(&bare), [""; 0]);
 }

@@ -1,4 +1,6 @@
-//! Listeners that speak TLS: protocols, certificates and hosts.
+//! Tests TLS listeners: protocols, certificates and hosts.
+
+mod connections;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -28,7 +30,7 @@ fn defaults() -> ListenerOptions {
     secure::listener(&ListenerTlsConfig::default())
 }
 
-/// A gateway with a certificate for `a.example`, which is the default, and a route for everything to `backend`.
+/// Starts a gateway with a default certificate for `a.example` and a catch-all route to `backend`.
 fn gateway(options: ListenerOptions, backend: &Backend) -> Gateway {
     let documents = [
         (Service, "s", service(&[backend.address])),
@@ -42,7 +44,7 @@ fn gateway(options: ListenerOptions, backend: &Backend) -> Gateway {
     Gateway::start(options, &documents)
 }
 
-/// A connection to the gateway as `name`.
+/// Opens a TLS connection to the gateway with the server name `name`.
 fn open(gateway: &Gateway, config: ClientConfig, name: &str) -> std::io::Result<Client> {
     Client::open(gateway.connect().stream, &Arc::new(config), name)
 }
@@ -94,7 +96,7 @@ fn failures(gateway: &Gateway, reason: &str) -> u64 {
 
 #[test]
 fn alpn_chooses_the_protocol() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let gateway = gateway(defaults(), &backend);
     for (offered, agreed) in [
         (&[HTTP1][..], Some(HTTP1)),
@@ -113,12 +115,15 @@ fn alpn_chooses_the_protocol() {
     }
     block_on(async {
         let mut sender = http2(&gateway, client(&[HTTP1, HTTP2]), "a.example").await;
-        let answer = sender.send_request(https("a.example")).await.unwrap();
+        let response = sender.send_request(https("a.example")).await.unwrap();
         assert_eq!(
-            (answer.status(), answer.version()),
+            (response.status(), response.version()),
             (StatusCode::OK, Version::HTTP_2)
         );
-        assert_eq!(answer.into_body().collect().await.unwrap().to_bytes(), "ok");
+        assert_eq!(
+            response.into_body().collect().await.unwrap().to_bytes(),
+            "ok"
+        );
     });
     for seen in backend.seen() {
         assert_eq!(
@@ -138,7 +143,7 @@ fn alpn_chooses_the_protocol() {
         ),
         (7, 4)
     );
-    // Nothing in common.
+    // The client and the gateway have no protocol in common.
     assert!(open(&gateway, client(&[b"smtp"]), "a.example").is_err());
     wait_for("the failure", || failures(&gateway, "incompatible") == 1);
     let off = ListenerOptions {
@@ -152,8 +157,8 @@ fn alpn_chooses_the_protocol() {
 }
 
 #[test]
-fn targets_and_redirects_are_of_https() {
-    let backend = Backend::answering(OK);
+fn targets_and_redirects_use_https() {
+    let backend = Backend::responding(OK);
     let mut gateway = gateway(defaults(), &backend);
     let redirect = |name: &str, fields: serde_json::Value| json!({"matches": [{"path": {"value": format!("/{name}")}}], "filters": [{"type": "RequestRedirect", "requestRedirect": fields}]});
     let rules = json!({"rules": [
@@ -170,35 +175,35 @@ fn targets_and_redirects_are_of_https() {
         ("secure", "https://a.example/secure"),
         ("default", "https://a.example/default"),
     ] {
-        let answer = client.ask(&format!(
+        let response = client.request(&format!(
             "GET /{path} HTTP/1.1\r\nHost: a.example:8443\r\n\r\n"
         ));
         assert_eq!(
-            (status(&answer), field(&answer, "location")),
+            (status(&response), field(&response, "location")),
             (302, Some(expected)),
-            "{answer}"
+            "{response}"
         );
     }
     assert_eq!(
-        status(&client.ask("GET https://a.example/ HTTP/1.1\r\nHost: a.example\r\n\r\n")),
+        status(&client.request("GET https://a.example/ HTTP/1.1\r\nHost: a.example\r\n\r\n")),
         200
     );
     assert_eq!(
-        status(&client.ask("GET http://a.example/ HTTP/1.1\r\nHost: a.example\r\n\r\n")),
+        status(&client.request("GET http://a.example/ HTTP/1.1\r\nHost: a.example\r\n\r\n")),
         400
     );
 }
 
 #[test]
 fn the_name_chooses_the_certificate() {
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let certificates = [
         issue(&["exact.example"]),
         issue(&["*.example"]),
         issue(&["default.test"]),
     ];
     let mut gateway = Gateway::with(defaults(), &backend);
-    // Without any certificate there is nothing to shake hands with.
+    // Without any certificate the handshake fails.
     let error = open(&gateway, credulous_client(&[HTTP1]), "exact.example")
         .err()
         .unwrap()
@@ -256,7 +261,7 @@ fn a_connection_serves_the_hosts_of_the_listener_it_was_made_to() {
     let all = || listener("all", None);
     let wild = || listener("wild", Some("*.example.com"));
     let exact = || listener("exact", Some("a.example.com"));
-    // The name of the handshake, "" for none, and for each host what is answered.
+    // The server name of the handshake ("" for none), and the expected status for each host.
     type Row<'a> = (&'a str, &'a [(&'a str, u16)]);
     let three: &[Row<'_>] = &[
         (
@@ -326,7 +331,7 @@ fn a_connection_serves_the_hosts_of_the_listener_it_was_made_to() {
         (vec![all(), wild(), exact()], three),
         (vec![exact(), wild()], two),
     ] {
-        let backend = Backend::answering(OK);
+        let backend = Backend::responding(OK);
         let documents = [
             (Service, "s", service(&[backend.address])),
             (Route, "r", route_to("s")),
@@ -345,18 +350,18 @@ fn a_connection_serves_the_hosts_of_the_listener_it_was_made_to() {
             let over_http2 = async {
                 let mut sender = http2(&gateway, credulous_client(&[HTTP2]), name).await;
                 for (host, expected) in *hosts {
-                    let answer = sender.send_request(https(host)).await.unwrap();
-                    assert_eq!(answer.status(), *expected, "{name}, {host}, over HTTP/2");
+                    let response = sender.send_request(https(host)).await.unwrap();
+                    assert_eq!(response.status(), *expected, "{name}, {host}, over HTTP/2");
                 }
             };
             block_on(over_http2);
             for (host, expected) in *hosts {
-                let answer = client.get(host);
-                assert_eq!(status(&answer), *expected, "{name}, {host}: {answer}");
+                let response = client.get(host);
+                assert_eq!(status(&response), *expected, "{name}, {host}: {response}");
                 served += 2 * usize::from(*expected == 200);
             }
         }
-        // A refusal ends no connection, and goes no further.
+        // A refused request does not end the connection or reach the backend.
         assert_eq!(backend.seen().len(), served);
     }
 }
@@ -364,7 +369,7 @@ fn a_connection_serves_the_hosts_of_the_listener_it_was_made_to() {
 #[test]
 fn a_certificate_changes_under_a_thousand_connections() {
     const CONNECTIONS: usize = 1000;
-    let backend = Backend::answering(OK);
+    let backend = Backend::responding(OK);
     let old = issue(&["a.example"]);
     let new = issue(&["a.example"]);
     let documents = |issued| [(Certificate, "a", document("a", issued, true))];
@@ -382,7 +387,7 @@ fn a_certificate_changes_under_a_thousand_connections() {
         .collect();
     assert_eq!(clients[0].server(), &old.certificate);
     gateway.put(&documents(&new));
-    // At once, for whoever comes now; even where a session could be resumed.
+    // New connections get the new certificate immediately, even if a session could be resumed.
     let fresh = open(&gateway, client(&[HTTP1]), "a.example").unwrap();
     assert_eq!(fresh.server(), &new.certificate);
     assert_eq!(
@@ -395,12 +400,15 @@ fn a_certificate_changes_under_a_thousand_connections() {
     assert_eq!(backend.seen().len(), 2 * CONNECTIONS);
 }
 
-/// One key of RSA with 2048 bits, in PKCS#8 and in PKCS#1.
-const RSA: [&str; 2] = [include_str!("rsa_pkcs8.pem"), include_str!("rsa_pkcs1.pem")];
+/// The same 2048-bit RSA key in PKCS#8 and PKCS#1 format.
+const RSA: [&str; 2] = [
+    include_str!("../rsa_pkcs8.pem"),
+    include_str!("../rsa_pkcs1.pem"),
+];
 
 #[test]
-fn a_key_of_rsa_serves_both_versions_in_either_form() {
-    let backend = Backend::answering(OK);
+fn an_rsa_key_in_either_format_serves_both_tls_versions() {
+    let backend = Backend::responding(OK);
     let mut gateway = gateway(defaults(), &backend);
     for key in RSA {
         let issued = issue_for(RSA[0], "a.example");
@@ -414,8 +422,8 @@ fn a_key_of_rsa_serves_both_versions_in_either_form() {
 }
 
 #[test]
-fn versions_and_suites_are_those_that_are_told() {
-    let backend = Backend::answering(OK);
+fn the_configured_versions_and_suites_are_used() {
+    let backend = Backend::responding(OK);
     let tls12 = || client_with(&[HTTP1], None, false);
     let strict = gateway(
         secure::listener(&ListenerTlsConfig {
@@ -471,7 +479,7 @@ fn versions_and_suites_are_those_that_are_told() {
 }
 
 #[test]
-fn what_cannot_be_loaded_is_told_by_its_key() {
+fn a_configuration_error_names_its_key() {
     let directory = tempfile::tempdir().unwrap();
     let file = |name: &str, content: &str| {
         let path = directory.path().join(name);
@@ -536,227 +544,4 @@ fn what_cannot_be_loaded_is_told_by_its_key() {
         assert_eq!(error.key(), key, "{error}");
         assert!(error.to_string().contains(message), "{error}");
     }
-}
-
-#[test]
-fn what_is_not_tls_is_told_so_or_closed() {
-    let backend = Backend::answering(OK);
-    let gateway = gateway(defaults(), &backend);
-    let answer = gateway.get("/");
-    assert_eq!(
-        (status(&answer), field(&answer, "content-type")),
-        (400, Some("application/problem+json")),
-        "{answer}"
-    );
-    assert!(answer.contains("this port requires HTTPS"), "{answer}");
-    let refused = gateway
-        .metrics
-        .requests_refused
-        .with_label_values(&["plain_http"])
-        .get();
-    assert_eq!((refused, failures(&gateway, "plain_http")), (1, 1));
-    let hello = [22, 3, 1];
-    let table: [(Vec<u8>, &str); 6] = [
-        (vec![0; 64], "not_tls"),
-        (b"\x80\x2e\x01\x03\x01".to_vec(), "not_tls"),
-        ([&hello[..], &[0, 4, 20, 0, 0, 0]].concat(), "misbehaved"),
-        (
-            [&hello[..], &[0, 6, 1, 0, 0, 2, 3, 3]].concat(),
-            "malformed",
-        ),
-        (
-            [&hello[..], &[255, 255], &[7; 70_000]].concat(),
-            "malformed",
-        ),
-        ([&hello[..], &[0, 100, 1]].concat(), "closed"),
-    ];
-    for (bytes, reason) in table {
-        let before = failures(&gateway, reason);
-        let mut client = gateway.connect();
-        // A gateway that has seen enough may have closed already.
-        let _ = client.stream.write_all(&bytes);
-        client.stream.shutdown(std::net::Shutdown::Write).ok();
-        let mut rest = Vec::new();
-        let _ = client.stream.read_to_end(&mut rest);
-        assert!(
-            rest.is_empty() || rest[0] == 21,
-            "{reason}: an alert or nothing: {rest:?}"
-        );
-        wait_for(&format!("{reason} for {:?}", &bytes[..5]), || {
-            failures(&gateway, reason) == before + 1
-        });
-    }
-    assert_eq!(
-        status(
-            &open(&gateway, client(&[]), "a.example")
-                .unwrap()
-                .get("a.example")
-        ),
-        200
-    );
-    assert_eq!(backend.seen().len(), 1);
-}
-
-#[test]
-fn a_slow_handshake_is_closed_and_holds_its_place_until_then() {
-    let backend = Backend::answering(OK);
-    let short = ListenerOptions {
-        header_read_timeout: Duration::from_millis(500),
-        ..defaults()
-    };
-    let bounded = gateway(
-        ListenerOptions {
-            connections_max: 2,
-            ..short.clone()
-        },
-        &backend,
-    );
-    let mut slow: Vec<_> = (0..2).map(|_| bounded.connect()).collect();
-    slow[1].stream.write_all(&[22, 3, 1, 0, 100]).unwrap();
-    wait_for("both handshakes", || {
-        bounded.metrics.downstream_connections.get() == 2
-    });
-    let mut client = open(&bounded, client(&[]), "a.example").unwrap();
-    assert!(
-        failures(&bounded, "timeout") >= 1,
-        "three connections were open at once"
-    );
-    assert_eq!(status(&client.get("a.example")), 200);
-    for client in &mut slow {
-        assert!(client.is_closed());
-    }
-    let apart = gateway(
-        ListenerOptions {
-            connections_per_address_max: Some(1),
-            ..short
-        },
-        &backend,
-    );
-    let _slow = apart.connect();
-    wait_for("the handshake", || {
-        apart.metrics.downstream_connections.get() == 1
-    });
-    assert!(apart.connect().is_closed());
-    assert_eq!(
-        apart
-            .metrics
-            .connections_refused
-            .with_label_values(&["per_address"])
-            .get(),
-        1
-    );
-}
-
-#[test]
-fn a_drain_lets_a_handshake_end() {
-    let backend = Backend::answering(OK);
-    let mut gateway = gateway(defaults(), &backend);
-    let stream = gateway.connect().stream;
-    wait_for("the handshake", || {
-        gateway.metrics.downstream_connections.get() == 1
-    });
-    let handle = gateway.handle.take().unwrap();
-    let draining = std::thread::spawn(move || {
-        tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .build()
-            .unwrap()
-            .block_on(handle.drain());
-    });
-    wait_for("the listener to close", || {
-        TcpStream::connect(gateway.address).is_err()
-    });
-    let mut client = Client::open(stream, &Arc::new(client(&[])), "a.example").unwrap();
-    let answer = client.get("a.example");
-    assert_eq!(
-        (status(&answer), field(&answer, "connection")),
-        (200, Some("close"))
-    );
-    draining.join().unwrap();
-}
-
-#[test]
-fn the_proxy_header_comes_before_the_handshake() {
-    let backend = Backend::answering(OK);
-    let gateway = gateway(
-        ListenerOptions {
-            proxy_protocol: true,
-            ..defaults()
-        },
-        &backend,
-    );
-    let mut stream = gateway.connect().stream;
-    stream
-        .write_all(b"PROXY TCP4 203.0.113.7 10.0.0.2 80 443\r\n")
-        .unwrap();
-    let mut client = Client::open(stream, &Arc::new(secure::client(&[])), "a.example").unwrap();
-    assert_eq!(status(&client.get("a.example")), 200);
-    assert_eq!(
-        field(&backend.seen()[0].bytes, "x-forwarded-for"),
-        Some("203.0.113.7")
-    );
-    // Without it nobody shakes hands.
-    assert!(open(&gateway, secure::client(&[]), "a.example").is_err());
-}
-
-#[test]
-fn the_end_of_a_connection_is_told() {
-    let backend = Backend::answering(OK);
-    let gateway = gateway(defaults(), &backend);
-    let mut client = open(&gateway, client(&[HTTP1]), "a.example").unwrap();
-    let answer = client.ask("GET / HTTP/1.1\r\nHost: a.example\r\nConnection: close\r\n\r\n");
-    assert_eq!(status(&answer), 200);
-    // close_notify: an end without it would be an error here.
-    assert_eq!(client.stream.read(&mut [0; 1]).unwrap(), 0);
-    let short = super::tls::gateway(
-        ListenerOptions {
-            idle_timeout: Duration::from_millis(300),
-            ..defaults()
-        },
-        &backend,
-    );
-    for requests in [0, 1] {
-        let mut client = open(&short, secure::client(&[HTTP1]), "a.example").unwrap();
-        for _ in 0..requests {
-            assert_eq!(status(&client.get("a.example")), 200);
-        }
-        assert_eq!(client.stream.read(&mut [0; 1]).unwrap(), 0);
-    }
-    // One that is at rest tells it too.
-    let resting = super::tls::gateway(
-        ListenerOptions {
-            idle_timeout: Duration::from_millis(1500),
-            ..defaults()
-        },
-        &backend,
-    );
-    let mut client = open(&resting, secure::client(&[HTTP1]), "a.example").unwrap();
-    assert_eq!(status(&client.get("a.example")), 200);
-    assert_eq!(
-        (
-            client.stream.read(&mut [0; 1]).unwrap(),
-            resting.metrics.connections_rested.get()
-        ),
-        (0, 1)
-    );
-    // What is cut off is not told to be whole.
-    let cut = Backend::with(|_, _, stream| {
-        stream
-            .write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n")
-            .unwrap();
-        false
-    });
-    let cut = super::tls::gateway(defaults(), &cut);
-    let mut client = open(&cut, secure::client(&[HTTP1]), "a.example").unwrap();
-    client
-        .stream
-        .write_all(b"GET / HTTP/1.0\r\nHost: a.example\r\n\r\n")
-        .unwrap();
-    let mut bytes = Vec::new();
-    let end = client.stream.read_to_end(&mut bytes);
-    assert!(
-        bytes.ends_with(b"first") && end.is_err(),
-        "{end:?}: {}",
-        String::from_utf8_lossy(&bytes)
-    );
 }
